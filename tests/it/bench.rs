@@ -43,6 +43,6 @@ fn comparison_measures_the_raw_machine_and_needs_no_redis() {
     let disk = folder.path().to_str().expect("a plain path");
     let args = ["compare", "--seconds", "3", "--rounds", "1", "--dir", disk, "--replicas", "3"];
     let report = stdout(&bench(&server, &args));
-    let floors = ["dkc / (write + echo)", "library / (write + echo)", "dkc / copied write"];
+    let floors = ["dkc / (write + echo)", "library / (write + echo)", "dkc / copied write", "dkc / bare loop"];
     assert!(floors.iter().all(|floor| report.contains(floor)) && !report.contains("redis"), "{report}");
 }

@@ -16,14 +16,26 @@ const LISTENS: &str = "0A";
 /// # Errors
 /// One of them has ended.
 pub(crate) fn time_of(processes: &[u32]) -> anyhow::Result<Duration> {
-    let ticks = |pid: &u32| {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    time_in(processes.iter().map(|pid| format!("/proc/{pid}/stat")))
+}
+
+/// The processor time that a thread of this process has used so far.
+///
+/// # Errors
+/// It has ended.
+pub(crate) fn time_of_thread(thread: u32) -> anyhow::Result<Duration> {
+    time_in(std::iter::once(format!("/proc/self/task/{thread}/stat")))
+}
+
+fn time_in(files: impl Iterator<Item = String>) -> anyhow::Result<Duration> {
+    let ticks = |file| {
+        let stat = fs::read_to_string(file)?;
         // After the name, which may contain spaces, user time and system time are the 12th and the 13th field.
         let (_, rest) = stat.rsplit_once(") ").context("a process without a name")?;
         let times = rest.split(' ').skip(11).take(2).map(str::parse::<u64>);
         anyhow::Ok(times.sum::<Result<u64, _>>()?)
     };
-    let ticks = processes.iter().map(ticks).sum::<anyhow::Result<u64>>()?;
+    let ticks = files.map(ticks).sum::<anyhow::Result<u64>>()?;
     Ok(Duration::from_secs_f64(ticks as f64 / clock_ticks_per_second() as f64))
 }
 

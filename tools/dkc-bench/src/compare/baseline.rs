@@ -76,7 +76,8 @@ impl DurableFile {
         Ok(times)
     }
 
-    fn write(&mut self) -> anyhow::Result<()> {
+    /// Writes and syncs the next block.
+    pub(super) fn write(&mut self) -> anyhow::Result<()> {
         self.writes += 1;
         self.block[..8].copy_from_slice(&self.writes.to_le_bytes());
         let offset = self.writes % (FILE_BYTES / BLOCK_BYTES) as u64 * BLOCK_BYTES as u64;

@@ -8,6 +8,7 @@
 //! comparison is fair only if Redis writes and syncs its log before it answers, as dkc does. So its settings are read,
 //! and without that no ratio with Redis is reported.
 
+mod bare_loop;
 mod baseline;
 mod library;
 pub(crate) mod redis;
@@ -20,10 +21,11 @@ use crate::environment::Environment;
 use crate::mix::{Mix, Operation};
 use crate::owners::Owners;
 use crate::plan::{LoopKind, Plan, Until, random_prefix};
-use crate::processor::{listening_at, time_of};
+use crate::processor::{listening_at, time_of, time_of_thread};
 use crate::protocol::Protocol;
 use crate::run::{addresses, measure};
 use anyhow::Context;
+use bare_loop::BareLoop;
 use baseline::{DurableFile, Echo};
 use dkc::types::consistency::ReadConsistency;
 use hdrhistogram::Histogram;
@@ -70,11 +72,12 @@ impl Load {
                 Contestant::Dkc,
                 Contestant::DkcLibrary,
                 Contestant::Redis,
+                Contestant::BareLoop,
                 Contestant::DurableWrite,
                 Contestant::Echo,
                 Contestant::CopiedWrite,
             ],
-            Load::Many => &[Contestant::Dkc, Contestant::DkcRouted, Contestant::Redis],
+            Load::Many => &[Contestant::Dkc, Contestant::DkcRouted, Contestant::Redis, Contestant::BareLoop],
             Load::Batches => &[Contestant::Dkc, Contestant::DkcValues, Contestant::Redis],
         }
     }
@@ -92,6 +95,8 @@ pub(crate) enum Contestant {
     /// count.
     DkcLibrary,
     Redis,
+    /// A server that only receives, writes and answers.
+    BareLoop,
     DurableWrite,
     Echo,
     /// A write and an echo, as a leader and its followers on this machine need them.
@@ -106,6 +111,7 @@ impl Contestant {
             Contestant::DkcRouted => "dkc, routed",
             Contestant::DkcLibrary => "dkc, client library",
             Contestant::Redis => "redis",
+            Contestant::BareLoop => "bare loop",
             Contestant::DurableWrite => "durable write",
             Contestant::Echo => "tcp echo",
             Contestant::CopiedWrite => "copied write",
@@ -121,6 +127,7 @@ struct Contest<'a> {
     owners: Arc<Owners>,
     file: DurableFile,
     echo: Echo,
+    bare_loop: BareLoop,
     /// Only if shards have replicas.
     copied: Option<Echo>,
     library: Library,
@@ -155,6 +162,7 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         owners: Arc::new(Owners::of(&control.welcome)?),
         file,
         echo: Echo::start()?,
+        bare_loop: BareLoop::start(&args.dir)?,
         copied: (args.replicas > 1).then(|| Echo::copied(&args.dir, args.replicas)).transpose()?,
         library,
     };
@@ -227,11 +235,16 @@ impl Contest<'_> {
         plan.want_values = who == Contestant::DkcValues;
         plan.owners = (who == Contestant::DkcRouted).then(|| self.owners.clone());
         (plan.warmup, plan.until, plan.seed) = (warmup, Until::Elapsed(measured), round);
+        let used = |processes: &[u32]| time_of(processes).ok().filter(|_| !processes.is_empty());
         match who {
             Contestant::Dkc | Contestant::DkcRouted | Contestant::DkcValues => {
-                drive::<DkcProtocol>(&plan, &self.addresses, who, &self.dkc_processes)
+                drive::<DkcProtocol>(&plan, &self.addresses, who, || used(&self.dkc_processes))
             }
-            Contestant::Redis => drive::<Redis>(&plan, self.args.redis.as_slice(), who, &self.redis_processes),
+            Contestant::Redis => drive::<Redis>(&plan, self.args.redis.as_slice(), who, || used(&self.redis_processes)),
+            Contestant::BareLoop => {
+                let BareLoop { address, thread, .. } = &self.bare_loop;
+                drive::<Redis>(&plan, std::slice::from_ref(address), who, || time_of_thread(*thread).ok())
+            }
             Contestant::DkcLibrary => one_at_a_time(warmup, measured, |time| self.library.measure(time)),
             Contestant::DurableWrite => one_at_a_time(warmup, measured, |time| self.file.measure(time)),
             Contestant::Echo => one_at_a_time(warmup, measured, |time| self.echo.measure(time)),
@@ -253,14 +266,14 @@ fn one_at_a_time(
     Ok(Sample::of_times(&measure(measured)?))
 }
 
+/// Loads a server. `used` returns its processor time so far, if that is known.
 fn drive<P: Protocol + Send>(
     plan: &Plan,
     addresses: &[String],
     who: Contestant,
-    processes: &[u32],
+    used: impl Fn() -> Option<Duration>,
 ) -> anyhow::Result<Sample> {
     let name = who.name();
-    let used = || time_of(processes).ok().filter(|_| !processes.is_empty());
     let mut before = used();
     let mut measured = measure::<P>(plan, addresses)?;
     // The machine may have stalled for all of a short slice.

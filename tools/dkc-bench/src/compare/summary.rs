@@ -102,7 +102,7 @@ impl Table {
     }
 
     fn ratios(&self, with_redis: bool) -> Vec<Ratio> {
-        use Contestant::{CopiedWrite, Dkc, DkcLibrary, DkcRouted, DkcValues, DurableWrite, Echo, Redis};
+        use Contestant::{BareLoop, CopiedWrite, Dkc, DkcLibrary, DkcRouted, DkcValues, DurableWrite, Echo, Redis};
         let with_redis = |ratio: Option<Ratio>| ratio.filter(|_| with_redis);
         let baseline = self.ratio("p50, dkc / (write + echo)", Dkc, &[DurableWrite, Echo], |s| s.p50);
         let floor_library = self.ratio("p50, library / (write + echo)", DkcLibrary, &[DurableWrite, Echo], |s| s.p50);
@@ -118,6 +118,7 @@ impl Table {
             baseline,
             floor_library,
             copied,
+            self.ratio("rate, dkc / bare loop", Dkc, &[BareLoop], |s| s.per_second),
             with_redis(rate),
             with_redis(rate_routed),
             with_redis(rate_values),
