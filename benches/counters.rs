@@ -290,7 +290,7 @@ fn pool(_: &mut Criterion) {
         let stream = uniform(16, keys, scale.turns * scale.turn);
         let increments = stream.increments();
         let turns: Vec<&[Increment<'_>]> = increments.chunks_exact(scale.turn).collect();
-        for (kind, size) in [("increment, 32", APPLY_CHUNK_KEYS), ("increment, one", 1)] {
+        for (kind, size) in [("increment, batch", APPLY_CHUNK_KEYS), ("increment, one", 1)] {
             Turns::<3>::measure(scale.turns, scale.turn, |contender, turn| {
                 outcomes.clear();
                 let turn = turns[(turn + contender * scale.turns / 3) % scale.turns];

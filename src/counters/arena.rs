@@ -198,7 +198,7 @@ impl Arena {
     }
 
     /// Whether the table entry at an offset has this key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_of(&self, offset: u16, key: &[u8]) -> bool {
         let (block, position) = self.at(offset);
         let header = block[position];
@@ -223,7 +223,7 @@ impl Arena {
             let address = block.as_ptr().addr() + usize::from(offset) % BLOCK_BYTES;
             prefetch(address);
             // Most table entries are short, but the end may be in the next cache line.
-            prefetch(address + 17);
+            prefetch(address + 20);
         }
     }
 
@@ -240,11 +240,22 @@ impl Arena {
     }
 
     /// Adds to the count of a table entry, if the sum fits into the current width.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, offset: u16, delta: i64) -> AddResult {
         let (block, position) = self.at_mut(offset);
-        let EntryLayout { count: from, key: to, .. } = EntryLayout::at(block, position);
-        let member = block[position] & MEMBER != 0;
+        let header = block[position];
+        let member = header & MEMBER != 0;
+        let from = position + 1 + usize::from(header & LENGTH_MASK == LENGTH_FOLLOWS);
+        // Without a branch for each width, which could not be predicted: the count is the low end of a word.
+        if let Some(bytes) = block[from..].first_chunk_mut::<8>() {
+            let (word, unused) = (i64::from_le_bytes(*bytes), 64 - 8 * width(header));
+            let old = word << unused >> unused;
+            if let Some(new) = old.checked_add(delta).filter(|new| new << unused >> unused == *new) {
+                *bytes = (word ^ (old ^ new) & (u64::MAX >> unused) as i64).to_le_bytes();
+                return AddResult::Done { old, new, member };
+            }
+        }
+        let to = from + width(header);
         let count = &mut block[from..to];
         let old = read_count(count);
         let Some(new) = old.checked_add(delta) else { return AddResult::Overflow };

@@ -12,11 +12,10 @@
 use std::cmp::Ordering;
 
 use super::recent::Recent;
+use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
-use super::table::{Cursor, Table};
 use super::{CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, PageView};
 use crate::archive::SlicePiece;
-use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash};
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
@@ -165,21 +164,18 @@ impl CountersRestore {
     }
 
     /// Returns the counters, and what each page already includes, for replaying the rest of the log. After that,
-    /// [`Counters::end_replay`] has to be called.
-    ///
-    /// # Errors
-    /// The pages do not form a complete table.
-    pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
-        self.finish_with(candidates_of)
-    }
-
-    /// Like [`CountersRestore::finish`], but without visiting all keys: the highest ones are found later, by
+    /// [`Counters::end_replay`] has to be called. The highest keys are found later, by
     /// [`Counters::run_maintenance_slice`] or the first read that needs them.
     ///
     /// # Errors
     /// The pages do not form a complete table.
-    pub fn finish_without_top(self) -> Result<(Counters, AppliedUpTo), &'static str> {
-        self.finish_with(|_, setup| CandidateSet::for_restored_table(setup.candidates, setup.top_slice_members))
+    pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
+        let table = self.pages.finish()?;
+        let candidates = CandidateSet::for_restored_table(self.setup.candidates, self.setup.top_slice_members);
+        let recent = Recent::paused(self.setup.candidates, self.lowest);
+        let at_end = Recent::of_pieces(self.setup.candidates, &self.slices)?;
+        let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
+        Ok((Counters { table, candidates, scans: Vec::new(), recent, recent_at_end }, self.applied))
     }
 
     /// The counters of a table of a namespace. Without pages if it was gone when its turn came.
@@ -188,42 +184,10 @@ impl CountersRestore {
     /// The pages do not form a complete table.
     pub fn finish_table(self, is_gone: bool) -> Result<(Counters, AppliedUpTo), &'static str> {
         if !is_gone {
-            return self.finish_without_top();
+            return self.finish();
         }
         Ok((Counters::new(self.setup), AppliedUpTo::default()))
     }
-
-    fn finish_with(
-        self,
-        candidates: impl FnOnce(&mut Table, &CountersConfig) -> CandidateSet,
-    ) -> Result<(Counters, AppliedUpTo), &'static str> {
-        let mut table = self.pages.finish()?;
-        let candidates = candidates(&mut table, &self.setup);
-        let recent = Recent::paused(self.setup.candidates, self.lowest);
-        let at_end = Recent::of_pieces(self.setup.candidates, &self.slices)?;
-        let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
-        Ok((Counters { table, candidates, scans: Vec::new(), recent, recent_at_end }, self.applied))
-    }
-}
-
-/// Finds the candidate set of a table without flags. A key that is left out is below the boundary at that time. The
-/// boundary only rises, so at the end it is above every key outside the set. Nothing reads the set before that.
-fn candidates_of(table: &mut Table, setup: &CountersConfig) -> CandidateSet {
-    let mut set = CandidateSet::new(setup.candidates, setup.top_slice_members);
-    let mut cursor = Some(Cursor::START);
-    let mut found = Vec::new();
-    while let Some(at) = cursor {
-        let admitted = table.entries_at(at).filter(|(_, entry)| set.may_admit(entry.count, entry.key));
-        found.extend(admitted.map(|(place, _)| place));
-        for place in found.drain(..) {
-            let entry = table.entry(place);
-            if set.may_admit(entry.count, entry.key) {
-                set.consider(table, place);
-            }
-        }
-        cursor = table.end_of(table.page_at(at)).filter(|_| !mutant!("candidates-of-some-pages"));
-    }
-    set
 }
 
 #[cfg(test)]
@@ -267,10 +231,6 @@ mod tests {
 
     fn restored(images: &[Image], keys_max: usize) -> Result<(Counters, AppliedUpTo), &'static str> {
         restoring(images, keys_max)?.finish()
-    }
-
-    fn restored_at_once(images: &[Image], keys_max: usize) -> Result<(Counters, AppliedUpTo), &'static str> {
-        restoring(images, keys_max)?.finish_without_top()
     }
 
     /// Random increments, one per log entry. The lowest delta stands for a delete. The first entry has index 1.
@@ -362,8 +322,7 @@ mod tests {
         assert_eq!(apply(&mut again, 201, &(risen.clone(), 1_000_000), Some(&up_to)), IncrementOutcome::Applied(0));
         assert_eq!(again.top(1).keys.key(0), risen);
         again.invariants();
-        let images_again = restored_at_once(&images, 4);
-        let (mut again, up_to) = images_again.expect("whole");
+        let (mut again, up_to) = restored(&images, 4).expect("whole");
         assert_eq!(apply(&mut again, 201, &(risen.clone(), 1_000_000), Some(&up_to)), IncrementOutcome::Applied(0));
         again.invariants();
         assert_eq!(again.try_top(1), None, "nobody has looked yet");
@@ -371,8 +330,8 @@ mod tests {
         again.invariants();
         assert_eq!(again.try_top(1).expect("it is found").keys.key(0), risen);
         let mutant = mutant::caught_here("candidates-of-some-pages");
-        let (mut wrong, _) = mutant::with(mutant, || restored(&images, 4)).expect("whole");
-        assert_ne!(wrong.top(1).keys.key(0), risen, "the test notices the bug");
+        let (mut wrong, _) = restored(&images, 4).expect("whole");
+        assert_ne!(mutant::with(mutant, || wrong.top(1)).keys.key(0), risen, "the test notices the bug");
     }
 
     /// C6: pages that do not cover the table exactly once are refused.

@@ -361,7 +361,20 @@ impl Counters {
         }
     }
 
-    #[inline]
+    /// Applies the first increment of a key.
+    #[inline(never)]
+    fn insert(&mut self, &Increment { hash, key, delta }: &Increment<'_>) -> IncrementOutcome {
+        let entry_ref = self.table.insert(hash, key, delta);
+        if self.recent.concerns(0, delta) {
+            self.recent.changed(&self.table, hash, key, 0, delta);
+        }
+        if self.candidates.may_admit(delta, key) && !(mutant!("birth-below-zero-not-tested") && delta < 0) {
+            self.candidates.consider(&mut self.table, entry_ref);
+        }
+        IncrementOutcome::Applied(delta)
+    }
+
+    #[inline(always)]
     fn apply(&mut self, increment: &Increment<'_>, entry_ref: Option<EntryRef>) -> IncrementOutcome {
         let &Increment { hash, key, delta } = increment;
         debug_assert!(key.len() <= KEY_BYTES_MAX, "the wire refuses longer keys");
@@ -369,19 +382,7 @@ impl Counters {
         if !self.scans.is_empty() {
             self.save_old_count(hash, key, entry_ref);
         }
-        let Some(entry_ref) = entry_ref else {
-            let entry_ref = self.table.insert(hash, key, delta);
-            if self.recent.concerns(0, delta) {
-                self.recent.changed(&self.table, hash, key, 0, delta);
-            }
-            if mutant!("birth-below-zero-not-tested") && delta < 0 {
-                return IncrementOutcome::Applied(delta);
-            }
-            if self.candidates.may_admit(delta, key) {
-                self.candidates.consider(&mut self.table, entry_ref);
-            }
-            return IncrementOutcome::Applied(delta);
-        };
+        let Some(entry_ref) = entry_ref else { return self.insert(increment) };
         let Some(CountChange { entry_ref, old, new, member }) = self.table.add(entry_ref, hash, delta) else {
             return IncrementOutcome::Overflow;
         };

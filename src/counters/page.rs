@@ -27,8 +27,8 @@ pub(super) struct TableContext {
     pub(super) keys_max: usize,
 }
 
-/// The search for a hash looks at the tags of 16 buckets at once, and usually finds the key in one of the first.
-const INDEX_NEIGHBOURS: usize = 4;
+/// The search for a hash looks at the tags of so many buckets at once.
+const GROUP_BUCKETS: usize = 16;
 
 /// Size of a cache line.
 const CACHE_LINE_BYTES: usize = 64;
@@ -138,8 +138,11 @@ impl Page {
     #[inline]
     pub(super) fn prefetch_index(&self, index_hash: u64) {
         let bucket = index_hash as usize & self.index.num_buckets().wrapping_sub(1);
-        prefetch(self.tags.wrapping_add(bucket));
-        prefetch(self.tags.wrapping_sub((bucket + INDEX_NEIGHBOURS) * size_of::<u16>()));
+        // Both ends, because a group often lies in two cache lines.
+        for bucket in [bucket, bucket + GROUP_BUCKETS - 1] {
+            prefetch(self.tags.wrapping_add(bucket));
+            prefetch(self.tags.wrapping_sub((bucket + 1) * size_of::<u16>()));
+        }
     }
 
     /// The first offset that a search for a hash would compare.
@@ -217,13 +220,13 @@ impl Page {
     }
 
     /// Adds to a count, if the sum fits into the current width.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, offset: u16, delta: i64) -> AddResult {
         self.arena.add(offset, delta)
     }
 
     /// Whether the table entry at an offset has this key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_of(&self, offset: u16, key: &[u8]) -> bool {
         self.arena.is_of(offset, key)
     }

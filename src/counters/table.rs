@@ -116,7 +116,7 @@ pub(super) struct Lookups {
 }
 
 /// How many lookups of a batch can be under way.
-const LOOKUPS_MAX: usize = 32;
+const LOOKUPS_MAX: usize = 64;
 const LOOKUP_STAGES: usize = 4;
 
 impl Lookups {
@@ -324,7 +324,7 @@ impl Table {
     }
 
     /// The end of a lookup. The table may have changed since it began.
-    #[inline]
+    #[inline(always)]
     pub(super) fn finish(&self, probe: &Probe, hash: KeyHash, key: &[u8]) -> Option<EntryRef> {
         if probe.layout_version != self.layout_version {
             return self.find(hash, key);
@@ -441,7 +441,7 @@ impl Table {
 
     /// Adds to the count of a key and returns where it is stored now. If the count had to be widened, every earlier
     /// [`EntryRef`] is invalid. `None` if the sum does not fit into a signed 64-bit integer; then nothing has changed.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, entry_ref: EntryRef, hash: KeyHash, delta: i64) -> Option<CountChange> {
         let page = &mut self.pages[entry_ref.page as usize];
         match page.add(entry_ref.offset, delta) {
@@ -790,7 +790,7 @@ mod tests {
     fn lookups_end_right_although_the_table_changes_meanwhile() {
         let hash = |key: &[u8]| first_bytes(0, key);
         let mut prng = Prng::new(5);
-        for count in [1, 2, 7, 31, 32, 33, 500] {
+        for count in [1, 2, 7, 8, 31, 32, 33, 500] {
             let mut table = empty(0, u64::MAX, 16);
             // Each key comes twice, so the second lookup may begin before the first one ends with an insert.
             let keys: Vec<[u8; 16]> = (0..count).map(|number| key(prng.bits(), number)).collect();

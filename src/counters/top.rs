@@ -85,9 +85,7 @@ use super::compaction::{Compaction, Pairs};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{
-    APPLY_CHUNK_KEYS, TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_LARGER_INCREMENTS,
-};
+use crate::types::limits::{TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_LARGER_INCREMENTS};
 
 /// How many of the highest candidates a TopK looks at, at least. Usually it is one and a half times as many as were
 /// last asked for.
@@ -326,7 +324,8 @@ impl CandidateSet {
     fn limit_size(&mut self, table: &mut Table) {
         if self.compaction.is_some() {
             // Each admission adds a member, so it must look at several, or the compaction would never end.
-            self.compact_slice(table, self.slice_members.clamp(4, APPLY_CHUNK_KEYS));
+            const MEMBERS_MAX: usize = 32;
+            self.compact_slice(table, self.slice_members.clamp(4, MEMBERS_MAX));
         } else if self.members.len() >= self.target.saturating_mul(2) {
             self.begin_compaction(table);
         }
@@ -553,7 +552,7 @@ impl CandidateSet {
         if self.compaction.is_none() && self.members.len() >= self.target.saturating_mul(2) {
             self.begin_compaction(table);
         }
-        self.rebuild = table.end_of(table.page_at(cursor));
+        self.rebuild = table.end_of(table.page_at(cursor)).filter(|_| !mutant!("candidates-of-some-pages"));
         if self.rebuild.is_none() {
             self.certification = self.admission.clone();
             self.uncertified_k = usize::MAX;

@@ -90,25 +90,23 @@ impl Gateway {
         let update = Gateway::update_within(request.update, bounds);
         self.split.keys(&self.config.map, scope.namespace, keys);
         let parts = self.split.parts.len();
-        let one = keys.bytes().len() / parts + keys.len() / parts * 4 + 64;
-        let mut encoded: Vec<Vec<u8>> = (0..parts).map(|_| Vec::with_capacity(one)).collect();
         let (want_values, order) = (request.want_values, self.split.order());
         let stamp = request.stamp.as_ref().map(part_stamp);
         let digest = if stamp.is_some() { request.digest() } else { 0 };
+        let key_bytes = keys.bytes().len().div_ceil(keys.len());
         let mut rest = &order[..];
-        for (encoded, &(_, count)) in encoded.iter_mut().zip(&self.split.parts) {
-            let (positions, after) = rest.split_at(rest.len().min(count as usize));
-            rest = after;
-            let positions = (parts > 1).then_some(positions);
-            let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
-            command::push_scope(encoded, scope);
-            command::begin_part(encoded, update, count, stamped);
-        }
-        for (position, (key, delta)) in keys.iter().zip(request.deltas()).enumerate() {
-            command::push_increment(&mut encoded[self.split.part(position)], key, delta);
-        }
-        for (part, encoded) in encoded.into_iter().enumerate() {
+        for part in 0..parts {
             let count = self.split.parts[part].1;
+            // There is no order if the part is the whole request.
+            let positions = rest.split_off(..count as usize);
+            let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
+            let mut encoded = Vec::with_capacity(count as usize * (key_bytes + 4) + 64);
+            command::push_scope(&mut encoded, scope);
+            command::begin_part(&mut encoded, update, count, stamped);
+            for nth in 0..count as usize {
+                let position = positions.map_or(nth, |positions| positions[nth] as usize);
+                command::push_increment(&mut encoded, keys.key(position), request.delta(position));
+            }
             self.send_part(ticket, part, PartBody::Increment { count, encoded, want_values, stamp });
         }
         let reply = IncrementReply {

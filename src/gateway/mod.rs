@@ -123,6 +123,8 @@ pub struct Gateway {
     retries: BTreeMap<(Micros, u64), PartRequest>,
     last_retry: u64,
     output: GatewayOutput,
+    /// Empty buffers for the next output.
+    spare_output: GatewayOutput,
     split: Split,
 }
 
@@ -226,6 +228,7 @@ impl Gateway {
             in_flight: 0,
             in_flight_bytes: 0,
             output: GatewayOutput::default(),
+            spare_output: GatewayOutput::default(),
             split: Split::default(),
         }
     }
@@ -525,7 +528,7 @@ impl Gateway {
         let retries = self.retries.first_key_value().map(|((at, _), _)| *at);
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
         self.output.deadline = oldest.into_iter().chain(retries).min();
-        std::mem::take(&mut self.output)
+        std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))
     }
 
     /// Takes back the buffers of an output, to reuse them.
@@ -534,9 +537,7 @@ impl Gateway {
         output.bytes.clear();
         output.bytes.shrink_to(REQUEST_BYTES_MAX);
         output.frames.clear();
-        if self.output.bytes.is_empty() && self.output.parts.is_empty() && self.output.frames.is_empty() {
-            self.output = output;
-        }
+        self.spare_output = output;
     }
 
     fn hello(&mut self, connection: ConnectionId, id: u64, hello: &Hello<'_>) {

@@ -2,6 +2,7 @@
 
 use crate::cluster::ClusterMap;
 use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::limits::SHARDS_MAX;
 use crate::wire::client::Keys;
 
 /// Which key of a request belongs to which shard. The buffers are reused for the next request.
@@ -16,6 +17,7 @@ pub(super) struct Split {
 }
 
 const NO_PART: u16 = u16::MAX;
+const _: () = assert!(SHARDS_MAX < NO_PART as usize);
 
 impl Split {
     /// Assigns each key of a namespace to a part.
@@ -31,15 +33,17 @@ impl Split {
             return;
         }
         let seed = namespace.routing_seed(map.routing_seed);
-        for key in keys.iter() {
-            let position = map.position_of(KeyHash::of(seed, key));
+        // In a loop of their own the hashes of several keys are computed at the same time.
+        self.part_of.extend(keys.iter().map(|key| map.position_of(KeyHash::of(seed, key)) as u16));
+        for shard_then_part in &mut self.part_of {
+            let position = usize::from(*shard_then_part);
             let part = &mut self.part_of_shard[position];
             if *part == NO_PART {
                 *part = self.parts.len() as u16;
                 self.parts.push((position, 0));
             }
             self.parts[*part as usize].1 += 1;
-            self.part_of.push(*part);
+            *shard_then_part = *part;
         }
     }
 

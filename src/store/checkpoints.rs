@@ -25,18 +25,23 @@ pub(super) struct Checkpoints {
     next_checkpoint_at_bytes: u64,
     /// Memory in use when disk space was last reserved for checkpoints.
     reserve_for_bytes: u64,
-    /// Shards whose state came from another store, and whose highest counts have yet to be found again.
+    /// Shards whose state came from a checkpoint, and whose highest counts have yet to be found again.
     rebuilding_top: BTreeSet<ShardId>,
 }
 
 impl Checkpoints {
-    pub(super) fn new(scheduler: CheckpointScheduler, transfers: Transfers) -> Checkpoints {
+    /// `restored` are the shards that the start has loaded from checkpoints.
+    pub(super) fn new(
+        scheduler: CheckpointScheduler,
+        transfers: Transfers,
+        restored: BTreeSet<ShardId>,
+    ) -> Checkpoints {
         Checkpoints {
             scheduler,
             transfers,
             next_checkpoint_at_bytes: 0,
             reserve_for_bytes: 0,
-            rebuilding_top: BTreeSet::new(),
+            rebuilding_top: restored,
         }
     }
 

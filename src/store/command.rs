@@ -227,7 +227,7 @@ pub fn begin_part(part: &mut Vec<u8>, update: Update, count: u32, stamped: Optio
             push_stamp(part, stamp);
             part.extend_from_slice(&original.digest.to_le_bytes());
             part.push(u8::from(original.want_values));
-            let mut positions = Vec::new();
+            let mut positions = Vec::with_capacity(original.positions.map_or(0, <[u32]>::len));
             let mut next = 0;
             for &position in original.positions.unwrap_or_default() {
                 push_varint(&mut positions, u64::from(position - next));
@@ -241,6 +241,7 @@ pub fn begin_part(part: &mut Vec<u8>, update: Update, count: u32, stamped: Optio
 }
 
 /// Encodes one increment.
+#[inline]
 pub fn push_increment(encoded: &mut Vec<u8>, key: &[u8], delta: i64) {
     push_varint(encoded, key.len() as u64);
     encoded.extend_from_slice(key);
@@ -391,7 +392,7 @@ impl Stamped<'_> {
             return Ok(None);
         }
         let mut rest = CommandReader(self.positions);
-        let (mut positions, mut next) = (Vec::new(), 0u64);
+        let (mut positions, mut next) = (Vec::with_capacity(self.positions.len()), 0u64);
         while !rest.0.is_empty() {
             let position = next.saturating_add(rest.varint()?);
             if position >= BATCH_KEYS_MAX as u64 {
@@ -471,10 +472,35 @@ impl<'a> Batch<'a> {
     ///
     /// # Errors
     /// The bytes are not an increment.
-    #[inline]
+    #[inline(always)]
     pub fn next_increment(&mut self, routing_seed: u64) -> Result<Increment<'a>, CommandError> {
         let (key, delta) = self.next_pair()?;
         Ok(Increment { hash: KeyHash::of(routing_seed, key), key, delta })
+    }
+
+    /// Appends the next `count` increments of the current part.
+    ///
+    /// # Errors
+    /// The bytes are not increments.
+    pub fn next_increments(
+        &mut self,
+        routing_seed: u64,
+        count: usize,
+        out: &mut Vec<Increment<'a>>,
+    ) -> Result<(), CommandError> {
+        // A copy stays in registers.
+        let mut batch = *self;
+        for _ in 0..count {
+            out.push(batch.next_increment(routing_seed)?);
+        }
+        *self = batch;
+        Ok(())
+    }
+
+    /// How many increments are left, at most. Each takes three bytes or more.
+    #[must_use]
+    pub fn increments_max(&self) -> usize {
+        self.rest.0.len() / 3
     }
 
     /// Skips increments of the current part.
@@ -485,7 +511,7 @@ impl<'a> Batch<'a> {
         (0..count).try_for_each(|_| self.next_pair().map(|_| ()))
     }
 
-    #[inline]
+    #[inline(always)]
     fn next_pair(&mut self) -> Result<(&'a [u8], i64), CommandError> {
         let len = self.rest.varint()? as usize;
         if len == 0 || len > KEY_BYTES_MAX {
@@ -575,6 +601,14 @@ impl<'a> CommandReader<'a> {
             self.0 = rest;
             return Ok(u64::from(*byte));
         }
+        let (value, rest) = self.long_varint()?;
+        *self = rest;
+        Ok(value)
+    }
+
+    /// Takes and returns the reader by value, so that callers can keep theirs in registers.
+    #[inline(never)]
+    fn long_varint(self) -> Result<(u64, CommandReader<'a>), CommandError> {
         let mut value = 0u64;
         for (position, &byte) in self.0.iter().take(10).enumerate() {
             if position == 9 && byte > 1 {
@@ -582,8 +616,7 @@ impl<'a> CommandReader<'a> {
             }
             value |= u64::from(byte & 0x7f) << (7 * position);
             if byte < 0x80 {
-                self.0 = &self.0[position + 1..];
-                return Ok(value);
+                return Ok((value, CommandReader(&self.0[position + 1..])));
             }
         }
         Err(CommandError("a number is too long"))
@@ -601,6 +634,7 @@ fn push_signed(out: &mut Vec<u8>, value: i64) {
     push_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
 
+#[inline]
 fn push_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

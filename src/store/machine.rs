@@ -330,7 +330,7 @@ impl CountingShard {
         // is used up.
         let fits = batch.epoch == self.epoch;
         self.counters.begin_entry(index, batch.time);
-        let mut chunk = IncrementChunk::new(index);
+        let mut chunk = IncrementChunk::new(index, &batch);
         let mut position = 0;
         let mut deferred = Vec::new();
         while let Some(part) = batch.next_part()? {
@@ -363,14 +363,9 @@ impl CountingShard {
                         )?;
                         chunk.taken += count as usize;
                     } else if decision == Decision::Apply {
-                        for _ in 0..count {
-                            let increment = batch.next_increment(routing_seed)?;
-                            chunk.push(
-                                increment,
-                                &mut self.counters,
-                                self.replay.as_deref_mut(),
-                                &mut effects.outcomes,
-                            );
+                        let mut left = count as usize;
+                        while chunk.fill(&mut batch, routing_seed, &mut left)? {
+                            chunk.flush(&mut self.counters, self.replay.as_deref_mut(), &mut effects.outcomes);
                         }
                     } else {
                         batch.skip_increments(count)?;
@@ -431,18 +426,14 @@ impl CountingShard {
     ) -> Result<(), ApplyError> {
         let seed = scope.namespace.routing_seed(routing_seed);
         let NamespaceTable { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
-        let (mut chunk, mut filled) = ([EMPTY; APPLY_CHUNK_KEYS], 0);
-        for left in (0..count).rev() {
-            chunk[filled] = batch.next_increment(seed)?;
-            filled += 1;
-            if filled == APPLY_CHUNK_KEYS || left == 0 {
-                match (&mut self.replay, &*applied) {
-                    (Some(replay), Some(applied)) => {
-                        replay.apply(applied, update, &chunk[..filled], index, counters, outcomes);
-                    }
-                    _ => counters.update(update, &chunk[..filled], outcomes),
-                }
-                filled = 0;
+        let count = count as usize;
+        let mut chunk = Vec::with_capacity(count.min(APPLY_CHUNK_KEYS));
+        for done in (0..count).step_by(APPLY_CHUNK_KEYS) {
+            chunk.clear();
+            batch.next_increments(seed, APPLY_CHUNK_KEYS.min(count - done), &mut chunk)?;
+            match (&mut self.replay, &*applied) {
+                (Some(replay), Some(applied)) => replay.apply(applied, update, &chunk, index, counters, outcomes),
+                _ => counters.update(update, &chunk, outcomes),
             }
         }
         self.tables.account(key_of(scope));
@@ -529,14 +520,12 @@ impl Meta {
     }
 }
 
-const EMPTY: Increment<'_> = Increment { hash: KeyHash(0), key: &[], delta: 0 };
-
 /// Increments that are applied to the table together.
 struct IncrementChunk<'a> {
     /// What they do to each key.
     update: Update,
-    increments: [Increment<'a>; APPLY_CHUNK_KEYS],
-    filled: usize,
+    /// At most [`APPLY_CHUNK_KEYS`].
+    increments: Vec<Increment<'a>>,
     /// Increments of the entry so far.
     taken: usize,
     /// The entry.
@@ -544,24 +533,18 @@ struct IncrementChunk<'a> {
 }
 
 impl<'a> IncrementChunk<'a> {
-    fn new(index: Index) -> IncrementChunk<'a> {
-        IncrementChunk { update: Update::Add, increments: [EMPTY; APPLY_CHUNK_KEYS], filled: 0, taken: 0, index }
+    fn new(index: Index, batch: &Batch<'a>) -> IncrementChunk<'a> {
+        let increments = Vec::with_capacity(batch.increments_max().min(APPLY_CHUNK_KEYS));
+        IncrementChunk { update: Update::Add, increments, taken: 0, index }
     }
 
-    #[inline]
-    fn push(
-        &mut self,
-        increment: Increment<'a>,
-        counters: &mut Counters,
-        replay: Option<&mut CheckpointReplay>,
-        outcomes: &mut Vec<IncrementOutcome>,
-    ) {
-        self.increments[self.filled] = increment;
-        self.filled += 1;
-        self.taken += 1;
-        if self.filled == APPLY_CHUNK_KEYS {
-            self.flush(counters, replay, outcomes);
-        }
+    /// Takes as many as fit of the increments that are `left` in the batch's current part. Returns whether it is full.
+    fn fill(&mut self, batch: &mut Batch<'a>, routing_seed: u64, left: &mut usize) -> Result<bool, CommandError> {
+        let count = (APPLY_CHUNK_KEYS - self.increments.len()).min(*left);
+        batch.next_increments(routing_seed, count, &mut self.increments)?;
+        *left -= count;
+        self.taken += count;
+        Ok(self.increments.len() == APPLY_CHUNK_KEYS)
     }
 
     fn flush(
@@ -570,13 +553,12 @@ impl<'a> IncrementChunk<'a> {
         replay: Option<&mut CheckpointReplay>,
         outcomes: &mut Vec<IncrementOutcome>,
     ) {
-        let increments = &self.increments[..self.filled];
-        self.filled = 0;
+        let increments = &self.increments[..];
         let overflows = |one: &Increment<'_>| {
             counters.count(one.hash, one.key).is_some_and(|count| count.checked_add(one.delta).is_none())
         };
         if mutant!("overflow-refuses-others") && increments.iter().any(overflows) {
-            return outcomes.extend(increments.iter().map(|_| IncrementOutcome::Overflow));
+            return outcomes.extend(self.increments.drain(..).map(|_| IncrementOutcome::Overflow));
         }
         match replay {
             None => counters.update(self.update, increments, outcomes),
@@ -586,6 +568,7 @@ impl<'a> IncrementChunk<'a> {
                 replay.applied = applied;
             }
         }
+        self.increments.clear();
     }
 }
 
@@ -601,19 +584,15 @@ impl CheckpointReplay {
         counters: &mut Counters,
         outcomes: &mut Vec<IncrementOutcome>,
     ) {
-        let mut left = [EMPTY; APPLY_CHUNK_KEYS];
         let mut past = [false; APPLY_CHUNK_KEYS];
-        let mut count = 0;
         if !mutant!("replay-over-newer-pages") {
             counters.already_include(applied, increments, index, &mut past);
         }
-        for (increment, _) in increments.iter().zip(&past).filter(|(_, past)| !**past) {
-            left[count] = *increment;
-            count += 1;
-        }
-        self.passed_over += (increments.len() - count) as u64;
+        let mut left = Vec::with_capacity(increments.len());
+        left.extend(increments.iter().zip(&past).filter(|(_, past)| !**past).map(|(increment, _)| *increment));
+        self.passed_over += (increments.len() - left.len()) as u64;
         self.outcomes.clear();
-        counters.update(update, &left[..count], &mut self.outcomes);
+        counters.update(update, &left, &mut self.outcomes);
         let mut applied = self.outcomes.drain(..);
         outcomes.extend(past[..increments.len()].iter().map(|past| match past {
             true => IncrementOutcome::Applied(0),

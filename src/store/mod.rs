@@ -8,7 +8,7 @@
 //! ```text
 //! Input::Part ──► replica.waiting          take_output: propose ──► log ──► DiskOp::Write
 //!                                                          └──► messages to followers, at once
-//! Input::Disk ──► log.done ──► watermark ──► messages awaiting fsync ──► commit ──► apply ──► replies
+//! Input::Disk ──► log.done ──► watermark   take_output: messages awaiting fsync ──► commit ──► apply ──► replies
 //! Input::Peer ──► a group ──► records, messages
 //! ```
 //!
@@ -83,7 +83,7 @@ use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NamespaceId,
 use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
 use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
-use crate::wal::{DiskDone, DiskError};
+use crate::wal::{DiskDone, DiskError, DiskOp};
 use crate::wal::{RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
 use cluster_clock::ClusterClock;
@@ -259,6 +259,7 @@ impl Store {
             checkpoints: Checkpoints::new(
                 scheduler,
                 Transfers::new(identity, config.checkpoints.bytes_per_second, now),
+                opened.shards.iter().filter(|one| one.checkpoint.is_some()).map(|one| one.shard).collect(),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
             config,
@@ -325,6 +326,9 @@ impl Store {
 
     /// What the runtime has to do about everything stepped since the last call.
     pub fn take_output(&mut self) -> Output {
+        if self.wal.poisoned().is_none() {
+            self.release_synced();
+        }
         self.bound_scans(STORE_SCANS_BYTES_MAX);
         if self.wal.poisoned().is_none() {
             self.propose_waiting();
@@ -352,6 +356,17 @@ impl Store {
             output.poisoned = Some(why.to_string());
         }
         output
+    }
+
+    /// Takes the log's operations ahead of the rest of the output. [`Store::take_output`] applies the entries that have
+    /// become durable, and the disk can write the next ones meanwhile.
+    pub fn take_log_ops(&mut self) -> Vec<DiskOp> {
+        if self.wal.poisoned().is_none() {
+            self.propose_waiting();
+        }
+        let mut ops = Vec::new();
+        self.wal.take_ops(self.now, &mut ops);
+        ops
     }
 
     /// Whether long reads wait for [`Input::RunLongReads`].
@@ -494,7 +509,6 @@ impl Store {
             self.disk_health.log_progressed(self.now);
         }
         self.checkpoints.free_obsolete(&mut self.wal);
-        self.release_synced();
     }
 
     /// The entries applied since this was last called, in order, if it is called after each output.

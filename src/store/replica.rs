@@ -360,16 +360,18 @@ impl Replica {
         effects: &mut Effects,
         replies: &mut Vec<PartReply>,
     ) {
-        let mut parts = Vec::new();
-        let mut bytes = 0;
         let mut payload = self.begin_entry(now, time);
-        while let Some(part) =
-            self.waiting.pop_front_if(|part| parts.is_empty() || payload.len() + part.encoded.len() <= bytes_target)
-        {
-            payload.extend_from_slice(&part.encoded);
+        let (mut count, mut bytes) = (0, 0);
+        for part in &self.waiting {
+            if count > 0 && payload.len() + bytes + part.encoded.len() > bytes_target {
+                break;
+            }
+            count += 1;
             bytes += part.encoded.len();
-            parts.push(part);
         }
+        let mut parts: Vec<WaitingPart> = self.waiting.drain(..count).collect();
+        payload.reserve_exact(bytes);
+        parts.iter().for_each(|part| payload.extend_from_slice(&part.encoded));
         match self.propose_entry(now, payload, effects) {
             Ok(index) => {
                 parts.iter_mut().for_each(|part| part.encoded = Vec::new());
@@ -482,6 +484,7 @@ impl Replica {
                 self.applied.part_outcomes.len(),
                 "every part of an entry has an outcome"
             );
+            replies.reserve(proposal.parts.len());
             for (part, part_outcome) in proposal.parts.into_iter().zip(self.applied.part_outcomes.drain(..)) {
                 let mut body = answer(entry.index, part.wants_values(), part_outcome, &self.applied.outcomes);
                 if let (PartAnswer::ClusterChanged { state, .. }, Some(cluster)) = (&mut body, self.machine.cluster())

@@ -269,8 +269,9 @@ pub const SESSION_SLACK_DIVISOR: u64 = 64;
 /// more than this.
 pub const LOG_TIME_STEP_MICROS_MAX: u64 = 300_000_000;
 
-/// How many increments are hashed and passed to the table together.
-pub const APPLY_CHUNK_KEYS: usize = 32;
+/// How many increments are hashed and passed to the table together. The first lookups of a chunk wait for memory,
+/// because there is nothing to do meanwhile.
+pub const APPLY_CHUNK_KEYS: usize = 512;
 /// Maximum payload of a log entry, bytes. The largest request fits in one entry.
 pub const ENTRY_BYTES_MAX: usize = 3 << 19;
 /// How many bytes one shard may have proposed and not yet committed. When there are more, requests are refused with

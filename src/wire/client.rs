@@ -265,6 +265,16 @@ impl<'a> IncrementRequest<'a> {
         self.content.iter().fold(seed, |seed, column| xxhash_rust::xxh3::xxh3_64_with_seed(column, seed))
     }
 
+    /// The delta at a position of the batch.
+    ///
+    /// # Panics
+    /// If there are not as many keys.
+    #[inline]
+    #[must_use]
+    pub fn delta(&self, position: usize) -> i64 {
+        i64::from_le_bytes(self.deltas[position])
+    }
+
     /// One delta for each key, of any sign.
     pub fn deltas(&self) -> impl ExactSizeIterator<Item = i64> + use<'a> {
         self.deltas.iter().map(|&delta| i64::from_le_bytes(delta))

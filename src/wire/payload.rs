@@ -110,6 +110,7 @@ impl<'a> Keys<'a> {
     ///
     /// # Panics
     /// If there are not as many keys.
+    #[inline]
     #[must_use]
     pub fn key(&self, position: usize) -> &'a [u8] {
         let start = if position == 0 { 0 } else { u32::from_le_bytes(self.ends[position - 1]) };

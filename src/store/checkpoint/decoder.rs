@@ -12,7 +12,6 @@ use rkyv::util::AlignedVec;
 
 use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, PREAMBLE_BYTES, Preamble};
 use super::loader::{Assembly, LoadOptions, LoadedCheckpoint, check_origin};
-use crate::counters::checkpoint::CountersRestore;
 use crate::types::ids::EntryId;
 
 /// A state that is being decoded.
@@ -89,6 +88,6 @@ impl CheckpointDecoder {
     pub(crate) fn finish(self, bytes: u64) -> Result<(LoadedCheckpoint, u64), String> {
         let position = self.position.filter(|_| self.assembly.is_whole() && self.used == bytes);
         let digest = position.ok_or("it does not end where it should")?.digest();
-        Ok((self.assembly.finish(CountersRestore::finish_without_top)?, digest))
+        Ok((self.assembly.finish()?, digest))
     }
 }

@@ -129,7 +129,7 @@ fn read(
     if envelopes.position.digest() != reference.digest {
         return Err("it is complete, but not the checkpoint that the log refers to".into());
     }
-    assembly.finish(CountersRestore::finish)
+    assembly.finish()
 }
 
 /// Checks that a file belongs to the expected cluster and shard. Node, store and number may differ, because another
@@ -276,11 +276,8 @@ impl Assembly {
         Ok(())
     }
 
-    /// The decoded state, after the last envelope. The caller chooses how to finish the counters.
-    pub(super) fn finish(
-        self,
-        counters: impl FnOnce(CountersRestore) -> Result<(Counters, AppliedUpTo), &'static str>,
-    ) -> Result<LoadedCheckpoint, String> {
+    /// The decoded state, after the last envelope.
+    pub(super) fn finish(self) -> Result<LoadedCheckpoint, String> {
         let (Some(head), Some(foot)) = (self.head, self.foot) else { return Err("it is incomplete".into()) };
         let Some(Ok(configuration)) = Configuration::decode(&head.configuration) else {
             return Err("its group configuration is missing or invalid".into());
@@ -298,7 +295,7 @@ impl Assembly {
                 LoadedState::Meta(Box::new(LoadedMeta { registry, map: ClusterMap::decode(&head.map)?, cluster }))
             }
             Some(restoring) => {
-                let (counters, applied) = counters(restoring)?;
+                let (counters, applied) = restoring.finish()?;
                 if !applied.lies_within(Index(head.index), Index(foot.index)) {
                     return Err("a page was copied before the checkpoint began or after it ended".into());
                 }
