@@ -33,6 +33,7 @@
 //! reported as failed, although its outcome is unknown, every later one is refused, and nothing is retried.
 
 mod checkpoint_ops;
+mod fill_pace;
 mod log_ops;
 mod sync_method;
 
@@ -49,6 +50,7 @@ use std::time::{Duration, Instant};
 use io_uring::{IoUring, Probe, opcode, types};
 use rustix::io::Errno;
 
+use self::fill_pace::FillPace;
 use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep};
 use self::sync_method::{SyncMethod, SyncMethodChooser};
 use super::checkpoint_dir::CheckpointDirectory;
@@ -121,6 +123,8 @@ pub struct Disk {
     closed: Option<String>,
     /// How long all appends have taken.
     append_times: DurationHistogram,
+    /// How often entries were submitted to the kernel.
+    submissions: u64,
     /// Chooses how small appends are synced.
     sync_method: SyncMethodChooser,
     file_system: FileSystem,
@@ -164,6 +168,7 @@ impl Disk {
             directory: Rc::new(handle.map_err(|e| DiskOpenError::Failed("duplicate the directory's handle", e))?),
             direct_flag: directory.direct_flag(),
             zeros: Rc::new(AlignedBuffer::zeroed(WAL_ZERO_BYTES_MAX)),
+            pace: FillPace::default(),
         };
         Ok(Disk {
             ring,
@@ -175,6 +180,7 @@ impl Disk {
             files_ended: Vec::new(),
             closed: None,
             append_times: DurationHistogram::default(),
+            submissions: 0,
             sync_method: SyncMethodChooser::on(directory.file_system()),
             file_system: directory.file_system(),
         })
@@ -205,6 +211,12 @@ impl Disk {
     #[must_use]
     pub fn append_times(&self) -> &DurationHistogram {
         &self.append_times
+    }
+
+    /// How many system calls have submitted entries.
+    #[must_use]
+    pub fn submissions(&self) -> u64 {
+        self.submissions
     }
 
     /// Starts an operation. [`reap`](Disk::reap) returns its result, even if it is refused.
@@ -294,6 +306,7 @@ impl Disk {
                     return Err((DiskError::Failed(text), Some(buffer)));
                 }
                 let since = Instant::now();
+                self.site.pace.note_append(since, buffer.len());
                 let method = if buffer.len() <= APPEND_SYNCED_BYTES_MAX {
                     self.sync_method.choose()
                 } else {
@@ -359,7 +372,7 @@ impl Disk {
             }
             Operation::Chain(step) => {
                 let entry = step.entry(&self.site).user_data(user_data);
-                // SAFETY: the entry points to the step's names or zeros, on the heap, and names its file or
+                // SAFETY: the entry points to the step's names, time or zeros, on the heap, and names its file or
                 // the directory. They belong to the slot that was just filled, or to the site. The slot is
                 // emptied only when this entry's completion has arrived, or it is leaked. The site is
                 // dropped only with the ring, or is leaked, too.
@@ -384,6 +397,7 @@ impl Disk {
     fn enter(&mut self) -> Result<(), String> {
         let queued = self.ring.submission().len();
         for _ in 0..ENTER_ATTEMPTS_MAX {
+            self.submissions += 1;
             let submitted = self.ring.submit();
             match (&submitted, errno(&submitted)) {
                 (Ok(taken), _) if *taken == queued => return Ok(()),
@@ -419,7 +433,7 @@ impl Disk {
                     }
                 }
             }
-            Operation::Chain(step) => match step.finish(result, &self.site) {
+            Operation::Chain(step) => match step.finish(result, &mut self.site) {
                 LogProgress::Next(step) if self.closed.is_none() => {
                     self.start(index, Slot { id, work: Operation::Chain(step) });
                     return;
@@ -518,6 +532,7 @@ fn require_operations(ring: &IoUring) -> Result<(), DiskOpenError> {
         (opcode::RenameAt::CODE, "renameat"),
         (opcode::UnlinkAt::CODE, "unlinkat"),
         (opcode::Fallocate::CODE, "fallocate"),
+        (opcode::Timeout::CODE, "timeout"),
     ];
     match needed.iter().find(|(code, _)| !probe.is_supported(*code)) {
         Some((_, name)) => Err(DiskOpenError::TooOld(name)),

@@ -378,10 +378,10 @@ impl Driver {
     /// Carries out what the gateway and the store want done, until neither wants anything more.
     ///
     /// The order within a round: disk writes first, because acknowledgements wait for them and the kernel works on them
-    /// from then on, while each message costs a system call; then parts for other stores, whose cores may be idle; then
-    /// answers. Replies to clients are only queued: each socket is written once, at the end of the turn. A round ends
-    /// with answers for the gateway, and what the gateway makes of them, replies and further parts, is the work of the
-    /// next round. Each round finishes parts of requests under way, so there are not many rounds.
+    /// from then on, while committed entries are applied; then messages; then parts for other stores, whose cores may be
+    /// idle; then answers. Replies to clients are only queued: each socket is written once, at the end of the turn. A
+    /// round ends with answers for the gateway, and what the gateway makes of them, replies and further parts, is the
+    /// work of the next round. Each round finishes parts of requests under way, so there are not many rounds.
     ///
     /// Long reads continue once a turn, after new parts have reached the store. Returns whether there were any.
     fn run_engine(&mut self, now: Micros, state: &mut LoopState) -> bool {
@@ -403,12 +403,14 @@ impl Driver {
                 has_read = self.store.has_reads_waiting();
                 self.store.step(if has_read { self.clock.now() } else { now }, Input::RunLongReads);
             }
+            self.store.take_log_ops().into_iter().for_each(|op| self.disk.submit(op));
             let output = self.store.take_output();
             if idle && output.is_empty() {
                 state.store_deadline = output.deadline;
                 if output.has_background_work {
                     self.inbox.wake(Source::Continue);
                 }
+                self.gateway.recycle(asked);
                 return has_read;
             }
             self.perform(now, output, for_neighbours, state);
@@ -560,7 +562,12 @@ impl Driver {
         let mut report = StoreReport { status, metrics: state.metrics.clone(), namespaces };
         self.add_runtime_status(&mut report.status);
         report.metrics.log_writes = self.disk.append_times().clone();
-        report.metrics.waits = self.inbox.epoll().waits();
+        let calls = self.inbox.epoll().calls();
+        report.metrics.waits = calls.waits.get();
+        report.metrics.receives = calls.receives.get();
+        report.metrics.sends = calls.sends.get();
+        report.metrics.submissions = self.disk.submissions();
+        report.metrics.wakeups = self.mailbox.wakeups();
         for tell in askers {
             // The thread that asked may have stopped waiting.
             let _ = tell.send(report.clone());

@@ -26,7 +26,18 @@ pub struct Epoll {
     sockets: RefCell<BTreeMap<u64, Socket>>,
     last_id: Cell<u64>,
     events: RefCell<Vec<epoll::Event>>,
-    waits: Cell<u64>,
+    calls: SocketCalls,
+}
+
+/// How many system calls a store has made for its sockets.
+#[derive(Clone, Debug, Default)]
+pub struct SocketCalls {
+    /// Calls that asked for events.
+    pub waits: Cell<u64>,
+    /// Calls that received bytes, or tried to.
+    pub receives: Cell<u64>,
+    /// Calls that sent bytes, or tried to.
+    pub sends: Cell<u64>,
 }
 
 struct Socket {
@@ -56,7 +67,7 @@ impl Epoll {
         // Tried here, because errors are ignored later.
         epoll::wait(&epoll, spare_capacity(&mut events), Some(&Timespec::default()))?;
         let (sockets, events) = (RefCell::default(), RefCell::new(events));
-        Ok(Epoll { epoll, sockets, last_id: Cell::new(NO_SOURCE), events, waits: Cell::new(0) })
+        Ok(Epoll { epoll, sockets, last_id: Cell::new(NO_SOURCE), events, calls: SocketCalls::default() })
     }
 
     /// Adds an io_uring, which is ready as long as it has completions.
@@ -97,7 +108,7 @@ impl Epoll {
         let timeout = Timespec { tv_sec: patience.as_secs() as i64, tv_nsec: i64::from(patience.subsec_nanos()) };
         let mut events = self.events.borrow_mut();
         events.clear();
-        self.waits.set(self.waits.get() + 1);
+        self.calls.waits.update(|calls| calls + 1);
         // An error, such as an interruption, is treated like a timeout: the caller checks everything again.
         let _ = epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&timeout));
         let sockets = self.sockets.borrow();
@@ -113,10 +124,10 @@ impl Epoll {
         }
     }
 
-    /// How often it was called.
+    /// The system calls so far.
     #[must_use]
-    pub fn waits(&self) -> u64 {
-        self.waits.get()
+    pub fn calls(&self) -> &SocketCalls {
+        &self.calls
     }
 }
 
@@ -135,6 +146,12 @@ pub struct EpollRegistration {
 }
 
 impl EpollRegistration {
+    /// Where the socket's system calls are counted.
+    #[must_use]
+    pub fn calls(&self) -> &SocketCalls {
+        &self.epoll.calls
+    }
+
     /// Whether the socket may have bytes to receive, or an end or an error to report.
     #[must_use]
     pub fn has_bytes(&self) -> bool {

@@ -67,6 +67,8 @@ struct State {
     requests: Vec<usize>,
     /// Whether the store sleeps, or is about to: the next sender has to wake it.
     is_asleep: bool,
+    /// How often a sender had to.
+    wakeups: u64,
 }
 
 /// What a store has been told.
@@ -162,6 +164,12 @@ impl Mailbox {
         }
     }
 
+    /// How often another thread has woken the store.
+    #[must_use]
+    pub fn wakeups(&self) -> u64 {
+        self.state().wakeups
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -169,6 +177,7 @@ impl Mailbox {
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let (result, was_asleep) = {
             let mut state = self.state();
+            state.wakeups += u64::from(state.is_asleep);
             (change(&mut state), std::mem::take(&mut state.is_asleep))
         };
         if was_asleep {
@@ -227,6 +236,14 @@ mod tests {
         let other = std::thread::spawn(play(1));
         play(0)();
         other.join().expect("it ends, too");
+    }
+
+    #[test]
+    fn only_the_first_message_for_a_sleeping_store_wakes_it() {
+        let mailbox = Mailbox::new().expect("a descriptor");
+        assert!(mailbox.fall_asleep());
+        (1..4).for_each(|number| mailbox.send(StoreId(1), MeshMessage::SessionsExpired(SessionId(number))));
+        assert_eq!(mailbox.wakeups(), 1);
     }
 
     #[test]

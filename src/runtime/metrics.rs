@@ -102,6 +102,14 @@ pub struct Metrics {
     pub busy_micros: u64,
     /// How often the event loop has asked the kernel for events.
     pub waits: u64,
+    /// System calls that received from a socket.
+    pub receives: u64,
+    /// System calls that sent to a socket.
+    pub sends: u64,
+    /// System calls that submitted disk operations.
+    pub submissions: u64,
+    /// How often another thread has woken the store.
+    pub wakeups: u64,
     /// Disk operations that failed because too many files were open.
     pub file_limit_errors: u64,
     /// Whether such an error is the reason why the disk last had no room.

@@ -44,6 +44,9 @@ fn metrics_health_checks_and_status_are_served() {
     assert_eq!(of_one("dkc_requests_total", "kind=\"get\",code=\"Ok\""), 1.0, "{metrics}");
     assert_eq!(of_one("dkc_request_duration_seconds_count", "kind=\"increment\""), 1.0);
     assert!(value("dkc_log_write_duration_seconds_count") >= 1.0, "an increment was written");
+    for calls in ["event_loop_waits", "socket_receives", "socket_sends", "disk_submissions"] {
+        assert!(value(&format!("dkc_{calls}_total")) >= 2.0, "{calls}: {metrics}");
+    }
 
     assert_eq!(get(&address, "/livez"), (200, "ok\n".into()));
     assert_eq!(get(&address, "/readyz"), (200, "ok\n".into()));

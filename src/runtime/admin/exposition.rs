@@ -67,6 +67,18 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_event_loop_waits_total", "Times that the store's event loop asked the kernel for events.", |report| {
         report.metrics.waits as f64
     }),
+    ("dkc_event_loop_wakeups_total", "Times that another thread woke the store's event loop.", |report| {
+        report.metrics.wakeups as f64
+    }),
+    ("dkc_socket_receives_total", "System calls that received from clients and other nodes.", |report| {
+        report.metrics.receives as f64
+    }),
+    ("dkc_socket_sends_total", "System calls that sent to clients and other nodes.", |report| {
+        report.metrics.sends as f64
+    }),
+    ("dkc_disk_submissions_total", "System calls that submitted disk operations to io_uring.", |report| {
+        report.metrics.submissions as f64
+    }),
     ("dkc_event_loop_busy_seconds_total", "Time that the store's event loop was busy.", |report| {
         seconds(report.metrics.busy_micros)
     }),

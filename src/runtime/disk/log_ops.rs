@@ -13,6 +13,8 @@
 //! Publish             Publish ──► done                          (again without NOREPLACE where that is unknown)
 //! Discard             Discard ──► done
 //! ```
+//!
+//! While the log is in use, a `Pause` may come before each `Fill` (`fill_pace`).
 
 use std::ffi::CString;
 use std::fs::File;
@@ -26,6 +28,7 @@ use io_uring::{opcode, types};
 use rustix::fs::{OFlags, RenameFlags, fstatvfs};
 use rustix::io::ReadWriteFlags;
 
+use super::fill_pace::{FillPace, PAUSE};
 use super::sync_method::SyncMethod;
 use crate::runtime::segment_dir::{FILE_MODE, disk_error};
 use crate::types::ids::SegmentEpoch;
@@ -40,6 +43,8 @@ pub(super) struct LogDirHandle {
     pub(super) direct_flag: OFlags,
     /// A buffer of zeros, never written to.
     pub(super) zeros: Rc<AlignedBuffer>,
+    /// How fast they are written.
+    pub(super) pace: FillPace,
 }
 
 /// A log write and the sync linked to it.
@@ -115,7 +120,9 @@ pub(super) enum LogStep {
     /// Open the unfinished file.
     Open { name: CString, create: bool, blank: NewSegment },
     /// Write zeros at an offset.
-    Fill { file: Rc<File>, offset: u64, zeros: Rc<AlignedBuffer>, blank: NewSegment },
+    Fill { file: Rc<File>, offset: u64, bytes: u32, zeros: Rc<AlignedBuffer>, blank: NewSegment },
+    /// Wait before zeros are written at an offset.
+    Pause { file: Rc<File>, offset: u64, time: Box<types::Timespec>, blank: NewSegment },
     /// Sync a file or the directory, data and metadata.
     Sync { file: Rc<File>, name: String },
     /// Rename the unfinished file to its final name.
@@ -155,6 +162,17 @@ impl LogStep {
         LogStep::Discard { name: published(epoch) }
     }
 
+    /// The step that continues to fill a file at an offset.
+    fn fill(file: Rc<File>, offset: u64, blank: NewSegment, site: &mut LogDirHandle) -> LogStep {
+        match site.pace.next_piece(Instant::now()) {
+            Some(piece) => {
+                let bytes = (blank.bytes - offset).min(piece.min(site.zeros.len()) as u64) as u32;
+                LogStep::Fill { file, offset, bytes, zeros: site.zeros.clone(), blank }
+            }
+            None => LogStep::Pause { file, offset, time: Box::new(PAUSE.into()), blank },
+        }
+    }
+
     /// The entry for the kernel. It points only to memory that `self` owns.
     pub(super) fn entry(&self, site: &LogDirHandle) -> Entry {
         let directory = types::Fd(site.directory.as_raw_fd());
@@ -170,9 +188,9 @@ impl LogStep {
                 let flags = OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | site.direct_flag | creation;
                 opcode::OpenAt::new(directory, name.as_ptr()).flags(flags.bits() as i32).mode(FILE_MODE).build()
             }
-            LogStep::Fill { file, offset, zeros, blank } => {
-                let len = (blank.bytes - offset).min(zeros.len() as u64) as u32;
-                let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), zeros.as_ptr(), len).offset(*offset);
+            LogStep::Pause { time, .. } => opcode::Timeout::new(&raw const **time).build(),
+            LogStep::Fill { file, offset, bytes, zeros, .. } => {
+                let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), zeros.as_ptr(), *bytes).offset(*offset);
                 // A buffered write would copy into the page cache at once, on the thread of the store.
                 entry.build().flags(if site.direct_flag.is_empty() { Flags::ASYNC } else { Flags::empty() })
             }
@@ -185,7 +203,7 @@ impl LogStep {
     }
 
     /// Handles the kernel's result.
-    pub(super) fn finish(self, result: i32, site: &LogDirHandle) -> LogProgress {
+    pub(super) fn finish(self, result: i32, site: &mut LogDirHandle) -> LogProgress {
         let what = self.to_string();
         match (self, answer(result)) {
             (LogStep::Recycle { to, blank, .. }, Ok(_)) => {
@@ -207,19 +225,23 @@ impl LogStep {
                     // If writing had to find that out, each attempt would write until the disk is full.
                     Ok(_) if create && !has_room(&file, blank.bytes) => LogProgress::Done(Err(DiskError::Full)),
                     Ok(_) => {
-                        let zeros = site.zeros.clone();
-                        LogProgress::Next(LogStep::Fill { file: Rc::new(file), offset: 0, zeros, blank })
+                        site.pace.begin();
+                        LogProgress::Next(LogStep::fill(Rc::new(file), 0, blank, site))
                     }
                     Err(e) => LogProgress::Done(Err(disk_error(what, &e))),
                 }
             }
-            (LogStep::Fill { file, offset, zeros, blank }, Ok(count)) => {
+            // The kernel reports the end of a timeout as an error.
+            (LogStep::Pause { file, offset, blank, .. }, _) => {
+                LogProgress::Next(LogStep::fill(file, offset, blank, site))
+            }
+            (LogStep::Fill { file, offset, blank, .. }, Ok(count)) => {
                 // A short write is no error here. The next write continues at the last block boundary, or gets
                 // the error.
                 let whole_blocks = u64::from(count) / WAL_BLOCK_BYTES as u64 * WAL_BLOCK_BYTES as u64;
                 match offset + whole_blocks {
                     end if end >= blank.bytes => LogProgress::Made(blank.epoch, file),
-                    end if end > offset => LogProgress::Next(LogStep::Fill { file, offset: end, zeros, blank }),
+                    end if end > offset => LogProgress::Next(LogStep::fill(file, end, blank, site)),
                     _ => LogProgress::Done(Err(DiskError::Failed(format!("{what}: only {count} bytes were written")))),
                 }
             }
@@ -249,7 +271,7 @@ impl std::fmt::Display for LogStep {
             }
             LogStep::Clear { name, .. } | LogStep::Discard { name } => write!(f, "remove {}", name.to_string_lossy()),
             LogStep::Open { name, .. } => write!(f, "open {}", name.to_string_lossy()),
-            LogStep::Fill { offset, blank, .. } => {
+            LogStep::Fill { offset, blank, .. } | LogStep::Pause { offset, blank, .. } => {
                 write!(f, "write zeros at {offset} of {}", unfinished_file_name(blank.epoch))
             }
             LogStep::Sync { name, .. } => write!(f, "sync {name}"),

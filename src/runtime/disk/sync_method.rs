@@ -6,8 +6,8 @@
 //! But the kernel finishes such a write in a work queue of the core that submitted it, and if something else keeps that
 //! core busy, the write waits for a scheduler tick: 4 ms instead of 60 µs. Which one is faster depends on the machine and
 //! on its other processes, so it is measured. The other method gets a short trial now and then, less often each time it
-//! loses, and a bad trial ends with its first append. If both are equally fast, `RWF_DSYNC` wins. Where it may not be
-//! durable ([`FileSystem`]), it is never tried.
+//! loses, and a bad trial ends with its first append. `RWF_DSYNC` wins even if it is a little slower, because it
+//! saves a tenth of a busy store's processor time. Where it may not be durable ([`FileSystem`]), it is never tried.
 
 use std::time::Duration;
 
@@ -91,9 +91,9 @@ impl SyncMethodChooser {
             self.end_trial(None);
         } else if count == APPEND_TRIAL_LENGTH {
             let time_max = match method {
-                SyncMethod::SyncedWrite => time,
-                // With this many appends, a difference of 10 % is more than noise.
-                SyncMethod::LinkedSync => time * 9 / 10,
+                SyncMethod::SyncedWrite => time * 5 / 4,
+                // Well below the inverse, so that noise does not switch back and forth.
+                SyncMethod::LinkedSync => time * 2 / 3,
             };
             self.end_trial(Some(sum / count).filter(|tried| *tried <= time_max));
         }
@@ -146,8 +146,8 @@ mod tests {
         assert!(appends(&mut sync_method, 10_000, 100, 100) > 9_000);
         let left = 100_000 - appends(&mut sync_method, 100_000, 95, 100);
         assert!(left < 200, "{left}");
-        // It has to be as fast, at least.
-        let tried = appends(&mut SyncMethodChooser::on(FileSystem::SyncsWrites), 100_000, 100, 102);
+        // It has to be nearly as fast.
+        let tried = appends(&mut SyncMethodChooser::on(FileSystem::SyncsWrites), 100_000, 100, 130);
         assert!(tried < 200, "{tried}");
     }
 

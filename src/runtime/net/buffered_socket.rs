@@ -86,6 +86,7 @@ impl BufferedSocket {
     }
 
     fn read(&mut self, space: &mut [u8]) -> (Received, usize) {
+        self.registration.calls().receives.update(|calls| calls + 1);
         match self.stream.read(space) {
             Ok(0) => (Received::End, 0),
             Ok(count) => {
@@ -112,6 +113,7 @@ impl BufferedSocket {
     pub(in crate::runtime) fn send(&mut self, bytes_max: usize) -> io::Result<bool> {
         let mut left = self.waiting_bytes().min(bytes_max);
         while left > 0 {
+            self.registration.calls().sends.update(|calls| calls + 1);
             match self.stream.write(&self.queue[self.sent..][..left]) {
                 Ok(count) => {
                     self.sent += count;
