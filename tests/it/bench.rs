@@ -1,6 +1,6 @@
 //! `dkc-bench` against a real server: after every kind of load the counts equal what was acknowledged.
 
-use super::server::{Server, bench, stdout};
+use super::server::{Server, bench, run_dkc, stdout};
 
 #[test]
 fn every_kind_of_load_is_counted_exactly() {
@@ -45,4 +45,16 @@ fn comparison_measures_the_raw_machine_and_needs_no_redis() {
     let report = stdout(&bench(&server, &args));
     let floors = ["dkc / (write + echo)", "library / (write + echo)", "dkc / copied write", "dkc / bare loop"];
     assert!(floors.iter().all(|floor| report.contains(floor)) && !report.contains("redis"), "{report}");
+}
+
+#[test]
+fn comparison_loads_another_server_in_turns() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [server, other] = folders.each_ref().map(|folder| Server::start(folder.path(), &["--stores", "1"]));
+    let (disk, address) = (folders[0].path().to_str().expect("a plain path"), other.address.as_str());
+    let args =
+        ["compare", "--seconds", "1.5", "--rounds", "1", "--dir", disk, "--loads", "batches", "--other", address];
+    let report = stdout(&bench(&server, &args));
+    assert!(report.contains("rate, dkc / other") && !report.contains("depth 1,"), "{report}");
+    assert_eq!(stdout(&run_dkc(&other, &["top", "-k", "1"])).lines().count(), 1, "it has counted");
 }

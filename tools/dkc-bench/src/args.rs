@@ -248,6 +248,12 @@ pub(crate) struct CompareArgs {
     /// The Redis server to compare with; for a fair comparison, run it with --appendonly yes and --appendfsync always
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) redis: Option<String>,
+    /// Another dkc server to compare with, such as an older version or one with other settings
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) other: Option<String>,
+    /// The loads to measure
+    #[arg(long, value_name = "LOAD,...", value_enum, value_delimiter = ',', default_value = "one,many,batches")]
+    pub(crate) loads: Vec<Load>,
 
     /// Folder for the baseline's writes, on the disk that the servers log to
     #[arg(long, value_name = "PATH", default_value = ".")]
@@ -305,6 +311,17 @@ fn parse_duration(text: &str, seconds_min: f64) -> Result<Duration, String> {
         Ok(seconds) if (seconds_min..=SECONDS_MAX).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
         _ => Err(format!("expected a number of seconds from {seconds_min} to {SECONDS_MAX}")),
     }
+}
+
+/// A kind of load of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Load {
+    /// One connection, one increment at a time.
+    One,
+    /// Many connections, one increment at a time each.
+    Many,
+    /// Batches of increments, several in flight.
+    Batches,
 }
 
 #[cfg(test)]

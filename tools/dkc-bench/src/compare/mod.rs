@@ -14,7 +14,7 @@ mod library;
 pub(crate) mod redis;
 mod summary;
 
-use crate::args::CompareArgs;
+use crate::args::{CompareArgs, Load};
 use crate::distribution::Distribution;
 use crate::dkc_protocol::{ControlConnection, DkcProtocol};
 use crate::environment::Environment;
@@ -42,17 +42,6 @@ const WARMUP_PART: u32 = 5;
 const EMPTY_SLICES_MAX: usize = 10;
 const KEY_BYTES: usize = 16;
 
-/// A kind of load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Load {
-    /// One connection, one increment at a time.
-    One,
-    /// Many connections, one increment at a time each.
-    Many,
-    /// Batches of increments, several in flight.
-    Batches,
-}
-
 impl Load {
     const ALL: [Load; 3] = [Load::One, Load::Many, Load::Batches];
 
@@ -70,6 +59,7 @@ impl Load {
         match self {
             Load::One => &[
                 Contestant::Dkc,
+                Contestant::Other,
                 Contestant::DkcLibrary,
                 Contestant::Redis,
                 Contestant::BareLoop,
@@ -77,8 +67,10 @@ impl Load {
                 Contestant::Echo,
                 Contestant::CopiedWrite,
             ],
-            Load::Many => &[Contestant::Dkc, Contestant::DkcRouted, Contestant::Redis, Contestant::BareLoop],
-            Load::Batches => &[Contestant::Dkc, Contestant::DkcValues, Contestant::Redis],
+            Load::Many => {
+                &[Contestant::Dkc, Contestant::Other, Contestant::DkcRouted, Contestant::Redis, Contestant::BareLoop]
+            }
+            Load::Batches => &[Contestant::Dkc, Contestant::Other, Contestant::DkcValues, Contestant::Redis],
         }
     }
 }
@@ -87,6 +79,8 @@ impl Load {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Contestant {
     Dkc,
+    /// Another dkc server.
+    Other,
     /// dkc, when it answers with the new counts, as Redis always does.
     DkcValues,
     /// dkc, when each connection only sends keys that its store owns.
@@ -107,6 +101,7 @@ impl Contestant {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Contestant::Dkc => "dkc",
+            Contestant::Other => "other dkc",
             Contestant::DkcValues => "dkc, values",
             Contestant::DkcRouted => "dkc, routed",
             Contestant::DkcLibrary => "dkc, client library",
@@ -134,6 +129,8 @@ struct Contest<'a> {
     /// The processes of all nodes, and those of Redis, as far as they are known.
     dkc_processes: Vec<u32>,
     redis_processes: Vec<u32>,
+    /// Addresses and processes of the other dkc server. Empty without one.
+    other: (Vec<String>, Vec<u32>),
 }
 
 /// Measures and reports.
@@ -149,12 +146,19 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
     let redis_settings = redis_settings.transpose()?;
     let prefix = random_prefix().map_err(anyhow::Error::msg)?;
     let all = plan(args, Load::Many, &prefix);
+    let other = match args.other.as_slice() {
+        [] => Default::default(),
+        endpoints => {
+            let control = ControlConnection::connect(endpoints, server.dial_timeout, server.timeout)?;
+            (addresses(&all, &control), processes_of(&control))
+        }
+    };
     let addresses = addresses(&all, &control);
     let file = DurableFile::create(&args.dir)?;
     let library = Library::connect(&server.endpoints, server.timeout, &prefix, args.keys)?;
-    let stores: Vec<String> = control.store_addresses().map(str::to_owned).collect();
     let mut contest = Contest {
-        dkc_processes: listening_at(&stores),
+        dkc_processes: processes_of(&control),
+        other,
         redis_processes: listening_at(args.redis.as_slice()),
         args,
         prefix,
@@ -168,9 +172,10 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
     };
 
     let mut summary = Summary::new();
-    for load in Load::ALL {
+    for load in Load::ALL.into_iter().filter(|load| args.loads.contains(load)) {
         let takes_part = |who: &Contestant| match who {
             Contestant::Redis => args.redis.is_some(),
+            Contestant::Other => args.other.is_some(),
             Contestant::CopiedWrite => contest.copied.is_some(),
             _ => true,
         };
@@ -193,6 +198,11 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
     };
     crate::print(|out| if args.json { writeln!(out, "{}", report.json()) } else { report.text(out) })?;
     Ok(true)
+}
+
+/// The processes of all nodes, if they run on this machine.
+fn processes_of(control: &ControlConnection) -> Vec<u32> {
+    listening_at(&control.store_addresses().map(str::to_owned).collect::<Vec<_>>())
 }
 
 fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
@@ -241,6 +251,7 @@ impl Contest<'_> {
                 drive::<DkcProtocol>(&plan, &self.addresses, who, || used(&self.dkc_processes))
             }
             Contestant::Redis => drive::<Redis>(&plan, self.args.redis.as_slice(), who, || used(&self.redis_processes)),
+            Contestant::Other => drive::<DkcProtocol>(&plan, &self.other.0, who, || used(&self.other.1)),
             Contestant::BareLoop => {
                 let BareLoop { address, thread, .. } = &self.bare_loop;
                 drive::<Redis>(&plan, std::slice::from_ref(address), who, || time_of_thread(*thread).ok())

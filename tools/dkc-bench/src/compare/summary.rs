@@ -102,7 +102,9 @@ impl Table {
     }
 
     fn ratios(&self, with_redis: bool) -> Vec<Ratio> {
-        use Contestant::{BareLoop, CopiedWrite, Dkc, DkcLibrary, DkcRouted, DkcValues, DurableWrite, Echo, Redis};
+        use Contestant::{
+            BareLoop, CopiedWrite, Dkc, DkcLibrary, DkcRouted, DkcValues, DurableWrite, Echo, Other, Redis,
+        };
         let with_redis = |ratio: Option<Ratio>| ratio.filter(|_| with_redis);
         let baseline = self.ratio("p50, dkc / (write + echo)", Dkc, &[DurableWrite, Echo], |s| s.p50);
         let floor_library = self.ratio("p50, library / (write + echo)", DkcLibrary, &[DurableWrite, Echo], |s| s.p50);
@@ -112,8 +114,10 @@ impl Table {
         let rate_values = self.ratio("rate, dkc with values / redis", DkcValues, &[Redis], |s| s.per_second);
         let p50 = self.ratio("p50, dkc / redis", Dkc, &[Redis], |s| s.p50);
         let p99 = self.ratio("p99, dkc / redis", Dkc, &[Redis], |s| s.p99);
-        let is_known = self.processor(Dkc).and(self.processor(Redis)).is_some();
-        let processor = self.ratio("processor time, dkc / redis", Dkc, &[Redis], |s| s.processor.unwrap_or(f64::NAN));
+        let processor = |name, below| {
+            self.processor(Dkc).and(self.processor(below))?;
+            self.ratio(name, Dkc, &[below], |s| s.processor.unwrap_or(f64::NAN))
+        };
         let ratios = [
             baseline,
             floor_library,
@@ -124,7 +128,10 @@ impl Table {
             with_redis(rate_values),
             with_redis(p50),
             with_redis(p99),
-            with_redis(processor.filter(|_| is_known)),
+            with_redis(processor("processor time, dkc / redis", Redis)),
+            self.ratio("rate, dkc / other", Dkc, &[Other], |s| s.per_second),
+            self.ratio("p99, dkc / other", Dkc, &[Other], |s| s.p99),
+            processor("processor time, dkc / other", Other),
         ];
         ratios.into_iter().flatten().collect()
     }
