@@ -28,7 +28,7 @@
 //! page.
 
 use super::pool::{Block, Pool};
-use super::prefetch::prefetch;
+use super::prefetch::{CACHE_LINE_BYTES, prefetch};
 use crate::types::limits::{BLOCK_BYTES, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
 
 const MEMBER: u8 = 0x80;
@@ -185,7 +185,7 @@ impl Arena {
     }
 
     /// The table entry at an offset that [`Arena::push`], [`Arena::widen`] or [`Arena::offsets`] returned.
-    #[inline]
+    #[inline(always)]
     pub(super) fn entry(&self, offset: u16) -> TableEntry<'_> {
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
@@ -383,7 +383,10 @@ impl Arena {
             // Capacity grows by a quarter, not by doubling, because the number of blocks is limited.
             self.blocks.reserve_exact(1 + self.blocks.len() / 4);
         }
-        self.blocks.push(pool.take());
+        let block = pool.take();
+        // Splits and restores fill the whole block at once.
+        block.chunks(CACHE_LINE_BYTES).for_each(|line| prefetch(line.as_ptr().addr()));
+        self.blocks.push(block);
         self.fill = 0;
         Some(())
     }

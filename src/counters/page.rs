@@ -16,7 +16,7 @@ use super::arena::{AddResult, Arena, Offsets, TableEntry};
 use super::hashing::{Bits, Hashing};
 use super::index_memory::IndexMemory;
 use super::pool::Pool;
-use super::prefetch::prefetch;
+use super::prefetch::{CACHE_LINE_BYTES, prefetch};
 use crate::types::ids::Index;
 
 /// What the pages of a table share.
@@ -29,9 +29,6 @@ pub(super) struct TableContext {
 
 /// The search for a hash looks at the tags of so many buckets at once.
 const GROUP_BUCKETS: usize = 16;
-
-/// Size of a cache line.
-const CACHE_LINE_BYTES: usize = 64;
 
 /// How many keys of a page may collide in the index. With more than that, the keys were chosen by an attacker.
 const COLLISIONS_MAX: usize = 64;
@@ -206,7 +203,7 @@ impl Page {
     }
 
     /// Adds a table entry to the index.
-    #[inline]
+    #[inline(always)]
     fn add_to_index(&mut self, shared: &TableContext, index_hash: u64, offset: u16) {
         let (arena, in_subtable) = (&self.arena, self.subtable.is_some());
         let hasher = |&offset: &u16| shared.hashing.bits(in_subtable, arena.entry(offset).key).index;

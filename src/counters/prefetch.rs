@@ -4,6 +4,9 @@
 //! window, and few of them overlap. With prefetch instructions increments in a table of a million keys take half as
 //! long (`cargo bench --bench counters -- table`).
 
+/// Size of a cache line.
+pub(super) const CACHE_LINE_BYTES: usize = 64;
+
 /// Prefetches the cache line at an address. Any address is allowed: the result is never more than a hint.
 #[inline]
 pub(super) fn prefetch(address: usize) {

@@ -131,17 +131,17 @@ impl Top {
 pub(super) struct Boundary {
     /// `i64::MIN` for minus infinity, so that no count is below it.
     count: i64,
-    /// [`first_bytes`] of the key, or the maximum for minus infinity. Among equal counts, a key with greater first
-    /// bytes is below the boundary.
-    first_bytes: u64,
+    /// [`prefix`] of the key, or the maximum for minus infinity. Among equal counts, a key with a greater prefix is
+    /// below the boundary.
+    prefix: u128,
     key: Option<Box<[u8]>>,
 }
 
 impl Boundary {
-    const MINUS_INFINITY: Boundary = Boundary { count: i64::MIN, first_bytes: u64::MAX, key: None };
+    const MINUS_INFINITY: Boundary = Boundary { count: i64::MIN, prefix: u128::MAX, key: None };
 
     pub(super) fn new(count: i64, key: &[u8]) -> Boundary {
-        Boundary { count, first_bytes: first_bytes(key), key: Some(key.into()) }
+        Boundary { count, prefix: prefix(key), key: Some(key.into()) }
     }
 
     /// Whether the boundary is above the pair.
@@ -261,7 +261,7 @@ impl CandidateSet {
     /// does.
     #[inline]
     pub(super) fn may_admit(&self, count: i64, key: &[u8]) -> bool {
-        count > self.admission.count || count == self.admission.count && first_bytes(key) <= self.admission.first_bytes
+        count > self.admission.count || count == self.admission.count && prefix(key) <= self.admission.prefix
     }
 
     /// Whether a member whose count rises from `old` to `new` may enter the head or change the last answer. This is the
@@ -535,10 +535,9 @@ impl CandidateSet {
     fn visit_page(&mut self, table: &mut Table) {
         let Some(cursor) = self.rebuild else { return };
         // A compaction may raise the boundary during the loop, so each key is checked again before it is admitted.
-        let boundary = self.admission.count;
         let visited = table.entries_at(cursor);
         let found: Vec<EntryRef> = visited
-            .filter(|(_, entry)| entry.count >= boundary && !entry.member)
+            .filter(|(_, entry)| self.may_admit(entry.count, entry.key) && !entry.member)
             .map(|(entry_ref, _)| entry_ref)
             .collect();
         for entry_ref in found {
@@ -660,6 +659,12 @@ pub(super) fn first_bytes(key: &[u8]) -> u64 {
         Some(first) => u64::from_be_bytes(*first),
         None => key.iter().rev().fold(0, |number, &byte| number >> 8 | u64::from(byte) << 56),
     }
+}
+
+/// Like [`first_bytes`], for 16 bytes: keys often share the first eight.
+#[inline]
+fn prefix(key: &[u8]) -> u128 {
+    u128::from(first_bytes(key)) << 64 | u128::from(first_bytes(key.get(8..).unwrap_or_default()))
 }
 
 /// Looks up members in the table. The result is in no particular order.

@@ -386,7 +386,7 @@ pub const SCAN_REPLACED_MICROS_MIN: u64 = 2_000_000;
 pub const ARCHIVE_BYTES_MAX: usize = 8 << 20;
 /// Size of the sessions or names in one archive of a checkpoint, bytes, give or take one record.
 pub const ARCHIVE_PIECE_BYTES: usize = 1 << 20;
-/// Size of one write to a checkpoint's file, bytes.
+/// Usual size of a write to a checkpoint's file, bytes.
 pub const CHECKPOINT_WRITE_BYTES: usize = 256 << 10;
 /// How many bytes of a checkpoint are read at a time.
 pub const CHECKPOINT_READ_BYTES: usize = 1 << 20;

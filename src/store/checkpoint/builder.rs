@@ -23,6 +23,9 @@ use crate::types::limits::{ARCHIVE_PIECE_BYTES, CHECKPOINT_WRITE_BYTES, WAL_BLOC
 use crate::types::namespace::Periods;
 use crate::wal::{AlignedBuffer, CheckpointRef};
 
+/// A write has at most so many times [`CHECKPOINT_WRITE_BYTES`].
+const WRITE_UNITS_MAX: usize = 4;
+
 /// A checkpoint that is being written.
 pub struct CheckpointBuilder {
     number: CheckpointNumber,
@@ -326,7 +329,9 @@ impl CheckpointBuilder {
         if self.file.is_empty() || (self.file.len() < CHECKPOINT_WRITE_BYTES && !self.is_whole()) {
             return None;
         }
-        let bytes = self.file.len().min(CHECKPOINT_WRITE_BYTES);
+        // A busy store starts one write in each of its long turns, so a write takes all that has piled up.
+        let units = (self.file.len() / CHECKPOINT_WRITE_BYTES).clamp(1, WRITE_UNITS_MAX);
+        let bytes = self.file.len().min(units * CHECKPOINT_WRITE_BYTES);
         let mut buffer = spare.take().unwrap_or_else(|| AlignedBuffer::zeroed(0));
         buffer.resize_zeroed(0);
         buffer.resize_zeroed(bytes.next_multiple_of(WAL_BLOCK_BYTES));
