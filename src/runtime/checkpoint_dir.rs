@@ -4,12 +4,12 @@
 //! files.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 
 use super::durable_directory::create_directory;
+use super::read_ahead::ReadAhead;
 use super::segment_dir::{LogDirectory, disk_error};
 use crate::store::checkpoint::{CheckpointDir, StoreDir};
 use crate::types::ids::StoreId;
@@ -22,7 +22,7 @@ pub struct CheckpointDirectory {
     handle: File,
     direct_flag: OFlags,
     /// The file that was read last, kept open because each is read from start to end.
-    reading: Option<(CheckpointFile, File)>,
+    reading: Option<(CheckpointFile, ReadAhead)>,
 }
 
 /// The log and the checkpoints of one store.
@@ -107,15 +107,16 @@ impl CheckpointDir for CheckpointDirectory {
 
     fn read(&mut self, file: CheckpointFile, offset: u64, into: &mut AlignedBuffer) -> Result<(), DiskError> {
         let name = file.name();
-        let open = match self.reading.take() {
+        let mut open = match self.reading.take() {
             Some((before, open)) if before == file => open,
             _ => {
                 let flags = OFlags::RDONLY | self.direct_flag | OFlags::CLOEXEC | OFlags::NOFOLLOW;
                 let opened = rustix::fs::openat(&self.handle, &name, flags, Mode::empty());
-                File::from(opened.map_err(|errno| disk_error(format_args!("open {name}"), &errno.into()))?)
+                let opened = opened.map_err(std::io::Error::from).and_then(|file| ReadAhead::new(file.into()));
+                opened.map_err(|e| disk_error(format_args!("open {name}"), &e))?
             }
         };
-        open.read_exact_at(into, offset)
+        open.read(offset, into)
             .map_err(|e| disk_error(format_args!("read {} bytes at {offset} of {name}", into.len()), &e))?;
         self.reading = Some((file, open));
         Ok(())
