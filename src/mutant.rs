@@ -418,6 +418,24 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "late-copies-forget-names",
         what: "a late copy of a request to forget a name ends a later run, and its input counts twice",
     },
+    Mutant {
+        name: "invitations-used-again",
+        what: "an invitation admits a second node, such as the first one without its disk",
+    },
+    Mutant {
+        name: "copies-run-beside-the-original",
+        what: "a copy of a running store is accepted, so that two vote as one",
+    },
+    Mutant { name: "unknown-taken-for-removed", what: "a node that has just joined is told that it was removed" },
+    Mutant { name: "removed-nodes-admitted", what: "a node that was removed can connect again" },
+    Mutant { name: "removals-taken-back", what: "an older cluster state brings a removed node back" },
+    Mutant { name: "targets-never-given-up", what: "a shard waits for ever for a new replica on a dead node" },
+    Mutant { name: "meta-shard-stays-small", what: "the meta shard has three voters although there are five nodes" },
+    Mutant {
+        name: "silence-from-before-leading",
+        what: "a new controller counts silence since the start of its process",
+    },
+    Mutant { name: "own-pause-taken-for-silence", what: "a controller that was paused takes all other nodes for dead" },
     Mutant { name: "any-operator-key", what: "the cluster can be changed with any key" },
     Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {

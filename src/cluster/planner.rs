@@ -29,6 +29,7 @@ use std::collections::BTreeMap;
 
 use super::ClusterMap;
 use super::state::ClusterState;
+use crate::mutant::mutant;
 use crate::types::cluster::{NodeState, ShardLoad};
 use crate::types::ids::{NodeId, NodeNumber, ShardId};
 use crate::types::limits::DEAD_AFTER_MICROS_MIN;
@@ -169,7 +170,11 @@ impl Layout {
 /// How many replicas the meta shard should have, if other shards have `copies`, on so many nodes.
 #[must_use]
 pub(super) fn meta_copies(copies: usize, nodes: usize) -> usize {
-    if copies >= 3 && nodes >= META_COPIES { copies.max(META_COPIES) } else { copies }
+    if copies >= 3 && nodes >= META_COPIES && !mutant!("meta-shard-stays-small") {
+        copies.max(META_COPIES)
+    } else {
+        copies
+    }
 }
 
 #[cfg(test)]

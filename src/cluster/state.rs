@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::namespaces::Namespaces;
+use crate::mutant::mutant;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, Revision, ShardId, StoreId};
 use crate::types::limits::{
@@ -347,7 +348,9 @@ impl ClusterState {
             let is_removed = node.state == NodeState::Removed;
             return if is_removed { Err(ChangeError::Removed(number)) } else { Ok((number, false)) };
         }
-        if let Some((number, _)) = self.nodes().find(|(_, node)| node.invitation == invitation && invitation != 0) {
+        if let Some((number, _)) = self.nodes().find(|(_, node)| node.invitation == invitation && invitation != 0)
+            && !mutant!("invitations-used-again")
+        {
             return Err(ChangeError::InvitationUsed(number));
         }
         check_description(description).map_err(ChangeError::BadDescription)?;

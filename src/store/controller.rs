@@ -23,6 +23,7 @@ use super::replica::Replica;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_SILENT_MICROS_MAX, Observed, forecast, plan};
 use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
+use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::types::clock::WallClock;
 use crate::types::cluster::{
@@ -118,6 +119,15 @@ pub(super) struct Controller {
 }
 
 impl Controller {
+    /// Begins anew in another term, and after its process stood still.
+    fn begin_run(&mut self, now: Micros, term: Term, poll_micros: u64) {
+        let stood_still = since(now, self.ran_at) > STOOD_STILL_POLLS * poll_micros;
+        if self.term != term || (stood_still && !mutant!("own-pause-taken-for-silence")) {
+            *self = Controller { poll_micros, term, since: now, ..Controller::default() };
+        }
+        self.ran_at = now;
+    }
+
     /// When a node has reported last.
     fn heard(&self, node: NodeId) -> Option<Micros> {
         let of_node = StoreLocation { node, store: StoreId(0) }..=StoreLocation { node, store: StoreId(u16::MAX) };
@@ -129,6 +139,7 @@ impl Controller {
         let reported = |(at, silent): &(Micros, u64)| silent.saturating_add(since(now, *at));
         match self.heard(node) {
             Some(at) => since(now, at),
+            None if mutant!("silence-from-before-leading") => now.0,
             None => self.unanswered.get(&node).map_or(0, reported).max(since(now, self.since)),
         }
     }
@@ -360,10 +371,7 @@ impl Store {
         }
         let (position, now, poll_micros) = (0, self.now, self.config.controller_poll_micros);
         let term = self.replicas[position].group.term();
-        if self.controller.term != term || since(now, self.controller.ran_at) > STOOD_STILL_POLLS * poll_micros {
-            self.controller = Controller { poll_micros, term, since: now, ..Controller::default() };
-        }
-        self.controller.ran_at = now;
+        self.controller.begin_run(now, term, poll_micros);
         self.write_nodes(position);
         let state = self.replicas[position].machine.cluster().expect("the meta shard has a cluster state");
         if state.is_empty() {
@@ -708,5 +716,23 @@ mod tests {
         assert_eq!([2, 4, 9].map(is_needed), [true, false, false]);
         let (state, controller) = begin(report([0; 4]));
         assert_eq!(controller.why_needed(NOW, &state, NodeNumber(2)), None);
+    }
+
+    #[test]
+    fn silence_counts_only_while_the_controller_listens() {
+        let mut controller = Controller::default();
+        let mut silent_at = |micros, term| {
+            controller.begin_run(NOW.plus(micros), Term(term), SECOND);
+            controller.silent_micros(NOW.plus(micros), NodeId(2))
+        };
+        assert_eq!([silent_at(0, 1), silent_at(SECOND, 1)], [0, SECOND]);
+        assert_eq!(silent_at(2 * SECOND, 3), 0, "it leads again");
+        assert_eq!(silent_at(720 * SECOND, 3), 0, "it was paused");
+    }
+
+    #[test]
+    fn silence_that_nobody_listened_to_is_noticed() {
+        crate::mutant::assert_caught("silence-from-before-leading", silence_counts_only_while_the_controller_listens);
+        crate::mutant::assert_caught("own-pause-taken-for-silence", silence_counts_only_while_the_controller_listens);
     }
 }

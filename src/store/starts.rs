@@ -148,7 +148,7 @@ impl KnownStarts {
         answers: impl FnOnce(Start) -> bool,
     ) -> Option<Start> {
         let known = self.last_start(location);
-        if known.id != start.id && known.number > 0 && answers(known) {
+        if known.id != start.id && known.number > 0 && answers(known) && !mutant!("copies-run-beside-the-original") {
             return None;
         }
         if mutant!("starts-remembered-at-once") {

@@ -13,6 +13,9 @@ impl Layout {
     /// without them stays where it is, and the next plan decides anew. So does one that cannot go on because a voter is
     /// down.
     pub(super) fn give_up_targets(&mut self) {
+        if mutant!("targets-never-given-up") {
+            return;
+        }
         for Stuck { shard, mut voters, lost } in std::mem::take(&mut self.stuck) {
             let mut replicas = self.shards[shard].replicas.clone();
             let is_active = |voter: &ReplicaEntry| self.node_of(voter.store).state == NodeState::Active;

@@ -396,6 +396,8 @@ fn random_clusters_keep_all_rules_and_come_to_rest() {
 
 #[test]
 fn each_rule_is_checked() {
+    assert_caught("targets-never-given-up", a_target_that_dies_is_given_up);
+    assert_caught("meta-shard-stays-small", copies_change_in_steps_that_never_need_two_of_two);
     assert_caught("removed-without-reports", a_node_is_not_removed_before_all_shards_have_reported);
     assert_caught("replaced-whatever-is-silent", replicas_are_not_created_anew_when_the_network_may_have_failed);
     for name in [

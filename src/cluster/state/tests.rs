@@ -153,3 +153,8 @@ fn states_and_commands_round_trip_and_truncated_ones_are_refused() {
         assert!((0..bytes.len()).all(|len| ClusterCommand::decode(&bytes[..len]).is_err()));
     }
 }
+
+#[test]
+fn a_second_use_of_an_invitation_is_noticed() {
+    crate::mutant::assert_caught("invitations-used-again", an_invitation_admits_one_node_however_often_it_asks);
+}

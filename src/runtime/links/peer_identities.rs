@@ -15,6 +15,7 @@ use std::sync::mpsc::{Sender, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::cluster::state::ClusterState;
+use crate::mutant::mutant;
 use crate::runtime::lifecycle::ServerEvent;
 use crate::store::starts::{KnownStarts, Start};
 use crate::types::cluster::NodeState;
@@ -68,7 +69,7 @@ impl PeerIdentities {
     /// The nodes of the cluster have changed. All stores of this node may say so, in any order.
     pub fn learn_nodes(&self, nodes: &Arc<ClusterState>) {
         let mut known = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        if nodes.nodes_revision() > known.nodes_revision() {
+        if nodes.nodes_revision() > known.nodes_revision() || mutant!("removals-taken-back") {
             *known = Arc::clone(nodes);
         }
     }
@@ -127,7 +128,7 @@ impl PeerIdentities {
     pub(super) fn check_identity(&self, node: NodeId, incarnation: u64, events: &Sender<ServerEvent>) -> IdentityCheck {
         let nodes = self.nodes();
         let record = nodes.find(node).map(|(_, record)| record);
-        if record.is_some_and(|record| record.state == NodeState::Removed) {
+        if record.is_some_and(|record| record.state == NodeState::Removed) && !mutant!("removed-nodes-admitted") {
             return IdentityCheck::Removed;
         }
         let listed = record.map(|record| record.description.incarnation).filter(|known| *known != 0);
@@ -144,6 +145,7 @@ impl PeerIdentities {
                 IdentityCheck::New
             }
             None if listed.is_some() => IdentityCheck::Known,
+            None if mutant!("unknown-taken-for-removed") => IdentityCheck::Removed,
             None => IdentityCheck::Unknown,
         }
     }
@@ -211,5 +213,18 @@ mod tests {
         identities.learn_nodes(&Arc::new(nodes));
         identities.learn_nodes(&before);
         assert_eq!([check(4, 8), check(4, 9)], [IdentityCheck::Removed; 2], "for ever");
+    }
+
+    #[test]
+    fn wrong_answers_about_removals_are_noticed() {
+        crate::mutant::assert_caught(
+            "unknown-taken-for-removed",
+            the_cluster_state_says_who_has_joined_and_who_was_removed,
+        );
+        crate::mutant::assert_caught(
+            "removed-nodes-admitted",
+            the_cluster_state_says_who_has_joined_and_who_was_removed,
+        );
+        crate::mutant::assert_caught("removals-taken-back", the_cluster_state_says_who_has_joined_and_who_was_removed);
     }
 }

@@ -281,3 +281,8 @@ fn the_start_history_is_bounded() {
     assert_eq!(StartHistory::of([first, first]), None);
     assert_eq!(StartHistory::of([Start { number: u64::MAX, ..first }, first]), None);
 }
+
+#[test]
+fn a_copy_that_does_not_wait_is_noticed() {
+    assert_caught("copies-run-beside-the-original", a_copy_waits_while_the_original_answers);
+}
