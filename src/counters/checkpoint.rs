@@ -16,6 +16,7 @@ use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
 use super::{CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, PageView};
 use crate::archive::SlicePiece;
+use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash};
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
@@ -101,7 +102,7 @@ impl Counters {
     /// All entries that a checkpoint spans have been replayed.
     pub fn end_replay(&mut self) {
         let lowest = self.recent.lowest();
-        if let Some(recent) = self.recent_at_end.take() {
+        if let Some(recent) = self.recent_at_end.take().filter(|_| !mutant!("slices-at-the-end-ignored")) {
             self.recent = recent;
         }
         self.recent.resume(lowest);
@@ -172,8 +173,8 @@ impl CountersRestore {
     pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
         let table = self.pages.finish()?;
         let candidates = CandidateSet::for_restored_table(self.setup.candidates, self.setup.top_slice_members);
-        let recent = Recent::paused(self.setup.candidates, self.lowest);
-        let at_end = Recent::of_pieces(self.setup.candidates, &self.slices)?;
+        let recent = Recent::paused(self.setup.recent_members, self.lowest);
+        let at_end = Recent::of_pieces(self.setup.recent_members, &self.slices)?;
         let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
         Ok((Counters { table, candidates, scans: Vec::new(), recent, recent_at_end }, self.applied))
     }

@@ -9,6 +9,7 @@ use super::reply_builder::Refusals;
 use super::{ConnectionId, Gateway, ReplyBuilder};
 use crate::cluster::codec::Encode;
 use crate::cluster::namespaces::Namespaces;
+use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
@@ -66,6 +67,11 @@ pub(super) struct KnownNamespaces {
 }
 
 impl KnownNamespaces {
+    /// Whether the cluster has ever had one.
+    pub(super) fn were_used(&self) -> bool {
+        self.all.last() != NamespaceId::DEFAULT
+    }
+
     pub(super) fn learn(&mut self, all: &Namespaces) {
         if all.revision() > self.all.revision() {
             self.by_name = all.all().iter().map(|namespace| (namespace.name.clone(), namespace.id)).collect();
@@ -82,7 +88,7 @@ impl Gateway {
     }
 
     /// The counters of a scope in each shard, and the bounds of their counts.
-    fn part_scope(&self, scope: Scope) -> Result<(PartScope, Bounds), ErrorCode> {
+    fn part_scope(&self, scope: Scope, may_be_retry: bool) -> Result<(PartScope, Bounds), ErrorCode> {
         if scope.namespace == PartScope::DEFAULT.namespace {
             return Ok((PartScope::DEFAULT, Bounds::NONE));
         }
@@ -96,9 +102,14 @@ impl Gateway {
             None => 0,
             Some(periods) => {
                 let present = periods.number(self.unix_time());
-                let period = scope.at.map_or(present, |at| periods.number(at));
+                let at = scope.at.filter(|_| !mutant!("every-period-is-the-present"));
+                let period = at.map_or(present, |at| periods.number(at));
                 if period > present || present - period > periods.kept.into() {
-                    return Err(ErrorCode::NoPeriod);
+                    // Only the shards know whether an earlier copy was counted.
+                    let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period };
+                    return may_be_retry
+                        .then_some((scope.for_retries_only(), namespace.bounds))
+                        .ok_or(ErrorCode::NoPeriod);
                 }
                 period
             }
@@ -121,7 +132,8 @@ impl Gateway {
     /// # Errors
     /// They do not exist, or do not have what the request asks for.
     pub(super) fn counters_of(&self, request: &Request<'_>) -> Result<(PartScope, Bounds), (ErrorCode, &'static str)> {
-        let (scope, bounds) = self.part_scope(request.scope()).map_err(|code| (code, code.advice()))?;
+        let may_be_retry = matches!(request, Request::Increment(increment) if increment.stamp.is_some());
+        let (scope, bounds) = self.part_scope(request.scope(), may_be_retry).map_err(|code| (code, code.advice()))?;
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
             let text =
                 "the counts of this namespace begin anew after each period, so it has no windows; read its periods";

@@ -1,6 +1,7 @@
 //! Splits the keys of a request by shard.
 
 use crate::cluster::ClusterMap;
+use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, NamespaceId};
 use crate::types::limits::SHARDS_MAX;
 use crate::wire::client::Keys;
@@ -32,6 +33,7 @@ impl Split {
             self.parts.push((0, keys.len() as u32));
             return;
         }
+        let namespace = if mutant!("namespaces-share-a-seed") { NamespaceId::DEFAULT } else { namespace };
         let seed = namespace.routing_seed(map.routing_seed);
         // In a loop of their own the hashes of several keys are computed at the same time.
         self.part_of.extend(keys.iter().map(|key| map.position_of(KeyHash::of(seed, key)) as u16));

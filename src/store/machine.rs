@@ -19,7 +19,7 @@ use crate::cluster::ClusterMap;
 use crate::cluster::codec::{DecodeError, Encode};
 use crate::cluster::state::{ChangeError, ClusterCommand, ClusterState};
 use crate::counters::checkpoint::AppliedUpTo;
-use crate::counters::{self, Counters, CountersConfig, HashSecret, Increment, IncrementOutcome, Pool};
+use crate::counters::{Counters, CountersConfig, HashSecret, Increment, IncrementOutcome, Pool};
 use crate::mutant::mutant;
 use crate::raft::Entry;
 use crate::sessions::registry::{Registered, SessionRegistry};
@@ -178,12 +178,11 @@ impl StateMachine {
         page_keys_max: usize,
         pool: &Pool,
     ) -> CountersConfig {
-        let candidates = counters::candidates_per_shard(map.shards.len());
         CountersConfig {
             secret,
             page_keys_max,
             pool: pool.clone(),
-            ..CountersConfig::new(first..=last, map.routing_seed, candidates)
+            ..CountersConfig::of_shard(first..=last, map.routing_seed, map.shards.len())
         }
     }
 
@@ -410,7 +409,7 @@ impl CountingShard {
     }
 
     /// Whether a request of a session has been applied.
-    fn was_applied(&self, stamped: Option<&Stamped<'_>>) -> bool {
+    pub(super) fn was_applied(&self, stamped: Option<&Stamped<'_>>) -> bool {
         stamped.is_some_and(|one| self.windows.applied(one.stamp.session, one.stamp.sequence).is_some())
     }
 
@@ -424,6 +423,12 @@ impl CountingShard {
         batch: &mut Batch<'_>,
         outcomes: &mut Vec<IncrementOutcome>,
     ) -> Result<(), ApplyError> {
+        let scope = match scope.periods.zip(batch.time) {
+            Some((periods, time)) if mutant!("periods-by-the-leaders-clock") => {
+                PartScope { period: periods.number(time), ..scope }
+            }
+            _ => scope,
+        };
         let seed = scope.namespace.routing_seed(routing_seed);
         let NamespaceTable { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
         let count = count as usize;
