@@ -451,7 +451,7 @@ impl State {
         let sum = self.counts.values().map(|count| i128::from(*count)).sum();
         let totals = Some(Totals { keys: self.counts.len() as u64, sum });
         let counts = all.iter().map(|(_, count)| *count).collect();
-        TopKReply { parts, keys, counts, age_micros: 0, totals, window: None }
+        TopKReply { parts, keys, counts, age_micros: 0, totals, window: None, period: None }
     }
 
     /// A piece of a scan. There is one scan at a time.
@@ -613,6 +613,7 @@ fn found(counts: &[Option<i64>], part: Part) -> GetReply {
         found: counts.iter().map(|count| u8::from(count.is_some())).collect(),
         counts: counts.iter().map(|count| count.unwrap_or(0)).collect(),
         age_micros: 0,
+        period: None,
     }
 }
 

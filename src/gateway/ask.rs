@@ -138,6 +138,7 @@ impl Gateway {
             counts: vec![0; keys.len()],
             found: vec![0; keys.len()],
             age_micros: 0,
+            period: scope.period_start(),
         };
         (ReplyBuilder::Get { reply, refused: Refusals::default() }, parts)
     }

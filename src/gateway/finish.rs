@@ -9,7 +9,7 @@ use crate::sessions::registry::Registered;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NameVersion};
 use crate::types::session::{Credentials, InputProgress, Opened};
-use crate::wire::client::{Encoder, ScanReply, Status};
+use crate::wire::client::{Encoder, ScanReply, Status, TopKReply};
 
 impl Gateway {
     /// The session registry has done what was asked.
@@ -61,8 +61,9 @@ impl Gateway {
             ReplyBuilder::Get { reply, .. } => {
                 self.reply(connection, false, |encoder, out| encoder.get_reply(out, id, &reply));
             }
-            ReplyBuilder::TopK { tops, .. } => {
-                let reply = tops.merge();
+            ReplyBuilder::TopK { tops, question, .. } => {
+                let (scope, _) = question.scope_and_read();
+                let reply = TopKReply { period: scope.period_start(), ..tops.merge() };
                 self.reply(connection, false, |encoder, out| encoder.top_k_reply(out, id, &reply));
             }
             ReplyBuilder::Register { closes, registered: Some(registered), .. } => {

@@ -1,6 +1,7 @@
 //! Tests of a gateway alone: splitting requests, merging answers, limits and timeouts.
 
 mod operators;
+mod periods;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -94,6 +94,12 @@ impl PartScope {
     /// The counters that every shard has.
     pub const DEFAULT: PartScope = PartScope { namespace: NamespaceId::DEFAULT, periods: None, period: 0 };
 
+    /// When its period begins, if the namespace has periods.
+    #[must_use]
+    pub fn period_start(self) -> Option<UnixSeconds> {
+        self.periods.map(|periods| periods.start(self.period))
+    }
+
     /// Whether it is the default namespace.
     #[must_use]
     pub fn is_default(self) -> bool {

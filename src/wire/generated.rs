@@ -4223,6 +4223,7 @@ impl<'a> GetReply<'a> {
   pub const VT_COUNTS: ::flatbuffers::VOffsetT = 8;
   pub const VT_FOUND: ::flatbuffers::VOffsetT = 10;
   pub const VT_AGE_MICROS: ::flatbuffers::VOffsetT = 12;
+  pub const VT_PERIOD: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4234,6 +4235,7 @@ impl<'a> GetReply<'a> {
     args: &'args GetReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<GetReply<'bldr>> {
     let mut builder = GetReplyBuilder::new(_fbb);
+    builder.add_period(args.period);
     builder.add_age_micros(args.age_micros);
     if let Some(x) = args.found { builder.add_found(x); }
     if let Some(x) = args.counts { builder.add_counts(x); }
@@ -4284,6 +4286,14 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(GetReply::VT_AGE_MICROS, Some(0)).unwrap()}
   }
+  /// When the period that was read began, in seconds since 1970. 0 without periods, and from an older server.
+  #[inline]
+  pub fn period(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(GetReply::VT_PERIOD, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GetReply<'_> {
@@ -4297,6 +4307,7 @@ impl ::flatbuffers::Verifiable for GetReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("found", Self::VT_FOUND, true)?
      .visit_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
+     .visit_field::<u64>("period", Self::VT_PERIOD, false)?
      .finish();
     Ok(())
   }
@@ -4307,6 +4318,7 @@ pub struct GetReplyArgs<'a> {
     pub counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
     pub found: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub age_micros: u64,
+    pub period: u64,
 }
 impl<'a> Default for GetReplyArgs<'a> {
   #[inline]
@@ -4317,6 +4329,7 @@ impl<'a> Default for GetReplyArgs<'a> {
       counts: None, // required field
       found: None, // required field
       age_micros: 0,
+      period: 0,
     }
   }
 }
@@ -4347,6 +4360,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GetReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(GetReply::VT_AGE_MICROS, age_micros, 0);
   }
   #[inline]
+  pub fn add_period(&mut self, period: u64) {
+    self.fbb_.push_slot::<u64>(GetReply::VT_PERIOD, period, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GetReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GetReplyBuilder {
@@ -4372,6 +4389,7 @@ impl ::core::fmt::Debug for GetReply<'_> {
       ds.field("counts", &self.counts());
       ds.field("found", &self.found());
       ds.field("age_micros", &self.age_micros());
+      ds.field("period", &self.period());
       ds.finish()
   }
 }
@@ -4551,6 +4569,7 @@ impl<'a> TopKReply<'a> {
   pub const VT_ERRORS: ::flatbuffers::VOffsetT = 16;
   pub const VT_UNLISTED_MAX: ::flatbuffers::VOffsetT = 18;
   pub const VT_SINCE: ::flatbuffers::VOffsetT = 20;
+  pub const VT_PERIOD: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4562,6 +4581,7 @@ impl<'a> TopKReply<'a> {
     args: &'args TopKReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<TopKReply<'bldr>> {
     let mut builder = TopKReplyBuilder::new(_fbb);
+    builder.add_period(args.period);
     builder.add_since(args.since);
     builder.add_unlisted_max(args.unlisted_max);
     builder.add_age_micros(args.age_micros);
@@ -4647,6 +4667,14 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKReply::VT_SINCE, Some(0)).unwrap()}
   }
+  /// As in GetReply.
+  #[inline]
+  pub fn period(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TopKReply::VT_PERIOD, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopKReply<'_> {
@@ -4664,6 +4692,7 @@ impl ::flatbuffers::Verifiable for TopKReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("errors", Self::VT_ERRORS, false)?
      .visit_field::<u64>("unlisted_max", Self::VT_UNLISTED_MAX, false)?
      .visit_field::<u64>("since", Self::VT_SINCE, false)?
+     .visit_field::<u64>("period", Self::VT_PERIOD, false)?
      .finish();
     Ok(())
   }
@@ -4678,6 +4707,7 @@ pub struct TopKReplyArgs<'a> {
     pub errors: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub unlisted_max: u64,
     pub since: u64,
+    pub period: u64,
 }
 impl<'a> Default for TopKReplyArgs<'a> {
   #[inline]
@@ -4692,6 +4722,7 @@ impl<'a> Default for TopKReplyArgs<'a> {
       errors: None,
       unlisted_max: 0,
       since: 0,
+      period: 0,
     }
   }
 }
@@ -4738,6 +4769,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopKReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(TopKReply::VT_SINCE, since, 0);
   }
   #[inline]
+  pub fn add_period(&mut self, period: u64) {
+    self.fbb_.push_slot::<u64>(TopKReply::VT_PERIOD, period, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopKReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopKReplyBuilder {
@@ -4768,6 +4803,7 @@ impl ::core::fmt::Debug for TopKReply<'_> {
       ds.field("errors", &self.errors());
       ds.field("unlisted_max", &self.unlisted_max());
       ds.field("since", &self.since());
+      ds.field("period", &self.period());
       ds.finish()
   }
 }

@@ -341,6 +341,7 @@ impl Encoder {
             counts: Some(self.builder.create_vector(&reply.counts)),
             found: Some(create_bytes(&mut self.builder, &reply.found)),
             age_micros: reply.age_micros,
+            period: reply.period.unwrap_or_default().0,
         };
         let root = fb::GetReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::GetReply, request_id, root);
@@ -356,6 +357,7 @@ impl Encoder {
             key_ends: Some(self.builder.create_vector(&reply.keys.ends)),
             counts: Some(self.builder.create_vector(&reply.counts)),
             age_micros: reply.age_micros,
+            period: reply.period.unwrap_or_default().0,
             totals: totals.as_ref(),
             errors: window.map(|window| self.builder.create_vector(&window.errors)),
             unlisted_max: window.map_or(0, |window| window.unlisted_max),

@@ -147,6 +147,8 @@ pub struct GetReply {
     /// For local reads: how old the state may be that was read. This is the longest time since any of the replicas had
     /// applied everything that was committed; `u64::MAX` if one cannot tell. For linearizable reads: 0.
     pub age_micros: u64,
+    /// When the period that was read began. `None` without periods, and from an older server.
+    pub period: Option<UnixSeconds>,
 }
 
 impl GetReply {
@@ -173,6 +175,8 @@ pub struct TopKReply {
     pub totals: Option<Totals>,
     /// If the answer is about a window of time: the counts are then by how much the keys rose.
     pub window: Option<TopWindow>,
+    /// As in [`GetReply`].
+    pub period: Option<UnixSeconds>,
 }
 
 /// Answers the takeover of a named session: its earlier holders are refused from now on.
@@ -448,7 +452,11 @@ fn decode_get(table: fb::GetReply<'_>) -> Result<GetReply, PayloadError> {
         return Err(PayloadError::malformed("an element of `found` is neither 0 nor 1"));
     }
     let (counts, found, age_micros) = (integers(table.counts()), found.to_vec(), table.age_micros());
-    Ok(GetReply { parts, order, counts, found, age_micros })
+    Ok(GetReply { parts, order, counts, found, age_micros, period: period(table.period()) })
+}
+
+fn period(start: u64) -> Option<UnixSeconds> {
+    (start > 0).then_some(UnixSeconds(start))
 }
 
 fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
@@ -465,7 +473,8 @@ fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
             Some(TopWindow { since, errors: errors.iter().collect(), unlisted_max })
         }
     };
-    Ok(TopKReply { parts, keys, counts: integers(table.counts()), age_micros: table.age_micros(), totals, window })
+    let (age_micros, period) = (table.age_micros(), period(table.period()));
+    Ok(TopKReply { parts, keys, counts: integers(table.counts()), age_micros, totals, window, period })
 }
 
 fn decode_scan(table: fb::ScanReply<'_>) -> Result<ScanReply, PayloadError> {

@@ -199,6 +199,7 @@ fn the_largest_messages_pass() {
         age_micros: 3,
         totals: Some(Totals { keys: u64::MAX, sum: i128::MIN }),
         window: None,
+        period: None,
     };
     assert_eq!(reply_of(|encoder, out| encoder.top_k_reply(out, 77, &top)), Ok(Reply::TopK(top)));
 
@@ -494,7 +495,14 @@ fn replies_with_inconsistent_columns_are_refused() {
         assert!(decoded(&bad).is_err(), "{bad:?}");
     }
 
-    let good = GetReply { parts: vec![part(2)], order: vec![], counts: vec![5, 0], found: vec![1, 0], age_micros: 0 };
+    let good = GetReply {
+        parts: vec![part(2)],
+        order: vec![],
+        counts: vec![5, 0],
+        found: vec![1, 0],
+        age_micros: 0,
+        period: None,
+    };
     let decoded = |reply: &GetReply| reply_of(|encoder, out| encoder.get_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::Get(good.clone())));
     for bad in [
@@ -512,6 +520,7 @@ fn replies_with_inconsistent_columns_are_refused() {
         age_micros: 9,
         totals: Some(Totals { keys: 2, sum: -1 }),
         window: Some(TopWindow { since: UnixSeconds(5), errors: vec![0, 3], unlisted_max: 1 }),
+        period: None,
     };
     let decoded = |reply: &TopKReply| reply_of(|encoder, out| encoder.top_k_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::TopK(good.clone())));

@@ -94,6 +94,7 @@ fn answer(request: &Request<'_>, counts: &mut Counts, encoder: &mut Encoder, out
                 counts: found.iter().map(|count| count.unwrap_or(0)).collect(),
                 found: found.iter().map(|count| count.is_some().into()).collect(),
                 age_micros: 0,
+                period: None,
             };
             encoder.get_reply(out, id, &reply);
         }

@@ -192,7 +192,14 @@ fn replies() -> Vec<Message> {
     let order = vec![0, 2, 1];
     let increment =
         IncrementReply { parts: parts.clone(), order: order.clone(), outcomes: vec![0, 5, 0], values: vec![3, 0, 5] };
-    let get = GetReply { parts: parts.clone(), order, counts: vec![3, 0, -5], found: vec![1, 0, 1], age_micros: 0 };
+    let get = GetReply {
+        parts: parts.clone(),
+        order,
+        counts: vec![3, 0, -5],
+        found: vec![1, 0, 1],
+        age_micros: 0,
+        period: None,
+    };
     let top = TopKReply {
         parts: parts.clone(),
         keys: keys(&["x", "yy", "z"]),
@@ -200,6 +207,7 @@ fn replies() -> Vec<Message> {
         age_micros: 7,
         totals: Some(Totals { keys: 3, sum: 19 }),
         window: None,
+        period: None,
     };
     let scan = ScanReply {
         shard: ShardId(1),

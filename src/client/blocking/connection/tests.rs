@@ -70,8 +70,14 @@ fn single_requests_round_trip_and_an_endpoint_without_a_server_is_skipped() {
             }
             Request::Get(request) => {
                 let part = Part { keys: request.keys.len() as u32, ..Part::default() };
-                let reply =
-                    GetReply { parts: vec![part], order: vec![], counts: vec![4, 0], found: vec![1, 0], age_micros: 0 };
+                let reply = GetReply {
+                    parts: vec![part],
+                    order: vec![],
+                    counts: vec![4, 0],
+                    found: vec![1, 0],
+                    age_micros: 0,
+                    period: None,
+                };
                 encoder.get_reply(out, id, &reply);
             }
             Request::TopK { .. } => encoder.error(out, id, ErrorCode::Unavailable, "no leader"),

@@ -1,0 +1,127 @@
+//! Namespaces with periods, with a real store behind the gateway.
+
+use crate::counters::Pool;
+use crate::gateway::tests::*;
+use crate::sim::host::{MemoryDir, StoreHost, store_config};
+use crate::store::StoreConfig;
+use crate::store::input::Input;
+
+/// The beginning of a minute.
+const START: u64 = 1_700_000_040;
+const PRESENT: Scope = Scope { namespace: NamespaceId(1), at: None };
+
+fn at(seconds: u64) -> Scope {
+    Scope { at: Some(UnixSeconds(seconds)), ..PRESENT }
+}
+
+fn packed(keys: &[String]) -> PackedKeys {
+    let mut packed = PackedKeys::default();
+    keys.iter().for_each(|key| packed.push(key.as_bytes()));
+    packed
+}
+
+/// Four shards. Namespaces 1 to 8 begin anew each minute, and keep one finished minute.
+struct Node {
+    subject: Subject,
+    host: StoreHost,
+}
+
+fn map() -> ClusterMap {
+    ClusterMap::even(9, NodeId(1), 1, 4)
+}
+
+fn config() -> StoreConfig {
+    let here = StoreLocation { node: NodeId(1), store: StoreId(0) };
+    StoreConfig {
+        level: FormatLevel::NEWEST,
+        adopted_level: FormatLevel::NEWEST,
+        ..store_config(Arc::new(map()), here)
+    }
+}
+
+fn start(config: StoreConfig, dir: MemoryDir) -> StoreHost {
+    let mut host = StoreHost::start(Pool::borrowed(), config, dir, Micros(0)).expect("the log is whole");
+    while host.turn().had_work {}
+    host
+}
+
+impl Node {
+    fn new() -> Node {
+        let mut nodes = ClusterState::default();
+        nodes.raise_level(FormatLevel::TIMES);
+        for name in keys(8) {
+            let namespace = Namespace { name, periods: Some(Periods { seconds: 60, kept: 1 }), ..Namespace::default() };
+            nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(namespace))).expect("created");
+        }
+        let mut subject = Subject::of(map(), 0);
+        subject.gateway.nodes_changed(&Arc::new(nodes));
+        let mut node = Node { subject: subject.greet(), host: start(config(), MemoryDir::default()) };
+        node.set_clocks(START, START);
+        node
+    }
+
+    fn set_clocks(&mut self, gateway: u64, leader: u64) {
+        let clock = |seconds| WallClock::showing(Micros(0), seconds * 1_000_000);
+        self.subject.gateway.set_clock(Some(clock(gateway)));
+        self.host.store.set_wall_clock(clock(leader));
+    }
+
+    /// Runs until the gateway has a reply.
+    fn reply(&mut self) -> Reply {
+        for _ in 0..100 {
+            let (mut replies, parts) = self.subject.output();
+            if let Some((_, reply)) = replies.pop() {
+                return reply;
+            }
+            parts.into_iter().for_each(|part| self.host.step(Input::Part(part)));
+            self.host.turn().output.replies.into_iter().for_each(|reply| self.subject.gateway.answer(reply));
+        }
+        panic!("the request is answered");
+    }
+
+    fn ask(&mut self, scope: Scope, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Reply {
+        self.subject.encoder.within(scope);
+        self.subject.send(encode);
+        self.reply()
+    }
+
+    fn increment(&mut self, scope: Scope, keys: &[String], stamp: Option<SessionStamp>) -> Reply {
+        self.ask(scope, |encoder, out| {
+            encoder.increment(out, 1, &packed(keys), &vec![1; keys.len()], true, stamp.as_ref())
+        })
+    }
+
+    /// The count of the first key, and the period that was read.
+    fn count(&mut self, scope: Scope) -> (i64, Option<u64>) {
+        match self.ask(scope, |encoder, out| encoder.get(out, 1, &packed(&keys(1)), ReadConsistency::Linearizable)) {
+            Reply::Get(reply) => (reply.counts[0], reply.period.map(|start| start.0)),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_read_names_its_period_and_sees_what_was_just_counted() {
+    let mut node = Node::new();
+    node.set_clocks(START + 59, START + 60);
+    node.increment(PRESENT, &keys(1), None);
+    assert_eq!(node.count(PRESENT), (1, Some(START)), "the leader's clock is ahead");
+    node.set_clocks(START + 60, START + 60);
+    assert_eq!(node.count(PRESENT), (0, Some(START + 60)));
+    assert_eq!(node.count(at(START + 7)), (1, Some(START)));
+    assert_eq!(node.count(Scope::default()), (0, None));
+}
+
+#[test]
+fn a_top_k_is_about_one_period_even_if_that_ends_meanwhile() {
+    let mut node = Node::new();
+    // One shard has all keys, so it is asked a second time.
+    let seed = PRESENT.namespace.routing_seed(9);
+    let is_first = |key: &String| map().position_of(KeyHash::of(seed, key.as_bytes())) == 0;
+    node.increment(PRESENT, &keys(100).into_iter().filter(is_first).collect::<Vec<_>>(), None);
+    node.subject.encoder.within(PRESENT);
+    node.subject.send(|encoder, out| encoder.top_k(out, 1, 8, ReadConsistency::Linearizable));
+    node.set_clocks(START + 60, START + 60);
+    let Reply::TopK(top) = node.reply() else { panic!("a TopK") };
+    assert_eq!((top.counts, top.period), (vec![1; 8], Some(UnixSeconds(START))));
+}
