@@ -436,6 +436,28 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "a new controller counts silence since the start of its process",
     },
     Mutant { name: "own-pause-taken-for-silence", what: "a controller that was paused takes all other nodes for dead" },
+    Mutant { name: "every-period-is-the-present", what: "a gateway ignores the time that a request names" },
+    Mutant {
+        name: "periods-by-the-leaders-clock",
+        what: "an increment counts in the period of its entry, where the next read does not look",
+    },
+    Mutant {
+        name: "periods-mixed-in-a-top",
+        what: "the second round of a TopK reads a period that began after the first",
+    },
+    Mutant { name: "namespaces-share-a-seed", what: "equal keys of all namespaces are sent to one shard" },
+    Mutant {
+        name: "oldest-period-goes",
+        what: "periods that a wrong clock has made stay, and push out the right ones",
+    },
+    Mutant {
+        name: "later-tables-in-checkpoints",
+        what: "a checkpoint has pages of a table that was made after it began",
+    },
+    Mutant { name: "slices-at-the-end-ignored", what: "replay ends without the recent rises that the checkpoint has" },
+    Mutant { name: "settings-of-namespaces-change", what: "creating a namespace again replaces its settings" },
+    Mutant { name: "namespace-not-in-the-digest", what: "a request in another namespace is taken for a retry" },
+    Mutant { name: "time-not-in-the-digest", what: "a request for another period is taken for a retry" },
     Mutant { name: "any-operator-key", what: "the cluster can be changed with any key" },
     Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {

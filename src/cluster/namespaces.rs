@@ -2,6 +2,7 @@
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ChangeError;
+use crate::mutant::mutant;
 use crate::types::ids::{NamespaceId, Revision};
 use crate::types::limits::{
     NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX, NAMESPACE_PERIODS_MAX, NAMESPACES_MAX,
@@ -77,7 +78,10 @@ impl Namespaces {
 
     /// Adds a namespace. Returns whether it is new. The number and the revision of `wanted` are ignored.
     pub(super) fn create(&mut self, revision: Revision, wanted: &Namespace) -> Result<bool, ChangeError> {
-        if let Some(known) = self.named(&wanted.name) {
+        if let Some(known) = self.existing.iter_mut().find(|known| known.name == wanted.name) {
+            if mutant!("settings-of-namespaces-change") {
+                (known.periods, known.bounds) = (wanted.periods, wanted.bounds);
+            }
             // A retry, or somebody was faster.
             let is_same = (known.periods, known.bounds) == (wanted.periods, wanted.bounds);
             return if is_same { Ok(false) } else { Err(ChangeError::NamespaceExists(wanted.name.clone())) };
@@ -185,5 +189,10 @@ mod tests {
             assert_eq!(all.create(Revision(1), &named(&number.to_string())), Ok(true));
         }
         assert!(all.create(Revision(1), &named("one more")).is_err());
+    }
+
+    #[test]
+    fn settings_that_change_are_noticed() {
+        crate::mutant::assert_caught("settings-of-namespaces-change", a_repeated_request_changes_nothing);
     }
 }

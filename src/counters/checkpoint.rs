@@ -102,7 +102,7 @@ impl Counters {
     /// All entries that a checkpoint spans have been replayed.
     pub fn end_replay(&mut self) {
         let lowest = self.recent.lowest();
-        if let Some(recent) = self.recent_at_end.take() {
+        if let Some(recent) = self.recent_at_end.take().filter(|_| !mutant!("slices-at-the-end-ignored")) {
             self.recent = recent;
         }
         self.recent.resume(lowest);

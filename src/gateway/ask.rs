@@ -6,6 +6,7 @@ use super::Gateway;
 use super::operators::{self, ClusterRequest};
 use super::reply_builder::{Refusals, ReplyBuilder};
 use super::top_k::TopKMerge;
+use crate::mutant::mutant;
 use crate::store::command::{self, Original};
 use crate::store::part::{PartBody, PartRequest, Ticket};
 use crate::types::ids::{Index, NamespaceId, ShardId, StoreId, UnixSeconds};
@@ -156,7 +157,12 @@ impl Gateway {
     }
 
     /// Asks a shard for the whole `k` of a TopK (second round).
-    pub(super) fn ask_second_round(&mut self, ticket: Ticket, shard: ShardId, body: PartBody) {
+    pub(super) fn ask_second_round(&mut self, ticket: Ticket, shard: ShardId, mut body: PartBody) {
+        if mutant!("periods-mixed-in-a-top")
+            && let PartBody::Scoped(PartScope { periods: Some(periods), period, .. }, _) = &mut body
+        {
+            *period = periods.number(self.unix_time());
+        }
         let ticket = Ticket { part: 0, ..ticket };
         self.output.parts.push((self.routes.route_to_nearest(self.now, shard), PartRequest { ticket, shard, body }));
     }

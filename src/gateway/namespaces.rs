@@ -9,6 +9,7 @@ use super::reply_builder::Refusals;
 use super::{ConnectionId, Gateway, ReplyBuilder};
 use crate::cluster::codec::Encode;
 use crate::cluster::namespaces::Namespaces;
+use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
@@ -96,7 +97,8 @@ impl Gateway {
             None => 0,
             Some(periods) => {
                 let present = periods.number(self.unix_time());
-                let period = scope.at.map_or(present, |at| periods.number(at));
+                let at = scope.at.filter(|_| !mutant!("every-period-is-the-present"));
+                let period = at.map_or(present, |at| periods.number(at));
                 if period > present || present - period > periods.kept.into() {
                     return Err(ErrorCode::NoPeriod);
                 }

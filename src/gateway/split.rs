@@ -1,6 +1,7 @@
 //! Splits the keys of a request by shard.
 
 use crate::cluster::ClusterMap;
+use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, NamespaceId};
 use crate::wire::client::Keys;
 
@@ -30,6 +31,7 @@ impl Split {
             self.parts.push((0, keys.len() as u32));
             return;
         }
+        let namespace = if mutant!("namespaces-share-a-seed") { NamespaceId::DEFAULT } else { namespace };
         let seed = namespace.routing_seed(map.routing_seed);
         for key in keys.iter() {
             let position = map.position_of(KeyHash::of(seed, key));

@@ -429,6 +429,12 @@ impl CountingShard {
         batch: &mut Batch<'_>,
         outcomes: &mut Vec<IncrementOutcome>,
     ) -> Result<(), ApplyError> {
+        let scope = match scope.periods.zip(batch.time) {
+            Some((periods, time)) if mutant!("periods-by-the-leaders-clock") => {
+                PartScope { period: periods.number(time), ..scope }
+            }
+            _ => scope,
+        };
         let seed = scope.namespace.routing_seed(routing_seed);
         let NamespaceTable { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
         let (mut chunk, mut filled) = ([EMPTY; APPLY_CHUNK_KEYS], 0);

@@ -128,6 +128,7 @@ impl NamespaceTables {
     fn expire(&mut self, namespace: NamespaceId, periods: Periods, present: u64, new: TableKey) {
         let all = (namespace, 0)..=(namespace, u64::MAX);
         let kept = periods.kept as usize + 2;
+        let present = if mutant!("oldest-period-goes") { u64::MAX } else { present };
         while self.tables.range(all.clone()).count() > kept {
             let others = self.tables.range(all.clone()).map(|(key, _)| *key).filter(|key| *key != new);
             let Some(farthest) = others.max_by_key(|(_, period)| period.abs_diff(present)) else { return };
@@ -288,5 +289,10 @@ mod tests {
     fn a_namespace_is_cleared_and_dropped_for_good() {
         what_was_dropped_stays_away();
         mutant::assert_caught("dropped-namespaces-come-back", what_was_dropped_stays_away);
+    }
+
+    #[test]
+    fn a_wrong_period_that_stays_is_noticed() {
+        mutant::assert_caught("oldest-period-goes", the_present_period_and_those_to_keep_stay);
     }
 }

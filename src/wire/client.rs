@@ -249,6 +249,8 @@ impl<'a> IncrementRequest<'a> {
         }
         let scope = match self.scope {
             Scope { namespace: NamespaceId::DEFAULT, .. } => 0,
+            Scope { at, .. } if mutant!("namespace-not-in-the-digest") => mix(at.unwrap_or_default().0),
+            Scope { namespace, .. } if mutant!("time-not-in-the-digest") => mix(namespace.0.into()),
             // Without a time, it is that of the first copy that is applied.
             Scope { namespace, at } => mix(u64::from(namespace.0) ^ mix(at.unwrap_or_default().0)),
         };

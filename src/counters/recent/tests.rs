@@ -196,3 +196,8 @@ fn without_slices_a_window_begins_with_the_next_entry() {
     let top = counters.top_recent(1, UnixSeconds(6_060));
     assert_eq!((top.since, top.rises, top.total), (UnixSeconds(6_060), vec![2], 2));
 }
+
+#[test]
+fn slices_that_a_restart_loses_are_noticed() {
+    mutant::assert_caught("slices-at-the-end-ignored", a_checkpoint_keeps_the_slices);
+}

@@ -125,3 +125,49 @@ fn a_top_k_is_about_one_period_even_if_that_ends_meanwhile() {
     let Reply::TopK(top) = node.reply() else { panic!("a TopK") };
     assert_eq!((top.counts, top.period), (vec![1; 8], Some(UnixSeconds(START))));
 }
+
+#[test]
+fn equal_keys_of_different_namespaces_are_spread_over_shards() {
+    let mut subject = Node::new().subject;
+    for namespace in (1..=8).map(NamespaceId) {
+        subject.encoder.within(Scope { namespace, at: None });
+        subject.increment(1, &keys(1));
+    }
+    let shards: BTreeSet<ShardId> = subject.output().1.iter().map(|part| part.shard).collect();
+    assert!(shards.len() > 1);
+}
+
+#[test]
+fn wrong_periods_and_seeds_are_noticed() {
+    mutant::assert_caught("every-period-is-the-present", a_read_names_its_period_and_sees_what_was_just_counted);
+    mutant::assert_caught("periods-by-the-leaders-clock", a_read_names_its_period_and_sees_what_was_just_counted);
+    mutant::assert_caught("periods-mixed-in-a-top", a_top_k_is_about_one_period_even_if_that_ends_meanwhile);
+    mutant::assert_caught("namespaces-share-a-seed", equal_keys_of_different_namespaces_are_spread_over_shards);
+}
+
+/// A request of the first session.
+fn numbered(sequence: u64) -> SessionStamp {
+    let (session, epoch) = (SessionId(1), SessionEpoch(1));
+    let credentials = Credentials { session, epoch, token: SECRET.token(session, epoch) };
+    SessionStamp { credentials, sequence: Sequence(sequence), acked_up_to: Sequence(0) }
+}
+
+#[track_caller]
+fn assert_refused(reply: &Reply, expected: ErrorCode) {
+    assert!(matches!(reply, Reply::Error { code, .. } if *code == expected), "{reply:?}");
+}
+
+#[test]
+fn a_retry_has_the_same_namespace_and_time() {
+    let mut node = Node::new();
+    node.increment(at(START), &keys(40), Some(numbered(1)));
+    for other in [at(START - 60), Scope { namespace: NamespaceId(2), ..at(START) }] {
+        assert_refused(&node.increment(other, &keys(40), Some(numbered(1))), ErrorCode::OtherContent);
+    }
+}
+
+#[test]
+fn a_digest_without_the_scope_is_noticed() {
+    mutant::assert_caught("namespace-not-in-the-digest", a_retry_has_the_same_namespace_and_time);
+    mutant::assert_caught("time-not-in-the-digest", a_retry_has_the_same_namespace_and_time);
+}

@@ -353,7 +353,11 @@ impl CheckpointBuilder {
 
 /// The counters of a table that existed at A, if it is still there.
 fn same_table<'a>(shard: &'a CountingShard, key: TableKey, piece: &TablePiece) -> Option<&'a Counters> {
-    shard.tables.get(key).filter(|table| table.born.0 == piece.born).map(|table| &table.counters)
+    shard
+        .tables
+        .get(key)
+        .filter(|table| table.born.0 == piece.born || mutant!("later-tables-in-checkpoints"))
+        .map(|table| &table.counters)
 }
 
 fn page_count(machine: &StateMachine) -> usize {

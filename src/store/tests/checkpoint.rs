@@ -12,11 +12,12 @@ use crate::store::checkpoint::inspection::Manifest;
 use crate::store::checkpoint::loader::LoadedState;
 use crate::store::checkpoint::{CheckpointConfig, CheckpointNotice, RESERVE_FILE_NAME};
 use crate::store::input::Input;
-use crate::store::part::PartReply;
-use crate::store::{OpenError, Store, StoreConfig};
+use crate::store::part::{PartBody, PartReply};
+use crate::store::{OpenError, Store, StoreConfig, command};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, EntryId, Index, Micros, NodeId, ShardId, StoreId};
+use crate::types::ids::{ClusterId, EntryId, Index, Micros, NamespaceId, NodeId, Revision, ShardId, StoreId};
 use crate::types::limits::{CHECKPOINT_RETRY_MICROS_MIN, WAL_BLOCK_BYTES};
+use crate::types::namespace::{NamespaceList, PartScope};
 use crate::types::prng::Prng;
 use crate::wal::{CheckpointFile, CheckpointRef, DiskDone, Record, Wal, WalConfig, WalIdentity, recover};
 
@@ -636,4 +637,40 @@ fn the_meta_shard_is_recovered_from_its_checkpoint() {
     let encoded = increments(&[("a", 1)], Some(stamp(resumed, 1, 0)));
     again.ask(encoded);
     assert!(refusals(&again.settle()).is_empty());
+}
+
+/// The table after the clear has other pages than the one before it, and comes from the log.
+#[test]
+fn a_namespace_that_is_cleared_during_a_checkpoint_is_restored() {
+    let namespace = NamespaceId(1);
+    let count = |subject: &mut Subject, keys: usize| {
+        for number in 0..keys {
+            let mut part = increments(&[(&format!("key {number}"), 1)], None);
+            let PartBody::Increment { encoded, .. } = &mut part else { panic!("increments") };
+            let plain = std::mem::take(encoded);
+            command::push_scope(encoded, PartScope { namespace, ..PartScope::DEFAULT });
+            encoded.extend(plain);
+            subject.ask(part);
+        }
+        assert_eq!(refusals(&subject.settle()), []);
+    };
+    for steps in 0..30 {
+        let mut subject = Subject::open(MemoryDir::default(), eager());
+        count(&mut subject, 20);
+        (0..steps).for_each(|_| _ = subject.spare());
+        let (revision, existing) = (Revision(5), vec![(namespace, Revision(5))]);
+        subject.ask(PartBody::LearnNamespaces(NamespaceList { revision, last: namespace, existing }));
+        count(&mut subject, 1);
+        let before = subject.completed();
+        assert!((0..200).any(|_| subject.spare().is_empty() && subject.completed() > before));
+        let again = subject.again(content());
+        assert!(again.found.shards.iter().all(|shard| shard.rejected.is_empty()), "after {steps} steps");
+        let state = |subject: &Subject| subject.digests().iter().find(|one| one.0 == SHARD).map(|one| one.2);
+        assert_eq!(state(&again), state(&subject), "after {steps} steps");
+    }
+}
+
+#[test]
+fn pages_of_a_later_table_are_noticed() {
+    mutant::assert_caught("later-tables-in-checkpoints", a_namespace_that_is_cleared_during_a_checkpoint_is_restored);
 }
