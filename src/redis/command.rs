@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::command_table::{self, CommandQuery};
 use super::reply::{Answering, Read};
 use super::sorted_set::{self, Absent, Range, SetCommand};
 use crate::types::ids::{SessionEpoch, SessionId, SessionToken};
@@ -53,6 +54,8 @@ pub(super) enum Command<'a> {
     Resolve { credentials: Credentials, number: u64 },
     /// Describe the server: this section, or all.
     Info(Option<String>),
+    /// Describe commands.
+    Commands(CommandQuery),
     /// It concerns only the connection.
     Local(Local<'a>),
     /// It is refused.
@@ -83,9 +86,6 @@ pub(super) enum Local<'a> {
     Id,
     /// Names of settings.
     Config(WordsOf<'a>),
-    /// There are no descriptions of commands.
-    NoCommands,
-    CommandCount,
 }
 
 /// Commands that are refused, and what there is instead.
@@ -101,6 +101,10 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["WAIT", "WAITAOF"], "what is answered is durable on a majority already"),
     (&["WATCH", "UNWATCH"], "INCREX with LBOUND and UBOUND compares and adds in one step"),
     (&["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "PUBLISH", "MONITOR"], "there are no messages, only counts"),
+    (
+        &["TOPK.RESERVE", "TOPK.ADD", "TOPK.INCRBY", "TOPK.QUERY", "TOPK.COUNT", "TOPK.LIST", "TOPK.INFO"],
+        "the highest counts are exact here; use ZINCRBY and ZREVRANGE, or INCRBY and DKC.TOP",
+    ),
     (&["FLUSHDB", "FLUSHALL"], "delete keys with DEL, or with `dkc delete --prefix`"),
     (
         &["ZADD", "ZRANK", "ZREVRANK", "ZCOUNT", "ZRANGEBYSCORE", "ZREVRANGEBYSCORE", "ZPOPMAX", "ZPOPMIN", "ZSCAN"],
@@ -219,17 +223,8 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
         (b"CONFIG", 2..) if rest.next().is_some_and(|word| is(word, "GET")) => local(Local::Config(rest)),
         (b"CONFIG", _) => Err("ERR only CONFIG GET is supported; `dkc-server --help` shows all settings".into()),
         (b"INFO", 0 | 1) => Ok(Command::Info(rest.next().map(|word| readable(word).to_lowercase()))),
-        (b"COMMAND", _) => match rest.next() {
-            Some(word) if is(word, "COUNT") => local(Local::CommandCount),
-            _ => local(Local::NoCommands),
-        },
-        (
-            b"INCR" | b"DECR" | b"INCRBY" | b"DECRBY" | b"GET" | b"MGET" | b"EXISTS" | b"DEL" | b"UNLINK" | b"INCREX"
-            | b"DBSIZE" | b"DKC.TOP" | b"DKC.SESSION" | b"DKC.RESOLVE" | b"PING" | b"ECHO" | b"RESET" | b"SELECT"
-            | b"MULTI" | b"EXEC" | b"DISCARD" | b"AUTH" | b"CLIENT" | b"INFO" | b"ZINCRBY" | b"ZSCORE" | b"ZMSCORE"
-            | b"ZREM" | b"ZCARD" | b"ZREVRANGE" | b"ZRANGE",
-            _,
-        ) => Err(arity()),
+        (b"COMMAND", _) => CommandQuery::parse(rest).map(Command::Commands),
+        (known, _) if command_table::find(known).is_some() => Err(arity()),
         (known, _) => match ELSEWHERE.iter().find(|(names, _)| names.iter().any(|name| name.as_bytes() == known)) {
             Some((_, instead)) => Err(format!("ERR {} is not supported: {instead}", readable(name)).into()),
             None => Err(format!("ERR unknown command '{}'", readable(name)).into()),

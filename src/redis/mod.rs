@@ -26,6 +26,7 @@
 //! closes the connection, and what came behind it is thrown away.
 
 mod command;
+mod command_table;
 pub mod facts;
 mod reply;
 mod sorted_set;
@@ -419,6 +420,11 @@ impl Session {
             Command::Absent(absent) => {
                 reply::absent(absent, &mut self.replies(out));
                 return None;
+            }
+            Command::Commands(query) => {
+                // The reply is long. As a request it is under backpressure, so a pipeline of these cannot fill the memory.
+                encoder.status(frame, id);
+                Answering::Commands(query)
             }
             Command::Info(section) => {
                 encoder.status(frame, id);

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::command::{Local, session_word};
+use super::command_table::CommandQuery;
 use super::facts::{REDIS_VERSION, SETTINGS, ServerFacts, info};
 use super::sorted_set::{Absent, Lookup, Range, Ranked};
 use crate::types::error::ErrorCode;
@@ -45,6 +46,7 @@ pub(super) enum Answering {
     },
     Session,
     Resolution,
+    Commands(CommandQuery),
     Info {
         section: Option<String>,
         facts: ServerFacts,
@@ -96,6 +98,7 @@ pub(super) fn answer(answering: &Answering, frame: Frame<'_>, replies: &mut Repl
         (Answering::FindSet { creates }, _) => {
             return Then::Found(if *creates { Lookup::Created } else { Lookup::Listed });
         }
+        (Answering::Commands(query), _) => query.answer(replies),
         (_, Reply::Error { code, .. }) => refuse(answering, code, replies),
         (Answering::Increments { .. } | Answering::Numbered, Reply::Increment(reply)) => {
             let is_numbered = matches!(answering, Answering::Numbered);
@@ -207,6 +210,7 @@ fn refuse(answering: &Answering, code: ErrorCode, replies: &mut Replies<'_>) {
             | Answering::Range(..)
             | Answering::Info { .. }
             | Answering::Session
+            | Answering::Commands(_)
     );
     let text = match code {
         ErrorCode::Unknown if is_read => "UNAVAILABLE no answer in time; try again".into(),
@@ -314,8 +318,6 @@ pub(super) fn local(local: Local<'_>, replies: &mut Replies<'_>, id: u64, name: 
         Local::GetName if name.is_empty() => replies.nil(),
         Local::GetName => replies.string(name),
         Local::Id => replies.integer(id as i64),
-        Local::NoCommands => replies.array(0),
-        Local::CommandCount => replies.integer(0),
         Local::Config(names) => {
             let is_asked =
                 |setting: &str| names.clone().any(|name| name == b"*" || name.eq_ignore_ascii_case(setting.as_bytes()));

@@ -493,3 +493,42 @@ fn what_libraries_say_first_is_answered() {
     let said = talk(&["hello 4"]);
     assert!(said[0].starts_with("-NOPROTO"));
 }
+
+#[test]
+fn commands_are_described() {
+    let said = talk(&["command count", "command", "command info MGET nothing", "command docs get nothing"]);
+    let count = command_table::COMMANDS.len();
+    assert_eq!(said[0], format!(":{count} "));
+    assert!(said[1].starts_with(&format!("*{count} *10 $4 incr :2 *1 +write :1 :1 :1 ")), "{}", said[1]);
+    assert_eq!(said[2], "*2 *10 $4 mget :-2 *1 +readonly :1 :-1 :1 *0 *0 *0 *0 $-1 ");
+    let key = "*6 $4 name $3 key $4 type $3 key $5 flags *0";
+    assert_eq!(
+        said[3],
+        format!("*2 $3 get *6 $7 summary $16 Returns a count. $5 group $6 string $9 arguments *1 {key} ")
+    );
+    assert!(talk(&["hello 3", "command docs"])[1].starts_with(&format!("%{count} $4 incr %3 ")));
+    assert!(talk(&["command getkeys get a"])[0].starts_with("-ERR COMMAND has"));
+    assert!(talk(&["topk.add views a"])[0].contains("ZINCRBY and ZREVRANGE"));
+}
+
+#[test]
+fn the_table_of_commands_agrees_with_the_parser() {
+    for entry in command_table::COMMANDS {
+        let said = |words: u64| talk(&[&format!("{}{}", entry.name, " 1".repeat(words as usize - 1))]).remove(0);
+        let (words, wrong) = (entry.arity.unsigned_abs(), "-ERR wrong number");
+        assert!(!said(words).starts_with(wrong), "{entry:?}");
+        assert!(words == 1 || said(words - 1).starts_with("-ERR"), "{entry:?}");
+        assert!(entry.arity < 0 || said(words + 1).starts_with(wrong), "{entry:?}");
+    }
+}
+
+#[test]
+fn long_descriptions_are_written_one_at_a_time() {
+    let mut subject = Subject::new();
+    let one = subject.ask(b"command docs\r\n");
+    subject.unread = b"command docs\r\n".repeat(100);
+    subject.run();
+    subject.answer(None);
+    subject.run();
+    assert_eq!(subject.take(), one);
+}

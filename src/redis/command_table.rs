@@ -1,0 +1,244 @@
+//! The table of all commands, and the replies to `COMMAND`. `redis-cli` takes its help and its hints from them.
+
+use super::command::{Refusal, is};
+use crate::wire::resp::{Replies, WordsOf};
+use Access::{Other, Read, Write};
+use KeyArguments::{All, No, One};
+
+/// Names that one `COMMAND INFO` may have. Each makes the reply longer.
+const NAMES_MAX: usize = 1_024;
+
+/// What a command does with counts.
+#[derive(Clone, Copy, Debug)]
+enum Access {
+    Read(KeyArguments),
+    Write(KeyArguments),
+    Other,
+}
+
+/// Which arguments are keys, from the first one on.
+#[derive(Clone, Copy, Debug)]
+enum KeyArguments {
+    No,
+    One,
+    All,
+}
+
+/// The description of a command.
+#[derive(Debug)]
+pub(super) struct CommandEntry {
+    pub(super) name: &'static str,
+    /// The number of words, with the name. Below 0: at least so many.
+    pub(super) arity: i64,
+    access: Access,
+    group: &'static str,
+    /// Separated by commas: `value`, `TOKEN value`, `[optional]`, `repeated...`.
+    arguments: &'static str,
+    summary: &'static str,
+}
+
+const fn entry(
+    name: &'static str,
+    arity: i64,
+    access: Access,
+    group: &'static str,
+    arguments: &'static str,
+    summary: &'static str,
+) -> CommandEntry {
+    CommandEntry { name, arity, access, group, arguments, summary }
+}
+
+pub(super) const COMMANDS: &[CommandEntry] = &[
+    entry("incr", 2, Write(One), "string", "key", "Adds 1 to a count."),
+    entry(
+        "incrby",
+        -3,
+        Write(One),
+        "string",
+        "key, increment, [IDMP session number]",
+        "Adds to a count; with IDMP exactly once.",
+    ),
+    entry("decr", 2, Write(One), "string", "key", "Subtracts 1 from a count."),
+    entry("decrby", 3, Write(One), "string", "key, decrement", "Subtracts from a count."),
+    entry(
+        "increx",
+        -2,
+        Write(One),
+        "string",
+        "key, [BYINT increment], [LBOUND lowest], [UBOUND highest], [SATURATE]",
+        "Adds to a count within bounds.",
+    ),
+    entry("get", 2, Read(One), "string", "key", "Returns a count."),
+    entry("mget", -2, Read(All), "string", "key...", "Returns counts."),
+    entry("exists", -2, Read(All), "generic", "key...", "Returns how many of the counters exist."),
+    entry("del", -2, Write(All), "generic", "key...", "Deletes counters."),
+    entry("unlink", -2, Write(All), "generic", "key...", "Deletes counters."),
+    entry("zincrby", 4, Write(One), "sorted-set", "key, increment, member", "Adds a whole number to a score."),
+    entry("zscore", 3, Read(One), "sorted-set", "key, member", "Returns a score."),
+    entry("zmscore", -3, Read(One), "sorted-set", "key, member...", "Returns scores."),
+    entry("zrem", -3, Write(One), "sorted-set", "key, member...", "Deletes members."),
+    entry("zcard", 2, Read(One), "sorted-set", "key", "Returns the number of members."),
+    entry("zrevrange", -4, Read(One), "sorted-set", "key, start, stop, [WITHSCORES]", "Returns the highest scores."),
+    entry("zrange", -4, Read(One), "sorted-set", "key, start, stop, REV, [WITHSCORES]", "Returns the highest scores."),
+    entry("dbsize", 1, Read(No), "server", "", "Returns the number of counters."),
+    entry("dkc.top", -2, Read(No), "server", "k, [LAST seconds]", "Returns the highest counts, or what rose most."),
+    entry("dkc.session", 1, Write(No), "server", "", "Opens a session for numbered increments."),
+    entry(
+        "dkc.resolve",
+        3,
+        Write(No),
+        "server",
+        "session, number",
+        "Says whether an increment was applied, or cancels it.",
+    ),
+    entry("info", -1, Other, "server", "[section]", "Describes the server."),
+    entry("config", -2, Other, "server", "GET parameter...", "Returns settings."),
+    entry("command", -1, Other, "server", "[subcommand], [name...]", "Describes commands: COUNT, DOCS, INFO, LIST."),
+    entry("ping", -1, Other, "connection", "[message]", "Returns PONG, or the message."),
+    entry("echo", 2, Other, "connection", "message", "Returns the message."),
+    entry("quit", -1, Other, "connection", "", "Closes the connection."),
+    entry("reset", 1, Other, "connection", "", "Resets the connection."),
+    entry("select", 2, Other, "connection", "index", "Selects a database. Only 0 exists."),
+    entry("hello", -1, Other, "connection", "[version], [AUTH user password], [SETNAME name]", "Chooses RESP 2 or 3."),
+    entry("auth", -2, Other, "connection", "user, password", "Accepts any password for the user default."),
+    entry(
+        "client",
+        -2,
+        Other,
+        "connection",
+        "subcommand, [argument...]",
+        "Names the connection: SETNAME, GETNAME, ID.",
+    ),
+    entry("readonly", 1, Other, "cluster", "", "Has no effect."),
+    entry("readwrite", 1, Other, "cluster", "", "Has no effect."),
+    entry("asking", 1, Other, "cluster", "", "Has no effect."),
+    entry("multi", 1, Other, "transactions", "", "Not supported: commands are refused until EXEC or DISCARD."),
+    entry("exec", 1, Other, "transactions", "", "Ends MULTI with an error. Nothing is applied."),
+    entry("discard", 1, Other, "transactions", "", "Ends MULTI."),
+];
+
+/// The command with this name.
+pub(super) fn find(name: &[u8]) -> Option<&'static CommandEntry> {
+    COMMANDS.iter().find(|entry| is(name, entry.name))
+}
+
+/// What `COMMAND` asks for.
+#[derive(Debug)]
+pub(super) enum CommandQuery {
+    Count,
+    List,
+    /// `None` for a name that is no command.
+    Info(Vec<Option<&'static CommandEntry>>),
+    Docs(Vec<&'static CommandEntry>),
+}
+
+impl CommandQuery {
+    /// From the words after `COMMAND`.
+    pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<CommandQuery, Refusal> {
+        let word = rest.next().unwrap_or(b"INFO");
+        Ok(match rest.len() {
+            names if names > NAMES_MAX => return Err(format!("ERR COMMAND takes at most {NAMES_MAX} names").into()),
+            0 if is(word, "COUNT") => CommandQuery::Count,
+            0 if is(word, "LIST") => CommandQuery::List,
+            0 if is(word, "INFO") => CommandQuery::Info(COMMANDS.iter().map(Some).collect()),
+            _ if is(word, "INFO") => CommandQuery::Info(rest.map(find).collect()),
+            names if is(word, "DOCS") => {
+                let is_asked = |entry: &&CommandEntry| names == 0 || rest.clone().any(|name| is(name, entry.name));
+                CommandQuery::Docs(COMMANDS.iter().filter(is_asked).collect())
+            }
+            _ => return Err("ERR COMMAND has COUNT, LIST, INFO [name ...] and DOCS [name ...]".into()),
+        })
+    }
+
+    /// Writes the reply, with the fields of Redis 7.
+    pub(super) fn answer(&self, replies: &mut Replies<'_>) {
+        match self {
+            CommandQuery::Count => replies.integer(COMMANDS.len() as i64),
+            CommandQuery::List => {
+                replies.array(COMMANDS.len());
+                COMMANDS.iter().for_each(|entry| replies.string(entry.name.as_bytes()));
+            }
+            CommandQuery::Info(entries) => {
+                replies.array(entries.len());
+                entries.iter().for_each(|entry| match entry {
+                    Some(entry) => entry.write_info(replies),
+                    None => replies.nil(),
+                });
+            }
+            CommandQuery::Docs(entries) => {
+                replies.map(entries.len());
+                entries.iter().for_each(|entry| entry.write_docs(replies));
+            }
+        }
+    }
+}
+
+impl CommandEntry {
+    fn write_info(&self, replies: &mut Replies<'_>) {
+        let (flag, keys) = match self.access {
+            Read(keys) => (Some("readonly"), keys),
+            Write(keys) => (Some("write"), keys),
+            Other => (None, No),
+        };
+        replies.array(10);
+        replies.string(self.name.as_bytes());
+        replies.integer(self.arity);
+        write_flags(&[flag], replies);
+        let first_last_and_step = match keys {
+            No => [0, 0, 0],
+            One => [1, 1, 1],
+            All => [1, -1, 1],
+        };
+        first_last_and_step.into_iter().for_each(|number| replies.integer(number));
+        // No ACL categories, tips, key specifications or subcommands.
+        (0..4).for_each(|_| replies.array(0));
+    }
+
+    fn write_docs(&self, replies: &mut Replies<'_>) {
+        replies.string(self.name.as_bytes());
+        replies.map(3);
+        write_field("summary", self.summary, replies);
+        write_field("group", self.group, replies);
+        write_arguments(&self.arguments.split_terminator(", ").collect::<Vec<_>>(), replies);
+    }
+}
+
+fn write_field(name: &str, value: &str, replies: &mut Replies<'_>) {
+    replies.string(name.as_bytes());
+    replies.string(value.as_bytes());
+}
+
+fn write_flags(flags: &[Option<&str>], replies: &mut Replies<'_>) {
+    replies.array(flags.iter().flatten().count());
+    flags.iter().flatten().for_each(|flag| replies.simple(flag));
+}
+
+fn write_arguments(arguments: &[&str], replies: &mut Replies<'_>) {
+    replies.string(b"arguments");
+    replies.array(arguments.len());
+    for argument in arguments {
+        let mut words = argument.trim_matches(['[', ']', '.']).split(' ').peekable();
+        let token = words.next_if(|word| word.starts_with(char::is_uppercase));
+        let values: Vec<&str> = words.collect();
+        let (name, kind) = match values[..] {
+            [] => (token.unwrap_or_default(), "pure-token"),
+            ["key"] => ("key", "key"),
+            [value] => (value, "string"),
+            _ => (token.unwrap_or_default(), "block"),
+        };
+        replies.map(3 + usize::from(token.is_some()) + usize::from(values.len() > 1));
+        write_field("name", name, replies);
+        write_field("type", kind, replies);
+        if let Some(token) = token {
+            write_field("token", token, replies);
+        }
+        replies.string(b"flags");
+        write_flags(
+            &[argument.starts_with('[').then_some("optional"), argument.contains("...").then_some("multiple")],
+            replies,
+        );
+        if values.len() > 1 {
+            write_arguments(&values, replies);
+        }
+    }
+}
