@@ -176,6 +176,10 @@ pub enum Command {
         /// it is interrupted, run it again to delete the others
         #[arg(long, conflicts_with = "keys")]
         prefix: Option<OsString>,
+        /// Delete from all kept periods of the namespace, one after another, and print the sums. Without this, only from
+        /// the present period or that of --at
+        #[arg(long)]
+        all_periods: bool,
         /// Keys and PREFIX are in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,

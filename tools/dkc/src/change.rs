@@ -1,11 +1,12 @@
 //! Commands that change counts in other ways than by adding: bounds, `set` and `delete`.
 
 use crate::output::Row;
-use crate::{scan, warn};
+use crate::{namespace, scan, warn};
 use anyhow::Context;
 use dkc::client::blocking::Client;
 use dkc::client::{BoundedCount, ClientError};
 use dkc::types::error::ErrorCode;
+use dkc::types::ids::ShardId;
 use dkc::types::update::Bounds;
 use indicatif::HumanCount;
 
@@ -63,29 +64,47 @@ pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, bounds: Bounds) -
     Err(ClientError::Refused { code: ErrorCode::OutOfBounds, text }.into())
 }
 
-/// Deletes keys. Returns what each had counted.
+/// Deletes keys. Returns what each had counted; a sum over periods stops at the limits of 64 bits.
 ///
 /// # Errors
 /// Those of the cluster.
-pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>]) -> anyhow::Result<Vec<Row<'a>>> {
-    let counts = client.delete(keys)?;
-    Ok(keys.iter().zip(counts).map(|(key, count)| Row { key, count }).collect())
+pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: bool) -> anyhow::Result<Vec<Row<'a>>> {
+    let mut rows: Vec<Row<'a>> = keys.iter().map(|key| Row { key, count: None }).collect();
+    let mut delete = |client: &mut Client| {
+        for (row, count) in rows.iter_mut().zip(client.delete(keys)?) {
+            row.count = row.count.into_iter().chain(count).reduce(i64::saturating_add);
+        }
+        Ok(())
+    };
+    if all_periods { namespace::in_each_period(client, delete) } else { delete(client) }?;
+    Ok(rows)
 }
 
 /// Deletes all keys that begin with `prefix`.
 ///
 /// # Errors
 /// Those of the cluster. What was deleted until then stays deleted.
-pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<()> {
-    let mut deleted = 0;
-    let result = scan::shards(client)?.into_iter().try_for_each(|shard| {
+pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
+    let (shards, mut deleted) = (scan::shards(client)?, 0);
+    let mut delete = |client: &mut Client| delete_from_shards(client, &shards, prefix, &mut deleted);
+    let result = if all_periods {
+        namespace::in_each_period(client, delete)
+    } else {
+        delete(client).context("not all keys were deleted; run it again to delete the others")
+    };
+    warn(&format!("{} keys deleted", HumanCount(deleted)));
+    result
+}
+
+fn delete_from_shards(client: &mut Client, shards: &[ShardId], prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
+    shards.iter().try_for_each(|&shard| {
         let mut scans = 0;
         loop {
             scans += 1;
             let read = scan::read(client, shard, prefix, |client, found| {
                 for some in found.chunks(BATCH_KEYS) {
                     let keys: Vec<&[u8]> = some.iter().map(|(key, _)| *key).collect();
-                    deleted += client.delete(&keys)?.into_iter().flatten().count() as u64;
+                    *deleted += client.delete(&keys)?.into_iter().flatten().count() as u64;
                 }
                 Ok(())
             });
@@ -94,7 +113,5 @@ pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Resul
                 read => return read.map(|_| ()),
             }
         }
-    });
-    warn(&format!("{} keys deleted", HumanCount(deleted)));
-    result.context("not all keys were deleted; run it again to delete the others")
+    })
 }

@@ -158,12 +158,12 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
             change::set(client, &key, *count, namespace::bounds_or_own(None, None))?;
             output::write_one(&mut out, format, &Row { key: &key, count: Some(*count) })?;
         }
-        Command::Delete { prefix: Some(prefix), escaped, .. } => {
-            change::delete_prefix(client, &keys::from_argument(prefix, *escaped)?)?;
+        Command::Delete { prefix: Some(prefix), escaped, all_periods, .. } => {
+            change::delete_prefix(client, &keys::from_argument(prefix, *escaped)?, *all_periods)?;
         }
-        Command::Delete { keys, escaped, .. } => {
+        Command::Delete { keys, escaped, all_periods, .. } => {
             let keys = parse(keys, *escaped)?;
-            output::write_one_or_many(&mut out, format, &change::delete(client, &keys)?)?;
+            output::write_one_or_many(&mut out, format, &change::delete(client, &keys, *all_periods)?)?;
         }
         Command::List { prefix, sorted, escaped } => {
             drop(out);

@@ -4,7 +4,7 @@ use crate::args::{Command, Format, NamespaceCommand, ScopeArgs, UsageError};
 use crate::keys::escape;
 use crate::output::csv_field;
 use crate::report::quoted;
-use anyhow::bail;
+use anyhow::{Context, bail};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
@@ -104,6 +104,39 @@ pub(crate) fn stay_in_period(client: &mut Client) -> Result<String, ClientError>
         target += &format!(" after {}", namespace.cleared);
     }
     Ok(target)
+}
+
+/// Calls `each` with each kept period of the namespace selected, the oldest first; once if it has no periods.
+///
+/// # Errors
+/// No namespace is selected, or a single period is. Also those of the cluster and of `each`.
+pub(crate) fn in_each_period(
+    client: &mut Client,
+    mut each: impl FnMut(&mut Client) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let scope = client.scope();
+    if scope == Scope::default() || scope.at.is_some() {
+        return Err(UsageError("--all-periods needs --namespace, and no --at".to_owned()).into());
+    }
+    let namespace = client.namespaces()?.into_iter().find(|namespace| namespace.id == scope.namespace);
+    let Some(periods) = namespace.and_then(|namespace| namespace.periods) else { return each(client) };
+    let kept = |client: &mut Client| {
+        // The cluster's clock decides. Only an older server does not name the period.
+        let present = periods.number(client.top_k(1)?.period.unwrap_or(UnixSeconds(unix_time())));
+        anyhow::Ok(present.saturating_sub(periods.kept.into())..=present)
+    };
+    for number in kept(client)? {
+        // The time 0 would mean the present.
+        client.select(Scope { at: Some(periods.start(number).max(UnixSeconds(1))), ..scope });
+        let result = each(client);
+        client.select(scope);
+        let code = result.as_ref().err().and_then(|error| error.downcast_ref::<ClientError>()?.code());
+        let has_expired = code == Some(ErrorCode::NoPeriod) && number < *kept(client)?.start();
+        if !has_expired {
+            result.context("not all periods are done; run it again for the others")?;
+        }
+    }
+    Ok(())
 }
 
 /// The names of all namespaces. None if the cluster does not have any yet, or cannot say.

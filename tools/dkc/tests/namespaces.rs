@@ -195,3 +195,24 @@ fn everything_is_exported_to_a_folder_and_back() {
     }
     assert!(to.said(1, &["import", "--all", folder.path().to_str().expect("UTF-8")]).contains("no whole export"));
 }
+
+#[test]
+fn keys_are_deleted_from_all_periods_only_on_request() {
+    let cluster = Cluster::start();
+    cluster.printed(&["namespace", "create", "daily", "--every", "1d", "--keep", "3"]);
+    let daily = |args: &[&str]| cluster.printed(&[&["-n", "daily"], args].concat());
+    let days = [("0d", "1"), ("1d", "20"), ("3d", "300")];
+    for (at, count) in days {
+        for key in ["anna", "ben:1", "carl"] {
+            daily(&["--at", at, "incr", key, count]);
+        }
+    }
+    assert_eq!(daily(&["delete", "anna"]), "1\n");
+    assert_eq!(daily(&["delete", "--all-periods", "anna", "nobody"]), "anna\t320\nnobody\t0\n");
+    assert!(cluster.said(0, &["-n", "daily", "delete", "--all-periods", "--prefix", "ben:"]).contains("3 keys"));
+    cluster.said(2, &["-n", "daily", "--at", "1d", "delete", "--all-periods", "carl"]);
+    cluster.said(2, &["delete", "--all-periods", "carl"]);
+    for (at, count) in days {
+        assert_eq!(daily(&["--at", at, "list"]), format!("carl\t{count}\n"));
+    }
+}
