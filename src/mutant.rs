@@ -426,6 +426,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "copies-run-beside-the-original",
         what: "a copy of a running store is accepted, so that two vote as one",
     },
+    Mutant { name: "single-server-gives-shards-away", what: "a single server moves only replicas to new nodes" },
     Mutant { name: "unknown-taken-for-removed", what: "a node that has just joined is told that it was removed" },
     Mutant { name: "removed-nodes-admitted", what: "a node that was removed can connect again" },
     Mutant { name: "removals-taken-back", what: "an older cluster state brings a removed node back" },

@@ -1,6 +1,8 @@
 //! Balances memory over stores, and leaders over nodes.
 
 use super::layout::{Health, Layout, ReplicaEntry};
+use super::problems::Problem;
+use crate::mutant::mutant;
 
 /// A replica that could move to an emptier store. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +21,13 @@ struct Donation {
 impl Layout {
     /// Moves replicas from the fullest stores to the emptiest. A move makes the two shares more equal, so this ends.
     pub(super) fn balance_bytes(&mut self) {
+        // A single server that gets other nodes keeps its shards until they have more replicas. Otherwise the failure of
+        // any new node would stop some of them.
+        if let Some(node) = self.single_server_among_others() {
+            let problem = Problem::SingleServer(self.nodes[node].number);
+            self.shards.iter().for_each(|shard| self.problems.add(problem, shard.id));
+            return;
+        }
         let mut is_done = vec![false; self.nodes.len()];
         let mut is_busy = vec![false; self.stores.len()];
         // Whether an emptier store has to finish receiving. Until then only what would go there in the end moves.
@@ -42,6 +51,15 @@ impl Layout {
                 None => is_done[self.stores[emptiest].node] = true,
             }
         }
+    }
+
+    /// The node that has the only replica of every shard, if another one could get some.
+    fn single_server_among_others(&self) -> Option<usize> {
+        let mut used = self.stores.iter().filter(|store| !store.shards.is_empty());
+        let node = used.next()?.node;
+        let is_single = self.copies == [1, 1] && used.all(|store| store.node == node);
+        let has_others = self.nodes.iter().enumerate().any(|(at, other)| at != node && other.is_usable);
+        (is_single && has_others && !mutant!("single-server-gives-shards-away")).then_some(node)
     }
 
     /// The best replica to move to a store.

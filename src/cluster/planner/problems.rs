@@ -37,6 +37,8 @@ pub(super) enum Problem {
     Copies(usize, Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
     Full(NodeNumber),
+    /// The node has the only replica of every shard, and the other nodes get none.
+    SingleServer(NodeNumber),
 }
 
 /// All problems, each with the first shard that has it, and the number of shards.
@@ -88,6 +90,10 @@ impl std::fmt::Display for Problem {
             Problem::Awaited(node, why) => write!(f, "node {node} should get a replica and does not answer, and {why}"),
             Problem::Copies(1, why) => write!(f, "there is only 1 replica, because {why}"),
             Problem::Copies(count, why) => write!(f, "there are only {count} replicas, because {why}"),
+            Problem::SingleServer(node) => write!(
+                f,
+                "node {node} keeps the only replica of each shard: when there are three nodes, run `dkc cluster set --copies 3`"
+            ),
             Problem::Full(node) => write!(
                 f,
                 "a store of node {node} uses more than {} % of its memory, and no other store has room: add a node",

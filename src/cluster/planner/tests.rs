@@ -683,3 +683,29 @@ fn reports_with_any_numbers_are_harmless() {
     let plan = plan(&world.state, &world.map, &observed);
     assert_eq!((plan.placements.len(), plan.removable.len(), plan.problems.len()), (0, 0, 1));
 }
+
+#[test]
+fn a_single_server_becomes_three_and_never_depends_on_one_new_node() {
+    for steps in 0..20 {
+        let mut world = World::new(1, 1, PLAIN, 8, 1, 1 << 20);
+        for node in [2, 3] {
+            world.join(node, PLAIN);
+            world.settle(false);
+            assert_eq!(world.copied, []);
+            assert!(world.problems[0].contains("--copies 3"), "{:?}", world.problems);
+        }
+        assert!(world.set_copies(3));
+        (0..steps).for_each(|_| _ = world.step(false));
+        world.silent_micros.insert(NodeId(2), STEP_MICROS);
+        world.settle(false);
+        assert_eq!(world.observe().shards.len(), 9, "all shards have leaders");
+        world.silent_micros.insert(NodeId(2), 0);
+        world.settle(false);
+        assert!(world.groups.values().all(|group| group.voters.len() == 3));
+    }
+}
+
+#[test]
+fn a_single_server_that_gives_shards_away_is_noticed() {
+    assert_caught("single-server-gives-shards-away", a_single_server_becomes_three_and_never_depends_on_one_new_node);
+}
