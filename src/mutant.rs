@@ -432,6 +432,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "removals-taken-back", what: "an older cluster state brings a removed node back" },
     Mutant { name: "targets-never-given-up", what: "a shard waits for ever for a new replica on a dead node" },
     Mutant { name: "meta-shard-stays-small", what: "the meta shard has three voters although there are five nodes" },
+    Mutant { name: "leaving-nodes-awaited", what: "a move waits for a silent node although that is leaving" },
     Mutant {
         name: "silence-from-before-leading",
         what: "a new controller counts silence since the start of its process",

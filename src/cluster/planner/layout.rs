@@ -270,7 +270,7 @@ impl Layout {
         let members = members.unwrap_or_default();
         // Of two replicas only the first one votes.
         let voters = members.iter().filter(|(_, member)| member.is_voter || wanted.len() == 2);
-        let voters = voters.map(|(store, member)| ReplicaEntry::new(*store, member, self.dead_after_micros));
+        let voters = voters.map(|(store, member)| ReplicaEntry::new(*store, member, self.dead_after_of(*store)));
         let voters: Vec<ReplicaEntry> = voters.collect();
         // One that is on its way counts as one that is there.
         let coming = |store: usize| ReplicaEntry { store, health: Health::Ready };
@@ -290,19 +290,27 @@ impl Layout {
             return;
         }
         missing.iter().for_each(|store| self.receive(*store, bytes));
-        let silent_max = self.target_silent_max();
-        let is_lost = |store: &usize| match members.iter().find(|(at, _)| at == store) {
-            Some((_, member)) => member.silent_micros >= silent_max,
-            None => self.nodes[self.stores[*store].node].silent_micros >= silent_max,
+        let silent_micros = |store: usize| match members.iter().find(|(at, _)| *at == store) {
+            Some((_, member)) => member.silent_micros,
+            None => self.node_of(store).silent_micros,
         };
-        // A voter that is down can stop a change, too: it is complete only with a majority of voters that stay.
-        let staying = wanted.iter().filter(|store| voter_at(**store).is_some() && !is_lost(store));
-        let is_blocked = !missing.is_empty() && 2 * staying.count() <= wanted.len();
-        let may_be_lost = |store: &usize| is_blocked || missing.contains(store);
-        let lost: Vec<usize> = wanted.iter().copied().filter(may_be_lost).filter(is_lost).collect();
+        let is_lost = |store| silent_micros(store) >= TARGET_SILENT_MICROS_MAX.min(self.dead_after_of(store));
+        let lost = awaited(&wanted, &voters, is_lost);
+        let silent = awaited(&wanted, &voters, |store| silent_micros(store) > NODE_SILENT_MICROS_MAX);
         if is_stable && !lost.is_empty() && !voters.is_empty() {
             self.stuck.push(Stuck { shard: at, voters, lost });
+        } else if !self.is_forecast {
+            for store in silent {
+                let number = self.node_of(store).number;
+                self.problems.add(Problem::Waiting(number), id);
+            }
         }
+    }
+
+    /// After how much silence a replica in this store counts as dead. Nobody waits for a node that is leaving.
+    fn dead_after_of(&self, store: usize) -> u64 {
+        let is_leaving = self.node_of(store).state == NodeState::Leaving && !mutant!("leaving-nodes-awaited");
+        if is_leaving { ANSWER_MICROS_MAX } else { self.dead_after_micros }
     }
 
     /// How long a store that should get a replica may be silent. A dead node gets none, however short `dead-after` is.
@@ -574,4 +582,14 @@ impl Layout {
         }
         self.problems.begin_again();
     }
+}
+
+/// The wanted stores that are down, and without which the voters cannot become the wanted ones.
+fn awaited(wanted: &[usize], voters: &[ReplicaEntry], is_down: impl Fn(usize) -> bool) -> Vec<usize> {
+    let votes = |store: usize| voters.iter().any(|voter| voter.store == store);
+    let is_changing = voters.len() != wanted.len() || !wanted.iter().all(|store| votes(*store));
+    // A voter that is down can stop a change, too: it is complete only with a majority of voters that stay.
+    let staying = wanted.iter().filter(|store| votes(**store) && !is_down(**store));
+    let is_blocked = is_changing && 2 * staying.count() <= wanted.len();
+    wanted.iter().copied().filter(|store| (is_blocked || !votes(*store)) && is_down(*store)).collect()
 }

@@ -33,6 +33,8 @@ pub(super) enum Problem {
     Leaving(NodeNumber, Obstacle),
     /// The node should get a replica, and does not answer. No other one can take it.
     Awaited(NodeNumber, Obstacle),
+    /// A move cannot go on without the node, which does not answer and is not given up yet.
+    Waiting(NodeNumber),
     /// The shard has so many replicas, and should have more.
     Copies(usize, Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
@@ -88,6 +90,10 @@ impl std::fmt::Display for Problem {
             Problem::Dead(node, why) => write!(f, "node {node} has a replica that does not answer, and {why}"),
             Problem::Leaving(node, why) => write!(f, "node {node} cannot be left, because {why}"),
             Problem::Awaited(node, why) => write!(f, "node {node} should get a replica and does not answer, and {why}"),
+            Problem::Waiting(node) => write!(
+                f,
+                "a move waits for node {node}, which does not answer: start it, or decommission or replace it if it is lost"
+            ),
             Problem::Copies(1, why) => write!(f, "there is only 1 replica, because {why}"),
             Problem::Copies(count, why) => write!(f, "there are only {count} replicas, because {why}"),
             Problem::SingleServer(node) => write!(

@@ -36,6 +36,8 @@ impl Layout {
                 let Some(at) = replicas.iter().position(|replica| replica.store == store) else { continue };
                 // A target is given up soon, but a voter only when it counts as dead.
                 if voters.iter().any(|voter| voter.store == store) && !self.may_replace(&replicas[at]) {
+                    let number = self.node_of(store).number;
+                    self.problems.add(Problem::Waiting(number), self.shards[shard].id);
                     continue;
                 }
                 let others = replicas.iter().map(|replica| replica.store).filter(|other| *other != store);

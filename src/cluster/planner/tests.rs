@@ -225,7 +225,9 @@ impl World {
             assert!(placed.insert(*shard), "one placement a shard: {context}");
             let (revision, wanted) = self.wanted(*shard);
             let silent_max = TARGET_SILENT_MICROS_MAX.min(self.state.settings().dead_after_micros);
-            let is_lost = |at: &StoreLocation| self.silent_micros[&at.node] >= silent_max;
+            let is_lost = |at: &StoreLocation| {
+                self.silent_micros[&at.node] >= silent_max || !(self.is_up(at) || self.is_active(at))
+            };
             let is_reached = wanted.len() == group.voters.len() && wanted.iter().all(|at| group.voters.contains(at));
             let is_there = group.revision == revision && is_reached && group.learners.is_empty();
             assert!(is_there || wanted.iter().any(is_lost), "it is still moving: {context}");
@@ -708,4 +710,43 @@ fn a_single_server_becomes_three_and_never_depends_on_one_new_node() {
 #[test]
 fn a_single_server_that_gives_shards_away_is_noticed() {
     assert_caught("single-server-gives-shards-away", a_single_server_becomes_three_and_never_depends_on_one_new_node);
+}
+
+/// Node 4 dies while node 1 is leaving. Operators keep node 1, or add another one, and give up node 4.
+#[test]
+fn nothing_waits_for_a_silent_node_that_is_leaving() {
+    for (steps, cancels) in (1..6).flat_map(|steps| [(steps, true), (steps, false)]) {
+        let mut world = World::new(1, 4, PLAIN, 24, 3, 1 << 20);
+        let settings = ClusterSettings { dead_after_micros: 1_000 * STEP_MICROS, ..*world.state.settings() };
+        assert!(world.change(ClusterChange::Configure(settings)));
+        assert!(world.change(ClusterChange::Decommission(NodeNumber(1))));
+        (0..steps).for_each(|_| _ = world.step(false));
+        world.silent_micros.insert(NodeId(4), STEP_MICROS);
+        world.step(false);
+        assert!(world.problems.iter().any(|line| line.starts_with("a move waits for node 4")), "{:?}", world.problems);
+        if cancels {
+            assert!(world.change(ClusterChange::Recommission(NodeNumber(1))));
+        } else {
+            world.join(5, PLAIN);
+        }
+        assert!(world.change(ClusterChange::Decommission(NodeNumber(4))));
+        world.settle(false);
+        assert_eq!(world.problems, [""; 0]);
+        assert!(world.state.nodes().all(|(_, node)| node.state != NodeState::Leaving), "{steps} {cancels}");
+    }
+}
+
+#[test]
+fn waiting_for_a_leaving_node_is_noticed() {
+    assert_caught("leaving-nodes-awaited", nothing_waits_for_a_silent_node_that_is_leaving);
+}
+
+#[test]
+fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
+    let mut world = World::new(1, 3, PLAIN, 6, 3, 1 << 20);
+    assert!(world.set_copies(1));
+    assert!(world.step(false));
+    world.silent_micros.insert(world.wanted(ShardId(1)).1[0].node, STEP_MICROS);
+    world.settle(false);
+    assert!(world.groups.values().all(|group| group.voters.len() == 1 && world.is_up(&group.voters[0])));
 }
