@@ -20,6 +20,7 @@ use super::Store;
 use super::part::{PartAnswer, PartBody};
 use super::peer::PeerMessage;
 use super::replica::Replica;
+use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_SILENT_MICROS_MAX, Observed, forecast, plan};
 use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
@@ -181,13 +182,76 @@ impl Controller {
         observed
     }
 
+    fn answers(&self, now: Micros, node: NodeId) -> bool {
+        self.silent_micros(now, node) <= NODE_SILENT_MICROS_MAX
+    }
+
+    /// The nodes with the voters of a shard, as they were reported last. If that leader is silent, the shard may have
+    /// reached its placement since, which is then a second possibility.
+    fn possible_voters(&self, now: Micros, state: &ClusterState, map: &ClusterMap, shard: ShardId) -> Vec<Vec<NodeId>> {
+        let report = self.shards.get(&shard);
+        let mut possible = Vec::new();
+        if let Some((_, _, load)) = report {
+            possible.push(load.members.iter().filter(|one| one.is_voter).map(|one| one.location.node).collect());
+        }
+        if report.is_none_or(|(at, _, _)| since(now, *at) > ANSWER_MICROS_MAX) {
+            let placed = state.placement(shard).map_or(map.locations_of(shard), |placement| &placement.locations[..]);
+            possible.push(placed.iter().map(|at| at.node).collect());
+        }
+        possible
+    }
+
+    /// Why a silent node cannot be replaced: a shard has no majority without it, so a successor would get no replica.
+    fn why_irreplaceable(
+        &self,
+        now: Micros,
+        state: &ClusterState,
+        map: &ClusterMap,
+        number: NodeNumber,
+    ) -> Option<String> {
+        let node = state.node(number)?.description.node;
+        let needs_it = |voters: &Vec<NodeId>| {
+            let others = voters.iter().filter(|voter| **voter != node && self.answers(now, **voter));
+            voters.contains(&node) && 2 * others.count() <= voters.len()
+        };
+        map.shards.iter().find_map(|home| {
+            let shard = home.shard;
+            let voters = self.possible_voters(now, state, map, shard).into_iter().find(needs_it)?;
+            let why = match voters.len() {
+                1 => format!("it has the only replica of shard {shard}; start it from its data directory"),
+                _ => format!("shard {shard} has no majority without it; first start the nodes that are silent"),
+            };
+            Some(format!(
+                "node {number} cannot be replaced, because {why}. If that is impossible, the counts of this shard are lost: \
+                 import an export into a new cluster"
+            ))
+        })
+    }
+
+    /// Adds the shards without a leader to a status. Nobody reports them, but their replicas are needed most.
+    fn count_leaderless(
+        &self,
+        now: Micros,
+        state: &ClusterState,
+        map: &ClusterMap,
+        observed: &Observed,
+        status: &mut ClusterStatus,
+    ) {
+        for home in map.shards.iter().filter(|home| !observed.shards.contains_key(&home.shard)) {
+            let voters = self.possible_voters(now, state, map, home.shard).concat();
+            status.shards_lacking_copies += u32::from(voters.iter().any(|voter| !self.answers(now, *voter)));
+            for node in &mut status.nodes {
+                node.replicas += u32::from(voters.contains(&node.description.node));
+            }
+        }
+    }
+
     /// Why a node that answers has to stay: the others that answer are too few for the replicas. Its own ones could not
     /// leave, and those of silent nodes could not be created anew on it.
     fn why_needed(&self, now: Micros, state: &ClusterState, number: NodeNumber) -> Option<String> {
-        let answers = |node: &NodeRecord| {
-            let silent = self.silent_micros(now, node.description.node);
-            node.state == NodeState::Active && silent <= NODE_SILENT_MICROS_MAX
-        };
+        let answers = |node: &NodeRecord| node.state == NodeState::Active && self.answers(now, node.description.node);
+        // If none is silent, the cluster state decides, and has the better advice.
+        state.nodes().find(|(_, node)| node.state == NodeState::Active && !answers(node))?;
         state.node(number).filter(|node| answers(node))?;
         let left = state.nodes().filter(|(_, node)| answers(node)).count() - 1;
         let copies = state.settings().copies;
@@ -545,14 +609,19 @@ impl Store {
                     problems,
                 })
             }
-            PartBody::ChangeCluster(ClusterChange::Join { replaces: Some(replaced), .. }) => {
+            PartBody::ChangeCluster(ClusterChange::Join { replaces: Some(replaced), description, .. }) => {
+                // It was admitted, and the answer was lost.
+                if state.find(description.node).is_some() {
+                    return None;
+                }
                 let node = state.node(*replaced).filter(|node| node.state != NodeState::Removed)?;
                 let node = node.description.node;
                 let heard = self.controller.heard(node);
                 let silent = since(self.now, heard.unwrap_or(self.controller.since));
                 let heard_max = (HEARD_POLLS * self.controller.poll_micros).min(state.settings().dead_after_micros);
                 if silent >= heard_max {
-                    return None;
+                    let why = self.controller.why_irreplaceable(self.now, state, &self.config.map, *replaced);
+                    return why.map(PartAnswer::ChangeRefused);
                 }
                 // A new controller does not know yet, so the new node asks again.
                 if heard.is_none() {
@@ -578,7 +647,7 @@ impl Store {
         let live =
             |load: &ShardLoad| load.members.iter().filter(|one| one.is_voter && one.silent_micros < dead_after).count();
         let shards = self.config.map.shards.len() + 1;
-        ClusterStatus {
+        let mut status = ClusterStatus {
             revision: state.revision(),
             settings: *state.settings(),
             nodes: state.nodes().map(|(number, node)| self.node_status(state, &observed, number, node)).collect(),
@@ -586,7 +655,9 @@ impl Store {
             shards_lacking_copies: observed.shards.values().filter(|(_, load)| live(load) < copies).count() as u32,
             shards_without_leader: shards.saturating_sub(observed.shards.len()) as u32,
             problems: self.controller.problems.clone(),
-        }
+        };
+        self.controller.count_leaderless(self.now, state, &self.config.map, &observed, &mut status);
+        status
     }
 
     fn node_status(
@@ -734,5 +805,48 @@ mod tests {
     fn silence_that_nobody_listened_to_is_noticed() {
         crate::mutant::assert_caught("silence-from-before-leading", silence_counts_only_while_the_controller_listens);
         crate::mutant::assert_caught("own-pause-taken-for-silence", silence_counts_only_while_the_controller_listens);
+    }
+
+    #[test]
+    fn nobody_is_told_to_start_silent_nodes_if_there_are_none() {
+        let (mut state, controller) = begin(report([0; 4]));
+        let decommission = |node| ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(node)));
+        state.apply(&decommission(4)).expect("three are left");
+        assert_eq!(controller.why_needed(NOW, &state, NodeNumber(2)), None);
+        assert!(state.apply(&decommission(2)).expect_err("too few").to_string().contains("--copies"));
+    }
+
+    /// One shard on the first nodes.
+    fn map(copies: u64) -> ClusterMap {
+        let nodes: Vec<_> = (1..=copies).map(|node| (NodeId(node), 1)).collect();
+        ClusterMap::formatted_at(FormatLevel(1), 1, &nodes, 1, copies as usize)
+    }
+
+    #[test]
+    fn a_node_is_not_replaced_if_a_shard_has_no_majority_without_it() {
+        let why = |silent| {
+            let (state, controller) = begin(report(silent));
+            controller.why_irreplaceable(NOW, &state, &map(3), NodeNumber(4))
+        };
+        assert_eq!(why([0, 0, 0, 500]), None);
+        assert!(why([0, 0, 500, 500]).expect("refused").contains("shard 1 has no majority"));
+    }
+
+    #[test]
+    fn the_only_replica_of_a_shard_is_not_forgotten_when_its_node_is_silent() {
+        let mut moved = report([0; 4]);
+        moved.shards[0].members.drain(..3);
+        // A new controller has no report, and knows only where the shard should be.
+        for (report, node) in [(moved, 4), (LoadReport::default(), 1)] {
+            let ((state, controller), later) = (begin(report), NOW.plus(60 * SECOND));
+            let why = |node| controller.why_irreplaceable(later, &state, &map(1), NodeNumber(node));
+            assert!(why(node).expect("refused").contains("the only replica of shard 1"));
+            assert_eq!(why(2), None);
+            let description = state.node(NodeNumber(node)).expect("known").description.clone();
+            let nodes = vec![NodeStatus { description, ..NodeStatus::default() }];
+            let mut status = ClusterStatus { nodes, ..ClusterStatus::default() };
+            controller.count_leaderless(later, &state, &map(1), &controller.observed(later, &state), &mut status);
+            assert_eq!((status.nodes[0].replicas, status.shards_lacking_copies), (1, 1));
+        }
     }
 }

@@ -81,7 +81,9 @@ impl Problems {
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Problem::Leaderless => f.write_str("there is no leader: start the nodes that are silent"),
+            Problem::Leaderless => {
+                f.write_str("there is no leader: start the nodes that are silent, and keep their data directories")
+            }
             Problem::Paused(nodes) => write!(
                 f,
                 "{nodes} nodes do not answer, which may be a failure of the network, so their replicas are not created \
