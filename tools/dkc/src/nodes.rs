@@ -82,7 +82,10 @@ pub(crate) fn name_of(node: &NodeStatus) -> String {
 }
 
 /// The state of a node in a few words.
-fn describe_state(node: &NodeStatus, settings: &ClusterSettings, progress: &Progress) -> String {
+fn describe_state(node: &NodeStatus, status: &ClusterStatus, progress: &Progress) -> String {
+    let settings = &status.settings;
+    // Replicas are created anew only by the leaders of their shards.
+    let may_be_needed = status.shards_without_leader > 0 || (settings.copies == 1 && node.replicas > 0);
     let (is_silent, is_drained) = (node.silent_micros > SILENT_MICROS, node.drained_micros > 0);
     let replaced_in = settings.dead_after_micros.saturating_sub(node.silent_micros);
     let drained = format!("drained, {} left", short_time(node.drained_micros));
@@ -90,8 +93,9 @@ fn describe_state(node: &NodeStatus, settings: &ClusterSettings, progress: &Prog
     match node.state {
         NodeState::Removed => "removed".to_owned(),
         _ if is_silent && is_drained => format!("SILENT, {drained}"),
+        _ if is_silent && may_be_needed => "SILENT, keep its data".to_owned(),
         _ if is_silent && node.replicas == 0 => "SILENT".to_owned(),
-        _ if is_silent && replaced_in > 0 => format!("SILENT, replaced in {}", short_time(replaced_in)),
+        NodeState::Active if is_silent && replaced_in > 0 => format!("SILENT, replaced in {}", short_time(replaced_in)),
         _ if is_silent => moving("SILENT, being replaced"),
         NodeState::Leaving => moving("leaving"),
         NodeState::Active if is_drained => drained,
@@ -111,7 +115,7 @@ pub(crate) fn write(
     let nodes: Vec<&NodeStatus> = status.nodes.iter().filter(|node| all || node.state != NodeState::Removed).collect();
     match format {
         Format::Text => {
-            write_table(out, &nodes, &status.settings, progress)?;
+            write_table(out, &nodes, status, progress)?;
             write_shards(out, status)?;
             status.problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
         }
@@ -135,7 +139,7 @@ pub(crate) fn write(
 fn write_table(
     out: &mut impl Write,
     nodes: &[&NodeStatus],
-    settings: &ClusterSettings,
+    status: &ClusterStatus,
     progress: &Progress,
 ) -> io::Result<()> {
     let row = |node: &&NodeStatus| {
@@ -146,7 +150,7 @@ fn write_table(
             node.number.to_string(),
             printable(&node.description.clients),
             printable(&node.description.zone),
-            describe_state(node, settings, progress),
+            describe_state(node, status, progress),
             node.replicas.to_string(),
             node.leaders.to_string(),
             if is_known { format!("{percent} %") } else { "-".to_owned() },
@@ -375,8 +379,7 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
 
     #[test]
     fn the_state_says_what_happens_next() {
-        let settings = ClusterSettings { dead_after_micros: 10 * MINUTE, ..ClusterSettings::default() };
-        let state = |node: &NodeStatus| describe_state(node, &settings, &Progress::default());
+        let state = |node: &NodeStatus| describe_state(node, &status(), &Progress::default());
         let silent = NodeStatus { silent_micros: 10 * MINUTE, ..filling(39) };
         assert_eq!(state(&silent), "SILENT, being replaced, 3.90 GiB left");
         assert_eq!(state(&NodeStatus { replicas: 0, ..silent.clone() }), "SILENT");
@@ -416,5 +419,13 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
         assert!(text.ends_with("shard 3: no room\n"), "{text}");
         assert_eq!(printed(|out| write_plan(out, Format::Csv, &plan)), "12,10737418240,5368709120\n");
         assert_eq!(printed(|out| write_plan(out, Format::Text, &ClusterPlan::default())), "nothing would move\n");
+    }
+
+    #[test]
+    fn a_silent_node_is_replaced_at_once_if_it_leaves_and_not_at_all_without_leaders() {
+        let silent = NodeStatus { silent_micros: MINUTE, ..node(3, NodeState::Leaving) };
+        assert_eq!(describe_state(&silent, &status(), &Progress::default()), "SILENT, being replaced");
+        let leaderless = ClusterStatus { shards_without_leader: 1, ..status() };
+        assert_eq!(describe_state(&silent, &leaderless, &Progress::default()), "SILENT, keep its data");
     }
 }
