@@ -111,6 +111,11 @@ pub enum ChangeError {
         "node {0} has the address {1}; choose another one, or invite the new node with `dkc-server invite --replaces {0}`"
     )]
     AddressInUse(NodeNumber, String),
+    /// A node and its successor both have the address, and an invitation replaces only one node.
+    #[error(
+        "node {0} and its successor, node {1}, both have the address {2} until they are removed; join with other addresses (other ports are enough) and an empty data directory. If node {1} is lost, too, invite with `dkc-server invite --replaces {1}`"
+    )]
+    AddressInUseTwice(NodeNumber, NodeNumber, String),
     /// A node cannot join with this description.
     #[error("{0}")]
     BadDescription(String),
@@ -358,7 +363,11 @@ impl ClusterState {
             return Err(ChangeError::BadDescription("the cluster has such a node, or has had too many nodes".into()));
         }
         if let Some((number, shared)) = self.shared_address(description, replaces) {
-            return Err(ChangeError::AddressInUse(number, shared));
+            let twin = self.shared_address(description, Some(number)).filter(|(_, address)| *address == shared);
+            return Err(match twin {
+                Some((twin, _)) => ChangeError::AddressInUseTwice(number.min(twin), number.max(twin), shared),
+                None => ChangeError::AddressInUse(number, shared),
+            });
         }
         if let Some(replaced) = replaces {
             self.present(replaced)?.state = NodeState::Leaving;

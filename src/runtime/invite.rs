@@ -103,9 +103,9 @@ fn find(state: &ClusterState, name: &str) -> Result<NodeNumber, NodeError> {
         let mut addresses = description.client_addresses().chain(description.peer_addresses());
         addresses.any(|one| one.address == name)
     };
-    // The address of a node that was removed may have a new owner.
+    // The address of a node that was removed or replaced may have a new owner.
     let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
-    let found = present.into_iter().find(|(number, record)| number.to_string() == name || is_called(record));
+    let found = present.into_iter().rfind(|(number, record)| number.to_string() == name || is_called(record));
     found.map(|(number, _)| number).ok_or_else(|| {
         let numbers = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
         let known: Vec<String> =
@@ -120,7 +120,8 @@ mod tests {
     use crate::cluster::state::ClusterCommand;
     use crate::runtime::cluster_file::ClusterFile;
     use crate::runtime::invite::*;
-    use crate::types::cluster::NodeDescription;
+    use crate::types::cluster::{ClusterChange, NodeDescription};
+    use crate::types::ids::NodeId;
 
     fn formatted(change: impl FnOnce(&mut Node)) -> tempfile::TempDir {
         let addresses: Vec<_> = ["db1", "db2"].map(|host| (format!("{host}:7400"), format!("{host}:8400"))).into();
@@ -179,5 +180,9 @@ mod tests {
             let error = find(&state, name).expect_err("nobody").to_string();
             assert!(error.contains("1 (db9:7400), 2 (db2:7400)"), "{error}");
         }
+        let description = NodeDescription { node: NodeId(3), ..moved(own) };
+        let join = ClusterChange::Join { invitation: 1, replaces: Some(NodeNumber(2)), description };
+        state.apply(&ClusterCommand::Change(join)).expect("possible");
+        assert_eq!(find(&state, "db2:7400").expect("there"), NodeNumber(3), "the successor");
     }
 }

@@ -30,12 +30,14 @@ pub enum ServeError {
         "{0} {1} means all addresses of this machine, so clients and other nodes cannot be told which one to use; add --advertise HOST"
     )]
     UnknownAddress(&'static str, SocketAddr),
-    #[error("{directory} has no node.toml; is its disk mounted? To make this a node of a cluster, run `dkc-server format` or \
-        `dkc-server join`. To start a single server instead, leave out --peer-listen, and use --insecure only \
+    #[error("{directory} has no node.toml; is its disk mounted? If this node has lost its data, do not format it again: run \
+        `dkc-server invite --replaces NODE` on another node, and `dkc-server join` here. A further node joins without \
+        --replaces. `dkc-server format` is only for the nodes of a new cluster. \
+        To start a single server instead, leave out --peer-listen, and use --insecure only \
         together with --listen; it can get other nodes later", directory = .0.display())]
     NoMember(PathBuf),
     #[error("{directory} has no node.toml; is its disk mounted? To join as a new node, an invitation is needed: {1}; make one \
-        with `dkc-server invite` on another node", directory = .0.display())]
+        with `dkc-server invite` on another node, with --replaces NODE if this node has lost its data", directory = .0.display())]
     NoInvitation(PathBuf, NodeError),
     #[error("the cluster does not admit this node: {0}")]
     NotAdmitted(String),

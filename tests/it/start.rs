@@ -57,6 +57,7 @@ fn a_node_of_a_cluster_is_not_made_by_starting_it() {
     let folder = tempfile::tempdir().unwrap();
     let text = refusal(folder.path(), &["--peer-listen", "127.0.0.1:0"]);
     assert!(text.contains("no node") && text.contains("dkc-server format"), "{text}");
+    assert!(text.contains("invite --replaces"), "{text}");
     assert!(!folder.path().join("node.toml").exists());
 }
 

@@ -158,3 +158,18 @@ fn states_and_commands_round_trip_and_truncated_ones_are_refused() {
 fn a_second_use_of_an_invitation_is_noticed() {
     crate::mutant::assert_caught("invitations-used-again", an_invitation_admits_one_node_however_often_it_asks);
 }
+
+#[test]
+fn the_refusal_of_a_second_successor_at_one_address_names_a_way_that_works() {
+    let mut state = founded(3, 3);
+    let mut join_at_third = |node, replaces: Option<u32>| {
+        let description = NodeDescription { node: NodeId(node), ..description(3) };
+        change(&mut state, ClusterChange::Join { invitation: node, replaces: replaces.map(NodeNumber), description })
+    };
+    assert_eq!(join_at_third(4, Some(3)), Ok(NodeNumber(4)));
+    for replaces in [None, Some(3), Some(4)] {
+        let text = join_at_third(5, replaces).expect_err("in use").to_string();
+        assert!(text.contains("other ports") && text.contains("--replaces 4"), "{text}");
+    }
+    assert_eq!(join(&mut state, 5, Some(4)), Ok(NodeNumber(5)));
+}
