@@ -484,6 +484,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "one wrong message expires or ends all sessions that will ever be opened (S5)",
     },
     Mutant { name: "links-not-counted", what: "another store can open any number of connections to this one" },
+    Mutant { name: "new-starts-not-probed", what: "a copy of a running store is accepted while that is quiet" },
     Mutant {
         name: "positions-told-too-early",
         what: "a store announces a log position that a power failure can take back (N12)",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use super::peer_identities::{IdentityCheck, PeerIdentities};
+use crate::mutant::mutant;
 use crate::peer_wire::{PEER_VERSION, PeerHello, PeerWelcome};
 use crate::runtime::lifecycle::ServerEvent;
 use crate::store::starts::{Start, StartHistory};
@@ -50,6 +51,14 @@ pub(super) struct Handshake {
 /// Why a node with another incarnation is refused.
 const FORMATTED_AGAIN: &str =
     "was formatted again since it joined the cluster, and has lost its votes and acknowledged entries";
+
+/// How the refusal of a copy ends. It has no error code of its own, so all versions must use these words.
+pub(super) const STOP_THE_COPY: &str = "stop the copy";
+
+/// Why a copy is refused while the original runs.
+pub(super) fn runs_twice(StoreLocation { node, store }: StoreLocation) -> String {
+    format!("another process is running with the identity of store {store} of node {node}; {STOP_THE_COPY}")
+}
 
 /// Why a store is refused.
 #[derive(Debug)]
@@ -155,6 +164,11 @@ impl Handshake {
         Ok(())
     }
 
+    /// Whether a start is not remembered yet, and the process of an earlier one may still run (`probes.rs`).
+    pub(super) fn needs_probe(&self, from: StoreLocation, start: Start) -> bool {
+        start.number > self.peer_identities.last_start(from).number.max(1) && !mutant!("new-starts-not-probed")
+    }
+
     /// Another store has sent something after it was told which of its starts is remembered, so it is no old copy.
     pub(super) fn start_confirmed(&self, from: StoreLocation, start: Start) {
         self.peer_identities.start_confirmed(from, start);
@@ -163,12 +177,7 @@ impl Handshake {
     fn on_hello(&self, now: Micros, from: StoreLocation, start: Start) -> Result<Start, String> {
         let answers = |known| self.recent_starts.answers(now, from, known);
         let remembered = self.peer_identities.on_hello(from, start, answers);
-        remembered.ok_or_else(|| {
-            format!(
-                "another process is running with the identity of store {} of node {}; stop the copy",
-                from.store, from.node
-            )
-        })
+        remembered.ok_or_else(|| runs_twice(from))
     }
 
     /// Compares this store's list of starts with the one that another store remembers. If this directory is an old

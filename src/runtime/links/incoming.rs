@@ -27,6 +27,8 @@ pub(super) struct Incoming {
     stranger: Option<StoreLocation>,
     /// Whether it has sent anything since it was welcomed.
     start_confirmed: bool,
+    /// Whether nothing is read, because it may be a copy of a running store (`probes.rs`).
+    is_held: bool,
     since: Micros,
     /// When it last sent something.
     heard_at: Micros,
@@ -40,6 +42,7 @@ impl Incoming {
             from: None,
             stranger: None,
             start_confirmed: false,
+            is_held: false,
             since: now,
             heard_at: now,
         }
@@ -47,6 +50,14 @@ impl Incoming {
 
     pub(super) fn from(&self) -> Option<(StoreLocation, Start)> {
         self.from
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.is_held
+    }
+
+    pub(super) fn release(&mut self) {
+        self.is_held = false;
     }
 
     pub(super) fn heard_at(&self) -> Micros {
@@ -78,6 +89,9 @@ impl Incoming {
         arrived: &mut Vec<LinkEvent>,
     ) -> Result<bool, String> {
         while allowance.is_left() {
+            if self.is_held {
+                return Ok(false);
+            }
             let Some(frame) = self.frames.decoder.next_frame().map_err(|error| error.to_string())? else {
                 match self.frames.receive(&mut self.socket) {
                     Received::Some => continue,
@@ -105,6 +119,7 @@ impl Incoming {
                 (None, PeerFrame::Hello(hello)) => match handshake.admit(now, &hello) {
                     Ok(welcome) => {
                         self.from = Some((hello.from, hello.start));
+                        self.is_held = handshake.needs_probe(hello.from, hello.start);
                         encoder.welcome(self.socket.queue(), &welcome);
                     }
                     Err(refusal) => {

@@ -23,7 +23,7 @@
 //! - **Identity.** Both sides name their node's incarnation. A node that was formatted again after it lost its disk has
 //!   forgotten its votes and what it acknowledged, so it is refused for ever (`peer_identities.rs`). Both also say what
 //!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process ends
-//!   (`handshake.rs`).
+//!   (`handshake.rs`). A copy that runs beside the original is refused (`probes.rs`).
 //! - **Nodes come, move and go.** The cluster state says who belongs to the cluster, and where. Every connection begins
 //!   with the address of this node, which may be newer than the other side's state, and with the state that this node
 //!   knows, because the other one may have been off while a third one moved. A node that has joined may be unknown to one
@@ -36,6 +36,7 @@ mod incoming;
 mod outgoing;
 mod peer_addresses;
 mod peer_identities;
+mod probes;
 mod transport;
 
 pub use peer_addresses::PeerAddresses;
@@ -93,6 +94,10 @@ pub struct Links {
     outgoing: BTreeMap<Route, Outgoing>,
     incoming: BTreeMap<LinkId, Incoming>,
     last_id: u64,
+    /// The stores whose connections are held, and until when at most.
+    probes: BTreeMap<StoreLocation, Micros>,
+    /// No warning about a copy of a store is logged before this time.
+    next_copy_warning: Micros,
     /// By which connection each store sent its last parts. Answers go there.
     answer_links: BTreeMap<StoreLocation, LinkId>,
     forwarded: ForwardedParts,
@@ -135,6 +140,8 @@ impl Links {
             outgoing: BTreeMap::new(),
             incoming: BTreeMap::new(),
             last_id: 0,
+            probes: BTreeMap::new(),
+            next_copy_warning: Micros(0),
             answer_links: BTreeMap::new(),
             forwarded: ForwardedParts::default(),
             superseded: VecDeque::new(),
@@ -265,6 +272,7 @@ impl Links {
                     tracing::warn!(node = route.to.node.0, store = route.to.store.0, address, %error, "cannot connect to another store; will retry");
                 }
                 link.back_off(now);
+                self.end_probe(now, route, None);
             }
         }
     }
@@ -294,6 +302,7 @@ impl Links {
             Ok(false) => {}
             Err(error) => {
                 let (node, store) = (route.to.node.0, route.to.store.0);
+                let is_final = matches!(error, LinkError::Refused(_));
                 match error {
                     LinkError::Refused(why) if link.note_refusal(&why) => {
                         tracing::warn!(node, store, why, "another store refuses connections from this one");
@@ -307,12 +316,16 @@ impl Links {
                     LinkError::RefusedForNow(why) => {
                         tracing::debug!(node, store, why, "another store refuses a connection for now");
                         link.note_doubt();
+                        self.warn_of_copy(now, &why);
                     }
                     LinkError::Refused(why) | LinkError::Broken(why) => {
                         tracing::debug!(node, store, why, "connection to another store closed");
                     }
                 }
                 self.reconnect(now, route);
+                if is_final {
+                    self.end_probe(now, route, None);
+                }
             }
         }
         if !was_open && route.lane == Lane::Messages {
@@ -388,16 +401,21 @@ impl Links {
             Ok(false) => {}
             Err(why) => {
                 tracing::debug!(link = id.0, why, "connection from another store closed");
+                self.warn_of_copy(now, &why);
                 self.end(id);
                 return;
             }
         }
-        let from = link.from();
+        let (from, is_held) = (link.from(), link.is_held());
         if let Some((from, start)) = from {
             if !was_known && !self.has_place_for(from) {
                 return self.end(id);
             }
-            self.handshake.recent_starts.note(now, from, start);
+            if is_held {
+                self.begin_probe(now, from);
+            } else {
+                self.handshake.recent_starts.note(now, from, start);
+            }
         }
         if self.arrived[arrived..].iter().any(|arrived| matches!(arrived, LinkEvent::Part(_))) {
             // If a store has two links, the later one is alive. Answers to parts that are still read from the other go
@@ -443,6 +461,9 @@ impl Links {
 
     /// Sends what is queued.
     pub fn flush(&mut self, now: Micros) {
+        if !self.probes.is_empty() {
+            self.advance_probes(now);
+        }
         for route in std::mem::take(&mut self.dirty_outgoing) {
             let Some(link) = self.outgoing.get_mut(&route) else { continue };
             if link.flush().is_err() {

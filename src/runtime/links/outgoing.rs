@@ -20,6 +20,7 @@ use crate::runtime::inbox::Inbox;
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::source::{Route, Source};
 use crate::store::part::PartReply;
+use crate::store::starts::Start;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{
@@ -38,6 +39,8 @@ pub(super) struct Outgoing {
     waiting: Vec<u8>,
     /// The format level that the program at the other end knows. After an upgrade it may be another one.
     level: FormatLevel,
+    /// The start of the other store, as of the last open connection.
+    start: Start,
     /// Since the link was last open for some time.
     failures: u32,
     opened_at: Micros,
@@ -229,6 +232,7 @@ impl Outgoing {
                 PeerFrame::Reply(reply) => take(reply),
                 PeerFrame::Welcome(welcome) if !self.is_open() => {
                     handshake.welcomed(now, to, &welcome)?;
+                    self.start = welcome.start;
                     self.open(now, welcome.level);
                 }
                 PeerFrame::Refused(ErrorCode::Unsupported, why) => return Err(LinkError::Refused(why)),
@@ -237,6 +241,11 @@ impl Outgoing {
                 _ => return Err("it sent a message that only the connecting side may send".to_owned().into()),
             }
         }
+    }
+
+    /// The start of the other store, if the link is open.
+    pub(super) fn welcomed_by(&self) -> Option<Start> {
+        self.is_open().then_some(self.start)
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -65,8 +65,8 @@ impl Peer {
     /// Handles everything that is ready, as a driver does.
     fn turn(&mut self, now: Micros) {
         self.inbox.wait(Duration::ZERO);
-        let mut budget = TurnBudget::of_a_turn();
         while let Some(source) = self.inbox.next_link().or_else(|| self.inbox.next()) {
+            let mut budget = TurnBudget::of_a_turn();
             match source {
                 Source::PeerListener => self.listener.accept(now, &self.inbox, |stream| self.links.admit(now, stream)),
                 Source::LinkTo(route) => self.links.visit_outgoing(now, route, &mut budget),
@@ -237,4 +237,60 @@ fn connected_as_a_store_that_does_not_exist() {
     let (mut peer, address) = first_of_two();
     let _socket = connect(Micros(1), &mut peer, address, StoreLocation { node: NodeId(2), store: StoreId(1) });
     assert!(peer.links.incoming.is_empty());
+}
+
+/// Lets a node talk to others. It has had starts with these ids.
+fn started(mut peer: Peer, ids: &[u64]) -> Peer {
+    let handshake = &mut peer.links.handshake;
+    for id in ids {
+        handshake.here.start = handshake.starts.begin(*id, Lsn(0));
+    }
+    peer.links.start();
+    peer
+}
+
+/// Node 1, node 2, and a later start of node 2 at another address. All were restarted, and have not talked since.
+fn witness_original_and_copy() -> [Peer; 3] {
+    let (first, second) = (listener(), listener());
+    let mut nodes = ClusterState::default();
+    nodes.apply(&ClusterCommand::Found(vec![describe(1, &first), describe(2, &second)], 1)).expect("the first nodes");
+    let nodes = Arc::new(nodes);
+    [
+        started(Peer::new(1, first, &nodes), &[10, 11]),
+        started(Peer::new(2, second, &nodes), &[20, 21]),
+        started(Peer::new(2, listener(), &nodes), &[20, 21, 22]),
+    ]
+}
+
+#[test]
+fn a_copy_is_refused_and_told_so_however_quiet_the_original_is() {
+    let [mut witness, mut original, mut copy] = witness_original_and_copy();
+    let clock = Clock::start();
+    // Time stands still for the witness during each round, so that no probe times out.
+    for now in [Micros(1), Micros(60_000_000)] {
+        copy.links.next_copy_warning = Micros(0);
+        while copy.links.next_copy_warning == Micros(0) {
+            copy.links.send(clock.now(), witness.at, &heartbeat());
+            copy.turn(clock.now());
+            witness.turn(now);
+            original.turn(now);
+            assert!(witness.arrived.is_empty(), "{:?}", witness.arrived);
+        }
+        assert_eq!(witness.links.handshake.peer_identities.last_start(original.at).id, 21);
+    }
+}
+
+#[test]
+fn a_copy_that_is_accepted_without_a_probe_is_noticed() {
+    mutant::assert_caught("new-starts-not-probed", a_copy_is_refused_and_told_so_however_quiet_the_original_is);
+}
+
+#[test]
+fn a_node_that_has_moved_is_accepted_whether_its_old_address_refuses_or_is_silent() {
+    for is_silent in [false, true] {
+        let [mut witness, original, mut moved] = witness_original_and_copy();
+        let _never_answers = is_silent.then_some(original);
+        next_arrival(&Clock::start(), &mut moved, &mut witness);
+        assert_eq!(witness.links.handshake.peer_identities.last_start(moved.at).id, 22);
+    }
 }

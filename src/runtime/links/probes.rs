@@ -1,0 +1,83 @@
+//! Tells a store that was restarted from a copy that runs beside it.
+//!
+//! Both connect with a start that is not remembered yet. If that of a copy were remembered, the original would be
+//! refused as an old copy from then on. Silence does not show that the original has ended: two stores may have nothing
+//! to say to each other. So such a connection is *held*: nothing after its hello is read until a *probe*, a new
+//! connection to the store's known address, has shown who runs there.
+//!
+//! | at that address | the held connection |
+//! |---|---|
+//! | the same start | goes on |
+//! | another start of the store | is closed |
+//! | nobody, another node, or no answer in time | goes on: the node has moved |
+//!
+//! A held connection is welcomed, so two stores can probe each other at the same time. Probes use the lane of
+//! checkpoints, so that no request is disturbed.
+
+use super::handshake::{STOP_THE_COPY, runs_twice};
+use super::outgoing::Outgoing;
+use super::{Links, link_to};
+use crate::runtime::source::{Lane, Route, Source};
+use crate::store::starts::Start;
+use crate::types::ids::Micros;
+use crate::types::limits::{LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX};
+use crate::types::location::StoreLocation;
+
+/// Shortest time between two warnings of a store about a copy, which connects again and again.
+const COPY_WARNING_MICROS: u64 = 10_000_000;
+
+impl Links {
+    /// Begins a probe, unless one is under way.
+    pub(super) fn begin_probe(&mut self, now: Micros, to: StoreLocation) {
+        self.probes.entry(to).or_insert_with(|| {
+            // A connection that looks open may lead to a machine that has lost power.
+            self.outgoing.remove(&Route { to, lane: Lane::Checkpoints });
+            now.plus(LINK_HANDSHAKE_MICROS_MAX)
+        });
+    }
+
+    /// Ends the probes that were answered or have timed out, and connects for the others.
+    pub(super) fn advance_probes(&mut self, now: Micros) {
+        for (to, until) in self.probes.clone() {
+            let route = Route { to, lane: Lane::Checkpoints };
+            let found = self.outgoing.get(&route).and_then(Outgoing::welcomed_by);
+            let is_over = found.is_some() || until <= now;
+            if is_over || link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route).is_none() {
+                self.end_probe(now, route, found);
+            } else {
+                self.schedule_tick(now.plus(LINK_BACK_OFF_MICROS_MIN));
+            }
+        }
+    }
+
+    /// This start of a store, or none, was found at its address. Does nothing unless the link is a probe.
+    pub(super) fn end_probe(&mut self, now: Micros, route: Route, found: Option<Start>) {
+        if route.lane != Lane::Checkpoints || self.probes.remove(&route.to).is_none() {
+            return;
+        }
+        let mut copies = Vec::new();
+        for (&id, link) in self.incoming.iter_mut().filter(|(_, link)| link.is_held()) {
+            let Some((from, start)) = link.from().filter(|(from, _)| *from == route.to) else { continue };
+            if let Some(original) = found.filter(|found| found.id != start.id) {
+                // So the next hello of the copy is refused with the reason.
+                self.handshake.recent_starts.note(now, from, original);
+                copies.push(id);
+            } else {
+                link.release();
+                self.inbox.wake(Source::LinkFrom(id));
+            }
+        }
+        for id in copies {
+            self.end(id);
+            self.warn_of_copy(now, &runs_twice(route.to));
+        }
+    }
+
+    /// Logs why a connection was refused, here or by the other side, if the reason is a copy.
+    pub(super) fn warn_of_copy(&mut self, now: Micros, why: &str) {
+        if why.ends_with(STOP_THE_COPY) && self.next_copy_warning <= now {
+            self.next_copy_warning = now.plus(COPY_WARNING_MICROS);
+            tracing::warn!(why, "two processes run as the same node; the later one is refused");
+        }
+    }
+}
