@@ -43,6 +43,7 @@ use super::save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use super::sd_notify::ServiceManager;
 use super::serve_error::ServeError;
 use super::signals::handle_signals;
+use super::starts_file::PeersFile;
 use super::startup_message::{ListenAddresses, print_startup_message};
 use super::{executors, join, logs, memory, nodes_file, starts_file};
 use crate::cluster::state::ClusterState;
@@ -85,7 +86,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     let admin_listener = bind_admin(config, bound[0])?;
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let has_peer_port = ports.peers.iter().any(Option::is_some);
-    let peer_identities = peer_identities(config, &node, &nodes, has_peer_port)?;
+    let (peer_identities, peers_file) = peer_identities(config, &node, &nodes, has_peer_port)?;
     let mailboxes = (0..node.shape.stores).map(|_| Ok(Arc::new(Mailbox::new()?))).collect::<std::io::Result<Vec<_>>>();
     let mailboxes = mailboxes.map_err(|error| ServeError::Process("open an eventfd", error))?;
     let phase = if node.opened { Phase::Starting } else { Phase::CreatingLogs };
@@ -96,6 +97,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         event_receiver,
         threads: Vec::with_capacity(ports.clients.len()),
         peer_identities,
+        peers_file,
         data_dir: config.data_dir.clone(),
         mailboxes,
         adopted: Arc::new(AdoptedLevel::new(node.level)),
@@ -203,17 +205,15 @@ fn peer_identities(
     node: &Node,
     nodes: &Arc<ClusterState>,
     has_peer_port: bool,
-) -> Result<Arc<PeerIdentities>, ServeError> {
+) -> Result<(Arc<PeerIdentities>, Option<Arc<PeersFile>>), ServeError> {
     let met = node.nodes.iter().map(|member| (member.node, member.met));
     let met = met.chain([(node.node, Some(node.incarnation))]);
     let (save_requests, save_request_receiver) = mpsc::sync_channel(1);
     let peer_identities = Arc::new(PeerIdentities::new(met, starts_file::read_peers(&config.data_dir), save_requests));
     peer_identities.learn_nodes(nodes);
-    if has_peer_port {
-        starts_file::keep_peers(&config.data_dir, &peer_identities, save_request_receiver)
-            .map_err(|error| ServeError::Process("start a thread", error))?;
-    }
-    Ok(peer_identities)
+    let file = has_peer_port.then(|| PeersFile::keep(&config.data_dir, &peer_identities, save_request_receiver));
+    let file = file.transpose().map_err(|error| ServeError::Process("start a thread", error))?;
+    Ok((peer_identities, file))
 }
 
 /// Opens the node's data directory. Formats it if it is new and nothing says that this is a node of a cluster; the
@@ -248,6 +248,7 @@ struct Server {
     event_receiver: Receiver<ServerEvent>,
     threads: Vec<JoinHandle<()>>,
     peer_identities: Arc<PeerIdentities>,
+    peers_file: Option<Arc<PeersFile>>,
     data_dir: PathBuf,
     /// Of each store.
     mailboxes: Vec<Arc<Mailbox>>,
@@ -445,6 +446,7 @@ impl Server {
             }
         }
         self.lifecycle.enter(Phase::Stopped);
+        self.threads.extend(self.peers_file.take().and_then(PeersFile::save_at_shutdown));
         let deadline = self.clock.now().plus(STOP_MICROS_MAX);
         while self.threads.iter().any(|thread| !thread.is_finished()) && self.clock.now() < deadline {
             std::thread::sleep(Duration::from_millis(1));

@@ -6,13 +6,13 @@
 //! peers.toml              for each store of other nodes: its last start, and up to where its log was durable
 //! ```
 //!
-//! `peers.toml` is written when another store has a new start, and every [`PEERS_SAVED_SECONDS`]. It may be removed:
-//! then this node accepts any copy of another one. `starts.toml` may not be removed.
+//! `peers.toml` is written when another store has a new start, every [`PEERS_SAVED_SECONDS`] if it has changed, and at
+//! shutdown. It may be removed: then this node accepts any copy of another one. `starts.toml` may not be removed.
 
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::thread::Builder;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -25,7 +25,7 @@ use crate::types::ids::{Lsn, NodeId, StoreId};
 use crate::types::location::StoreLocation;
 
 /// How often a node saves how far the logs of other stores have come.
-const PEERS_SAVED_SECONDS: u64 = 600;
+const PEERS_SAVED_SECONDS: u64 = 5;
 
 const FORMAT: u32 = 1;
 const STARTS_FILE: &str = "starts.toml";
@@ -151,36 +151,62 @@ pub(super) fn read_peers(data_directory: &Path) -> KnownStarts {
     }
 }
 
-/// Starts a thread that saves what is remembered of other nodes: when another store has a new start, and at intervals.
-///
-/// # Errors
-/// If the thread cannot be started.
-pub(super) fn keep_peers(
-    data_directory: &Path,
-    peer_identities: &Arc<PeerIdentities>,
-    save_requests: Receiver<()>,
-) -> io::Result<()> {
-    let (data_directory, peer_identities) = (data_directory.to_path_buf(), Arc::clone(peer_identities));
-    let mut saved = peer_identities.memory();
-    let keep = move || {
-        // `peer_identities` holds the sending end, so the channel is never closed.
-        while save_requests.recv_timeout(Duration::from_secs(PEERS_SAVED_SECONDS))
-            != Err(RecvTimeoutError::Disconnected)
-        {
-            let memory = peer_identities.memory();
-            if memory == saved {
-                continue;
+/// Keeps saved what is remembered of other nodes.
+pub(super) struct PeersFile {
+    data_directory: PathBuf,
+    peer_identities: Arc<PeerIdentities>,
+    /// What the file has; `None` after a failure. Locked while the file is written.
+    saved: Mutex<Option<KnownStarts>>,
+}
+
+impl PeersFile {
+    /// Starts a thread that saves the file: when another store has a new start, and at intervals.
+    ///
+    /// # Errors
+    /// If the thread cannot be started.
+    pub(super) fn keep(
+        data_directory: &Path,
+        peer_identities: &Arc<PeerIdentities>,
+        save_requests: Receiver<()>,
+    ) -> io::Result<Arc<PeersFile>> {
+        let file = Arc::new(PeersFile {
+            data_directory: data_directory.to_path_buf(),
+            peer_identities: Arc::clone(peer_identities),
+            saved: Mutex::new(Some(peer_identities.memory())),
+        });
+        let (kept, interval) = (Arc::clone(&file), Duration::from_secs(PEERS_SAVED_SECONDS));
+        Builder::new().name("peers".into()).spawn(move || {
+            // `peer_identities` holds the sending end, so the channel is never closed.
+            while save_requests.recv_timeout(interval) != Err(RecvTimeoutError::Disconnected) {
+                kept.save();
             }
-            match write_peers(&data_directory, &memory) {
-                Ok(()) => saved = memory,
-                Err(FileError { action, path, error }) => {
+        })?;
+        Ok(file)
+    }
+
+    /// Saves the file once more, on a thread of its own: a disk that hangs must not keep the server from stopping.
+    pub(super) fn save_at_shutdown(self: Arc<Self>) -> Option<JoinHandle<()>> {
+        let thread = Builder::new().name("peers".into()).spawn(move || self.save());
+        thread.inspect_err(|error| tracing::warn!(%error, "cannot start a thread; state of other nodes not saved")).ok()
+    }
+
+    /// Writes the file if something has changed. Of several failures in a row, the first one is logged.
+    fn save(&self) {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let memory = self.peer_identities.memory();
+        if saved.as_ref() == Some(&memory) {
+            return;
+        }
+        match write_peers(&self.data_directory, &memory) {
+            Ok(()) => *saved = Some(memory),
+            Err(FileError { action, path, error }) => {
+                if saved.take().is_some() {
                     let path = path.display();
                     tracing::warn!(%path, %error, "cannot {action} a file; state of other nodes not saved, will retry");
                 }
             }
         }
-    };
-    Builder::new().name("peers".into()).spawn(keep).map(drop)
+    }
 }
 
 fn write_peers(data_directory: &Path, memory: &KnownStarts) -> Result<(), FileError> {

@@ -96,3 +96,32 @@ fn a_node_that_is_killed_again_and_again_is_never_taken_for_an_old_copy() {
     cluster.await_agreement();
     assert_eq!(total(&cluster), 40 * kills as i64);
 }
+
+/// The sum of the log positions that a node has saved of the two others; `None` until it has saved both.
+fn saved_positions(data: &Path) -> Option<u64> {
+    let text = std::fs::read_to_string(data.join("peers.toml")).ok()?;
+    let positions: Vec<u64> = text.lines().filter_map(|line| line.strip_prefix("position = ")?.parse().ok()).collect();
+    (positions.len() == 2).then(|| positions.iter().sum())
+}
+
+/// Only these positions tell a snapshot of a running node from the node itself.
+#[test]
+fn positions_of_other_nodes_are_saved_while_a_node_runs_and_when_it_stops() {
+    let mut cluster = Cluster::start(Setup::default());
+    let (data, deadline) = (cluster.data_dir(0), Instant::now() + TEST_TIMEOUT);
+    let mut saved = None;
+    // The first file is written because of new starts, and the second one because of positions alone.
+    for _ in 0..2 {
+        while saved_positions(&data) <= saved {
+            assert!(Instant::now() < deadline, "nothing is saved after {saved:?}");
+            count(&cluster);
+        }
+        saved = saved_positions(&data);
+    }
+    cluster.terminate(2);
+    count(&cluster);
+    // Reads need heartbeats between the two nodes that are left, and those carry the positions.
+    assert!(total(&cluster) > 0);
+    cluster.terminate(0);
+    assert!(saved_positions(&data) > saved);
+}
