@@ -174,7 +174,8 @@ impl Gateway {
         keys: Option<&Keys<'_>>,
     ) -> (ReplyBuilder, usize) {
         let body = PartBody::Resolve(part_stamp(stamp));
-        let parts = match keys {
+        // The shard of a key depends on its namespace, which a resolve does not name.
+        let parts = match keys.filter(|_| !self.namespaces.were_used()) {
             None => self.ask_all(ticket, &body),
             Some(keys) => {
                 self.split.keys(&self.config.map, NamespaceId::DEFAULT, keys);

@@ -67,6 +67,11 @@ pub(super) struct KnownNamespaces {
 }
 
 impl KnownNamespaces {
+    /// Whether the cluster has ever had one.
+    pub(super) fn were_used(&self) -> bool {
+        self.all.last() != NamespaceId::DEFAULT
+    }
+
     pub(super) fn learn(&mut self, all: &Namespaces) {
         if all.revision() > self.all.revision() {
             self.by_name = all.all().iter().map(|namespace| (namespace.name.clone(), namespace.id)).collect();
@@ -83,7 +88,7 @@ impl Gateway {
     }
 
     /// The counters of a scope in each shard, and the bounds of their counts.
-    fn part_scope(&self, scope: Scope) -> Result<(PartScope, Bounds), ErrorCode> {
+    fn part_scope(&self, scope: Scope, may_be_retry: bool) -> Result<(PartScope, Bounds), ErrorCode> {
         if scope.namespace == PartScope::DEFAULT.namespace {
             return Ok((PartScope::DEFAULT, Bounds::NONE));
         }
@@ -100,7 +105,11 @@ impl Gateway {
                 let at = scope.at.filter(|_| !mutant!("every-period-is-the-present"));
                 let period = at.map_or(present, |at| periods.number(at));
                 if period > present || present - period > periods.kept.into() {
-                    return Err(ErrorCode::NoPeriod);
+                    // Only the shards know whether an earlier copy was counted.
+                    let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period };
+                    return may_be_retry
+                        .then_some((scope.for_retries_only(), namespace.bounds))
+                        .ok_or(ErrorCode::NoPeriod);
                 }
                 period
             }
@@ -123,7 +132,8 @@ impl Gateway {
     /// # Errors
     /// They do not exist, or do not have what the request asks for.
     pub(super) fn counters_of(&self, request: &Request<'_>) -> Result<(PartScope, Bounds), (ErrorCode, &'static str)> {
-        let (scope, bounds) = self.part_scope(request.scope()).map_err(|code| (code, code.advice()))?;
+        let may_be_retry = matches!(request, Request::Increment(increment) if increment.stamp.is_some());
+        let (scope, bounds) = self.part_scope(request.scope(), may_be_retry).map_err(|code| (code, code.advice()))?;
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
             let text =
                 "the counts of this namespace begin anew after each period, so it has no windows; read its periods";

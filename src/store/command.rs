@@ -257,6 +257,12 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
     }
 }
 
+/// Whether a part may only repeat an answer: see [`PartScope::for_retries_only`].
+#[must_use]
+pub fn is_for_retries_only(encoded: &[u8]) -> bool {
+    matches!(encoded, [PART_SCOPED, rest @ ..] if CommandReader(rest).scope().is_ok_and(PartScope::is_for_retries_only))
+}
+
 /// A part that takes over a session: its earlier holders are refused from then on.
 #[must_use]
 pub fn attach_part(session: SessionId, epoch: SessionEpoch) -> Vec<u8> {

@@ -415,7 +415,7 @@ impl CountingShard {
     }
 
     /// Whether a request of a session has been applied.
-    fn was_applied(&self, stamped: Option<&Stamped<'_>>) -> bool {
+    pub(super) fn was_applied(&self, stamped: Option<&Stamped<'_>>) -> bool {
         stamped.is_some_and(|one| self.windows.applied(one.stamp.session, one.stamp.sequence).is_some())
     }
 

@@ -42,6 +42,12 @@ impl Store {
         if self.draining {
             return refused(ErrorCode::ShuttingDown);
         }
+        // An entry without a time admits every period.
+        if matches!(&body, PartBody::Increment { encoded, .. } if command::is_for_retries_only(encoded))
+            && self.entry_time().is_none()
+        {
+            return refused(ErrorCode::Unavailable);
+        }
         if let Some(answer) = self.ask_controller(position, &body) {
             return Err(answer);
         }

@@ -640,6 +640,12 @@ impl Replica {
             {
                 true
             }
+            // It counts nothing. The keys of a retry may be gone by now, with their period.
+            Ok(Some(CommandPart::Increments { scope, stamped, .. }))
+                if scope.is_for_retries_only() || shard.was_applied(stamped.as_ref()) =>
+            {
+                true
+            }
             Ok(Some(CommandPart::Increments { scope, count, stamped, .. })) => {
                 let seed = scope.namespace.routing_seed(routing_seed);
                 let counters = shard.counters_of(scope);

@@ -94,6 +94,20 @@ impl PartScope {
     /// The counters that every shard has.
     pub const DEFAULT: PartScope = PartScope { namespace: NamespaceId::DEFAULT, periods: None, period: 0 };
 
+    /// The same namespace in a period that never begins. A shard counts nothing there, but it repeats the answer to a
+    /// request that it has applied before.
+    #[must_use]
+    pub fn for_retries_only(self) -> PartScope {
+        let never = UnixSeconds(i64::MAX as u64);
+        PartScope { period: self.periods.map_or(0, |periods| periods.number(never)), ..self }
+    }
+
+    /// Whether it is the result of [`PartScope::for_retries_only`].
+    #[must_use]
+    pub fn is_for_retries_only(self) -> bool {
+        self.periods.is_some() && self == self.for_retries_only()
+    }
+
     /// When its period begins, if the namespace has periods.
     #[must_use]
     pub fn period_start(self) -> Option<UnixSeconds> {

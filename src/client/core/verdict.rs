@@ -196,7 +196,9 @@ mod tests {
     }
 
     /// Errors that are permanent, and do not speak of the sequence number.
-    const FOR_GOOD: [ErrorCode; 8] = [
+    const FOR_GOOD: [ErrorCode; 10] = [
+        ErrorCode::NoNamespace,
+        ErrorCode::NoPeriod,
         ErrorCode::Malformed,
         ErrorCode::TooLarge,
         ErrorCode::Unsupported,

@@ -171,3 +171,62 @@ fn a_digest_without_the_scope_is_noticed() {
     mutant::assert_caught("namespace-not-in-the-digest", a_retry_has_the_same_namespace_and_time);
     mutant::assert_caught("time-not-in-the-digest", a_retry_has_the_same_namespace_and_time);
 }
+
+#[test]
+fn a_retry_gets_the_first_answer_when_its_period_is_not_kept_any_more() {
+    for scope in [PRESENT, at(START)] {
+        let mut node = Node::new();
+        let first = node.increment(scope, &keys(9), Some(numbered(1)));
+        assert!(matches!(first, Reply::Increment(_)));
+        // The last one is a gateway whose clock is behind.
+        for now in [START + 120, START + 3_600, START - 1] {
+            node.set_clocks(now, now);
+            assert_eq!(node.increment(scope, &keys(9), Some(numbered(1))), first);
+        }
+        assert_eq!(node.count(PRESENT).0, 0);
+    }
+}
+
+#[test]
+fn a_retry_in_a_later_period_needs_no_memory() {
+    let mut node = Node::new();
+    let first = node.increment(PRESENT, &keys(9), Some(numbered(1)));
+    node.host = start(StoreConfig { memory_bytes_max: 1, ..config() }, node.host.dir.clone());
+    node.set_clocks(START + 120, START + 120);
+    assert_refused(&node.increment(PRESENT, &keys(9), Some(numbered(2))), ErrorCode::MemoryFull);
+    assert_refused(&node.increment(at(START), &keys(9), Some(numbered(3))), ErrorCode::NoPeriod);
+    assert_eq!(node.increment(PRESENT, &keys(9), Some(numbered(1))), first);
+}
+
+#[test]
+fn a_first_copy_counts_only_in_a_period_that_can_be_read() {
+    let mut node = Node::new();
+    // Shards would accept both periods, because clocks differ.
+    for time in [START - 120, START + 60] {
+        assert_refused(&node.increment(at(time), &keys(9), Some(numbered(1))), ErrorCode::NoPeriod);
+    }
+    // A leader without a clock cannot refuse a period in its log.
+    node.host = start(config(), node.host.dir.clone());
+    assert!(matches!(node.increment(at(START + 60), &keys(9), Some(numbered(1))), Reply::Error { .. }));
+}
+
+#[test]
+fn a_request_in_a_namespace_is_resolved_where_its_keys_are() {
+    let mut node = Node::new();
+    let was_applied = |node: &mut Node, stamp, keys: &[String]| match node
+        .ask(Scope::default(), |encoder, out| encoder.resolve(out, 1, &stamp, Some(&packed(keys))))
+    {
+        Reply::Resolve(reply) => reply.parts.iter().any(|part| part.resolution == Resolution::Applied),
+        other => panic!("{other:?}"),
+    };
+    for (number, key) in (1..).zip(keys(8).chunks(1)) {
+        let (counted, early) = (numbered(2 * number), numbered(2 * number + 1));
+        node.set_clocks(START, START);
+        node.increment(PRESENT, key, Some(counted));
+        assert!(was_applied(&mut node, counted, key));
+        assert_refused(&node.increment(at(START + 60), key, Some(early)), ErrorCode::NoPeriod);
+        assert!(!was_applied(&mut node, early, key));
+        node.set_clocks(START + 60, START + 60);
+        assert_refused(&node.increment(at(START + 60), key, Some(early)), ErrorCode::Fenced);
+    }
+}
