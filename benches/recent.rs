@@ -1,7 +1,8 @@
 //! How exact the answers of `dkc top --last` are, and what they cost.
 //!
-//! Each answer of [`Counters::top_recent`] is compared with an exact count of all keys, and a wrong bound ends the benchmark.
-//! Beside it is classic Space-Saving (Metwally, Agrawal, El Abbadi 2005) with as many counters, which sees only the
+//! The shards have the sizes that a server gives them: 4 shards as with one store, and 12 as with three. Their merged answer
+//! is compared with an exact count of all keys, and a wrong bound ends the benchmark.
+//! Beside it is classic Space-Saving (Metwally, Agrawal, El Abbadi 2005) with 4,096 counters, which sees only the
 //! increments of the window: once with one sketch for the whole window, and once with a sketch for each minute, because
 //! only these can answer for any window. The columns of each are:
 //!
@@ -10,7 +11,7 @@
 //! - **others**: by how much any other key rose at most, according to the answer.
 //!
 //! The keys have a Zipf distribution, and large counts from before the window. 5 % of the increments go to 50 keys that were
-//! rare before. They begin to rise with the window, or in its middle.
+//! rare before. They begin to rise with the window, or in its middle. With only 1,000 keys the answers have to be exact.
 //!
 //! With `ACCESS_LOG=FILE` the request paths of an access log are compared, too, for its last 5 minutes. The file, with an
 //! absolute path, is one of nginx in the combined format. In test mode (`cargo test --benches`) there are only a few
@@ -24,14 +25,17 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
+use dkc::cluster::ClusterMap;
 use dkc::counters::{Counters, CountersConfig, Increment};
-use dkc::types::ids::{Index, KeyHash, UnixSeconds};
+use dkc::types::ids::{Index, KeyHash, NodeId, UnixSeconds};
 use dkc::types::limits::APPLY_CHUNK_KEYS;
 use dkc::types::prng::{Prng, mix};
 use mode::is_measuring;
 
-/// Counters of classic Space-Saving, and members of the sketch in [`Counters`].
+/// Counters of classic Space-Saving.
 const MEMBERS: usize = 4_096;
+/// Shards of the servers that are measured.
+const SHARDS: [u32; 2] = [4, 12];
 /// In the middle of an hour, so that an hour's window consists of minutes.
 const FIRST_MINUTE: UnixSeconds = UnixSeconds(1_800_001_800);
 
@@ -49,6 +53,14 @@ struct Scale {
 struct Minute {
     start: UnixSeconds,
     numbers: Vec<u32>,
+}
+
+impl Minute {
+    /// The keys of each second.
+    fn seconds(&self) -> impl Iterator<Item = (UnixSeconds, Vec<[u8; 16]>)> {
+        let keys = self.numbers.chunks(self.numbers.len().div_ceil(60)).map(|some| lay_out(some.iter().copied()));
+        (self.start.0..).map(UnixSeconds).zip(keys)
+    }
 }
 
 /// The keys that rose most.
@@ -135,36 +147,76 @@ fn lay_out(numbers: impl IntoIterator<Item = u32>) -> Vec<[u8; 16]> {
     numbers.into_iter().map(key).collect()
 }
 
-fn increments(keys: &[[u8; 16]]) -> Vec<Increment<'_>> {
-    keys.iter().map(|key| Increment { hash: KeyHash::of(0, key), key, delta: 1 }).collect()
+/// The counters of all shards of a server.
+struct Server {
+    map: ClusterMap,
+    shards: Vec<Counters>,
 }
 
-/// Applies them in log entries of 32 increments, spread over a minute that begins at this time.
-fn apply(counters: &mut Counters, minute: Option<UnixSeconds>, increments: &[Increment<'_>]) {
-    let mut outcomes = Vec::with_capacity(APPLY_CHUNK_KEYS);
-    let entries = increments.len().div_ceil(APPLY_CHUNK_KEYS) as u64;
-    for (entry, batch) in (0..).zip(increments.chunks(APPLY_CHUNK_KEYS)) {
-        outcomes.clear();
-        let second = 60 * entry / entries;
-        counters.begin_entry(Index(1), minute.map(|minute| UnixSeconds(minute.0 + second)));
-        counters.apply_batch(batch, &mut outcomes);
+impl Server {
+    fn empty(shards: u32) -> Server {
+        let map = ClusterMap::even(0, NodeId(1), 1, shards);
+        let shard = |position| {
+            let (first, last) = map.range(position);
+            Counters::new(CountersConfig::of_shard(first..=last, 0, map.shards.len()))
+        };
+        Server { shards: (0..map.shards.len()).map(shard).collect(), map }
     }
-}
 
-fn empty() -> Counters {
-    Counters::new(CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, MEMBERS))
-}
-
-/// Counters in which all keys have large counts from before the first minute.
-fn filled(keys: u32, time: Option<UnixSeconds>) -> Counters {
-    let (mut counters, mut prng) = (empty(), Prng::new(1));
-    for start in (0..keys).step_by(4_096) {
-        let keys = lay_out(start..keys.min(start + 4_096));
-        let mut increments = increments(&keys);
-        increments.iter_mut().for_each(|increment| increment.delta = prng.below(1 << 30) as i64);
-        apply(&mut counters, time, &increments);
+    /// All keys have large counts from before the first minute.
+    fn filled(shards: u32, keys: u32, time: Option<UnixSeconds>) -> Server {
+        let (mut server, mut prng) = (Server::empty(shards), Prng::new(1));
+        for start in (0..keys).step_by(4_096) {
+            let keys = lay_out(start..keys.min(start + 4_096));
+            let mut parts = server.split(&keys);
+            parts.iter_mut().flatten().for_each(|increment| increment.delta = prng.below(1 << 30) as i64);
+            server.apply(time, &parts);
+        }
+        server
     }
-    counters
+
+    /// The increments of each shard.
+    fn split<'a>(&self, keys: &'a [[u8; 16]]) -> Vec<Vec<Increment<'a>>> {
+        let mut parts = vec![Vec::new(); self.shards.len()];
+        for key in keys {
+            let hash = KeyHash::of(0, key);
+            parts[self.map.position_of(hash)].push(Increment { hash, key, delta: 1 });
+        }
+        parts
+    }
+
+    /// Applies them in log entries of 32 increments.
+    fn apply(&mut self, time: Option<UnixSeconds>, parts: &[Vec<Increment<'_>>]) {
+        let mut outcomes = Vec::with_capacity(APPLY_CHUNK_KEYS);
+        for (counters, part) in self.shards.iter_mut().zip(parts) {
+            for batch in part.chunks(APPLY_CHUNK_KEYS) {
+                outcomes.clear();
+                counters.begin_entry(Index(1), time);
+                counters.apply_batch(batch, &mut outcomes);
+            }
+        }
+    }
+
+    /// Applies a minute, and closes it.
+    fn count(&mut self, minute: &Minute) {
+        minute.seconds().for_each(|(time, keys)| self.apply(Some(time), &self.split(&keys)));
+        let next = Some(UnixSeconds(minute.start.0 + 60));
+        self.shards.iter_mut().for_each(|counters| counters.begin_entry(Index(1), next));
+    }
+
+    /// Merges the lists of all shards as a gateway does. Also returns the sum of all increments of the window.
+    fn top(&self, k: usize, from: UnixSeconds) -> (Answer, i128) {
+        let tops: Vec<_> = self.shards.iter().map(|counters| counters.top_recent(k, from)).collect();
+        assert!(tops.iter().all(|top| top.since == from), "the whole window");
+        let mut all: Vec<_> = tops.iter().flat_map(|top| top.keys.iter().zip(&top.rises).zip(&top.errors)).collect();
+        all.sort_by_key(|&((key, rise), _)| (Reverse(rise), key));
+        let number = |key: &[u8]| u32::from_be_bytes(*key.last_chunk().expect("16 bytes"));
+        let mut rows: Vec<_> =
+            all.iter().map(|&((key, &rise), &error)| (number(key), rise as u64 + error, error)).collect();
+        let cut = rows.drain(k.min(rows.len())..).map(|(_, rise, _)| rise);
+        let unlisted_max = cut.chain(tops.iter().map(|top| top.unlisted_max)).max().unwrap_or(0);
+        (Answer { rows, unlisted_max }, tops.iter().map(|top| top.total).sum())
+    }
 }
 
 /// Checks the bounds of an answer, and returns its columns of the table.
@@ -185,12 +237,12 @@ fn judge(answer: &Answer, rises: &[u64], k: usize) -> String {
 }
 
 /// Applies the minutes, and compares the answers for a window of those since `from`. Returns the time of
-/// [`Counters::top_recent`] in milliseconds.
-fn compare(window: &str, counters: &mut Counters, minutes: &[Minute], from: UnixSeconds, k: usize) -> f64 {
+/// an answer of the first server in milliseconds.
+fn compare(window: &str, servers: &mut [Server; 2], minutes: &[Minute], from: UnixSeconds, k: usize) -> f64 {
     let keys = minutes.iter().flat_map(|minute| &minute.numbers).max().map_or(0, |number| *number as usize + 1);
     let (mut rises, mut whole, mut by_minute) = (vec![0; keys.max(k)], [Classic::default()], Vec::new());
-    for Minute { start, numbers } in minutes {
-        apply(counters, Some(*start), &increments(&lay_out(numbers.iter().copied())));
+    for minute @ Minute { start, numbers } in minutes {
+        servers.iter_mut().for_each(|server| server.count(minute));
         if *start < from {
             continue;
         }
@@ -202,22 +254,18 @@ fn compare(window: &str, counters: &mut Counters, minutes: &[Minute], from: Unix
         }
         by_minute.push(sketch);
     }
-    // Another minute begins, so all these are closed.
-    let end = minutes.last().map_or(from.0, |minute| minute.start.0 + 60);
-    counters.begin_entry(Index(1), Some(UnixSeconds(end)));
     let mut millis = Vec::new();
     for _ in 0..9 {
         let begin = processor_nanos();
-        std::hint::black_box(counters.top_recent(k, from));
+        std::hint::black_box(servers[0].top(k, from));
         millis.push((processor_nanos() - begin) as f64 / 1e6);
     }
-    let top = counters.top_recent(k, from);
-    assert_eq!((top.since, top.total), (from, i128::from(rises.iter().sum::<u64>())), "the whole window");
-    let number = |key: &[u8]| u32::from_be_bytes(*key.last_chunk().expect("16 bytes"));
-    let rows = top.keys.iter().zip(top.rises).zip(top.errors);
-    let rows = rows.map(|((key, rise), error)| (number(key), rise as u64 + error, error)).collect();
-    let recent = Answer { rows, unlisted_max: top.unlisted_max };
-    let columns = [recent, Classic::top(&whole, k), Classic::top(&by_minute, k)].map(|one| judge(&one, &rises, k));
+    let [few, many] = servers.each_ref().map(|server| {
+        let (answer, total) = server.top(k, from);
+        assert_eq!(total, i128::from(rises.iter().sum::<u64>()), "the whole window");
+        answer
+    });
+    let columns = [few, many, Classic::top(&whole, k), Classic::top(&by_minute, k)].map(|one| judge(&one, &rises, k));
     println!("{window:<32}{}", columns.join(" |"));
     median(millis)
 }
@@ -243,19 +291,29 @@ fn windows(scale: &Scale) {
     let mut millis = Vec::new();
     for exponent in [0.8, 0.99, 1.2] {
         let (zipf, mut prng) = (Zipf::new(scale.keys, exponent), Prng::new(2));
-        let mut counters = filled(scale.keys, Some(FIRST_MINUTE));
+        let mut servers = SHARDS.map(|shards| Server::filled(shards, scale.keys, Some(FIRST_MINUTE)));
         let mut first = 1;
         for (is_late, since) in [(false, ""), (true, ", from the middle")] {
             for (length, name, increments) in [(1, "a minute", scale.minutes[0]), (60, "an hour", scale.minutes[1])] {
                 let minutes = window(first..first + length, increments, is_late, &zipf, &mut prng);
                 first += length;
                 let name = format!("{exponent}, {name}{since}");
-                let time = compare(&name, &mut counters, &minutes, minutes[0].start, 100);
+                let time = compare(&name, &mut servers, &minutes, minutes[0].start, 100);
                 millis.extend((length > 1).then_some(time));
             }
         }
     }
-    println!("top_recent for an hour took {:.2} ms", median(millis));
+    println!("top_recent for an hour took {:.2} ms in {} shards together", median(millis), SHARDS[0]);
+}
+
+/// With 1,000 keys, all are listed without an error.
+fn few_keys(scale: &Scale) {
+    let mut servers = SHARDS.map(|shards| Server::filled(shards, 1_000, Some(FIRST_MINUTE)));
+    let minutes = window(1..61, scale.minutes[1], false, &Zipf::new(1_000, 0.8), &mut Prng::new(4));
+    compare("0.8, an hour, all of 1,000 keys", &mut servers, &minutes, minutes[0].start, 1_000);
+    for (answer, _) in servers.map(|server| server.top(1_000, minutes[0].start)) {
+        assert!(answer.unlisted_max == 0 && answer.rows.iter().all(|(.., error)| *error == 0), "few keys are exact");
+    }
 }
 
 /// The time and the request path of a line of an access log, such as
@@ -290,33 +348,37 @@ fn access_log(file: &str) {
     let last = minutes.last().expect("the log has requests").start;
     let requests: usize = minutes.iter().map(|minute| minute.numbers.len()).sum();
     println!("{requests} requests for {} paths in {} minutes", numbers.len(), minutes.len());
-    compare("access log, 5 minutes", &mut empty(), &minutes, UnixSeconds(last.0 - 300), 20);
+    compare("access log, 5 minutes", &mut SHARDS.map(Server::empty), &minutes, UnixSeconds(last.0 - 300), 20);
 }
 
-/// The time of an increment if entries have a time, and if they have none and no window is kept. Two tables take turns, and
-/// each turn is another minute.
-fn cost(scale: &Scale) {
-    let mut contenders = [None, Some(FIRST_MINUTE)].map(|time| filled(scale.large, time));
-    let (mut prng, mut minute) = (Prng::new(3), FIRST_MINUTE);
+/// The time of an increment if entries have a time, and if they have none and no window is kept. Two servers take turns
+/// each second. The rates are those of all shards together.
+fn cost(scale: &Scale, shards: u32) {
+    let mut contenders = [None, Some(FIRST_MINUTE)].map(|time| Server::filled(shards, scale.large, time));
+    let (mut prng, mut minute) = (Prng::new(3), Minute { start: FIRST_MINUTE, numbers: Vec::new() });
     for (name, exponent) in [("equally frequent keys", 0.0), ("Zipf 0.99", 0.99)] {
         let zipf = Zipf::new(scale.large, exponent);
-        for count in [scale.minutes[0], 10 * scale.minutes[0]] {
-            let keys = lay_out((0..count).map(|_| zipf.draw(&mut prng)));
-            let increments = increments(&keys);
+        for count in [1, 10, 50].map(|times| times * scale.minutes[0]) {
+            minute.numbers = (0..count).map(|_| zipf.draw(&mut prng)).collect();
             let mut pairs = Vec::new();
-            for pair in 0..scale.pairs {
-                minute.0 += 60;
+            for _ in 0..scale.pairs {
+                minute.start.0 += 60;
                 let mut nanos = [0.0; 2];
-                for contender in [pair % 2, 1 - pair % 2] {
-                    let begin = processor_nanos();
-                    apply(&mut contenders[contender], (contender == 1).then_some(minute), &increments);
-                    nanos[contender] = (processor_nanos() - begin) as f64 / count as f64;
+                for (turn, (time, keys)) in minute.seconds().enumerate() {
+                    let parts = contenders[0].split(&keys);
+                    for contender in [turn % 2, 1 - turn % 2] {
+                        let begin = processor_nanos();
+                        contenders[contender].apply((contender == 1).then_some(time), &parts);
+                        nanos[contender] += (processor_nanos() - begin) as f64 / count as f64;
+                    }
                 }
                 pairs.push(nanos);
             }
             let [without, with] = [0, 1].map(|contender| median(pairs.iter().map(|pair| pair[contender]).collect()));
             let ratio = median(pairs.iter().map(|pair| pair[1] / pair[0]).collect());
-            println!("{count} increments a minute, {name}: {without:.1} ns, with a time {with:.1} ns (x {ratio:.2})");
+            println!(
+                "{shards} shards, {count} a minute, {name}: {without:.1} ns, with a time {with:.1} ns (x {ratio:.2})"
+            );
         }
     }
 }
@@ -334,15 +396,17 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 fn main() {
     let scale = if is_measuring() {
-        Scale { keys: 2_000_000, minutes: [1_000_000, 100_000], large: 8_000_000, pairs: 7 }
+        Scale { keys: 2_000_000, minutes: [1_000_000, 100_000], large: 8_000_000, pairs: 3 }
     } else {
-        Scale { keys: 20_000, minutes: [10_000, 1_000], large: 20_000, pairs: 2 }
+        Scale { keys: 20_000, minutes: [10_000, 1_000], large: 20_000, pairs: 1 }
     };
-    println!("{:<32}{:>22} |{:>22} |{:>22}", "", "top_recent", "classic", "classic, by minutes");
-    println!("{:<32}{}", "Zipf exponent, window", ["found     error others"; 3].join(" |"));
+    let [few, many] = SHARDS.map(|shards| format!("{shards} shards"));
+    println!("{:<32}{few:>22} |{many:>22} |{:>22} |{:>22}", "", "classic", "classic, by minutes");
+    println!("{:<32}{}", "Zipf exponent, window", ["found     error others"; 4].join(" |"));
     windows(&scale);
+    few_keys(&scale);
     if let Ok(file) = std::env::var("ACCESS_LOG") {
         access_log(&file);
     }
-    cost(&scale);
+    SHARDS.into_iter().for_each(|shards| cost(&scale, shards));
 }

@@ -218,6 +218,8 @@ pub struct CountersConfig {
     /// The number of highest keys to certify, at least 1. While counts only rise, [`Counters::top`] answers for up to
     /// this many keys without scanning the table.
     pub candidates: usize,
+    /// Members that the sketch of recent rises has in the present minute, at most.
+    pub recent_members: usize,
     /// The memory pool.
     pub pool: Pool,
     /// Members of the candidate set that one slice of a compaction looks at. A set of up to four times as many is
@@ -228,6 +230,13 @@ pub struct CountersConfig {
 }
 
 impl CountersConfig {
+    /// The default configuration for one of so many shards of a cluster.
+    #[must_use]
+    pub fn of_shard(hashes: RangeInclusive<KeyHash>, routing_seed: u64, shards: usize) -> CountersConfig {
+        let recent_members = recent::members_per_shard(shards);
+        CountersConfig { recent_members, ..CountersConfig::new(hashes, routing_seed, candidates_per_shard(shards)) }
+    }
+
     /// The default configuration for a shard that owns `hashes`: pages of the usual size, in this thread's pool.
     #[must_use]
     pub fn new(hashes: RangeInclusive<KeyHash>, routing_seed: u64, candidates: usize) -> CountersConfig {
@@ -236,6 +245,7 @@ impl CountersConfig {
             routing_seed,
             secret: HashSecret::default(),
             candidates,
+            recent_members: candidates,
             pool: Pool::default(),
             top_slice_members: TOP_SLICE_MEMBERS,
             page_keys_max: PAGE_KEYS_MAX,
@@ -273,7 +283,7 @@ impl Counters {
             table: Table::new(hashing, setup.pool, setup.page_keys_max),
             candidates: CandidateSet::new(setup.candidates, setup.top_slice_members),
             scans: Vec::new(),
-            recent: Recent::new(setup.candidates),
+            recent: Recent::new(setup.recent_members),
             recent_at_end: None,
         }
     }

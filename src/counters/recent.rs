@@ -62,6 +62,18 @@ const STEP_DIVISOR: u64 = 8;
 /// No counts differ in a higher bit than this, except for the sign.
 const NO_STEP: u32 = 63;
 
+/// Windows are exact up to so many different keys in a cluster.
+const EXACT_KEYS: usize = 1_024;
+/// Members that a closed slice may have, however many shards there are.
+const CLOSED_MEMBERS_MIN: usize = 32;
+
+/// Members of the open slice in each of so many shards. A closed slice has room for the shard's share of [`EXACT_KEYS`],
+/// and for four standard deviations more.
+pub(super) fn members_per_shard(shards: usize) -> usize {
+    let mean = EXACT_KEYS / shards.max(1);
+    CLOSED_DIVISOR * (mean + 4 * mean.isqrt() + 2).clamp(CLOSED_MEMBERS_MIN, EXACT_KEYS)
+}
+
 /// A key with bounds of the lowest count that it had in a slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SliceMember {

@@ -19,7 +19,7 @@ use crate::cluster::ClusterMap;
 use crate::cluster::codec::{DecodeError, Encode};
 use crate::cluster::state::{ChangeError, ClusterCommand, ClusterState};
 use crate::counters::checkpoint::AppliedUpTo;
-use crate::counters::{self, Counters, CountersConfig, HashSecret, Increment, IncrementOutcome, Pool};
+use crate::counters::{Counters, CountersConfig, HashSecret, Increment, IncrementOutcome, Pool};
 use crate::mutant::mutant;
 use crate::raft::Entry;
 use crate::sessions::registry::{Registered, SessionRegistry};
@@ -178,12 +178,11 @@ impl StateMachine {
         page_keys_max: usize,
         pool: &Pool,
     ) -> CountersConfig {
-        let candidates = counters::candidates_per_shard(map.shards.len());
         CountersConfig {
             secret,
             page_keys_max,
             pool: pool.clone(),
-            ..CountersConfig::new(first..=last, map.routing_seed, candidates)
+            ..CountersConfig::of_shard(first..=last, map.routing_seed, map.shards.len())
         }
     }
 

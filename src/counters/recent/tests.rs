@@ -156,7 +156,9 @@ fn a_checkpoint_keeps_the_slices() {
     for seed in 0..60 {
         let mut world = World::new(seed);
         (0..200).for_each(|_| world.entry());
-        let mut restoring = CountersRestore::new(setup(world.counters.recent.members_max));
+        // Another version may have written it, with a smaller or a larger sketch.
+        let members = [world.counters.recent.members_max, 4, 64][seed as usize % 3];
+        let mut restoring = CountersRestore::new(setup(members));
         for page in world.counters.pages() {
             let mut counters = Vec::new();
             page.for_each(|key, count| counters.push((key.to_vec(), count)));
@@ -200,4 +202,23 @@ fn without_slices_a_window_begins_with_the_next_entry() {
 #[test]
 fn slices_that_a_restart_loses_are_noticed() {
     mutant::assert_caught("slices-at-the-end-ignored", a_checkpoint_keeps_the_slices);
+}
+
+#[test]
+fn a_thousand_keys_are_exact_with_the_sizes_of_a_server() {
+    for shards in [1, 4, 12, 64] {
+        let setup = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, shards);
+        let mut all: Vec<_> = (0..shards).map(|_| Counters::new(setup.clone())).collect();
+        for key in (0..1_000u32).map(u32::to_le_bytes) {
+            let hash = KeyHash::of(0, &key);
+            let counters = &mut all[hash.0 as usize % shards];
+            counters.begin_entry(Index(1), Some(UnixSeconds(60)));
+            counters.apply_batch(&[Increment { hash, key: &key, delta: 1 }], &mut Vec::new());
+        }
+        for mut counters in all {
+            counters.begin_entry(Index(2), Some(UnixSeconds(120)));
+            let top = counters.top_recent(1_000, UnixSeconds(60));
+            assert_eq!((top.rises.len() as u64, top.unlisted_max), (counters.len(), 0), "{shards} shards");
+        }
+    }
 }
