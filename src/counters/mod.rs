@@ -92,6 +92,7 @@ pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{BlockBytes, Pool, REGION_BYTES_MIN};
 pub use recent::RecentTop;
 pub use scan::ScanProgress;
+pub use table::dropped::DroppedCounters;
 pub use top::{Top, candidates_per_shard};
 
 /// An addition to one counter.

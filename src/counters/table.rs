@@ -32,6 +32,7 @@
 //! applied. The result of a lookup is a hint, and must be compared with the key.
 
 pub(super) mod checkpoint;
+pub(super) mod dropped;
 
 use std::ops::Range;
 

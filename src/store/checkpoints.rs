@@ -25,8 +25,9 @@ pub(super) struct Checkpoints {
     next_checkpoint_at_bytes: u64,
     /// Memory in use when disk space was last reserved for checkpoints.
     reserve_for_bytes: u64,
-    /// Shards whose state came from another store, and whose highest counts have yet to be found again.
-    rebuilding_top: BTreeSet<ShardId>,
+    /// Shards whose state came from another store, and whose highest counts have yet to be found again. Also those
+    /// with dropped tables to free.
+    pub(super) unfinished_tables: BTreeSet<ShardId>,
 }
 
 impl Checkpoints {
@@ -36,7 +37,7 @@ impl Checkpoints {
             transfers,
             next_checkpoint_at_bytes: 0,
             reserve_for_bytes: 0,
-            rebuilding_top: BTreeSet::new(),
+            unfinished_tables: BTreeSet::new(),
         }
     }
 
@@ -54,7 +55,7 @@ impl Checkpoints {
 
     /// Whether there is work that can be done now.
     pub(super) fn has_work(&self) -> bool {
-        self.scheduler.can_write_now() || !self.rebuilding_top.is_empty()
+        self.scheduler.can_write_now() || !self.unfinished_tables.is_empty()
     }
 
     /// When there is work again. A store that drains makes no checkpoints of its own.
@@ -212,7 +213,7 @@ impl Store {
         if replica.contradicts(&self.config.map) {
             return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
         }
-        self.checkpoints.rebuilding_top.insert(shard);
+        self.checkpoints.unfinished_tables.insert(shard);
         // They read the state that is gone.
         replica.scans = Scans::default();
         self.memory.update(replica);
@@ -220,11 +221,12 @@ impl Store {
         self.output.events.push(ReplicaEvent::CaughtUpByCheckpoint { shard, from: reference.from.index });
     }
 
-    /// Scans one page of a state that came from another store, to find its highest counts again.
-    pub(super) fn rebuild_top(&mut self) {
-        let Some(&shard) = self.checkpoints.rebuilding_top.first() else { return };
+    /// Scans one page of a state that came from another store, to find its highest counts again. Or frees a few pages
+    /// of a dropped table.
+    pub(super) fn maintain_tables(&mut self) {
+        let Some(&shard) = self.checkpoints.unfinished_tables.first() else { return };
         let Some(position) = self.position_of(shard) else {
-            self.checkpoints.rebuilding_top.remove(&shard);
+            self.checkpoints.unfinished_tables.remove(&shard);
             return;
         };
         let replica = &mut self.replicas[position];
@@ -235,7 +237,7 @@ impl Store {
             StateMachine::Meta(_) => false,
         };
         if !goes_on {
-            self.checkpoints.rebuilding_top.remove(&shard);
+            self.checkpoints.unfinished_tables.remove(&shard);
         }
         self.memory.update(replica);
     }

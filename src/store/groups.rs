@@ -385,6 +385,9 @@ impl Store {
         let mut watch = |_, _: &crate::raft::Entry| {};
         let seed = self.config.map.routing_seed;
         let applied = replica.apply_committed(seed, &mut self.output.replies, &mut watch);
+        if matches!(&replica.machine, StateMachine::Counters(shard) if shard.tables.has_dropped()) {
+            self.checkpoints.unfinished_tables.insert(replica.shard);
+        }
         self.memory.update(replica);
         if let Err(error) = applied {
             let index = replica.group.applied();

@@ -308,7 +308,7 @@ impl Store {
             }
             Input::Idle => {
                 self.run_checkpoints();
-                self.rebuild_top();
+                self.maintain_tables();
             }
             Input::Checkpoint(done) => self.checkpoint_file(done),
             Input::Part(request) => self.part(request),

@@ -323,6 +323,10 @@ impl Recovering {
             self.note_replay();
             let outcome = self.machine.apply(routing_seed, &entry, applied);
             outcome.map_err(|error| format!("entry {} cannot be applied: {error}", entry.index))?;
+            // Nobody waits yet, and later entries need the memory.
+            if let StateMachine::Counters(shard) = &mut self.machine {
+                shard.tables.free_dropped();
+            }
             self.applied = entry.id();
             self.trim();
         }

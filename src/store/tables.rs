@@ -12,10 +12,11 @@
 use std::collections::BTreeMap;
 
 use crate::counters::checkpoint::AppliedUpTo;
-use crate::counters::{Counters, CountersConfig};
+use crate::counters::{Counters, CountersConfig, DroppedCounters};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, NamespaceId, UnixSeconds};
+use crate::types::limits::PAGE_KEYS_MAX;
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::prng::mix;
 
@@ -31,7 +32,9 @@ pub(crate) struct NamespaceTables {
     /// Which namespaces exist, as far as the shard has been told.
     pub(super) list: NamespaceList,
     tables: BTreeMap<TableKey, NamespaceTable>,
-    /// Memory of all tables.
+    /// Large tables that are gone, until they are freed in the background. Not part of the replicated state.
+    dropped: Vec<DroppedCounters>,
+    /// Memory of all tables, without the dropped ones.
     bytes: u64,
 }
 
@@ -63,7 +66,7 @@ impl NamespaceTables {
     /// No tables. `setup` is that of the default namespace.
     pub(super) fn new(setup: CountersConfig) -> NamespaceTables {
         let list = NamespaceList::default();
-        NamespaceTables { setup, list, tables: BTreeMap::new(), bytes: 0 }
+        NamespaceTables { setup, list, tables: BTreeMap::new(), dropped: Vec::new(), bytes: 0 }
     }
 
     /// Tables of a checkpoint, until [`NamespaceTables::end_replay`].
@@ -73,7 +76,7 @@ impl NamespaceTables {
         tables: Vec<(TableKey, NamespaceTable)>,
     ) -> NamespaceTables {
         let bytes = tables.iter().map(|(_, table)| table.bytes).sum();
-        NamespaceTables { setup, list, tables: tables.into_iter().collect(), bytes }
+        NamespaceTables { setup, list, tables: tables.into_iter().collect(), dropped: Vec::new(), bytes }
     }
 
     /// All entries that a checkpoint spans have been replayed.
@@ -139,7 +142,20 @@ impl NamespaceTables {
     fn remove(&mut self, key: TableKey) {
         if let Some(table) = self.tables.remove(&key) {
             self.bytes -= table.bytes;
+            if table.counters.len() > PAGE_KEYS_MAX as u64 {
+                self.dropped.push(DroppedCounters::new(table.counters));
+            }
         }
+    }
+
+    /// Whether tables wait to be freed.
+    pub(super) fn has_dropped(&self) -> bool {
+        !self.dropped.is_empty()
+    }
+
+    /// Frees them at once.
+    pub(super) fn free_dropped(&mut self) {
+        self.dropped.clear();
     }
 
     /// The shard is told which namespaces exist. An older list changes nothing.
@@ -170,7 +186,7 @@ impl NamespaceTables {
 
     /// Bytes in use.
     pub(super) fn memory_bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + self.dropped.iter().map(DroppedCounters::memory_bytes).sum::<u64>()
     }
 
     /// Number of keys of all tables.
@@ -185,6 +201,10 @@ impl NamespaceTables {
 
     /// Does one slice of background work. Returns whether there is more to do.
     pub(super) fn run_maintenance_slice(&mut self) -> bool {
+        if self.has_dropped() {
+            self.dropped.pop_if(|dropped| !dropped.free_slice());
+            return true;
+        }
         self.tables.values_mut().any(|table| table.counters.run_maintenance_slice())
     }
 

@@ -230,3 +230,26 @@ fn a_request_in_a_namespace_is_resolved_where_its_keys_are() {
         assert_refused(&node.increment(at(START + 60), key, Some(early)), ErrorCode::Fenced);
     }
 }
+
+#[test]
+fn a_large_period_is_freed_in_the_background() {
+    let mut node = Node::new();
+    let seed = PRESENT.namespace.routing_seed(9);
+    let is_first = |key: &String| map().position_of(KeyHash::of(seed, key.as_bytes())) == 0;
+    let keys: Vec<String> = (0..16_000).map(|number| format!("{number:0150}")).filter(is_first).collect();
+    keys.chunks(20).for_each(|keys| _ = node.increment(PRESENT, keys, None));
+    let bytes = |host: &StoreHost| host.store.status().shards[1].memory_bytes;
+    let full = bytes(&node.host);
+    for now in [START + 60, START + 120, START + 180] {
+        node.set_clocks(now, now);
+        node.increment(PRESENT, &keys[..1], None);
+    }
+    assert!(bytes(&node.host) > full / 2, "it counts until it is freed");
+    let restarted = start(config(), node.host.dir.clone());
+    for mut host in [node.host, restarted] {
+        while host.turn().output.has_background_work {
+            host.step(Input::Idle);
+        }
+        assert!(bytes(&host) < full / 10);
+    }
+}

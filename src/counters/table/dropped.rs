@@ -1,0 +1,36 @@
+//! Frees large tables page by page. Each long key is an allocation of its own, so millions of them take seconds.
+
+use crate::counters::Counters;
+
+/// Memory that one slice frees, give or take a page.
+const SLICE_BYTES: usize = 256 << 10;
+
+/// Counters that nobody reads any more. Dropping them frees the rest at once.
+pub struct DroppedCounters(Counters);
+
+impl DroppedCounters {
+    /// Frees nothing yet.
+    #[must_use]
+    pub fn new(counters: Counters) -> DroppedCounters {
+        DroppedCounters(counters)
+    }
+
+    /// Bytes that are not freed yet.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.0.table.memory_bytes() as u64
+    }
+
+    /// Frees a few pages. Returns whether any are left.
+    pub fn free_slice(&mut self) -> bool {
+        let (table, mut freed) = (&mut self.0.table, 0);
+        while freed < SLICE_BYTES
+            && let Some(mut page) = table.pages.pop()
+        {
+            freed += page.heap_bytes();
+            page.release(&table.shared.pool);
+        }
+        table.page_bytes -= freed;
+        !table.pages.is_empty()
+    }
+}
