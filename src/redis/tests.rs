@@ -482,13 +482,13 @@ fn what_libraries_say_first_is_answered() {
         "client setinfo lib-name redis-py",
         "client id",
         "config get save",
-        "command docs",
+        "command docs nothing",
         "reset",
         "get nothing",
         "info server",
     ]);
     assert!(said[0].starts_with("%7 $6 server $5 redis $7 version $5 7.4.0") && said[0].contains("proto :3 $2 id :7"));
-    assert_eq!(said[1..9], ["$2 me ", "_ ", "+OK ", ":7 ", "%1 $4 save $0  ", "*0 ", "+RESET ", "$-1 "]);
+    assert_eq!(said[1..9], ["$2 me ", "_ ", "+OK ", ":7 ", "%1 $4 save $0  ", "%0 ", "+RESET ", "$-1 "]);
     assert!(said[9].contains("redis_version:7.4.0") && !said[9].contains("# Clients"));
     let said = talk(&["hello 4"]);
     assert!(said[0].starts_with("-NOPROTO"));
