@@ -74,6 +74,7 @@ impl Node {
                 return reply;
             }
             parts.into_iter().for_each(|part| self.host.step(Input::Part(part)));
+            self.host.step(Input::RunLongReads);
             self.host.turn().output.replies.into_iter().for_each(|reply| self.subject.gateway.answer(reply));
         }
         panic!("the request is answered");
