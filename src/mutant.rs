@@ -426,11 +426,13 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "copies-run-beside-the-original",
         what: "a copy of a running store is accepted, so that two vote as one",
     },
+    Mutant { name: "single-server-gives-shards-away", what: "a single server moves only replicas to new nodes" },
     Mutant { name: "unknown-taken-for-removed", what: "a node that has just joined is told that it was removed" },
     Mutant { name: "removed-nodes-admitted", what: "a node that was removed can connect again" },
     Mutant { name: "removals-taken-back", what: "an older cluster state brings a removed node back" },
     Mutant { name: "targets-never-given-up", what: "a shard waits for ever for a new replica on a dead node" },
     Mutant { name: "meta-shard-stays-small", what: "the meta shard has three voters although there are five nodes" },
+    Mutant { name: "leaving-nodes-awaited", what: "a move waits for a silent node although that is leaving" },
     Mutant {
         name: "silence-from-before-leading",
         what: "a new controller counts silence since the start of its process",
@@ -482,6 +484,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "one wrong message expires or ends all sessions that will ever be opened (S5)",
     },
     Mutant { name: "links-not-counted", what: "another store can open any number of connections to this one" },
+    Mutant { name: "new-starts-not-probed", what: "a copy of a running store is accepted while that is quiet" },
     Mutant {
         name: "positions-told-too-early",
         what: "a store announces a log position that a power failure can take back (N12)",

@@ -33,10 +33,14 @@ pub(super) enum Problem {
     Leaving(NodeNumber, Obstacle),
     /// The node should get a replica, and does not answer. No other one can take it.
     Awaited(NodeNumber, Obstacle),
+    /// A move cannot go on without the node, which does not answer and is not given up yet.
+    Waiting(NodeNumber),
     /// The shard has so many replicas, and should have more.
     Copies(usize, Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
     Full(NodeNumber),
+    /// The node has the only replica of every shard, and the other nodes get none.
+    SingleServer(NodeNumber),
 }
 
 /// All problems, each with the first shard that has it, and the number of shards.
@@ -77,7 +81,9 @@ impl Problems {
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Problem::Leaderless => f.write_str("there is no leader: start the nodes that are silent"),
+            Problem::Leaderless => {
+                f.write_str("there is no leader: start the nodes that are silent, and keep their data directories")
+            }
             Problem::Paused(nodes) => write!(
                 f,
                 "{nodes} nodes do not answer, which may be a failure of the network, so their replicas are not created \
@@ -86,8 +92,16 @@ impl std::fmt::Display for Problem {
             Problem::Dead(node, why) => write!(f, "node {node} has a replica that does not answer, and {why}"),
             Problem::Leaving(node, why) => write!(f, "node {node} cannot be left, because {why}"),
             Problem::Awaited(node, why) => write!(f, "node {node} should get a replica and does not answer, and {why}"),
+            Problem::Waiting(node) => write!(
+                f,
+                "a move waits for node {node}, which does not answer: start it, or decommission or replace it if it is lost"
+            ),
             Problem::Copies(1, why) => write!(f, "there is only 1 replica, because {why}"),
             Problem::Copies(count, why) => write!(f, "there are only {count} replicas, because {why}"),
+            Problem::SingleServer(node) => write!(
+                f,
+                "node {node} keeps the only replica of each shard: when there are three nodes, run `dkc cluster set --copies 3`"
+            ),
             Problem::Full(node) => write!(
                 f,
                 "a store of node {node} uses more than {} % of its memory, and no other store has room: add a node",
