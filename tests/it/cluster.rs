@@ -17,10 +17,11 @@ use dkc::runtime::segment_dir::LogDirectory;
 use dkc::types::ids::{Index, NodeId, ReplicaId, ShardId, StoreId, Term};
 use dkc::types::operator::OperatorKey;
 use dkc::wal::{Record, WalConfig, WalIdentity, recover};
+use dkc::wire::client::Status;
 
 use super::faulty_disk::FaultyDisk;
 use super::proxy::{LinkFault, Network};
-use super::server::{ReservedAddress, Server, TEST_TIMEOUT, bare_command, bare_command_of};
+use super::server::{ReservedAddress, Server, TEST_TIMEOUT, bare_command, bare_command_of, older_server};
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 
@@ -38,17 +39,31 @@ pub(crate) struct Setup {
     pub(crate) faulty_disks: usize,
     /// Whether nodes make checkpoints. Without checkpoints their logs stay complete.
     pub(crate) checkpoints: bool,
+    /// Whether the [`older_server`] creates the cluster, and runs on all nodes at first.
+    pub(crate) older: bool,
+    /// The path of libfaketime. With it, the clock of each node is 100 ms ahead of that of the node before it.
+    pub(crate) faketime: Option<&'static str>,
 }
 
 impl Default for Setup {
     fn default() -> Setup {
-        Setup { nodes: 3, shards: 3, copies: 3, proxied: false, faulty_disks: 0, checkpoints: false }
+        Setup {
+            nodes: 3,
+            shards: 3,
+            copies: 3,
+            proxied: false,
+            faulty_disks: 0,
+            checkpoints: false,
+            older: false,
+            faketime: None,
+        }
     }
 }
 
 /// Running processes and their data.
 pub(crate) struct Cluster {
     checkpoints: bool,
+    faketime: Option<&'static str>,
     /// Declared before `folder`, so that the processes end before their data is removed.
     nodes: Vec<Option<Server>>,
     /// The program of an older version, if one is tested, and the nodes that run it.
@@ -74,26 +89,41 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Formats and starts a cluster of nodes with one store each.
     pub(crate) fn start(setup: Setup) -> Cluster {
-        let Setup { nodes, shards, copies, proxied, faulty_disks, checkpoints } = setup;
+        let Setup { nodes, shards, copies, proxied, faulty_disks, checkpoints, older, faketime } = setup;
+        let older = older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder"));
         let folder = tempfile::tempdir().expect("a temporary directory");
         let claim = || (0..nodes).map(|_| Arc::new(ReservedAddress::new())).collect();
         let (peer_listeners, clients): (Vec<Arc<ReservedAddress>>, Vec<Arc<ReservedAddress>>) = (claim(), claim());
-        let text = |claim: &Arc<ReservedAddress>| claim.address.to_string();
-        let addresses: Vec<_> = clients.iter().map(text).zip(peer_listeners.iter().map(text)).collect();
-        let mut file = ClusterFile::new(&addresses, 1, shards, copies as u8).expect("possible");
         let network = Network::default();
-        if proxied {
-            for (member, peer_listeners) in file.nodes.iter_mut().zip(&peer_listeners) {
-                let node = Arc::new(AtomicU64::new(member.node.0));
-                member.peers = network.start_proxy(node, peer_listeners.address).to_string();
-            }
-        }
+        let ids: Vec<Arc<AtomicU64>> = (0..nodes).map(|_| Arc::default()).collect();
+        let addresses_of = |number: usize| {
+            let listener = peer_listeners[number].address;
+            let peers = if proxied { network.start_proxy(Arc::clone(&ids[number]), listener) } else { listener };
+            (clients[number].address.to_string(), peers.to_string())
+        };
+        let addresses: Vec<_> = (0..nodes).map(addresses_of).collect();
+        let path = folder.path().join("cluster.toml");
+        let run = |command: &mut Command| {
+            let output = command.arg("--cluster-file").arg(&path).output().expect("it runs");
+            assert!(output.status.success(), "{output:?}");
+        };
+        let file = if let Some(program) = &older {
+            let (clients, peers): (Vec<String>, Vec<String>) = addresses.into_iter().unzip();
+            let lists = ["--nodes", &clients.join(","), "--peers", &peers.join(",")];
+            let shape = ["--shards", &shards.to_string(), "--copies", &copies.to_string()];
+            run(bare_command_of(program).arg("new-cluster").args(lists).args(shape));
+            ClusterFile::read(&path).expect("this version reads it")
+        } else {
+            ClusterFile::new(&addresses, 1, shards, copies as u8).expect("possible")
+        };
+        ids.iter().zip(&file.nodes).for_each(|(id, member)| id.store(member.node.0, Ordering::SeqCst));
         let faulty_disks = (0..faulty_disks).map_while(|_| FaultyDisk::mount(folder.path())).collect();
         let mut cluster = Cluster {
             checkpoints,
+            faketime,
             nodes: Vec::new(),
-            older: None,
-            runs_older: BTreeSet::new(),
+            runs_older: (0..nodes).filter(|_| older.is_some()).collect(),
+            older,
             faulty_disks,
             folder,
             file,
@@ -105,53 +135,23 @@ impl Cluster {
             network,
         };
         for number in 0..nodes {
-            let node = cluster.file.node(number + 1, SEGMENT_BYTES).expect("it is there");
-            std::fs::create_dir(cluster.data_dir(number)).expect("created");
-            node.format(&cluster.data_dir(number)).expect("formatted");
+            let data = cluster.data_dir(number);
+            if let Some(program) = &cluster.older {
+                let own = ["format", "--wal-segment", "16MiB", "--node", &(number + 1).to_string()];
+                run(bare_command_of(program).args(own).arg("--data-dir").arg(data));
+            } else {
+                cluster.format(number, &data);
+            }
         }
         cluster.nodes = (0..nodes).map(|_| None).collect();
         (0..nodes).for_each(|number| cluster.start_node(number));
         cluster
     }
 
-    /// Starts a cluster of three nodes that was formatted by the program of an older version.
-    pub(crate) fn start_older(program: &Path) -> Cluster {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let (peer_listeners, clients): ([ReservedAddress; 3], [ReservedAddress; 3]) =
-            (std::array::from_fn(|_| ReservedAddress::new()), std::array::from_fn(|_| ReservedAddress::new()));
-        let list = |claims: &[ReservedAddress]| {
-            claims.iter().map(|claim| claim.address.to_string()).collect::<Vec<_>>().join(",")
-        };
-        let path = folder.path().join("cluster.toml");
-        let run = |command: &mut Command| {
-            let output = command.args(["--cluster-file".as_ref(), path.as_os_str()]).output().expect("it runs");
-            assert!(output.status.success(), "{output:?}");
-        };
-        let new_cluster =
-            ["new-cluster", "--shards", "4", "--nodes", &list(&clients), "--peers", &list(&peer_listeners)];
-        run(bare_command_of(program).args(new_cluster));
-        let file = ClusterFile::read(&path).expect("this version reads it");
-        let mut cluster = Cluster {
-            checkpoints: true,
-            nodes: (0..3).map(|_| None).collect(),
-            older: Some(program.to_path_buf()),
-            runs_older: (0..3).collect(),
-            faulty_disks: Vec::new(),
-            folder,
-            file,
-            peer_listeners: peer_listeners.map(Arc::new).into(),
-            clients: clients.map(Arc::new).into(),
-            single: None,
-            invitations: BTreeMap::new(),
-            former: BTreeSet::new(),
-            network: Network::default(),
-        };
-        for number in 0..3 {
-            let own = ["format", "--wal-segment", "16MiB", "--node", &(number + 1).to_string()];
-            run(bare_command_of(program).args(own).arg("--data-dir").arg(cluster.data_dir(number)));
-            cluster.start_node(number);
-        }
-        cluster
+    /// Creates a data directory for one of the nodes that the cluster was created with.
+    pub(crate) fn format(&self, number: usize, data: &Path) {
+        std::fs::create_dir(data).expect("created");
+        self.file.node(number + 1, SEGMENT_BYTES).expect("it is there").format(data).expect("formatted");
     }
 
     /// Starts a single server, to which no other node can connect.
@@ -161,6 +161,7 @@ impl Cluster {
         let addresses = [(clients.address.to_string(), peers.address.to_string())];
         let mut cluster = Cluster {
             checkpoints: true,
+            faketime: None,
             nodes: vec![None],
             older: None,
             runs_older: BTreeSet::new(),
@@ -206,9 +207,24 @@ impl Cluster {
         }
     }
 
+    /// Whether a node is started with the older program.
+    pub(crate) fn runs_older(&self, number: usize) -> bool {
+        self.runs_older.contains(&number)
+    }
+
+    /// Whether a node has joined with an invitation.
+    pub(crate) fn was_invited(&self, number: usize) -> bool {
+        self.invitations.contains_key(&number)
+    }
+
     /// Starts a node that must refuse to start, and returns its log.
     pub(crate) fn refusal(&self, number: usize) -> String {
-        let mut child = self.command(number).spawn().expect("the server's binary runs");
+        self.refusal_from(number, &self.data_dir(number))
+    }
+
+    /// The same with another data directory.
+    pub(crate) fn refusal_from(&self, number: usize, data: &Path) -> String {
+        let mut child = self.command_from(number, data).spawn().expect("the server's binary runs");
         let mut stderr = child.stderr.take().expect("standard error is piped");
         let log = std::thread::spawn(move || std::io::read_to_string(&mut stderr).unwrap_or_default());
         let since = Instant::now();
@@ -234,17 +250,26 @@ impl Cluster {
     }
 
     fn command(&self, number: usize) -> Command {
+        self.command_from(number, &self.data_dir(number))
+    }
+
+    fn command_from(&self, number: usize, data: &Path) -> Command {
         let older = self.older.as_deref().filter(|_| self.runs_older.contains(&number));
         let mut command = older.map_or_else(bare_command, bare_command_of);
         if older.is_none() && !self.checkpoints {
             // A node that joins asks for checkpoints, whatever the other setting.
             command.env("DKC_KEEP_LOG", "true");
         }
+        if let Some(library) = self.faketime {
+            assert!(Path::new(library).is_file(), "there is no {library}");
+            command.env("LD_PRELOAD", library).env("FAKETIME", format!("{:+.1}", 0.1 * (number as f64 - 1.0)));
+            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
         let checkpoint_log = if self.checkpoints { "64MiB" } else { "64GiB" };
         if let Some(invitation) = self.invitations.get(&number) {
             let member = &self.file.nodes[number];
             command.arg("join").arg(invitation).args(["--at", &member.clients, "--peers", &member.peers]);
-            command.args(["--stores", "1", "--data-dir"]).arg(self.data_dir(number));
+            command.args(["--stores", "1", "--data-dir"]).arg(data);
             command.args(["--", "--wal-segment", "16MiB", "--checkpoint-log", checkpoint_log]);
             command.args(["--admin-listen", "127.0.0.1:0"]);
             if self.is_proxied() {
@@ -252,7 +277,7 @@ impl Cluster {
             }
             return command;
         }
-        command.arg("--data-dir").arg(self.data_dir(number)).args(["--checkpoint-log", checkpoint_log]);
+        command.arg("--data-dir").arg(data).args(["--checkpoint-log", checkpoint_log]);
         command.args(["--admin-listen", "127.0.0.1:0"]);
         if number == 0 && self.single.is_some() {
             command.args(["--listen", &self.clients[0].address.to_string(), "--wal-segment", "16MiB"]);
@@ -331,8 +356,7 @@ impl Cluster {
     pub(crate) fn format_again(&self, number: usize) -> Option<String> {
         let data = self.data_dir(number);
         std::fs::remove_dir_all(&data).expect("removed");
-        std::fs::create_dir(&data).expect("created");
-        self.file.node(number + 1, SEGMENT_BYTES).expect("it is there").format(&data).expect("formatted");
+        self.format(number, &data);
         Server::await_ready_or_end(&mut self.command(number)).err()
     }
 
@@ -522,7 +546,16 @@ impl Cluster {
         status.stores.iter().flat_map(|store| &store.shards).any(|shard| shard.checkpoint_index > Index(0))
     }
 
-    fn connect(&self, number: usize) -> Connection {
+    /// The status of each node that runs and answers soon.
+    pub(crate) fn statuses(&self) -> Vec<Status> {
+        let ask = |node: &Server| {
+            Connection::connect(std::slice::from_ref(&node.address), Duration::from_millis(500)).ok()?.status().ok()
+        };
+        self.nodes.iter().flatten().filter_map(ask).collect()
+    }
+
+    /// A connection to a running node.
+    pub(crate) fn connect(&self, number: usize) -> Connection {
         Connection::connect(&[self.file.nodes[number].clients.clone()], TEST_TIMEOUT).expect("it answers")
     }
 

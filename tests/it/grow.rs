@@ -1,7 +1,8 @@
 //! Clusters grow, shrink and heal under load. No client may see an error, and each increment must count once.
 //!
-//! Short by default; `cargo xtask grow` measures with more data (variables `DKC_GROW_KEYS` and `DKC_GROW_SECONDS`). Each
-//! step prints how long it took, what it moved, and what clients noticed before, meanwhile and afterwards.
+//! Short by default; `cargo xtask grow` measures with more data (variables `DKC_GROW_KEYS`, `DKC_GROW_SECONDS`,
+//! `DKC_GROW_DEAD_AFTER` and `DKC_GROW_CONTROLLER`). Each step prints how long it took, what it moved, and what clients
+//! noticed, each beside its limit.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -12,13 +13,14 @@ use dkc::types::ids::{NodeNumber, ShardId};
 use dkc::types::operator::{OperatorKey, PlannedNode};
 
 use super::cluster::{Cluster, Setup};
-use super::server::{TEST_TIMEOUT, variable};
-use super::writers::{Noticed, Writers};
+use super::moves::{Moves, StatusWatch};
+use super::server::{TEST_TIMEOUT, await_that, variable};
+use super::writers::{Noticed, Writers, print_beside_limit};
 
 /// Shards without the meta shard.
 const SHARDS: u32 = 12;
-/// The shortest time after which a silent node can count as dead.
-const DEAD_AFTER_MICROS: u64 = 5_000_000;
+/// Their replicas and those of the meta shard, with three copies.
+const REPLICAS: u32 = 3 * (SHARDS + 1);
 /// A node can be replaced after it was silent for so long.
 const REPLACED_AFTER_MICROS: u64 = 10_000_000;
 /// For how long latencies are measured before and after each step, at least.
@@ -31,6 +33,7 @@ struct Operator {
     cluster: Cluster,
     client: Client,
     key: OperatorKey,
+    moves: Moves,
 }
 
 impl Operator {
@@ -41,7 +44,7 @@ impl Operator {
             let items: Vec<(String, i64)> = keys.into_iter().zip(1..).collect();
             client.increment_many(&items).expect("they are counted");
         }
-        let mut operator = Operator { cluster, client, key };
+        let mut operator = Operator { cluster, client, key, moves: Moves::default() };
         operator.await_status("the cluster knows its replicas", is_settled);
         operator
     }
@@ -53,7 +56,7 @@ impl Operator {
     fn configure(&mut self, copies: u8) {
         self.change(ClusterChange::Configure(ClusterSettings {
             copies,
-            dead_after_micros: DEAD_AFTER_MICROS,
+            dead_after_micros: dead_after().as_micros() as u64,
             balance: true,
         }));
     }
@@ -70,7 +73,9 @@ impl Operator {
     fn await_answer<T, E: Debug>(&mut self, what: &str, ask: impl Fn(&mut Client) -> Result<T, E>) -> T {
         let since = Instant::now();
         loop {
-            match ask(&mut self.client) {
+            let answer = ask(&mut self.client);
+            self.moves.look(&self.cluster);
+            match answer {
                 Ok(answer) => return answer,
                 Err(answer) => assert!(since.elapsed() < TEST_TIMEOUT, "{what}: {answer:#?}"),
             }
@@ -84,6 +89,51 @@ impl Operator {
         self.await_status(what, |status| {
             is_settled(status) && nodes.iter().all(|node| status.nodes.get(*node).is_some_and(has_share))
         })
+    }
+
+    /// Waits until each of four nodes has about a quarter of the replicas and of the leaders.
+    fn await_quarters(&mut self) -> ClusterStatus {
+        let nodes = self.cluster.present();
+        let has_share = |node: &NodeStatus| matches!((node.replicas, node.leaders), (9..=11, 2..=5));
+        self.await_status("all have a quarter of the replicas and leaders", |status| {
+            is_settled(status)
+                && status.nodes.iter().map(|node| node.replicas).sum::<u32>() == REPLICAS
+                && nodes.iter().all(|node| status.nodes.get(*node).is_some_and(has_share))
+        })
+    }
+
+    /// The number of replicas of a node, when nothing moves.
+    fn replicas_of(&mut self, node: usize) -> u32 {
+        self.await_status("nothing moves", is_settled).nodes[node].replicas
+    }
+
+    /// Decommissions a node, and waits until it has at most so many replicas. Returns how many it has.
+    fn decommission_until(&mut self, node: usize, replicas: u32) -> u32 {
+        self.change(ClusterChange::Decommission(NodeNumber(node as u32 + 1)));
+        // The leaders know it sooner than the controller.
+        let id = self.cluster.id(node);
+        await_that("replicas leave the node", || {
+            self.moves.look(&self.cluster);
+            self.moves.replicas_of(id) <= replicas
+        });
+        self.moves.replicas_of(id)
+    }
+
+    /// Cancels a decommission when half of the replicas have left the node.
+    fn cancel_halfway(&mut self, node: usize) {
+        let all = self.replicas_of(node);
+        let left = self.decommission_until(node, all.div_ceil(2));
+        match self.client.change_cluster(self.key, ClusterChange::Recommission(NodeNumber(node as u32 + 1))) {
+            Ok(_) => println!("  cancelled with {left} of {all} replicas left"),
+            // On a busy machine the cluster may be faster than this test.
+            Err(error) => {
+                assert_eq!(self.await_status("it answers", |_| true).nodes[node].state, NodeState::Removed, "{error}");
+                println!("  SKIPPED: the node was removed before the cancel; another one joins");
+                await_that("its process ends", || self.cluster.has_left(node));
+                self.cluster.join(0, None);
+            }
+        }
+        self.await_quarters();
     }
 
     /// Checks that all counters have their values.
@@ -103,7 +153,7 @@ fn counters() -> impl Iterator<Item = Vec<String>> {
 }
 
 /// Whether nothing moves, and every shard has all its replicas.
-fn is_settled(status: &ClusterStatus) -> bool {
+pub(crate) fn is_settled(status: &ClusterStatus) -> bool {
     status.shards_lacking_copies == 0
         && status.shards_without_leader == 0
         && status.nodes.iter().all(|node| node.pending_replicas == 0 && node.state != NodeState::Leaving)
@@ -120,28 +170,72 @@ fn calm_time() -> Duration {
     Duration::from_secs(variable("DKC_GROW_SECONDS", 0)).max(CALM_MIN)
 }
 
-/// Does one step, waits until it is done, and prints what it moved and what clients noticed.
-fn step(writers: &Writers, operator: &mut Operator, what: &str, run: impl FnOnce(&mut Operator)) {
-    let calm = || writers.watch(|| std::thread::sleep(calm_time()));
-    let nodes = |operator: &mut Operator| operator.await_status("it answers", |_| true).nodes;
-    let (before, old) = (calm(), nodes(operator));
-    let meanwhile = writers.watch(|| run(operator));
-    let (afterwards, new) = (calm(), nodes(operator));
-    let received = |of: fn(&NodeStatus) -> u64| -> u64 {
-        new.iter().enumerate().map(|(at, node)| of(node).saturating_sub(old.get(at).map_or(0, of))).sum()
+/// After this time a silent node counts as dead. By default the shortest that is possible.
+fn dead_after() -> Duration {
+    Duration::from_secs(variable("DKC_GROW_DEAD_AFTER", 5))
+}
+
+/// What a step cannot do without.
+struct Needed {
+    /// Replicas that have to move.
+    moves: f64,
+    /// The time before they may begin to.
+    delay: Duration,
+}
+
+impl Needed {
+    fn moves(moves: impl Into<f64>) -> Needed {
+        Needed { moves: moves.into(), delay: Duration::ZERO }
+    }
+
+    /// For a fourth node.
+    fn quarter() -> Needed {
+        Needed::moves(f64::from(REPLICAS) / 4.0)
+    }
+}
+
+/// Does one step, waits until it is done, and prints what it moved and what clients noticed. If it is known what the step
+/// needs, also prints the limits.
+fn step(
+    writers: &Writers,
+    operator: &mut Operator,
+    what: &str,
+    needed: Option<Needed>,
+    run: impl FnOnce(&mut Operator),
+) {
+    // The operator asks for the status all the time, so that this load is the same in all three measurements.
+    let calm = |operator: &mut Operator| {
+        let end = Instant::now() + calm_time();
+        writers.watch(|| drop(operator.await_status("it answers", |_| Instant::now() >= end)))
     };
-    let (replicas, bytes) = (received(|node| node.replicas.into()), received(|node| node.memory_bytes));
-    println!("{what}: {:.1} s, {replicas} replicas received, {} MB", meanwhile.took.as_secs_f64(), bytes / 1_000_000);
+    println!("\n{what}");
+    let before = calm(operator);
+    operator.moves.reset();
+    let meanwhile = writers.watch(|| run(operator));
+    let seconds_max = operator.moves.seconds_max();
+    let afterwards = calm(operator);
+    let (seconds, (moves, bytes)) = (meanwhile.took.as_secs_f64(), operator.moves.total());
+    println!("  {seconds:.1} s, {moves} replicas received, {} MB", bytes / 1_000_000);
     for (when, Noticed { took, answers, p99, longest_silence }) in
-        [("before", before), ("meanwhile", meanwhile), ("afterwards", afterwards)]
+        [("before", &before), ("meanwhile", &meanwhile), ("afterwards", &afterwards)]
     {
         println!(
             "  {when:<10} {:>6.0} increments/s, p99 {:>6.1} ms, the longest wait for an answer {:>5} ms",
-            answers as f64 / took.as_secs_f64(),
+            *answers as f64 / took.as_secs_f64(),
             p99.as_secs_f64() * 1_000.0,
             longest_silence.as_millis()
         );
     }
+    let Some(needed) = needed else { return };
+    meanwhile.print_p99_ratio(&before);
+    print_beside_limit("longest silence of a key, ms", meanwhile.longest_silence.as_secs_f64() * 1_000.0, 300.0);
+    print_beside_limit("duration, s", seconds, needed.delay.as_secs_f64() + seconds_max);
+    print_beside_limit("replicas moved", moves.into(), 1.05 * needed.moves);
+    let status = operator.await_status("all shards have leaders", |status| status.shards_without_leader == 0);
+    let leaders: Vec<u32> = operator.cluster.present().into_iter().map(|node| status.nodes[node].leaders).collect();
+    let share = f64::from(status.shards) / leaders.len() as f64;
+    let farthest = leaders.iter().map(|led| (f64::from(*led) - share).abs()).fold(0.0, f64::max);
+    print_beside_limit(&format!("leaders {leaders:?}, distance from the share"), farthest, 1.0);
 }
 
 fn start(nodes: usize) -> Cluster {
@@ -162,23 +256,21 @@ fn a_node_joins_under_load_and_another_one_leaves() {
         let is_right = plan.as_ref().is_ok_and(|plan| (9..=11).contains(&plan.replicas) && plan.problems.is_empty());
         if is_right { Ok(()) } else { Err(plan) }
     });
-    step(&writers, &mut operator, "a fourth node joins", |operator| {
+    step(&writers, &mut operator, "a fourth node joins", Some(Needed::quarter()), |operator| {
         assert_eq!(operator.cluster.join(0, None), 3);
-        operator.await_balance("all have a quarter of the replicas", &[0, 1, 2, 3], 9..=11);
-        operator.await_status("all lead a quarter of the shards", |status| {
-            is_settled(status) && status.nodes.iter().all(|node| (2..=5).contains(&node.leaders))
-        });
+        operator.await_quarters();
     });
-    step(&writers, &mut operator, "a decommission is cancelled", |operator| {
-        operator.change(ClusterChange::Decommission(NodeNumber(2)));
-        operator.change(ClusterChange::Recommission(NodeNumber(2)));
-        operator.await_balance("the node gets its share again", &[0, 1, 2, 3], 9..=11);
-    });
-    step(&writers, &mut operator, "a node is decommissioned", |operator| {
-        operator.change(ClusterChange::Decommission(NodeNumber(2)));
-        assert!(operator.cluster.await_end(1).success(), "its process ends by itself");
-        let status = operator.await_balance("the others have its replicas", &[0, 2, 3], 13..=13);
-        assert_eq!((status.nodes[1].state, status.nodes[1].replicas), (NodeState::Removed, 0));
+    step(&writers, &mut operator, "a decommission is cancelled halfway", None, |operator| operator.cancel_halfway(1));
+    let leaving = operator.cluster.present()[1];
+    let (replicas, watch) = (operator.replicas_of(leaving), StatusWatch::start(&operator.cluster));
+    step(&writers, &mut operator, "a node is decommissioned", Some(Needed::moves(replicas)), |operator| {
+        operator.decommission_until(leaving, replicas * 3 / 4);
+        let quarter = Instant::now();
+        operator.await_status("it is removed", |status| status.nodes[leaving].state == NodeState::Removed);
+        watch.print_time_left(quarter, Instant::now());
+        await_that("its process ends with exit code 0", || operator.cluster.has_left(leaving));
+        let status = operator.await_balance("the others have its replicas", &operator.cluster.present(), 13..=13);
+        assert_eq!(status.nodes[leaving].replicas, 0);
     });
     writers.finish();
     operator.check();
@@ -189,20 +281,25 @@ fn a_node_that_is_lost_is_made_up_for_and_replaced() {
     let mut operator = Operator::new(start(4));
     let writers = start_writers(&operator);
     operator.configure(3);
-    // A new controller would first wait for reports of all nodes.
-    let is_controller = |number: &usize| operator.cluster.led_by(*number).contains(&ShardId::META);
-    let lost = (0..4).find(|number| !is_controller(number)).expect("there is one controller");
-    let others: Vec<usize> = (0..5).filter(|number| *number != lost).collect();
-    step(&writers, &mut operator, "a node is lost, and its replicas are created anew", |operator| {
+    // The controller is the harder case: its successor first waits for reports of all nodes.
+    let (loses_controller, mut lost) = (variable("DKC_GROW_CONTROLLER", 1) == 1, None);
+    await_that("there is a controller", || {
+        lost = (0..4).find(|node| operator.cluster.led_by(*node).contains(&ShardId::META) == loses_controller);
+        lost.is_some()
+    });
+    let lost = lost.expect("it was waited for");
+    let needed = Needed { moves: operator.replicas_of(lost).into(), delay: dead_after() };
+    step(&writers, &mut operator, "a node is lost, and its replicas are created anew", Some(needed), |operator| {
+        println!("  it is the controller: {}", operator.cluster.led_by(lost).contains(&ShardId::META));
         operator.cluster.lose(lost);
         let has_none = |status: &ClusterStatus| is_settled(status) && status.nodes[lost].replicas == 0;
         operator.await_status("all shards have three replicas again", has_none);
     });
     let is_silent = |status: &ClusterStatus| status.nodes[lost].silent_micros > REPLACED_AFTER_MICROS;
     operator.await_status("it can be replaced", is_silent);
-    step(&writers, &mut operator, "a new node replaces it, with its address", |operator| {
-        assert_eq!(operator.cluster.join(others[0], Some(lost)), 4);
-        let status = operator.await_balance("the new node has a quarter of the replicas", &others, 9..=11);
+    step(&writers, &mut operator, "a new node replaces it, with its address", Some(Needed::quarter()), |operator| {
+        assert_eq!(operator.cluster.join(operator.cluster.present()[0], Some(lost)), 4);
+        let status = operator.await_quarters();
         assert_eq!(status.nodes[lost].state, NodeState::Removed);
     });
     writers.finish();
@@ -213,29 +310,35 @@ fn a_node_that_is_lost_is_made_up_for_and_replaced() {
 fn a_single_server_becomes_a_cluster_of_five_and_one_copy_is_left() {
     let mut operator = Operator::new(Cluster::start_single(SHARDS));
     let writers = start_writers(&operator);
-    step(&writers, &mut operator, "a single server is restarted", |operator| operator.cluster.open_to_others());
-    step(&writers, &mut operator, "one copy becomes three, and a new node crashes", |operator| {
-        let second = operator.cluster.join(0, None);
-        operator.cluster.join(0, None);
-        operator.configure(3);
-        operator.cluster.kill(second);
-        for number in 0..SHARDS {
-            assert_eq!(operator.client.increment(format!("while it is down {number}"), 1), Ok(1));
-        }
-        operator.cluster.start_node(second);
-        operator.await_balance("all nodes have all shards", &[0, 1, 2], 13..=13);
-    });
-    step(&writers, &mut operator, "three copies become five", |operator| {
+    step(&writers, &mut operator, "a single server is restarted", None, |operator| operator.cluster.open_to_others());
+    step(
+        &writers,
+        &mut operator,
+        "one copy becomes three, and a new node crashes",
+        Some(Needed::moves(2 * (SHARDS + 1))),
+        |operator| {
+            let second = operator.cluster.join(0, None);
+            operator.cluster.join(0, None);
+            operator.configure(3);
+            operator.cluster.kill(second);
+            for number in 0..SHARDS {
+                assert_eq!(operator.client.increment(format!("while it is down {number}"), 1), Ok(1));
+            }
+            operator.cluster.start_node(second);
+            operator.await_balance("all nodes have all shards", &[0, 1, 2], 13..=13);
+        },
+    );
+    step(&writers, &mut operator, "three copies become five", None, |operator| {
         operator.cluster.join(1, None);
         operator.cluster.join(2, None);
         operator.configure(5);
         operator.await_balance("all nodes have all shards", &[0, 1, 2, 3, 4], 13..=13);
     });
-    step(&writers, &mut operator, "five copies become three", |operator| {
+    step(&writers, &mut operator, "five copies become three", None, |operator| {
         operator.configure(3);
         operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 7..=9);
     });
-    step(&writers, &mut operator, "three copies become one", |operator| {
+    step(&writers, &mut operator, "three copies become one", None, |operator| {
         operator.configure(1);
         // Two or three of the twelve shards each, and one of the nodes also has the meta shard.
         operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 2..=4);

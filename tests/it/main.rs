@@ -19,6 +19,7 @@ mod inspect;
 mod kill;
 mod killed_checkpoints;
 mod local_reads;
+mod moves;
 mod namespaces;
 mod old_copies;
 mod outsiders;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{LazyLock, mpsc};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dkc::client::blocking::Connection;
 use rustix::process::{Pid, Signal, kill_process};
@@ -56,6 +56,8 @@ pub(crate) struct Server {
     pub(crate) address: String,
     /// Where it listens for operators.
     pub(crate) admin: Option<String>,
+    /// Whether it runs with libfaketime, which leaves two files behind when it is killed.
+    has_faketime: bool,
     /// Reads its log.
     log: Option<JoinHandle<String>>,
 }
@@ -81,7 +83,26 @@ pub(crate) fn command_with_default_admin_port(data_dir: &Path, listen: &str) -> 
 
 /// The server's program, without arguments and without `DKC_` variables from the environment.
 pub(crate) fn bare_command() -> Command {
-    bare_command_of(Path::new(env!("CARGO_BIN_EXE_dkc-server")))
+    bare_command_of(&given_program("dkc-server").unwrap_or_else(|| env!("CARGO_BIN_EXE_dkc-server").into()))
+}
+
+/// A program in the folder that the variable `DKC_PROGRAMS` names. It is tested instead of the one that cargo builds.
+fn given_program(name: &str) -> Option<PathBuf> {
+    std::env::var_os("DKC_PROGRAMS").map(|folder| Path::new(&folder).join(name))
+}
+
+/// The server of the first release, if the variable `DKC_OLDER_PROGRAMS` names its folder.
+pub(crate) fn older_server() -> Option<PathBuf> {
+    std::env::var_os("DKC_OLDER_PROGRAMS").map(|folder| Path::new(&folder).join("dkc-server"))
+}
+
+/// Asks again and again until something is true.
+pub(crate) fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
+    let since = Instant::now();
+    while !is_true() {
+        assert!(since.elapsed() < TEST_TIMEOUT, "timed out before {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 /// The same for the program of another version.
@@ -128,8 +149,9 @@ impl Server {
             }
         });
         let log = std::thread::spawn(move || std::io::read_to_string(&mut stderr).unwrap_or_default());
+        let has_faketime = command.get_envs().any(|(name, _)| name == "FAKETIME");
         match told.recv_timeout(TEST_TIMEOUT) {
-            Ok((address, admin)) => Ok(Server { child, address, admin, log: Some(log) }),
+            Ok((address, admin)) => Ok(Server { child, address, admin, has_faketime, log: Some(log) }),
             Err(_) => {
                 let _ = child.kill();
                 let _ = child.wait();
@@ -141,6 +163,13 @@ impl Server {
     /// A client connection to the server.
     pub(crate) fn connect(&self) -> Connection {
         Connection::connect(std::slice::from_ref(&self.address), TEST_TIMEOUT).expect("the server answers")
+    }
+
+    /// The resident memory of the process.
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        let sizes = std::fs::read_to_string(format!("/proc/{}/statm", self.child.id())).expect("the server is running");
+        let pages: u64 = sizes.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number");
+        pages * rustix::param::page_size() as u64
     }
 
     /// `kill -9`.
@@ -180,6 +209,11 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if self.has_faketime {
+            for name in ["faketime_shm", "sem.faketime_sem"] {
+                let _ = std::fs::remove_file(format!("/dev/shm/{name}_{}", self.child.id()));
+            }
+        }
         if std::thread::panicking()
             && let Some(Ok(log)) = self.log.take().map(JoinHandle::join)
         {
@@ -209,6 +243,9 @@ fn tool(name: &str) -> PathBuf {
         }
         assert!(cargo.status().expect("cargo runs").success(), "building the tools failed");
     });
+    if let Some(program) = given_program(name) {
+        return program;
+    }
     LazyLock::force(&ARE_BUILT);
     Path::new(env!("CARGO_BIN_EXE_dkc-server")).with_file_name(name)
 }

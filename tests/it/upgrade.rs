@@ -1,17 +1,17 @@
 //! A rolling upgrade of a cluster under load. One node is downgraded and upgraded again in between. After `dkc cluster
-//! finalize` the older version must refuse to start.
+//! finalize` the older version must refuse to start. Then a fourth node joins, and gets its share.
 //!
 //! `cargo xtask upgrade` builds the older version and runs this (the variable `DKC_OLDER_PROGRAMS` names the folder
 //! with its `dkc-server`).
 
-use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use super::cluster::Cluster;
-use super::server::{TEST_TIMEOUT, dkc, stdout};
+use super::cluster::{Cluster, Setup};
+use super::grow::is_settled;
+use super::server::{TEST_TIMEOUT, await_that, dkc, stdout};
 
 const CLIENTS: usize = 4;
 
@@ -53,11 +53,22 @@ fn finalize(cluster: &Cluster, timeout: &str) -> Output {
         .expect("dkc runs")
 }
 
+/// Adds a fourth node, and waits until each node has about a quarter of the 39 replicas and of the 13 leaders.
+fn grow(cluster: &mut Cluster) {
+    cluster.join(0, None);
+    let (mut client, mut shares) = (cluster.client(TEST_TIMEOUT), Vec::new());
+    await_that("four nodes are balanced", || {
+        let Ok(status) = client.cluster_status() else { return false };
+        shares = status.nodes.iter().map(|node| (node.replicas, node.leaders)).collect();
+        is_settled(&status) && shares.len() == 4 && shares.iter().all(|share| matches!(share, (9..=11, 2..=5)))
+    });
+    println!("a fourth node has joined; replicas and leaders of each node: {shares:?}");
+}
+
 #[test]
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
 fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
-    let programs = std::env::var_os("DKC_OLDER_PROGRAMS").expect("DKC_OLDER_PROGRAMS names a folder");
-    let mut cluster = Cluster::start_older(&Path::new(&programs).join("dkc-server"));
+    let mut cluster = Cluster::start(Setup { shards: 12, checkpoints: true, older: true, ..Setup::default() });
     let load = Load::start(&cluster);
     cluster.await_progress();
     cluster.change_program(0, false);
@@ -85,6 +96,7 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.set_program(1, false);
     cluster.start_node(1);
     cluster.await_progress();
+    grow(&mut cluster);
     let counted = load.finish();
     let keys: Vec<String> = (0..CLIENTS).map(|number| format!("key-{number}")).collect();
     assert_eq!(cluster.client(TEST_TIMEOUT).get(&keys).expect("read"), counted);
