@@ -168,11 +168,11 @@ impl Workload {
     }
 
     /// For one of several clients that send requests at the same time: all use the same few keys, and no two use the
-    /// same delta.
+    /// same delta. It has the requests of all format levels.
     #[must_use]
     pub fn shared(who: u64, of: u64) -> Workload {
         let keys = (0..24).map(|number| format!("k{number}").into_bytes()).collect();
-        Workload { keys, next_delta: 1 + who as i64, step: of as i64, batch_max: 8, level: FormatLevel::FIRST }
+        Workload { keys, next_delta: 1 + who as i64, step: of as i64, batch_max: 8, level: FormatLevel::NEWEST }
     }
 
     /// All keys.

@@ -1,6 +1,9 @@
-//! Real clusters under faults: nodes are killed, suspended and partitioned, and their disks fail, while clients send
-//! requests. In every second round nodes also join and leave the cluster, and lose their disks for ever. No acknowledged
-//! increment may be lost, none may count twice, and no read may be stale.
+//! Real clusters under faults: nodes are killed, suspended and partitioned, their disks fail, and they are started from
+//! wiped disks and old images, while clients send requests. In every second round nodes also join and leave the cluster,
+//! and lose their disks for ever. No acknowledged increment may be lost, none may count twice, and no read may be stale.
+//!
+//! With the variable `DKC_OLDER_PROGRAMS`, the first release begins every third round. Nodes change their program between
+//! the faults, and halfway through the round the upgrade is finalized.
 //!
 //! Every answer is checked against the logs that the nodes leave, with the checks of the simulator. Short by default;
 //! `cargo xtask chaos --minutes 60` runs for long (variables `DKC_CHAOS_SECONDS`, `DKC_CHAOS_NODES` and
@@ -15,21 +18,25 @@ use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery};
 use dkc::sim::audit::{Audit, ClientRequest, Workload};
 use dkc::types::cluster::{ClusterChange, ClusterSettings, ClusterStatus, NodeState};
-use dkc::types::ids::{Micros, NodeNumber};
+use dkc::types::ids::{FormatLevel, Micros, NodeNumber, ShardId};
 use dkc::types::operator::OperatorKey;
 use dkc::types::prng::Prng;
+use dkc::types::update::Update;
 use rustix::process::Signal;
 
 use super::cluster::{Cluster, Setup};
 use super::faulty_disk::Fault;
 use super::proxy::LinkFault;
-use super::server::{TEST_TIMEOUT, variable};
+use super::server::{TEST_TIMEOUT, await_that, older_server, variable};
+use super::wrong_disks;
 
 /// The length of a round. At its end the whole logs are read into memory.
 const ROUND: Duration = Duration::from_secs(40);
 const CLIENTS: u64 = 4;
 /// Long enough for every request, because most nodes are up most of the time.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The least time between two reads of a window by one client. The check of each one goes through the whole log.
+const WINDOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// So many nodes more than at first a cluster has at most.
 const JOINED_MAX: usize = 2;
@@ -49,12 +56,21 @@ struct Report {
     hung_disks: u64,
     full_disks: u64,
     failed_disks: u64,
+    wiped_disks: u64,
+    old_images: u64,
+    upgrades: u64,
+    downgrades: u64,
+    finalized: u64,
     joined: u64,
     decommissioned: u64,
     cancelled: u64,
     lost_disks: u64,
     replaced: u64,
     answered: u64,
+    /// Answered requests with bounds, and deletes.
+    updates: u64,
+    /// Answered reads of a window of time.
+    windows: u64,
     unknown: u64,
     entries: usize,
 }
@@ -81,20 +97,49 @@ impl TimedAudit {
     }
 }
 
+/// What the clients of a round are told, and their numbers for the [`Report`].
+#[derive(Default)]
+struct Load {
+    stop: AtomicBool,
+    /// Whether the cluster has the newest format level.
+    is_finalized: AtomicBool,
+    answered: AtomicU64,
+    updates: AtomicU64,
+    windows: AtomicU64,
+    unknown: AtomicU64,
+}
+
 /// Sends requests until told to stop.
-fn ask(mut client: Client, seed: u64, watch: &Mutex<TimedAudit>, stop: &AtomicBool, counts: &[AtomicU64; 2]) {
+fn ask(mut client: Client, seed: u64, watch: &Mutex<TimedAudit>, load: &Load) {
     let mut prng = Prng::new(seed);
     // All clients use the same keys. A delta identifies the client that sent it.
     let mut workload = Workload::shared(seed % CLIENTS, CLIENTS);
-    while !stop.load(Ordering::SeqCst) {
+    let mut next_window = Instant::now();
+    while !load.stop.load(Ordering::SeqCst) {
         let ask = workload.next(&mut prng);
-        if matches!(ask, ClientRequest::Status) {
+        let newer_kind = match &ask {
+            ClientRequest::Status => continue,
+            ClientRequest::TopRecent { .. } if Instant::now() < next_window => continue,
+            ClientRequest::TopRecent { .. } => {
+                next_window = Instant::now() + WINDOW_INTERVAL;
+                Some(&load.windows)
+            }
+            ClientRequest::Increment { update, .. } if *update != Update::Add => Some(&load.updates),
+            _ => None,
+        };
+        // The first release reports too low an age for local reads.
+        let is_local = matches!(ask, ClientRequest::Get { local: true, .. } | ClientRequest::TopK { local: true, .. });
+        if (newer_kind.is_some() || is_local) && !load.is_finalized.load(Ordering::SeqCst) {
             continue;
         }
         let operation = ask.operation(Delivery::ExactlyOnce);
         let number = watch.lock().unwrap().ask(ask);
         let result = client.call(operation);
-        counts[usize::from(result.is_err())].fetch_add(1, Ordering::SeqCst);
+        let outcome = if result.is_ok() { &load.answered } else { &load.unknown };
+        outcome.fetch_add(1, Ordering::SeqCst);
+        if let Some(kind) = newer_kind.filter(|_| result.is_ok()) {
+            kind.fetch_add(1, Ordering::SeqCst);
+        }
         watch.lock().unwrap().answer(number, result);
     }
 }
@@ -154,14 +199,21 @@ impl Operator {
                     cluster.lose(chosen);
                     self.lost = Some(chosen);
                 } else {
-                    report.decommissioned += 1;
-                    let change = ClusterChange::Decommission(number_of(chosen));
-                    self.client.change_cluster(self.key, change).expect("there are enough nodes");
-                    self.leaving = Some(chosen);
+                    self.leaving = self.decommission(chosen, report).then_some(chosen);
                 }
             }
             (None, None) => {}
         }
+    }
+
+    /// Returns false if it is refused because too few other nodes answer: one has been down until a moment ago.
+    fn decommission(&mut self, node: usize, report: &mut Report) -> bool {
+        match self.client.change_cluster(self.key, ClusterChange::Decommission(number_of(node))) {
+            Ok(_) => report.decommissioned += 1,
+            Err(ClientError::Refused { text, .. }) if text.contains("nodes that answer") => return false,
+            Err(error) => panic!("there are enough nodes: {error}"),
+        }
+        true
     }
 
     /// Notices that a node has left, or that the cluster has removed one that had lost its disk.
@@ -184,9 +236,7 @@ impl Operator {
             report.replaced += 1;
             cluster.join(invited_by, Some(lost));
         } else if prng.chance(1, 4) {
-            report.decommissioned += 1;
-            let change = ClusterChange::Decommission(number_of(lost));
-            self.client.change_cluster(self.key, change).expect("there are enough nodes");
+            self.decommission(lost, report);
         }
     }
 
@@ -296,35 +346,104 @@ fn inject_fault(cluster: &mut Cluster, leaving: Option<usize>, prng: &mut Prng, 
     for_a_while(prng, 600);
 }
 
-fn round(nodes: usize, changes_nodes: bool, lasts: Duration, seed: u64, report: &mut Report) {
+/// Starts a node from a wiped disk or from an old image, which must be refused, and then from the right disk.
+fn start_from_wrong_disk(cluster: &mut Cluster, leaving: Option<usize>, prng: &mut Prng, report: &mut Report) {
+    let staying: Vec<usize> = cluster.present().into_iter().filter(|node| Some(*node) != leaving).collect();
+    let victim = staying[prng.below(staying.len() as u64) as usize];
+    let was_refused = match prng.below(4) {
+        // Such a node knows only the nodes that the cluster was created with.
+        0 if !cluster.was_invited(cluster.len() - 1) => wrong_disks::start_formatted_again(cluster, victim),
+        // A node with an invitation asks the nodes that it names, for ever if they have all left.
+        0 | 1 if !cluster.was_invited(staying[0]) => {
+            wrong_disks::start_empty(cluster, victim);
+            true
+        }
+        _ => {
+            let age = Duration::from_millis(prng.below(800));
+            report.old_images += u64::from(wrong_disks::start_from_old_image(cluster, victim, age));
+            return;
+        }
+    };
+    report.wiped_disks += u64::from(was_refused);
+}
+
+/// Stops or kills a node, and starts it with the other program.
+fn change_program(cluster: &mut Cluster, node: usize, prng: &mut Prng, report: &mut Report) {
+    let to_older = !cluster.runs_older(node);
+    report.downgrades += u64::from(to_older);
+    report.upgrades += u64::from(!to_older);
+    if prng.chance(1, 2) {
+        cluster.kill(node);
+    }
+    cluster.change_program(node, to_older);
+}
+
+/// Upgrades and downgrades nodes between faults for so long. Then upgrades the rest, and finalizes.
+fn upgrade(cluster: &mut Cluster, lasts: Duration, prng: &mut Prng, report: &mut Report) {
+    let (began, nodes) = (Instant::now(), cluster.len());
+    while began.elapsed() < lasts {
+        inject_fault(cluster, None, prng, report);
+        change_program(cluster, prng.below(nodes as u64) as usize, prng, report);
+    }
+    for node in 0..nodes {
+        if cluster.runs_older(node) {
+            change_program(cluster, node, prng, report);
+        }
+    }
+    let finalize = |cluster: &Cluster| cluster.connect(0).finalize().is_ok_and(|reply| reply.is_raised);
+    // The first request only begins it, so the fault hits while it is under way.
+    finalize(cluster);
+    inject_fault(cluster, None, prng, report);
+    await_that("the upgrade is finalized", || finalize(cluster));
+    for node in 0..nodes {
+        await_that("all nodes know the new level", || {
+            let mut connection = cluster.connect(node);
+            let stores = connection.status().expect("it answers").stores;
+            let meta = stores[0].shards.iter().find(|shard| shard.shard == ShardId::META);
+            meta.is_none_or(|meta| meta.level == FormatLevel::NEWEST) && connection.cluster_status().is_ok()
+        });
+    }
+    report.finalized += 1;
+}
+
+fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: u64, report: &mut Report) {
     let mut prng = Prng::new(seed);
     let (shards, proxied) = (1 + prng.below(6) as u32, prng.chance(3, 4));
     // A disk that fails may lose entries, and then no other one may be lost.
-    let faulty_disks = if changes_nodes { 0 } else { [0, 0, 1, nodes][prng.below(4) as usize] };
+    let faulty_disks = if changes_nodes || older { 0 } else { [0, 0, 1, nodes][prng.below(4) as usize] };
     let copies = if changes_nodes { 3 } else { nodes.min(5) };
-    let mut cluster = Cluster::start(Setup { nodes, shards, copies, proxied, faulty_disks, ..Setup::default() });
-    let mut operator = changes_nodes.then(|| Operator::new(&cluster));
+    let mut cluster = Cluster::start(Setup { nodes, shards, copies, proxied, faulty_disks, older, ..Setup::default() });
     let watch = Arc::new(Mutex::new(TimedAudit { audit: Audit::default(), began: Instant::now() }));
-    let (stop, counts) = (Arc::new(AtomicBool::new(false)), Arc::new([AtomicU64::new(0), AtomicU64::new(0)]));
+    let load = Arc::new(Load::default());
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| {
-            let (client, watch) = (cluster.client(TIMEOUT), Arc::clone(&watch));
-            let (stop, counts) = (Arc::clone(&stop), Arc::clone(&counts));
-            std::thread::spawn(move || ask(client, seed * CLIENTS + number, &watch, &stop, &counts))
+            let (client, watch, load) = (cluster.client(TIMEOUT), Arc::clone(&watch), Arc::clone(&load));
+            std::thread::spawn(move || ask(client, seed * CLIENTS + number, &watch, &load))
         })
         .collect();
+    let lasts = if older { lasts / 2 } else { lasts };
+    if older {
+        upgrade(&mut cluster, lasts, &mut prng, report);
+    }
+    load.is_finalized.store(true, Ordering::SeqCst);
+    let mut operator = changes_nodes.then(|| Operator::new(&cluster));
     let began = Instant::now();
     while began.elapsed() < lasts && clients.iter().all(|client| !client.is_finished()) {
         if let Some(operator) = &mut operator {
             operator.change_nodes(&mut cluster, &mut prng, report);
         }
         let leaving = operator.as_ref().and_then(|operator| operator.leaving);
-        inject_fault(&mut cluster, leaving, &mut prng, report);
+        // Beside a lost node there may be no majority that could refuse an invitation.
+        if prng.chance(1, 6) && operator.as_ref().is_none_or(|operator| operator.lost.is_none()) {
+            start_from_wrong_disk(&mut cluster, leaving, &mut prng, report);
+        } else {
+            inject_fault(&mut cluster, leaving, &mut prng, report);
+        }
     }
     if let Some(operator) = operator {
         operator.settle(&mut cluster);
     }
-    stop.store(true, Ordering::SeqCst);
+    load.stop.store(true, Ordering::SeqCst);
     clients.into_iter().for_each(|client| client.join().expect("a client"));
     let mut watch = Arc::into_inner(watch).expect("the clients have ended").into_inner().unwrap();
     // A last read, after all faults.
@@ -336,8 +455,10 @@ fn round(nodes: usize, changes_nodes: bool, lasts: Duration, seed: u64, report: 
     let checked = watch.audit.check(&cluster.into_logs());
     let entries = checked.unwrap_or_else(|why| panic!("seed {seed}, {nodes} nodes: {why}"));
     report.entries += entries;
-    report.answered += counts[0].load(Ordering::SeqCst);
-    report.unknown += counts[1].load(Ordering::SeqCst);
+    report.answered += load.answered.load(Ordering::SeqCst);
+    report.updates += load.updates.load(Ordering::SeqCst);
+    report.windows += load.windows.load(Ordering::SeqCst);
+    report.unknown += load.unknown.load(Ordering::SeqCst);
 }
 
 #[test]
@@ -351,9 +472,12 @@ fn nothing_is_lost_or_doubled_whatever_happens_to_the_nodes() {
         if left.is_zero() && number > 1 {
             break;
         }
-        round(nodes, number % 2 == 1, (lasts / 2).min(ROUND), seed + number, &mut report);
+        // The seed decides the kind of a round, so that a run with this seed begins with the same round.
+        let seed = seed + number;
+        let (changes_nodes, older) = (seed.is_multiple_of(2), seed.is_multiple_of(3) && older_server().is_some());
+        round(nodes, changes_nodes, older, (lasts / 2).min(ROUND), seed, &mut report);
         if lasts > ROUND {
-            println!("{} s: {report:?}", began.elapsed().as_secs());
+            println!("{} s, after seed {seed}: {report:?}", began.elapsed().as_secs());
         }
     }
     assert!(report.answered > 0 && report.entries > 0, "{report:?}");

@@ -34,3 +34,4 @@ mod sim;
 mod start;
 mod upgrade;
 mod writers;
+mod wrong_disks;

@@ -1,22 +1,11 @@
 //! A node that is started from an old copy of its data directory must refuse to serve, every time. A node that crashes
 //! again and again must never be mistaken for an old copy.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::cluster::{Cluster, Setup};
-use super::server::{TEST_TIMEOUT, variable};
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir(to).expect("created");
-    for entry in std::fs::read_dir(from).expect("there").map(|entry| entry.expect("readable")) {
-        let there = to.join(entry.file_name());
-        match entry.file_type().expect("known").is_dir() {
-            true => copy(&entry.path(), &there),
-            false => drop(std::fs::copy(entry.path(), there).expect("copied")),
-        }
-    }
-}
+use super::server::{TEST_TIMEOUT, await_that, variable};
+use super::wrong_disks::{copy, remembered_start};
 
 /// Adds 1 to each of 40 keys, and returns when all are acknowledged.
 fn count(cluster: &Cluster) {
@@ -31,15 +20,6 @@ fn total(cluster: &Cluster) -> i64 {
     cluster.client(TEST_TIMEOUT).get(&keys).expect("read").into_iter().flatten().sum()
 }
 
-/// Waits until a node has saved that another one has been started this many times. It does so in the background.
-fn await_remembered_start(data: &Path, number: u64) {
-    let (line, deadline) = (format!("number = {number}\n"), Instant::now() + TEST_TIMEOUT);
-    while !std::fs::read_to_string(data.join("peers.toml")).is_ok_and(|text| text.contains(&line)) {
-        assert!(Instant::now() < deadline, "start {number} is not saved in {}", data.display());
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// If the old copy served, half of the acknowledged increments would be lost without any error.
 #[test]
 fn an_old_backup_of_a_node_is_refused_and_the_node_itself_is_not() {
@@ -50,7 +30,7 @@ fn an_old_backup_of_a_node_is_refused_and_the_node_itself_is_not() {
     copy(&data, &backup);
     cluster.start_node(1);
     cluster.await_agreement();
-    await_remembered_start(&cluster.data_dir(2), 2);
+    await_that("the second start is saved", || remembered_start(&cluster, 2, 1) == 2);
     cluster.kill(2);
     // These are acknowledged by the first two nodes only.
     count(&cluster);

@@ -1,9 +1,10 @@
 //! `cargo xtask chaos`, `failover`, `catch-up` and `grow`: the long forms of tests that inject faults into clusters of
 //! real processes, or change their nodes.
 
-use crate::process;
+use crate::{process, upgrade};
 use anyhow::Result;
 use clap::Args;
+use std::path::PathBuf;
 
 /// Kills, suspends, partitions, adds and removes nodes of clusters under load, and checks every answer against their
 /// logs.
@@ -18,6 +19,12 @@ pub(crate) struct Chaos {
     /// Seed of the random faults.
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
+    /// Begins every third round with the first release, and upgrades it during the faults. Needs the whole git history.
+    #[arg(long)]
+    mixed_versions: bool,
+    /// Uses the `dkc-server` of the first release in this folder instead of building it.
+    #[arg(long, value_name = "DIR", requires = "mixed_versions")]
+    programs: Option<PathBuf>,
 }
 
 /// Measures how long clients wait when the leader is killed, partitioned or stopped, or its disk hangs.
@@ -30,7 +37,10 @@ pub(crate) struct Failover {
 
 pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     let (seconds, nodes, seed) = ((60 * flags.minutes).to_string(), flags.nodes.to_string(), flags.seed.to_string());
-    let variables = [("DKC_CHAOS_SECONDS", &seconds[..]), ("DKC_CHAOS_NODES", &nodes), ("DKC_CHAOS_SEED", &seed)];
+    let older = flags.mixed_versions.then(|| upgrade::older_programs(flags.programs.clone())).transpose()?;
+    let mut variables =
+        vec![("DKC_CHAOS_SECONDS", &seconds[..]), ("DKC_CHAOS_NODES", &nodes), ("DKC_CHAOS_SEED", &seed)];
+    variables.extend(older.as_deref().map(|folder| ("DKC_OLDER_PROGRAMS", folder)));
     test("chaos::nothing_is_lost", &variables)
 }
 
@@ -51,6 +61,12 @@ pub(crate) struct Grow {
     /// For how long latencies are measured before and after each step, in seconds.
     #[arg(long, value_name = "N", default_value_t = 5)]
     seconds: u32,
+    /// After how many seconds a lost node counts as dead.
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u8).range(5..=60))]
+    dead_after: u8,
+    /// Loses another node than the controller.
+    #[arg(long)]
+    keep_controller: bool,
     /// Runs only one of the tests.
     #[arg(long, value_enum)]
     only: Option<GrowTest>,
@@ -69,7 +85,13 @@ enum GrowTest {
 
 pub(crate) fn grow(flags: &Grow) -> Result<()> {
     let (keys, seconds) = (flags.keys.to_string(), flags.seconds.to_string());
-    let variables = [("DKC_GROW_KEYS", &keys[..]), ("DKC_GROW_SECONDS", &seconds), ("RUST_TEST_THREADS", "1")];
+    let variables = [
+        ("DKC_GROW_KEYS", &keys[..]),
+        ("DKC_GROW_SECONDS", &seconds),
+        ("DKC_GROW_DEAD_AFTER", &flags.dead_after.to_string()),
+        ("DKC_GROW_CONTROLLER", if flags.keep_controller { "0" } else { "1" }),
+        ("RUST_TEST_THREADS", "1"),
+    ];
     let name = match flags.only {
         None => "grow::",
         Some(GrowTest::Joins) => "grow::a_node_joins",

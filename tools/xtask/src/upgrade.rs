@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 /// The last commit whose clusters are at format level 0.
 const OLDER: &str = "0bcafbb7050f08406ae4dc93e3b1370c5dc17e77";
 
-/// Upgrades a cluster of an earlier version under load, downgrades one node in between, and checks every count.
+/// Upgrades a cluster of an earlier version under load, downgrades one node in between, adds a node, and checks
+/// every count.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Uses the `dkc-server` of the earlier version in this folder instead of building it.
@@ -20,9 +21,14 @@ pub(crate) struct Flags {
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
-    let programs = flags.programs.clone().map_or_else(|| build(OLDER), Ok)?;
+    run_tests(&[], "upgrade::", &["--ignored"], &[("DKC_OLDER_PROGRAMS", &older_programs(flags.programs.clone())?)])
+}
+
+/// The absolute path of the folder with the server of the earlier version. It is built unless a folder is given.
+pub(crate) fn older_programs(given: Option<PathBuf>) -> Result<String> {
+    let programs = given.map_or_else(|| build(OLDER), Ok)?;
     let programs = fs::canonicalize(&programs).with_context(|| format!("there is no {}", programs.display()))?;
-    run_tests(&[], "upgrade::", &["--ignored"], &[("DKC_OLDER_PROGRAMS", &programs.to_string_lossy())])
+    Ok(programs.to_string_lossy().into_owned())
 }
 
 /// Builds the server of a commit in a folder of its own, unless it was built before.
