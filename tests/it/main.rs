@@ -13,6 +13,7 @@ mod exports;
 mod failover;
 mod faulty_disk;
 mod fork;
+mod freed_memory;
 mod grow;
 mod hostile;
 mod inspect;

@@ -1,0 +1,259 @@
+//! Many keys go while other clients count: a period ends, a namespace is dropped, half of all keys are deleted.
+//!
+//! Short by default; `cargo xtask freed-memory` measures with millions of keys (variables `DKC_PERIOD_KEYS`,
+//! `DKC_DROP_KEYS`, `DKC_DELETE_KEYS`, `DKC_FREED_NODES` and `DKC_FREED_SECONDS`). Times and bytes are printed beside
+//! their limits.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use dkc::client::blocking::Client;
+use dkc::client::{Namespace, Periods};
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::ShardId;
+use dkc::types::prng::Prng;
+
+use super::cluster::{Cluster, Setup};
+use super::server::{TEST_TIMEOUT, await_that, variable};
+use super::writers::{self, Noticed, Writers, print_beside_limit};
+
+const KEYS_DEFAULT: u64 = 50_000;
+const SHARDS: u32 = 4;
+/// Keys in a request.
+const BATCH: u64 = 10_000;
+/// A period is long enough to be filled at this rate, or at that in the variable `DKC_FILL_RATE`.
+const KEYS_PER_SECOND: u64 = 300_000;
+/// So many keys are counted in each later period. Then every shard has some.
+const FEW_KEYS: u64 = 100;
+/// The length of the TopK that is checked.
+const TOP: usize = 1_000;
+
+/// A key of 16 bytes. Keys are in the order of their numbers.
+fn key(number: u64) -> String {
+    format!("key-{number:012}")
+}
+
+/// The count of a key, and whether it is in the half that is deleted.
+fn draw(number: u64) -> (i64, bool) {
+    let mut prng = Prng::new(number);
+    (1 + prng.below(1_000_000) as i64, prng.chance(1, 2))
+}
+
+fn batches(keys: u64) -> impl Iterator<Item = Range<u64>> {
+    (0..keys).step_by(BATCH as usize).map(move |first| first..keys.min(first + BATCH))
+}
+
+/// For how long latencies are measured, at least.
+fn window() -> Duration {
+    Duration::from_secs(variable("DKC_FREED_SECONDS", 0)).max(Duration::from_millis(200))
+}
+
+/// What the first node has. It has a replica of each shard.
+#[derive(Clone, Copy)]
+struct Usage {
+    /// Without those of the other clients.
+    keys: u64,
+    /// The memory that counts towards `--memory-max`.
+    bytes: u64,
+    /// The part of it that the shards use.
+    shard_bytes: u64,
+    resident_bytes: u64,
+}
+
+/// A cluster in whose default namespace other clients count.
+struct Loaded {
+    cluster: Cluster,
+    client: Client,
+    others: Writers,
+}
+
+impl Loaded {
+    fn start() -> Loaded {
+        let cluster = match variable("DKC_FREED_NODES", 1) as usize {
+            1 => Cluster::start_single(SHARDS),
+            nodes => {
+                Cluster::start(Setup { nodes, copies: nodes, shards: SHARDS, checkpoints: true, ..Setup::default() })
+            }
+        };
+        Loaded { client: cluster.client(TEST_TIMEOUT), others: Writers::start(&cluster), cluster }
+    }
+
+    /// Creates a namespace, and selects it.
+    fn create(&mut self, name: &str, periods: Option<Periods>) -> Namespace {
+        let namespace = Namespace { name: name.into(), periods, ..Namespace::default() };
+        let namespace = self.client.create_namespace(namespace).expect("created");
+        self.client.select(namespace.scope());
+        namespace
+    }
+
+    /// Creates a namespace without periods, and fills it.
+    fn create_with(&mut self, name: &str, keys: u64) -> (Namespace, Usage) {
+        let namespace = self.create(name, None);
+        fill(&mut self.client, keys);
+        assert_eq!(self.client.top_k(1).expect("read").totals.map(|totals| totals.keys), Some(keys));
+        await_that("the first node has all keys", || usage(&self.cluster).keys >= keys);
+        (namespace, usage(&self.cluster))
+    }
+
+    fn calm(&self) -> Noticed {
+        self.others.watch(|| std::thread::sleep(window()))
+    }
+
+    /// Counts as many new keys as have gone. If their memory is used again, the process is no larger than before.
+    fn refill(mut self, keys: u64, full: Usage) {
+        let freed = usage(&self.cluster);
+        let (_, refilled) = self.create_with("refilled", keys);
+        for (when, Usage { keys, bytes, shard_bytes, resident_bytes }) in
+            [("full", full), ("freed", freed), ("refilled", refilled)]
+        {
+            let [used, shards, resident] = [bytes, shard_bytes, resident_bytes].map(|bytes| bytes as f64 / 1e6);
+            println!(
+                "  {when:<8} {keys:>9} keys in {used:>7.1} MB (shards {shards:>7.1} MB), process {resident:>7.1} MB"
+            );
+        }
+        self.others.finish();
+    }
+}
+
+fn usage(cluster: &Cluster) -> Usage {
+    let store = cluster.connect(0).status().expect("it answers").stores.remove(0);
+    let counting = store.shards.iter().filter(|shard| shard.shard != ShardId::META);
+    let keys = counting.map(|shard| shard.keys).sum::<u64>().saturating_sub(writers::KEYS as u64);
+    let shard_bytes = store.shards.iter().map(|shard| shard.memory_bytes).sum();
+    Usage {
+        keys,
+        bytes: store.memory_bytes,
+        shard_bytes,
+        resident_bytes: cluster.node(0).expect("it runs").resident_bytes(),
+    }
+}
+
+fn fill(client: &mut Client, keys: u64) {
+    for batch in batches(keys) {
+        let items: Vec<(String, i64)> = batch.map(|number| (key(number), draw(number).0)).collect();
+        // On a busy machine a request may be under way for longer than a short period is kept.
+        if let Err(error) = client.increment_many(&items) {
+            assert_eq!(error.code(), Some(ErrorCode::NoPeriod), "{error}");
+        }
+    }
+}
+
+/// Counts a few keys again and again, at least once. Returns how long the slowest answer took.
+fn count_until(client: &mut Client, end: SystemTime) -> Duration {
+    let mut slowest = Duration::ZERO;
+    loop {
+        let asked = Instant::now();
+        fill(client, FEW_KEYS);
+        slowest = slowest.max(asked.elapsed());
+        if SystemTime::now() >= end {
+            return slowest;
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn print_noticed(slowest: Duration, meanwhile: &Noticed, before: &Noticed) {
+    print_beside_limit("slowest answer, s", slowest.as_secs_f64(), 1.0);
+    meanwhile.print_p99_ratio(before);
+    let [now, before] = [meanwhile, before].map(|noticed| noticed.longest_silence.as_millis());
+    println!("  the longest silence for other clients was {now} ms, and {before} ms before");
+}
+
+/// A shard keeps one period more than can be read. So the keys go when the period after theirs ends.
+#[test]
+fn a_large_period_ends_under_load_and_its_keys_go() {
+    let keys = variable("DKC_PERIOD_KEYS", KEYS_DEFAULT);
+    let seconds = 1 + keys / variable("DKC_FILL_RATE", KEYS_PER_SECOND) + 3 * window().as_secs();
+    let next_end = || {
+        let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+        UNIX_EPOCH + Duration::from_secs((now / seconds + 1) * seconds)
+    };
+    let mut loaded = Loaded::start();
+    loaded.create("periods", Some(Periods { seconds: seconds as u32, kept: 0 }));
+    let Loaded { cluster, client, others } = &mut loaded;
+    count_until(client, next_end() + window() / 4);
+    fill(client, keys);
+    let (full, first_end) = (usage(cluster), next_end());
+    let present = client.top_k(1).ok().and_then(|top| top.totals).map_or(0, |totals| totals.keys);
+    println!("\na period of {seconds} s has {present} of {keys} keys");
+    if present < keys {
+        println!("  it was too short for all; a lower DKC_FILL_RATE makes it longer");
+    }
+    while usage(cluster).keys > 2 * FEW_KEYS {
+        let limit = TEST_TIMEOUT + Duration::from_secs(2 * seconds);
+        assert!(first_end.elapsed().unwrap_or_default() < limit, "the keys of the period stay");
+        let (from, mut slowest) = (next_end() - window() / 4, Duration::ZERO);
+        count_until(client, from - window());
+        let before = others.watch(|| _ = count_until(client, from));
+        let meanwhile = others.watch(|| slowest = count_until(client, from + window()));
+        println!("a period ends, and {} keys are left in memory", usage(cluster).keys);
+        print_noticed(slowest, &meanwhile, &before);
+    }
+    let freed = first_end.elapsed().unwrap_or_default();
+    print_beside_limit("memory is free after the end of the large period, s", freed.as_secs_f64(), 60.0);
+    loaded.refill(keys, full);
+}
+
+#[test]
+fn a_large_namespace_is_dropped_under_load_and_its_memory_is_freed() {
+    let keys = variable("DKC_DROP_KEYS", KEYS_DEFAULT);
+    let mut loaded = Loaded::start();
+    let (namespace, full) = loaded.create_with("large", keys);
+    let (before, mut answered, mut freed) = (loaded.calm(), Duration::ZERO, Duration::ZERO);
+    let meanwhile = loaded.others.watch(|| {
+        let asked = Instant::now();
+        loaded.client.drop_namespace(&namespace).expect("dropped");
+        answered = asked.elapsed();
+        await_that("at least the bytes of the keys are free", || {
+            let now = usage(&loaded.cluster);
+            now.keys == 0 && now.bytes + 16 * keys <= full.bytes
+        });
+        freed = asked.elapsed();
+        std::thread::sleep(window().saturating_sub(freed));
+    });
+    println!("\na namespace of {keys} keys is dropped");
+    print_noticed(answered, &meanwhile, &before);
+    print_beside_limit("memory is free after, s", freed.as_secs_f64(), 60.0);
+    loaded.refill(keys, full);
+}
+
+#[test]
+fn half_of_all_keys_are_deleted_under_load_and_top_k_stays_exact() {
+    let keys = variable("DKC_DELETE_KEYS", KEYS_DEFAULT);
+    let mut highest: Vec<(Reverse<i64>, u64)> = (0..keys).map(|number| (Reverse(draw(number).0), number)).collect();
+    let (mut left, mut sum) = (keys, highest.iter().map(|(count, _)| i128::from(count.0)).sum::<i128>());
+    highest.sort_unstable();
+    let mut loaded = Loaded::start();
+    let (_, full) = loaded.create_with("large", keys);
+    let (before, mut slowest) = (loaded.calm(), Duration::ZERO);
+    let meanwhile = loaded.others.watch(|| {
+        for batch in batches(keys) {
+            let deleted = batch.clone().filter(|number| draw(*number).1);
+            let (names, counts): (Vec<_>, Vec<_>) = deleted.map(|number| (key(number), Some(draw(number).0))).unzip();
+            let asked = Instant::now();
+            assert!(loaded.client.delete(&names).expect("deleted") == counts, "the counts of {batch:?}");
+            slowest = slowest.max(asked.elapsed());
+            left -= names.len() as u64;
+            sum -= counts.into_iter().flatten().map(i128::from).sum::<i128>();
+            let top = loaded.client.top_k(TOP as u32).expect("read");
+            assert_eq!(top.totals.map(|totals| (totals.keys, totals.sum)), Some((left, sum)));
+            let expected = highest.iter().filter(|(_, number)| *number >= batch.end || !draw(*number).1).take(TOP);
+            let expected = expected.map(|(count, number)| (key(*number).into_bytes(), count.0));
+            assert!(top.keys.iter().map(<[u8]>::to_vec).zip(top.counts).eq(expected), "TopK after {batch:?}");
+        }
+    });
+    let (seconds, reads) = (meanwhile.took.as_secs_f64(), batches(keys).count());
+    println!("\n{} of {keys} keys are deleted in {seconds:.1} s; TopK is exact at all {reads} reads", keys - left);
+    print_noticed(slowest, &meanwhile, &before);
+    await_that("the first node has deleted them", || usage(&loaded.cluster).keys == left);
+    // Pages are compacted in the background.
+    let mut bytes = u64::MAX;
+    while usage(&loaded.cluster).bytes < bytes - bytes / 1_000 {
+        bytes = usage(&loaded.cluster).bytes;
+        loaded.calm();
+    }
+    let what = format!("bytes for each key that is left ({:.1} before)", full.bytes as f64 / keys as f64);
+    print_beside_limit(&what, bytes as f64 / left as f64, 30.0);
+    loaded.refill(keys - left, full);
+}
