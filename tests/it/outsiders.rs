@@ -68,6 +68,18 @@ fn redis_py_counts_what_it_should_and_nothing_else() {
     assert_eq!(run(python().args(["refusals.py", port(&server)])), expected);
 }
 
+#[test]
+#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+fn redis_cli_counts_nothing_in_another_database() {
+    let data = tempfile::tempdir().unwrap();
+    let server = Server::start(data.path(), &[]);
+    let port = port(&server);
+    // redis-cli goes on after its SELECT was refused. Its exit code depends on its version.
+    let other = Command::new("redis-cli").args(["-p", port, "-n", "1", "incr", "x"]).output().expect("it is installed");
+    assert!(String::from_utf8_lossy(&[&other.stdout[..], &other.stderr].concat()).contains("ERR"), "{other:?}");
+    assert_eq!(server.connect().get(&["x"]), Ok(vec![None]), "another database counts nothing");
+}
+
 /// Random commands about sorted sets, which `redis-server` and this server have to answer alike.
 #[test]
 #[ignore = "it needs Redis clients: cargo xtask outsiders"]
