@@ -1,8 +1,11 @@
 //! `cargo xtask`: the maintenance tasks of this repository, with a file for each command.
 //!
+//! - [`access_log`]: measures how exact windows of time are on the access log of an nginx.
 //! - [`chaos`]: injects faults into clusters of real processes; also measures failover, catch-up and growth.
 //! - [`check`]: everything that a change must pass, the same on a developer's machine and in `.ci/run`.
 //! - [`codegen`]: generates the committed Rust code from the schema.
+//! - [`compare_redis`]: drives this server and Redis with redis-benchmark, in turns.
+//! - [`freed_memory`]: measures the end of a large period, the drop of a large namespace, and many deletes.
 //! - [`fuzz`]: runs the fuzzers.
 //! - [`instructions`]: counts the instructions of an increment.
 //! - [`kill`]: kills a server under load many times.
@@ -15,9 +18,12 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool that runs programs and edits files")]
 
+mod access_log;
 mod chaos;
 mod check;
 mod codegen;
+mod compare_redis;
+mod freed_memory;
 mod fuzz;
 mod guards;
 mod instructions;
@@ -26,6 +32,7 @@ mod manual;
 mod mutants;
 mod outsiders;
 mod process;
+mod server;
 mod upgrade;
 
 use anyhow::{Context, Result};
@@ -43,11 +50,14 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Command {
+    AccessLog(access_log::Flags),
     Chaos(chaos::Chaos),
     Check(check::Flags),
     Codegen(codegen::Flags),
+    CompareRedis(compare_redis::Flags),
     Failover(chaos::Failover),
     CatchUp(chaos::CatchUp),
+    FreedMemory(freed_memory::Flags),
     Fuzz(fuzz::Flags),
     Grow(chaos::Grow),
     Instructions(instructions::Flags),
@@ -72,11 +82,14 @@ fn run(command: Command) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     std::env::set_current_dir(&root).with_context(|| format!("cannot work in {}", root.display()))?;
     match command {
+        Command::AccessLog(flags) => access_log::run(&flags),
         Command::Chaos(flags) => chaos::chaos(&flags),
         Command::Check(flags) => check::run(&flags),
         Command::Codegen(flags) => codegen::run(&flags),
+        Command::CompareRedis(flags) => compare_redis::run(&flags),
         Command::Failover(flags) => chaos::failover(&flags),
         Command::CatchUp(flags) => chaos::catch_up(&flags),
+        Command::FreedMemory(flags) => freed_memory::run(&flags),
         Command::Fuzz(flags) => fuzz::run(&flags),
         Command::Grow(flags) => chaos::grow(&flags),
         Command::Instructions(flags) => instructions::run(&flags),

@@ -1,0 +1,56 @@
+//! Servers that a task starts for itself on the loopback interface.
+
+use anyhow::{Context, Result, ensure};
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A running server, killed when dropped.
+pub(crate) struct Server {
+    child: Child,
+    pub(crate) address: SocketAddr,
+}
+
+impl Server {
+    /// Runs a command, and waits until it listens at the address. What it prints goes to the file `log`.
+    pub(crate) fn start(command: &mut Command, address: SocketAddr, log: &Path) -> Result<Server> {
+        println!("$ {command:?}");
+        let program = command.get_program().to_string_lossy().into_owned();
+        let file = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        let child = command.spawn().with_context(|| format!("cannot run {program}; is it installed?"))?;
+        let (mut server, since) = (Server { child, address }, Instant::now());
+        while TcpStream::connect(address).is_err() {
+            let is_starting = server.child.try_wait()?.is_none() && since.elapsed() < START_TIMEOUT;
+            ensure!(is_starting, "{program} does not start; see {}", log.display());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(server)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// An address of the loopback interface at which nothing listens.
+pub(crate) fn free_address() -> Result<SocketAddr> {
+    Ok(TcpListener::bind("127.0.0.1:0").context("there is no free port")?.local_addr()?)
+}
+
+/// Makes an empty folder in `target`, and returns its absolute path.
+pub(crate) fn empty_folder(name: &str) -> Result<PathBuf> {
+    let folder = Path::new("target").join(name);
+    if folder.exists() {
+        fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+    }
+    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    Ok(fs::canonicalize(folder)?)
+}
