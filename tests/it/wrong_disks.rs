@@ -6,7 +6,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Setup};
+use super::server::await_that;
+use super::writers::Writers;
 
 /// How long a fault waits for the other nodes to save a start. A node that has just left the cluster never does.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,4 +92,17 @@ pub(crate) fn start_from_old_image(cluster: &mut Cluster, node: usize, age: Dura
     std::thread::sleep(age);
     expect_refusal(cluster, node, &image, "is an old copy of node");
     true
+}
+
+/// A short run of random faults may have none of these.
+#[test]
+fn each_wrong_disk_is_refused_under_load() {
+    let mut cluster = Cluster::start(Setup::default());
+    let writers = Writers::start(&cluster);
+    start_empty(&mut cluster, 0);
+    await_that("a node is formatted again", || start_formatted_again(&mut cluster, 1));
+    let joined = cluster.join(0, None);
+    start_empty(&mut cluster, joined);
+    await_that("an image is started", || start_from_old_image(&mut cluster, joined, Duration::ZERO));
+    writers.finish();
 }
