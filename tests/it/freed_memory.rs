@@ -207,7 +207,7 @@ fn a_large_namespace_is_dropped_under_load_and_its_memory_is_freed() {
         answered = asked.elapsed();
         await_that("at least the bytes of the keys are free", || {
             let now = usage(&loaded.cluster);
-            now.keys == 0 && now.bytes + 16 * keys <= full.bytes
+            now.keys == 0 && now.shard_bytes + 16 * keys <= full.shard_bytes && now.bytes < full.bytes
         });
         freed = asked.elapsed();
         std::thread::sleep(window().saturating_sub(freed));
