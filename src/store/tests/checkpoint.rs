@@ -224,9 +224,10 @@ fn many_segments_lie_between_two_checkpoints() {
         subject.increment(&[("a", 1)]);
         subject.settle();
     }
-    let newest = subject.files(SHARD)[0].clone();
+    // The newest file may be that of a checkpoint that has only begun.
+    let number = subject.again(content()).found.log.groups[&SHARD].kept.newest.expect("there is one").number;
     let mut dir = subject.dir.clone();
-    dir.checkpoints.get_mut(&newest).expect("it is there")[100] ^= 1;
+    dir.checkpoints.get_mut(&CheckpointFile { shard: SHARD, number }.name()).expect("it is there")[100] ^= 1;
     assert_same(&mut subject, &mut Subject::open(dir, content()), &["a", "b", "c", "d", "e", "absent"]);
 }
 
