@@ -179,9 +179,10 @@ pub struct NodeStatus {
     pub leaders: u32,
     /// Memory that its counters use, over all stores, bytes.
     pub memory_bytes: u64,
-    /// Bytes of the replicas that it still has to receive, or that still have to leave it.
+    /// Bytes of the replicas that it still has to receive, or that still have to leave it. Moves that are not planned
+    /// yet are estimated.
     pub pending_bytes: u64,
-    /// Number of these replicas.
+    /// Number of these replicas, without the estimated ones.
     pub pending_replicas: u32,
 }
 

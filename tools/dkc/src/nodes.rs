@@ -15,6 +15,10 @@ use std::time::Duration;
 
 /// A node that was heard within this time is not reported as silent: nodes report only every two seconds.
 const SILENT_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
+/// If what is left to move grows by more than this fraction between two looks, other moves have begun.
+const GROWTH_DIVISOR: u64 = 8;
+/// A time is shown once this fraction has moved. Less may be only a change of the replicas' size.
+const PROGRESS_DIVISOR: u64 = 50;
 
 /// How the replicas that move have moved since they were first seen.
 #[derive(Debug, Default)]
@@ -40,8 +44,12 @@ impl Progress {
             let left = node.pending_bytes;
             let begun = Moving { since: at, total: left, at, left };
             let moving = self.nodes.entry(node.number).or_insert(begun);
-            // More replicas than before: measured anew.
-            *moving = if left > moving.left { begun } else { Moving { at, left, ..*moving } };
+            // More replicas than before: measured anew. Under load the same replicas grow a little.
+            *moving = if left.saturating_sub(moving.left) > moving.left / GROWTH_DIVISOR {
+                begun
+            } else {
+                Moving { at, left, ..*moving }
+            };
         }
     }
 
@@ -58,7 +66,8 @@ impl Progress {
         if node.pending_replicas == 0 {
             return None;
         }
-        let Some(moving) = self.nodes.get(&node.number).filter(|moving| moving.left < moving.total) else {
+        let has_moved = |moving: &&Moving| moving.left < moving.total - moving.total / PROGRESS_DIVISOR;
+        let Some(moving) = self.nodes.get(&node.number).filter(has_moved) else {
             return Some(format!("{left} left"));
         };
         let elapsed = moving.at.saturating_sub(moving.since).as_micros();
@@ -397,6 +406,8 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
             progress.left(&status.nodes[0])
         };
         assert_eq!(look(&mut progress, 20, 80).as_deref(), Some("8.00 GiB left"));
+        assert_eq!(look(&mut progress, 22, 79).as_deref(), Some("7.90 GiB left"), "too little for an estimate");
+        assert_eq!(look(&mut progress, 24, 81).as_deref(), Some("8.10 GiB left"), "the same replicas have grown");
         assert_eq!(look(&mut progress, 30, 40).as_deref(), Some("4.00 GiB of 8.00 GiB left, 10 s"));
         assert_eq!(look(&mut progress, 40, 0), None);
     }

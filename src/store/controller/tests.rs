@@ -1,0 +1,159 @@
+//! Tests of what the controller makes of reports.
+
+use crate::store::controller::*;
+
+const NOW: Micros = Micros(30_000_000);
+const SECOND: u64 = 1_000_000;
+
+fn at(node: u64) -> StoreLocation {
+    StoreLocation { node: NodeId(node), store: StoreId(0) }
+}
+
+/// The leader of shard 1 reports how long its replicas on nodes 1 to 4 are silent, in seconds.
+fn report(silent_seconds: [u64; 4]) -> LoadReport {
+    let member = |(node, silent): (u64, u64)| MemberLoad {
+        location: at(node),
+        is_voter: true,
+        silent_micros: silent * SECOND,
+        ..MemberLoad::default()
+    };
+    let members = (1..).zip(silent_seconds).map(member).collect();
+    LoadReport {
+        shards: vec![ShardLoad { shard: ShardId(1), members, ..ShardLoad::default() }],
+        ..LoadReport::default()
+    }
+}
+
+/// Four nodes with three replicas of each shard, and a controller that has just begun to lead. Node 1 has reported.
+fn begin(report: LoadReport) -> (ClusterState, Controller) {
+    let node = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
+    let mut state = ClusterState::default();
+    state.apply(&ClusterCommand::Found((1..=4).map(node).collect(), 3)).expect("the first nodes");
+    let mut controller = Controller { poll_micros: CONTROLLER_POLL_MICROS, since: NOW, ..Controller::default() };
+    controller.note_shards(NOW, at(1), &report);
+    controller.reports.insert(at(1), (NOW, Arc::new(report)));
+    (state, controller)
+}
+
+#[test]
+fn a_new_controller_learns_how_long_nodes_have_been_silent() {
+    let (state, mut controller) = begin(report([0, 0, 0, 500]));
+    // Another leader is new, and has not waited for long.
+    let mut other = report([0, 0, 0, 6]);
+    other.shards[0].shard = ShardId(2);
+    controller.note_shards(NOW, at(2), &other);
+    let later = NOW.plus(SECOND);
+    let observed = controller.observed(later, &state);
+    let silent = [2, 4].map(|node| observed.silent_micros[&NodeId(node)]);
+    assert_eq!(silent, [SECOND, 501 * SECOND]);
+    let members = |shard| &observed.shards[&ShardId(shard)].1.members;
+    assert_eq!((members(2)[1].silent_micros, members(2)[3].silent_micros), (0, 501 * SECOND));
+    // The node itself knows best.
+    controller.reports.insert(at(4), (later, Arc::default()));
+    assert_eq!(controller.observed(later, &state).silent_micros[&NodeId(4)], 0);
+}
+
+#[test]
+fn a_shard_has_a_leader_until_its_report_is_old() {
+    let (state, mut controller) = begin(report([0; 4]));
+    // Node 1 has transferred the leadership, and its successor has not reported yet.
+    let silent = LoadReport::default();
+    controller.note_shards(NOW, at(1), &silent);
+    controller.reports.insert(at(1), (NOW, Arc::new(silent)));
+    let is_led = |after| controller.observed(NOW.plus(after), &state).shards.contains_key(&ShardId(1));
+    assert_eq!([is_led(SECOND), is_led((REPORT_POLLS_MAX + 1) * CONTROLLER_POLL_MICROS)], [true, false]);
+}
+
+#[test]
+fn a_node_that_answers_has_to_stay_while_another_one_is_lost() {
+    let (state, controller) = begin(report([0, 0, 0, 500]));
+    let is_needed = |node| controller.why_needed(NOW, &state, NodeNumber(node)).is_some();
+    assert_eq!([2, 4, 9].map(is_needed), [true, false, false]);
+    let (state, controller) = begin(report([0; 4]));
+    assert_eq!(controller.why_needed(NOW, &state, NodeNumber(2)), None);
+}
+
+#[test]
+fn silence_counts_only_while_the_controller_listens() {
+    let mut controller = Controller::default();
+    let mut silent_at = |micros, term| {
+        controller.begin_run(NOW.plus(micros), Term(term), SECOND);
+        controller.silent_micros(NOW.plus(micros), NodeId(2))
+    };
+    assert_eq!([silent_at(0, 1), silent_at(SECOND, 1)], [0, SECOND]);
+    assert_eq!(silent_at(2 * SECOND, 3), 0, "it leads again");
+    assert_eq!(silent_at(720 * SECOND, 3), 0, "it was paused");
+}
+
+#[test]
+fn silence_that_nobody_listened_to_is_noticed() {
+    crate::mutant::assert_caught("silence-from-before-leading", silence_counts_only_while_the_controller_listens);
+    crate::mutant::assert_caught("own-pause-taken-for-silence", silence_counts_only_while_the_controller_listens);
+}
+
+#[test]
+fn nobody_is_told_to_start_silent_nodes_if_there_are_none() {
+    let (mut state, controller) = begin(report([0; 4]));
+    let decommission = |node| ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(node)));
+    state.apply(&decommission(4)).expect("three are left");
+    assert_eq!(controller.why_needed(NOW, &state, NodeNumber(2)), None);
+    assert!(state.apply(&decommission(2)).expect_err("too few").to_string().contains("--copies"));
+}
+
+/// One shard on the first nodes.
+fn map(copies: u64) -> ClusterMap {
+    let nodes: Vec<_> = (1..=copies).map(|node| (NodeId(node), 1)).collect();
+    ClusterMap::formatted_at(FormatLevel(1), 1, &nodes, 1, copies as usize)
+}
+
+#[test]
+fn a_node_is_not_replaced_if_a_shard_has_no_majority_without_it() {
+    let why = |silent| {
+        let (state, controller) = begin(report(silent));
+        controller.why_irreplaceable(NOW, &state, &map(3), NodeNumber(4))
+    };
+    assert_eq!(why([0, 0, 0, 500]), None);
+    assert!(why([0, 0, 500, 500]).expect("refused").contains("shard 1 has no majority"));
+}
+
+#[test]
+fn the_only_replica_of_a_shard_is_not_forgotten_when_its_node_is_silent() {
+    let mut moved = report([0; 4]);
+    moved.shards[0].members.drain(..3);
+    // A new controller has no report, and knows only where the shard should be.
+    for (report, node) in [(moved, 4), (LoadReport::default(), 1)] {
+        let ((state, controller), later) = (begin(report), NOW.plus(60 * SECOND));
+        let why = |node| controller.why_irreplaceable(later, &state, &map(1), NodeNumber(node));
+        assert!(why(node).expect("refused").contains("the only replica of shard 1"));
+        assert_eq!(why(2), None);
+        let description = state.node(NodeNumber(node)).expect("known").description.clone();
+        let nodes = vec![NodeStatus { description, ..NodeStatus::default() }];
+        let mut status = ClusterStatus { nodes, ..ClusterStatus::default() };
+        controller.count_leaderless(later, &state, &map(1), &controller.observed(later, &state), &mut status);
+        assert_eq!((status.nodes[0].replicas, status.shards_lacking_copies), (1, 1));
+    }
+}
+
+/// Bytes and replicas that still have to move to or from node 4, if eight shards of 100 bytes are on three nodes from
+/// `first` on, and the first one should be on nodes 2 to 4.
+fn pending(first: usize, node_state: NodeState) -> (u64, u32) {
+    let mut report = report([0; 4]);
+    let members = report.shards[0].members[first - 1..][..3].to_vec();
+    let load =
+        |shard| ShardLoad { shard: ShardId(shard), members: members.clone(), bytes: 100, ..ShardLoad::default() };
+    report.shards = (1..=8).map(load).collect();
+    let (mut state, controller) = begin(report);
+    let place = ClusterCommand::Place { shard: ShardId(1), locations: (2..=4).map(at).collect(), after: Revision(0) };
+    state.apply(&place).expect("a placement");
+    let description = state.node(NodeNumber(4)).expect("known").description.clone();
+    let mut status = NodeStatus { description, state: node_state, ..NodeStatus::default() };
+    count_replicas(&state, &controller.observed(NOW, &state), &mut status);
+    (status.pending_bytes, status.pending_replicas)
+}
+
+#[test]
+fn moves_that_are_not_planned_yet_count_as_pending() {
+    assert_eq!(pending(2, NodeState::Active), (0, 0));
+    assert_eq!(pending(2, NodeState::Leaving), (800, 8));
+    assert_eq!(pending(1, NodeState::Active), (600, 1), "a quarter of all replicas");
+}
