@@ -199,8 +199,8 @@ impl CountersRestore {
     ) -> Result<(Counters, AppliedUpTo), &'static str> {
         let mut table = self.pages.finish()?;
         let candidates = candidates(&mut table, &self.setup);
-        let recent = Recent::paused(self.setup.candidates, self.lowest);
-        let at_end = Recent::of_pieces(self.setup.candidates, &self.slices)?;
+        let recent = Recent::paused(self.setup.sketch_members_max, self.lowest);
+        let at_end = Recent::of_pieces(self.setup.sketch_members_max, &self.slices)?;
         let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
         Ok((Counters { table, candidates, scans: Vec::new(), recent, recent_at_end }, self.applied))
     }

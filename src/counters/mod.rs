@@ -225,6 +225,8 @@ pub struct CountersConfig {
     pub top_slice_members: usize,
     /// The maximum number of keys in a page. It changes no answer, only the extent of pages and the scan order.
     pub page_keys_max: usize,
+    /// Members of the open slice of the sketch of recent rises, at most. Fewer make windows of time less exact.
+    pub sketch_members_max: usize,
 }
 
 impl CountersConfig {
@@ -239,6 +241,7 @@ impl CountersConfig {
             pool: Pool::default(),
             top_slice_members: TOP_SLICE_MEMBERS,
             page_keys_max: PAGE_KEYS_MAX,
+            sketch_members_max: candidates,
         }
     }
 }
@@ -273,7 +276,7 @@ impl Counters {
             table: Table::new(hashing, setup.pool, setup.page_keys_max),
             candidates: CandidateSet::new(setup.candidates, setup.top_slice_members),
             scans: Vec::new(),
-            recent: Recent::new(setup.candidates),
+            recent: Recent::new(setup.sketch_members_max),
             recent_at_end: None,
         }
     }

@@ -285,6 +285,7 @@ impl Node {
             wal: WalConfig { keeps_all: config.keep_log, ..WalConfig::with_segments_of(shape.segment_bytes) },
             checkpoints: config.checkpoints,
             page_keys_max: PAGE_KEYS_MAX,
+            sketch_members_max: None,
             cache_bytes_max: STORE_CACHE_BYTES_MAX,
             memory_bytes_max,
             secret,

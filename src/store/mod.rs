@@ -130,6 +130,9 @@ pub struct StoreConfig {
     pub checkpoints: CheckpointConfig,
     /// Keys in a page of the table, at most: [`PAGE_KEYS_MAX`](crate::types::limits::PAGE_KEYS_MAX) except in tests.
     pub page_keys_max: usize,
+    /// Members of the sketch of recent rises, at most. The same in all stores. `None` except in simulations: then it
+    /// follows from the number of shards.
+    pub sketch_members_max: Option<usize>,
     /// Bytes of applied entries kept in memory for lagging followers:
     /// [`STORE_CACHE_BYTES_MAX`](crate::types::limits::STORE_CACHE_BYTES_MAX) except in simulations.
     pub cache_bytes_max: usize,

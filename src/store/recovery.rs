@@ -188,7 +188,11 @@ fn local_replicas(
 
 /// What a checkpoint of a shard must match.
 pub(super) fn wanted(config: &StoreConfig, pool: &Pool, shard: ShardId, range: (KeyHash, KeyHash)) -> LoadOptions {
-    let setup = || StateMachine::setup(range, &config.map, config.secret, config.page_keys_max, pool);
+    let setup = || {
+        let mut setup = StateMachine::setup(range, &config.map, config.secret, config.page_keys_max, pool);
+        setup.sketch_members_max = config.sketch_members_max.unwrap_or(setup.sketch_members_max);
+        setup
+    };
     LoadOptions { range, setup: (shard != ShardId::META).then(setup) }
 }
 

@@ -199,6 +199,7 @@ impl World {
             wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
             checkpoints: checkpoints(&mut prng),
             page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },
+            sketch_members_max: prng.chance(7, 8).then(|| 4 << prng.below(5).saturating_sub(2)),
             // In most runs a follower that lags only a little already needs a checkpoint.
             cache_bytes_max: if prng.chance(1, 4) { STORE_CACHE_BYTES_MAX } else { 1 << prng.below(14) },
             memory_bytes_max: if prng.chance(1, 16) { 1 } else { u64::MAX },
