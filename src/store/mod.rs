@@ -39,6 +39,8 @@ mod controller;
 mod disk_health;
 mod groups;
 pub mod input;
+#[cfg(any(test, feature = "sim"))]
+mod inspection;
 mod machine;
 mod maintenance;
 mod memory_use;

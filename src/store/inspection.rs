@@ -1,0 +1,37 @@
+//! What the simulator looks at in a store at the end of a run.
+
+use super::Store;
+use super::machine::StateMachine;
+use crate::cluster::state::ClusterState;
+use crate::sessions::ended::SessionRange;
+use crate::types::ids::{FormatLevel, SessionId};
+
+impl Store {
+    /// The nodes and settings that this store knows.
+    #[must_use]
+    pub fn known_nodes(&self) -> &ClusterState {
+        &self.cluster.nodes
+    }
+
+    /// The sessions that have expired, if the meta shard has a replica here. `with_ended` adds those that ended earlier.
+    #[must_use]
+    pub fn sessions_over(&self, with_ended: bool) -> Vec<SessionRange> {
+        let Some(StateMachine::Meta(meta)) = self.replicas.first().map(|replica| &replica.machine) else {
+            return Vec::new();
+        };
+        let mut over = vec![(SessionId::NONE, meta.registry.expired_up_to())];
+        if with_ended && meta.registry.level() > FormatLevel::FIRST {
+            over.extend(meta.registry.ended_after(SessionId::NONE, usize::MAX).0);
+        }
+        over
+    }
+
+    /// Whether a replica here has the deduplication window of one of these sessions.
+    #[must_use]
+    pub fn keeps_windows(&self, sessions: &[SessionRange]) -> bool {
+        self.replicas.iter().any(|replica| match &replica.machine {
+            StateMachine::Counters(shard) => shard.windows.keeps_any(sessions),
+            StateMachine::Meta(_) => false,
+        })
+    }
+}
