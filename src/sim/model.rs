@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::recent::History;
+use super::recent::{History, ShardWindow};
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::tables::{DEFAULT_TABLE, TableKey};
 use super::workload::{ClientRequest, CountersAsked};
@@ -75,8 +75,10 @@ pub(super) struct Model {
     acked_before_scan: BTreeMap<u64, BTreeMap<ShardId, LogPosition>>,
     /// Scans that returned a whole shard in several pieces.
     pub(super) whole_scans: u64,
-    /// Whether the entries of all shards have had times from the beginning, and these never went back.
-    has_steady_clocks: bool,
+    /// Whether the entries of all shards have had times from the beginning.
+    has_times: bool,
+    /// What shards have answered about windows of time, by the entry that they had applied.
+    windows: BTreeMap<(ShardId, Index), Vec<ShardWindow>>,
 }
 
 /// One shard's part of an answer: its position in the log, and for each increment its position in the request, its
@@ -141,6 +143,11 @@ impl Model {
             return Err("a request was answered twice".into());
         }
         Ok(())
+    }
+
+    /// A shard has answered a gateway about a window of time.
+    pub(super) fn shard_answered(&mut self, shard: ShardId, index: Index, answer: ShardWindow) {
+        self.windows.entry((shard, index)).or_default().push(answer);
     }
 
     /// A local read must have everything that any client had seen before the age that the read reports.
@@ -281,7 +288,7 @@ impl Model {
         for (number, parts) in &self.resolved {
             parts.iter().try_for_each(|part| check_resolved(*number, part, found.get(&part.shard)))?;
         }
-        self.has_steady_clocks = found.values().all(Replay::has_steady_times);
+        self.has_times = found.values().all(Replay::has_times);
         for (shard, replay) in &found {
             self.check_shard(*shard, replay)?;
         }
@@ -308,6 +315,7 @@ impl Model {
             }
             op.checked |= op.reply.is_some();
         }
+        self.windows.values_mut().flatten().for_each(|answer| answer.checked = true);
         self.found = found;
         Ok(())
     }
@@ -355,7 +363,7 @@ impl Model {
 
     fn check_shard(&self, shard: ShardId, replay: &Replay) -> Result<(), String> {
         let mut tables: BTreeMap<TableKey, ModelTable<'_>> = BTreeMap::new();
-        let nothing = BTreeMap::new();
+        let nothing = ModelTable::default();
         let mut outcomes: BTreeMap<LogPosition, (&AppliedIncrement, IncrementOutcome)> = BTreeMap::new();
         let mut reads: BTreeMap<Index, Vec<&ModelRequest>> = BTreeMap::new();
         for op in self.requests.iter().filter(|op| !op.checked) {
@@ -365,7 +373,8 @@ impl Model {
         }
         for (index, changes) in &replay.entries {
             let time = replay.times.get(index).copied();
-            tables.entry(DEFAULT_TABLE).or_default().history.begin_entry(time);
+            let ModelTable { counts, history } = tables.entry(DEFAULT_TABLE).or_default();
+            history.begin_entry(time, counts);
             for change in changes {
                 let item = match change {
                     LoggedChange::Applied(item) => item,
@@ -375,7 +384,7 @@ impl Model {
                     }
                 };
                 let ModelTable { counts, history } = tables.entry(item.table).or_default();
-                history.begin_entry(time);
+                history.begin_entry(time, counts);
                 let before = counts.get(&item.key[..]).copied();
                 let (after, outcome) = updated(item.update, before, item.delta);
                 history.changed(&item.key, before.unwrap_or(0), after.unwrap_or(0));
@@ -385,16 +394,22 @@ impl Model {
                 }
                 outcomes.insert((*index, item.position), (item, outcome));
             }
+            let windows = self.windows.get(&(shard, *index)).map_or(&[][..], |windows| windows);
+            let located = |what| format!("shard {shard} at {index}: {what}");
+            for answer in windows.iter().filter(|answer| !answer.checked) {
+                let ModelTable { counts, history } = tables.get(&answer.asked.table).unwrap_or(&nothing);
+                history.check_shard(answer, counts).map_err(located)?;
+            }
             for op in reads.remove(index).unwrap_or_default() {
-                let table = tables.get(&(op.counters.namespace, op.counters.period.unwrap_or(0)));
-                let state = table.map_or(&nothing, |table| &table.counts);
+                let table = (op.counters.namespace, op.counters.period.unwrap_or(0));
+                let ModelTable { counts: state, history } = tables.get(&table).unwrap_or(&nothing);
                 match (&op.ask, &op.reply) {
-                    (ClientRequest::TopRecent { .. }, Some(Reply::TopK(reply))) => {
+                    (ClientRequest::TopRecent { k, .. }, Some(Reply::TopK(reply))) => {
                         check_freshness(op, shard, *index)?;
-                        let none = History::default();
-                        let history = table.map_or(&none, |table| &table.history);
-                        let found = history.check(reply, state, self.has_steady_clocks);
-                        found.map_err(|what| format!("shard {shard} at {index}: {what}"))?;
+                        let own = reply.parts.iter().find(|part| part.shard == shard).map_or(0, |part| part.keys);
+                        let answers: Vec<_> = windows.iter().filter(|answer| answer.asked.table == table).collect();
+                        let lengths = (*k as usize, own as usize);
+                        history.check_merged(reply, lengths, &answers, !self.has_times, state).map_err(located)?;
                     }
                     _ => check_read(op, shard, *index, state)?,
                 }
@@ -411,7 +426,7 @@ impl Model {
 #[derive(Default)]
 struct ModelTable<'a> {
     counts: BTreeMap<&'a [u8], i64>,
-    history: History,
+    history: History<'a>,
 }
 
 /// A resolution must agree with the log.

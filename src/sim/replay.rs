@@ -85,10 +85,10 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Whether each entry with increments has a time, and none is earlier than the one before.
-    pub(super) fn has_steady_times(&self) -> bool {
+    /// Whether each entry with increments has a time.
+    pub(super) fn has_times(&self) -> bool {
         let has_time = |(index, items): &(Index, Vec<LoggedChange>)| items.is_empty() || self.times.contains_key(index);
-        self.times.values().is_sorted() && self.entries.iter().all(has_time)
+        self.entries.iter().all(has_time)
     }
 
     /// Whether a request of this session holder is admitted. It may also acknowledge earlier answers.

@@ -22,11 +22,17 @@ pub enum Sabotage {
     CheckpointDirectorySyncLies,
     /// A client's frame reaches the gateway twice.
     RequestTwice,
+    /// A store does not tell the other stores of its node about changes of the nodes.
+    NodesNotShared,
+    /// No store is told which sessions have expired.
+    ExpiryNotShared,
+    /// Every message is lost that tells a replica of its removal.
+    RemovalsLost,
 }
 
 impl Sabotage {
     /// Every guarantee that can be broken.
-    pub const ALL: [Sabotage; 8] = [
+    pub const ALL: [Sabotage; 11] = [
         Sabotage::WriteSyncLies,
         Sabotage::ZeroSyncLies,
         Sabotage::DirectorySyncLies,
@@ -35,5 +41,8 @@ impl Sabotage {
         Sabotage::CheckpointSyncLies,
         Sabotage::CheckpointDirectorySyncLies,
         Sabotage::RequestTwice,
+        Sabotage::NodesNotShared,
+        Sabotage::ExpiryNotShared,
+        Sabotage::RemovalsLost,
     ];
 }

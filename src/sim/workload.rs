@@ -138,6 +138,13 @@ fn update(prng: &mut Prng) -> Update {
     }
 }
 
+/// A question about the last minutes, hours or days.
+pub(super) fn top_recent(prng: &mut Prng) -> ClientRequest {
+    let unit = [60, 3_600, 86_400][prng.below(3) as usize];
+    let last_seconds = 1 + prng.below(unit * 24) as u32;
+    ClientRequest::TopRecent { k: 1 + prng.below(12) as u32, last_seconds, local: prng.chance(1, 6) }
+}
+
 /// Generates the requests of one run.
 #[derive(Debug)]
 pub struct Workload {
@@ -196,11 +203,7 @@ impl Workload {
                 let keys = (0..1 + prng.below(4)).map(|_| self.key(prng)).collect();
                 ClientRequest::Get { keys, local: prng.chance(1, 6) }
             }
-            17 if self.level >= FormatLevel::TIMES => {
-                let unit = [60, 3_600, 86_400][prng.below(3) as usize];
-                let last_seconds = 1 + prng.below(unit * 24) as u32;
-                ClientRequest::TopRecent { k: 1 + prng.below(12) as u32, last_seconds, local: prng.chance(1, 6) }
-            }
+            17 if self.level >= FormatLevel::TIMES => top_recent(prng),
             17..=18 => ClientRequest::TopK { k: 1 + prng.below(30) as u32, local: prng.chance(1, 6) },
             _ => ClientRequest::Status,
         }

@@ -23,6 +23,26 @@ fn every_broken_guarantee_is_noticed() {
     }
 }
 
+/// Other tests find these bugs, too. Here they show that the checks of windows, levels and old disks work.
+#[test]
+fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
+    for name in [
+        "falls-not-noted-in-slices",
+        "slices-forget-what-they-missed",
+        "floors-without-dropped-members",
+        "updates-below-their-level",
+        "level-shown-is-enough",
+        "positions-compared-as-they-are",
+        "positions-told-too-early",
+        "starts-remembered-at-once",
+    ] {
+        let mutant = mutant::all().find(|mutant| mutant.name == name).expect("the bug is listed");
+        let Search { found, runs, .. } = search(mutant, 0, 6_000);
+        println!("{name}: {runs} runs");
+        assert!(found.is_some(), "{runs} runs did not notice {mutant:?}");
+    }
+}
+
 /// The variable `DKC_MUTANT` selects a single bug.
 #[test]
 fn every_mutant_is_caught() {

@@ -11,6 +11,12 @@
 //! | `network` | client connections, which delay, split and lose bytes; duplicates of requests that arrive much later |
 //! | `full_disk` | the last phase of some runs: one disk is full, and the others have room |
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
+//! | `windows` | what shards answer about windows of time; a phase that fills their sketches |
+//! | `levels` | format levels: older programs, and upgrades node by node |
+//! | `old_disks` | nodes that are started from wiped disks or old images |
+//! | `lost_disks` | a node that is lost for ever during other faults |
+//! | `at_rest` | what must hold at the end: equal lists of nodes, no leftover sessions or replicas |
+//! | `fast_forward` | long steps of time, for a healed world that waits |
 //! | `applications` | clients with the library's own logic: deadlines, retries, sessions, crashes |
 //!
 //! The scheduler picks one event at a time: a client sends a request, a frame or an answer arrives, a store runs a loop
@@ -24,14 +30,20 @@
 //! resolved, and every running replica catch up.
 
 mod applications;
+mod at_rest;
+mod fast_forward;
 mod full_disk;
+mod levels;
+mod lost_disks;
 mod namespaces;
 mod network;
 mod node;
+mod old_disks;
 mod operators;
 mod peers;
 mod raw_clients;
 mod resizing;
+mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,15 +51,18 @@ use std::sync::Arc;
 use super::disk::{Faults, SimDisk};
 use super::ledger::Ledger;
 use super::model::Model;
+use super::recent::WindowAsked;
 use super::report::{Report, Violation};
 use super::sabotage::Sabotage;
 use super::workload::{ClientRequest, CountersAsked, Workload};
 use crate::cluster::ClusterMap;
+use crate::cluster::state::ClusterState;
 use crate::counters::HashSecret;
 use crate::gateway::ConnectionId;
 use crate::mutant::{self, Mutant, Search};
 use crate::raft::configuration::Member;
 use crate::store::checkpoint::CheckpointConfig;
+use crate::store::part::Ticket;
 use crate::store::{SessionLimits, StoreConfig};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
@@ -60,14 +75,20 @@ use crate::types::prng::{Prng, mix};
 use crate::wal::WalConfig;
 use crate::wire::client::Encoder;
 use applications::Application;
+use levels::{Levels, NodeLevels};
 use network::Network;
 use node::{Core, Process, SimNode};
+use old_disks::{OldDisks, StartFiles};
 use peers::Peers;
 use raw_clients::RawClient;
 
 const CLUSTER: ClusterId = ClusterId(0x5eed);
 /// The number of events within which a healed world must have answered every client.
 const HEAL_EVENTS_MAX: u64 = 400_000;
+/// Faults go on for so many more events at most, so that an upgrade can end during them.
+const UPGRADE_EVENTS_MAX: u64 = 12_000;
+/// More memory than any simulated store needs.
+const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Called with every event of a run.
 pub type Tracer = Box<dyn FnMut(&str)>;
@@ -117,6 +138,16 @@ pub struct World {
     /// The smallest number of replicas that an operator has asked for.
     copies_least: usize,
     applications_first: bool,
+    levels: Levels,
+    /// The newest nodes and settings that any store has known.
+    roster: Arc<ClusterState>,
+    /// What gateways have asked shards about windows of time.
+    windows_asked: BTreeMap<(Ticket, ShardId), WindowAsked>,
+    /// Whether nodes get the wrong disks, or lose their own.
+    mistakes_disks: bool,
+    old_disks: Option<OldDisks>,
+    /// The node that was lost for ever during the faults.
+    lost: Option<usize>,
     /// What the run has done so far.
     pub report: Report,
     trace_to: Option<Tracer>,
@@ -171,8 +202,10 @@ impl World {
         };
         let ids: Vec<_> = (1..=copies as u64).map(|node| (NodeId(node), stores as u16)).collect();
         let map = Arc::new(ClusterMap::formatted(prng.bits(), &ids, shards, copies));
-        let nodes = (1..=(copies + spare) as u64)
-            .map(|id| SimNode {
+        let levels = Levels::new(&mut prng);
+        let nodes = (1..)
+            .zip(memory_limits(&mut prng, copies + spare))
+            .map(|(id, memory_bytes_max)| SimNode {
                 id: NodeId(id),
                 disks: (0..stores).map(|_| SimDisk::new(prng.bits(), faults, sabotage)).collect(),
                 opened: false,
@@ -181,37 +214,15 @@ impl World {
                 moves: 0,
                 saved_nodes: Arc::default(),
                 is_removed: false,
+                // Nodes that join later have the last program from the beginning.
+                levels: NodeLevels::new(if id <= copies as u64 { levels.present } else { levels.last }),
+                starts: StartFiles::new(stores),
+                memory_bytes_max,
             })
             .collect();
-        let config = StoreConfig {
-            cluster: CLUSTER,
-            node: NodeId(1),
-            store: StoreId(0),
-            map,
-            stores: (1..=(copies + spare) as u64)
-                .flat_map(|node| (0..stores).map(move |store| (NodeId(node), StoreId(store as u16))))
-                .map(|(node, store)| StoreLocation { node, store })
-                .collect(),
-            founders: Arc::new([]),
-            description: NodeDescription::default(),
-            nodes: Arc::default(),
-            controller_poll_micros: 40_000 << prng.below(6),
-            wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
-            checkpoints: checkpoints(&mut prng),
-            page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },
-            sketch_members_max: prng.chance(7, 8).then(|| 4 << prng.below(5).saturating_sub(2)),
-            // In most runs a follower that lags only a little already needs a checkpoint.
-            cache_bytes_max: if prng.chance(1, 4) { STORE_CACHE_BYTES_MAX } else { 1 << prng.below(14) },
-            memory_bytes_max: if prng.chance(1, 16) { 1 } else { u64::MAX },
-            secret: HashSecret([prng.bits(), prng.bits()]),
-            session_age_micros: if prng.chance(1, 2) { 1_000_000 << prng.below(5) } else { SESSION_AGE_MICROS_DEFAULT },
-            session_limits: session_limits(&mut prng),
-            level: FormatLevel([0, 1, 2, 3, 3, 3][prng.below(6) as usize]),
-            adopted_level: FormatLevel::FIRST,
-        };
-        let config = StoreConfig { adopted_level: config.level, ..config };
+        let config = store_config(&mut prng, map, (copies + spare, stores), levels.present);
         let founders = copies;
-        let workload = Workload::new(&mut prng, config.level);
+        let workload = Workload::new(&mut prng, levels.last);
         let (raw, real) = (prng.below(4), 1 + prng.below(4));
         let age = config.session_age_micros;
         let mut world = World {
@@ -245,14 +256,21 @@ impl World {
             asked_change: None,
             copies_least: GROUP_VOTERS_MAX,
             applications_first: false,
+            levels,
+            roster: Arc::default(),
+            windows_asked: BTreeMap::new(),
+            mistakes_disks: false,
+            old_disks: None,
+            lost: None,
             report: Report::default(),
             trace_to,
         };
-        if world.config.level > FormatLevel::FIRST {
+        if levels.last > FormatLevel::FIRST {
             world.config.founders = (0..founders).map(|node| world.description(node)).collect();
         }
         world.wall_pace = [1, 60, 3_000, 100_000][world.prng.below(4) as usize];
-        world.clocks_jump = world.prng.chance(1, 3);
+        world.clocks_jump = world.prng.chance(3, 4);
+        world.mistakes_disks = copies > 1 && world.prng.chance(1, 4);
         world.applications_first = world.prng.chance(1, 2);
         world.disk_pace = 1 + world.prng.below(3);
         (world.partition_odds, world.move_odds) = [(10, 4), (1, 8), (40, 1)][world.prng.below(3) as usize];
@@ -272,7 +290,7 @@ impl World {
             world.applications.push(application);
         }
         world.note(&format!(
-            "{copies} nodes and {spare} to spare, {stores} stores each, {shards} shards, {} raw and {real} real clients, sessions of {age} us, {faults:?}, {sabotage:?}",
+            "{copies} nodes and {spare} to spare, {stores} stores each, {shards} shards, {} raw and {real} real clients, sessions of {age} us, {levels:?}, {faults:?}, {sabotage:?}",
             raw + 1
         ));
         world
@@ -287,6 +305,7 @@ impl World {
         self.report.virtual_micros = self.now.0;
         (self.report.repeats, self.report.expired) = self.model.copies();
         (self.report.scans, self.report.emptied) = (self.model.whole_scans, self.model.tables_emptied());
+        self.report.newest_worlds = u64::from(self.levels.present == FormatLevel::NEWEST);
         match outcome {
             Ok(()) => Ok(self.report),
             Err(what) => Err(Violation { seed: self.seed, sabotage: self.sabotage, event: self.report.events, what }),
@@ -299,10 +318,12 @@ impl World {
             self.open(node)?;
         }
         self.begin_with_namespaces()?;
+        self.upgrade_during_faults(events / 2)?;
         for _ in 0..events {
             self.event()?;
         }
         self.heal()?;
+        self.fast_forward("the upgrade cannot be finalized", |world| !world.levels.is_upgrading())?;
         let keys: Vec<Vec<u8>> = self.workload.keys().to_vec();
         for ask in [
             ClientRequest::Get { keys, local: false },
@@ -319,6 +340,11 @@ impl World {
             }
         }
         self.settle()?;
+        self.fill_windows()?;
+        if let Some(lost) = self.lost {
+            self.replace_lost(lost)?;
+            return self.check_at_end();
+        }
         if !self.away.is_empty() {
             self.away.clear();
             self.note("the nodes that were away come back");
@@ -333,6 +359,24 @@ impl World {
             self.settle()?;
         }
         self.check_at_end()
+    }
+
+    /// If this world is upgraded: runs so many events at the old level, and then until the level has risen, or for long.
+    fn upgrade_during_faults(&mut self, events: u64) -> Result<(), String> {
+        if self.levels.is_upgrading() && self.prng.chance(3, 4) {
+            self.is_healed = true;
+            let elected = self.now.plus(1_000_000);
+            self.fast_forward("time does not pass", |world| world.agree() || world.now >= elected)?;
+            self.is_healed = false;
+        }
+        for event in 0..events + UPGRADE_EVENTS_MAX {
+            if !self.levels.is_upgrading() {
+                break;
+            }
+            self.levels.has_begun = event >= events;
+            self.event()?;
+        }
+        Ok(())
     }
 
     /// Runs the healed world until everything is answered and all replicas agree. When all nodes run, every shard must
@@ -361,7 +405,12 @@ impl World {
     fn heal(&mut self) -> Result<(), String> {
         self.is_healed = true;
         self.peers.heal();
-        let was_short = std::mem::replace(&mut self.config.memory_bytes_max, u64::MAX) < u64::MAX;
+        self.return_own_disks()?;
+        let mut was_short = false;
+        for limit in self.nodes.iter_mut().filter_map(|node| node.memory_bytes_max.as_mut()) {
+            was_short |= *limit < AMPLE_MEMORY_BYTES;
+            *limit = AMPLE_MEMORY_BYTES.max(*limit);
+        }
         self.nodes.iter_mut().flat_map(|node| &mut node.disks).for_each(SimDisk::heal);
         if !self.is_cluster() {
             return self.crash(0, false);
@@ -380,6 +429,11 @@ impl World {
     /// Every group has its replicas on different nodes. So it can do without so many nodes as are a minority of its
     /// replicas, whichever they are, and also while it is being moved.
     fn choose_nodes_that_stay_away(&mut self) {
+        self.away.extend(self.lost);
+        // An upgrade needs every node.
+        if self.lost.is_some() || self.levels.is_upgrading() {
+            return;
+        }
         // Two nodes whose new addresses the others do not know could not elect a leader while a third one is away.
         if !self.are_addresses_known() {
             return;
@@ -467,6 +521,7 @@ impl World {
     /// At the end of a run: the states of all replicas must be what the log makes, and every answer must agree with the
     /// log.
     fn check_at_end(&mut self) -> Result<(), String> {
+        self.come_to_rest()?;
         if !self.is_cluster() {
             return self.crash(0, true);
         }
@@ -506,8 +561,8 @@ impl World {
             0..=7 if self.applications_first => self.application_step()?,
             8..=35 if self.applications_first && !self.is_healed => self.socket_event()?,
             0..=15 => self.raw_client_asks(),
-            16..=27 => self.deliver_frame(),
-            28..=37 => self.deliver_answer()?,
+            16..=27 => _ = self.deliver_frame_to(site / self.stores),
+            28..=37 => _ = self.deliver_answer_of(site / self.stores)?,
             38..=57 => self.turn(site)?,
             58..=77 => {
                 // Some disks are faster, so that more checkpoints complete between two crashes.
@@ -518,6 +573,12 @@ impl World {
             78..=81 => self.nodes[site / self.stores].disks[site % self.stores].background_event(),
             82..=87 => self.time_passes()?,
             88..=99 => self.application_step()?,
+            100..=101 if self.levels.is_upgrading() => self.continue_upgrade()?,
+            102 if self.mistakes_disks && !self.is_healed => match self.prng.below(32) {
+                0 => self.lose_disks(site / self.stores)?,
+                1..=16 => self.mistake_disks()?,
+                _ => {}
+            },
             100..=150 => self.socket_event()?,
             151..=156 if !self.is_healed => self.deliver_delayed_duplicate(),
             157 if !self.is_healed && self.prng.chance(1, 4) => self.application_crashes()?,
@@ -533,7 +594,7 @@ impl World {
     /// Events that need several nodes.
     fn cluster_event(&mut self, site: usize) -> Result<(), String> {
         match self.prng.below(100) {
-            0..=49 => self.deliver_packet(),
+            0..=49 => self.deliver_packet()?,
             50..=74 => self.turn(site)?,
             75..=94 => {
                 for _ in 0..self.disk_pace {
@@ -591,6 +652,53 @@ impl World {
         }
         self.applications_tick()
     }
+}
+
+/// What the stores of so many nodes, with so many stores each, have in common.
+fn store_config(
+    prng: &mut Prng,
+    map: Arc<ClusterMap>,
+    (nodes, stores): (usize, usize),
+    level: FormatLevel,
+) -> StoreConfig {
+    StoreConfig {
+        cluster: CLUSTER,
+        node: NodeId(1),
+        store: StoreId(0),
+        map,
+        stores: (1..=nodes as u64)
+            .flat_map(|node| (0..stores).map(move |store| (NodeId(node), StoreId(store as u16))))
+            .map(|(node, store)| StoreLocation { node, store })
+            .collect(),
+        founders: Arc::new([]),
+        description: NodeDescription::default(),
+        nodes: Arc::default(),
+        controller_poll_micros: 40_000 << prng.below(6),
+        wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
+        checkpoints: checkpoints(prng),
+        page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },
+        sketch_members_max: prng.chance(7, 8).then(|| 4 << prng.below(5).saturating_sub(2)),
+        // In most runs a follower that lags only a little already needs a checkpoint.
+        cache_bytes_max: if prng.chance(1, 4) { STORE_CACHE_BYTES_MAX } else { 1 << prng.below(14) },
+        memory_bytes_max: u64::MAX,
+        secret: HashSecret([prng.bits(), prng.bits()]),
+        session_age_micros: if prng.chance(1, 2) { 1_000_000 << prng.below(5) } else { SESSION_AGE_MICROS_DEFAULT },
+        session_limits: session_limits(prng),
+        level,
+        adopted_level: level,
+    }
+}
+
+/// The memory of each node's stores. In some worlds it differs, and some nodes have too little.
+fn memory_limits(prng: &mut Prng, nodes: usize) -> Vec<Option<u64>> {
+    let kind = prng.below(16);
+    let limit = |_| match kind {
+        0 => Some(1),
+        1..=2 if prng.chance(1, 3) => Some(1 << (10 + prng.below(8))),
+        1..=3 => Some(AMPLE_MEMORY_BYTES << prng.below(3)),
+        _ => None,
+    };
+    (0..nodes).map(limit).collect()
 }
 
 /// Mostly room for few sessions.

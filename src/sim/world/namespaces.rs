@@ -19,14 +19,14 @@ fn create(name: usize) -> NamespacesRequest {
 }
 
 impl World {
-    /// Whether the cluster can have namespaces.
+    /// Whether the cluster can have namespaces, at least after an upgrade.
     pub(super) fn has_namespaces(&self) -> bool {
-        self.config.level >= FormatLevel::TIMES
+        self.levels.last >= FormatLevel::TIMES
     }
 
     /// In most worlds there are namespaces before the first fault.
     pub(super) fn begin_with_namespaces(&mut self) -> Result<(), String> {
-        if !self.has_namespaces() || self.prng.chance(1, 4) {
+        if self.levels.present < FormatLevel::TIMES || self.prng.chance(1, 4) {
             return Ok(());
         }
         self.is_healed = true;

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::levels::NodeLevels;
+use super::old_disks::{PeerMemory, StartFiles};
 use super::operators::OPERATOR_SLOT;
 use super::{CLUSTER, World};
 use crate::cluster::state::ClusterState;
@@ -14,18 +16,18 @@ use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::input::Input;
-use crate::store::part::{PartReply, PartRequest};
+use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::{ForwardedParts, PeerMessage};
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
 use crate::types::clock::WallClock;
-use crate::types::ids::{Index, Micros, NodeId, ShardId, StoreId};
+use crate::types::ids::{FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::wal::recovery::RecoveryCase;
 use crate::wal::{DiskAction, GroupState, Record, WalIdentity, recover};
 use crate::wire::client::{Encoder, Reply, Request, SessionStamp, decode_reply, decode_request};
-use crate::wire::frame::Frame;
+use crate::wire::frame::{Frame, FrameKind};
 
 /// A node with its disks, whether its process runs or not.
 pub(super) struct SimNode {
@@ -41,6 +43,10 @@ pub(super) struct SimNode {
     pub(super) saved_nodes: Arc<ClusterState>,
     /// It was removed from the cluster, and knows it.
     pub(super) is_removed: bool,
+    pub(super) levels: NodeLevels,
+    pub(super) starts: StartFiles,
+    /// The memory of each of its stores, if that is limited.
+    pub(super) memory_bytes_max: Option<u64>,
 }
 
 /// A server process. Everything in it is lost in a crash.
@@ -69,6 +75,8 @@ pub(super) struct Process {
     pub(super) addresses: BTreeMap<NodeId, String>,
     /// Its connections to stores of other nodes: from which store to which.
     pub(super) connected: BTreeSet<(StoreId, StoreLocation)>,
+    /// What it remembers of the starts of other nodes.
+    pub(super) peers: PeerMemory,
 }
 
 pub(super) struct Core {
@@ -141,14 +149,15 @@ impl OwnedFrame {
 const WORLD_BEGINS: u64 = 1_700_000_000_000_000;
 
 impl World {
-    pub(super) fn complete_disk_op(&mut self, site: usize) {
+    /// Returns whether an operation was under way.
+    pub(super) fn complete_disk_op(&mut self, site: usize) -> bool {
         let early = self.sabotage == Sabotage::WriteReportedEarly;
         let (node, store) = (&mut self.nodes[site / self.stores], site % self.stores);
-        let Some(process) = &mut node.process else { return };
+        let Some(process) = &mut node.process else { return false };
         let disk = &mut node.disks[store];
-        if let Some(done) = if early { disk.report_early() } else { disk.complete_one() } {
-            process.stores[store].inbox.push_back(Event::Input(done));
-        }
+        let Some(done) = (if early { disk.report_early() } else { disk.complete_one() }) else { return false };
+        process.stores[store].inbox.push_back(Event::Input(done));
+        true
     }
 
     /// The time that a server's clock shows.
@@ -177,8 +186,11 @@ impl World {
     /// Mostly a tenth of a second from those of the others; where clocks jump, sometimes years.
     fn wall_origin(&mut self) -> u64 {
         let jump = match self.prng.below(6) {
-            0 if self.clocks_jump => self.prng.below(1 << 50),
-            1 if self.clocks_jump => self.prng.below(1 << 34),
+            0..=1 if self.clocks_jump => {
+                self.report.jumping_worlds = u64::from(self.levels.last == FormatLevel::NEWEST);
+                (1 << 46) + self.prng.below(1 << 50)
+            }
+            2 if self.clocks_jump => self.prng.below(1 << 34),
             _ => self.prng.below(100_000),
         };
         WORLD_BEGINS + jump
@@ -195,18 +207,25 @@ impl World {
 
     /// One loop iteration of a store: takes some of its input, steps the engine, performs its output.
     pub(super) fn turn(&mut self, site: usize) -> Result<(), String> {
+        let (take, idle_steps) = (self.prng.below(8) as usize, 1 + self.prng.below(3));
+        self.turn_with(site, take, idle_steps)
+    }
+
+    /// A loop iteration that takes so many inputs at most, and does so many pieces of background work.
+    pub(super) fn turn_with(&mut self, site: usize, take: usize, idle_steps: u64) -> Result<(), String> {
         let now = self.now;
         if !self.is_healed && self.process_of(site).is_some_and(|process| now < process.suspended_until) {
             return Ok(());
         }
         let now = self.server_time(site);
-        let (take, store) = (self.prng.below(8) as usize, site % self.stores);
+        let store = site % self.stores;
         let (world_now, wall_pace) = (self.now.0, self.wall_pace);
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
         let wall_clock = WallClock::showing(now, process.wall_origin + wall_pace * world_now);
         let core = &mut process.stores[store];
         core.store.set_wall_clock(wall_clock);
         core.gateway.set_clock(core.store.clock());
+        let mut about_levels = Vec::new();
         for event in core.inbox.drain(..take.min(core.inbox.len())) {
             match event {
                 Event::Frame(connection, frame) => {
@@ -219,6 +238,9 @@ impl World {
                 }
                 Event::Gone(connection) => core.gateway.disconnect(connection),
                 Event::Input(input) => core.store.step(now, input),
+                Event::Part(request) if matches!(request.body, PartBody::AskLevel(_) | PartBody::AdoptLevel(_)) => {
+                    about_levels.push(request);
+                }
                 Event::Part(request) => core.store.step(now, Input::Part(request)),
                 Event::Reply(reply) => core.gateway.answer(reply),
             }
@@ -227,6 +249,7 @@ impl World {
         core.store.step(now, Input::RunLongReads);
         core.gateway.tick(now);
         let front = core.gateway.take_output();
+        about_levels.iter().for_each(|request| self.answer_about_level(site, request));
         for (place, request) in front.parts {
             self.send_part(site, place, request);
         }
@@ -234,7 +257,7 @@ impl World {
             self.send_reply(site, frame.connection, &front.bytes[frame.range], frame.close)?;
         }
         self.perform(site)?;
-        for _ in 0..1 + self.prng.below(3) {
+        for _ in 0..idle_steps {
             let Some(core) = self.core(site) else { return Ok(()) };
             core.store.step(now, Input::Idle);
             self.perform(site)?;
@@ -282,9 +305,9 @@ impl World {
         for (to, message) in output.peers {
             self.send_to_peer(site, to, message);
         }
-        let id = self.nodes[node].id;
+        let (id, sabotage) = (self.nodes[node].id, self.sabotage);
         let Some(process) = self.process_of(site) else { return Ok(()) };
-        if let Some(mark) = output.expired_up_to {
+        if let Some(mark) = output.expired_up_to.filter(|_| sabotage != Sabotage::ExpiryNotShared) {
             for core in &mut process.stores {
                 core.inbox.push_back(Event::Input(Input::SessionsExpired(mark)));
             }
@@ -300,7 +323,7 @@ impl World {
             if nodes.nodes_revision() > process.nodes.nodes_revision() {
                 process.nodes = Arc::clone(nodes);
             }
-            for core in &mut process.stores {
+            for core in process.stores.iter_mut().filter(|_| sabotage != Sabotage::NodesNotShared) {
                 core.inbox.push_back(Event::Input(Input::Nodes(Arc::clone(nodes))));
             }
         }
@@ -330,6 +353,7 @@ impl World {
         if let Some(nodes) = &output.nodes {
             self.note(&format!("store {site} learns of revision {} of the nodes", nodes.nodes_revision()));
             self.save_nodes(node, nodes);
+            self.check_level(node, nodes.level(), "a cluster state")?;
         }
         if self.nodes[node].is_removed {
             return self.crash(node, false);
@@ -359,6 +383,12 @@ impl World {
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
         let frame = Frame::parse(bytes, REPLY_BYTES_MAX).map_err(|error| error.to_string())?;
         let frame = frame.ok_or("half a frame was sent")?;
+        if frame.kind == FrameKind::FinalizeReply as u8
+            && let Ok(Reply::Finalize(reply)) = decode_reply(frame.kind, frame.payload)
+        {
+            self.finalize_answered(&reply);
+            return Ok(());
+        }
         if let Some(number) = process.numbers.remove(&(connection, frame.request_id)) {
             let reply = decode_reply(frame.kind, frame.payload).map_err(|error| error.text)?;
             match process.reusing_connections.contains(&connection) {
@@ -417,6 +447,7 @@ impl World {
     /// Starts a node from its disks. It may crash in the middle of that and start again.
     pub(super) fn open(&mut self, node: usize) -> Result<(), String> {
         self.move_sometimes(node);
+        self.choose_program(node);
         loop {
             if !self.is_healed && self.prng.chance(1, 6) {
                 let most = if self.prng.chance(1, 2) { 8 } else { 32 };
@@ -475,6 +506,19 @@ impl World {
         Ok(())
     }
 
+    fn store_config(&self, node: usize, store: usize) -> StoreConfig {
+        let one = &self.nodes[node];
+        StoreConfig {
+            node: one.id,
+            store: StoreId(store as u16),
+            description: self.description(node),
+            nodes: Arc::clone(&one.saved_nodes),
+            memory_bytes_max: one.memory_bytes_max.unwrap_or(u64::MAX),
+            adopted_level: one.levels.adopted,
+            ..self.config.clone()
+        }
+    }
+
     fn try_open(&mut self, node: usize) -> Result<Option<Process>, String> {
         let clock_origin = 1 << self.prng.below(40);
         let wall_origin = self.wall_origin();
@@ -492,15 +536,9 @@ impl World {
             })
             .collect();
         let (id, opened_before) = (self.nodes[node].id, self.nodes[node].opened);
-        let (description, saved_nodes) = (self.description(node), Arc::clone(&self.nodes[node].saved_nodes));
+        let saved_nodes = Arc::clone(&self.nodes[node].saved_nodes);
         for place in 0..self.stores {
-            let config = StoreConfig {
-                node: id,
-                store: StoreId(place as u16),
-                description: description.clone(),
-                nodes: Arc::clone(&saved_nodes),
-                ..self.config.clone()
-            };
+            let config = self.store_config(node, place);
             let disk = &mut self.nodes[node].disks[place];
             // A copy of the disk is read first, to know what the store is about to find.
             let identity = WalIdentity { cluster: CLUSTER, node: id, store: config.store };
@@ -555,7 +593,9 @@ impl World {
                 recovered.removed.iter().filter(|(_, why)| why.starts_with("its header")).count() as u64;
             let (case, count) = (recovered.case, recovered.records);
             self.note(&format!("store {place} of node {node} opens: {case:?}, {count} records"));
-            let gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
+            self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);
+            let mut gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
+            gateway.nodes_changed(&saved_nodes);
             stores.push(Core { store, gateway, inbox: VecDeque::new(), has_segment: false });
         }
         // The log of a single voter is the reference. Of other replicas only what they apply is known to be committed.
@@ -581,6 +621,7 @@ impl World {
             nodes: saved_nodes,
             addresses: BTreeMap::new(),
             connected: BTreeSet::new(),
+            peers: self.nodes[node].starts.peers.clone(),
         }))
     }
 }

@@ -19,7 +19,7 @@ pub(super) const OPERATOR_SLOT: u32 = u32::MAX;
 impl World {
     /// Whether the cluster has a controller, which moves replicas by itself.
     pub(super) fn has_controller(&self) -> bool {
-        self.is_cluster() && self.config.level > FormatLevel::FIRST
+        self.is_cluster() && self.levels.last > FormatLevel::FIRST
     }
 
     /// What a node says about itself.
@@ -32,7 +32,8 @@ impl World {
             zone: self.nodes[node].zone.clone(),
             clients: format!("store:{}", node * self.stores + 1),
             peers: format!("node{id}:{}", 8400 + self.nodes[node].moves),
-            memory_bytes_max: 0,
+            // The checks of a single node need each shard in one log, so its planner must find no store full.
+            memory_bytes_max: self.nodes[node].memory_bytes_max.filter(|_| self.is_cluster()).unwrap_or(0),
         }
     }
 
@@ -49,7 +50,8 @@ impl World {
     /// A node may start with a new address. A majority must be reachable at the known ones, so one moves at a time.
     pub(super) fn move_sometimes(&mut self, node: usize) {
         let is_member = !self.nodes[node].saved_nodes.is_empty();
-        if !self.is_healed && is_member && self.prng.chance(3, 4) && self.are_addresses_known() {
+        let may_move = !self.is_healed && self.lost.is_none() && !self.has_old_disks(node);
+        if may_move && is_member && self.prng.chance(3, 4) && self.are_addresses_known() {
             self.nodes[node].moves += 1;
             self.report.nodes_moved += 1;
             self.note(&format!("node {node} has a new address"));
@@ -112,8 +114,8 @@ impl World {
             5 => ClusterChange::Recommission(number),
             6 => ClusterChange::Drain { node: number, micros: self.prng.below(1 << 21) },
             _ => {
-                // A sole replica on a full disk could not be replaced.
-                let least = if self.has_disk_to_fill() { 3 } else { 1 };
+                // A sole replica on a full or lost disk could not be replaced.
+                let least = if self.has_disk_to_fill() || self.mistakes_disks || self.lost.is_some() { 3 } else { 1 };
                 let copies = least + 2 * self.prng.below(2) as u8;
                 self.copies_least = self.copies_least.min(usize::from(copies));
                 ClusterChange::Configure(ClusterSettings { copies, ..ClusterSettings::default() })
@@ -135,6 +137,9 @@ impl World {
 
     /// A node has learned of new nodes and settings, and saves them. A node that was removed ends for ever.
     pub(super) fn save_nodes(&mut self, node: usize, nodes: &Arc<ClusterState>) {
+        if nodes.nodes_revision() > self.roster.nodes_revision() {
+            self.roster = Arc::clone(nodes);
+        }
         // A process may die before they are saved.
         if self.is_healed || self.prng.chance(3, 4) {
             self.nodes[node].saved_nodes = Arc::clone(nodes);
@@ -153,6 +158,11 @@ impl World {
             self.remove_node(from);
         }
         is_refused
+    }
+
+    /// Whether the cluster has removed a node, which may not know it yet.
+    pub(super) fn was_removed(&self, node: usize) -> bool {
+        is_removed(&self.roster, self.nodes[node].id)
     }
 
     fn remove_node(&mut self, node: usize) {

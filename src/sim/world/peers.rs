@@ -8,11 +8,14 @@ use std::sync::Arc;
 use super::World;
 use super::node::{Event, SimNode};
 use crate::cluster::control::ControlMessage;
+use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
-use crate::store::part::{PartReply, PartRequest};
-use crate::store::peer::{PeerMessage, unsent};
+use crate::store::part::{PartAnswer, PartReply, PartRequest};
+use crate::store::peer::{PeerMessage, unknown_there, unsent};
+use crate::store::starts::Start;
 use crate::types::cluster::Placement;
+use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, NodeId, ReplicaId, Revision, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::types::prng::Prng;
@@ -31,7 +34,10 @@ struct Packet {
 
 #[derive(Clone)]
 enum Content {
-    Peer(PeerMessage),
+    /// Heartbeats come with the sender's start, and with how far its log is durable.
+    Peer(PeerMessage, Option<Start>),
+    /// An attempt to connect, from or to a node with the wrong disks.
+    Hello,
     Part(PartRequest),
     Reply(PartReply),
 }
@@ -78,10 +84,10 @@ impl Peers {
 
     fn send(&mut self, from: StoreLocation, to: StoreLocation, content: Content) {
         let is_cut = self.cut.contains(&(from.node, to.node));
-        if matches!(content, Content::Peer(_)) && (is_cut || self.packets.len() >= PACKETS_MAX) {
+        if matches!(content, Content::Peer(..)) && (is_cut || self.packets.len() >= PACKETS_MAX) {
             return;
         }
-        if matches!(&content, Content::Peer(PeerMessage::Raft(_))) && self.prng.chance(1, 16) {
+        if matches!(&content, Content::Peer(PeerMessage::Raft(_), _)) && self.prng.chance(1, 16) {
             let place = self.prng.below(OLD_MAX as u64) as usize;
             let copy = Packet { from, to, content: content.clone() };
             match self.old.get_mut(place) {
@@ -100,6 +106,11 @@ impl Peers {
         let place = self.prng.below(self.old.len() as u64) as usize;
         let Packet { from, to, content } = &self.old[place];
         self.packets.push(Packet { from: *from, to: *to, content: content.clone() });
+    }
+
+    /// The number of messages under way.
+    pub(super) fn under_way(&self) -> usize {
+        self.packets.len()
     }
 
     /// From now on the network loses and repeats nothing.
@@ -123,9 +134,25 @@ impl World {
     /// A store sends a message to another one.
     pub(super) fn send_to_peer(&mut self, site: usize, to: StoreLocation, message: PeerMessage) {
         let from = self.location(site);
-        if self.has_address(site, to) {
-            self.peers.send(from, to, Content::Peer(message));
+        let is_sabotaged = self.sabotage == Sabotage::RemovalsLost && matches!(message, PeerMessage::Removed { .. });
+        if is_sabotaged || !self.has_address(site, to) {
+            return;
         }
+        let progress = if matches!(message, PeerMessage::Heartbeats { .. }) { self.progress(site) } else { None };
+        let content = if self.is_kept_apart(from, to) { Content::Hello } else { Content::Peer(message, progress) };
+        self.peers.send(from, to, content);
+    }
+
+    /// Whether one of two stores has the wrong disk. They get no further than the handshake.
+    fn is_kept_apart(&self, one: StoreLocation, other: StoreLocation) -> bool {
+        self.old_disks.is_some() && [one, other].into_iter().any(|at| self.has_old_disks(self.site(at) / self.stores))
+    }
+
+    /// Two stores tell each other which starts they remember.
+    fn shake_hands(&mut self, from: StoreLocation, to: StoreLocation) -> Result<(), String> {
+        let (from, to) = (self.site(from), self.site(to));
+        self.introduce(to, from)?;
+        self.introduce(from, to)
     }
 
     /// Whether a node knows the present address of another one.
@@ -160,6 +187,7 @@ impl World {
 
     /// A gateway sends a part of a request to a store.
     pub(super) fn send_part(&mut self, site: usize, to: StoreLocation, part: PartRequest) {
+        self.note_window_asked(&part);
         let from = self.location(site);
         let to_site = self.site(to);
         if from.node == to.node {
@@ -168,10 +196,14 @@ impl World {
             }
             return;
         }
-        let is_there = self.nodes[to_site / self.stores].process.is_some() && self.has_address(site, to);
+        let is_there = self.nodes[to_site / self.stores].process.is_some()
+            && self.has_address(site, to)
+            && !self.is_kept_apart(from, to);
+        let is_known = part.body.level() <= self.nodes[to_site / self.stores].levels.program;
         let Some(process) = self.process_of(site) else { return };
-        if !is_there {
-            process.stores[usize::from(from.store.0)].inbox.push_back(Event::Reply(unsent(part)));
+        if !is_there || !is_known {
+            let reply = if is_there { unknown_there(&part) } else { unsent(part) };
+            process.stores[usize::from(from.store.0)].inbox.push_back(Event::Reply(reply));
             return;
         }
         process.forwarded.sent(to, &part);
@@ -181,6 +213,8 @@ impl World {
 
     /// A store answers a part.
     pub(super) fn answer_part(&mut self, site: usize, reply: PartReply) {
+        self.note_window_answered(&reply);
+        self.report.memory_full += u64::from(matches!(reply.body, PartAnswer::Refused { code: ErrorCode::MemoryFull }));
         let (from, to) = (self.location(site), reply.ticket.origin);
         if from.node != to.node {
             return self.peers.send(from, to, Content::Reply(reply));
@@ -192,9 +226,9 @@ impl World {
     }
 
     /// Delivers a message between nodes, or loses it.
-    pub(super) fn deliver_packet(&mut self) {
+    pub(super) fn deliver_packet(&mut self) -> Result<(), String> {
         if self.peers.packets.is_empty() {
-            return;
+            return Ok(());
         }
         let count = self.peers.packets.len() as u64;
         // Mostly in order, with some reordering.
@@ -205,15 +239,19 @@ impl World {
         if !is_cut && self.refuses(to.node, from.node) {
             self.connection_breaks(from.node, to.node);
             self.peers.packets.retain(|packet| (packet.from.node, packet.to.node) != (from.node, to.node));
-            return;
+            return Ok(());
         }
-        let is_message = matches!(self.peers.packets[place].content, Content::Peer(_));
+        if matches!(self.peers.packets[place].content, Content::Hello) || self.is_kept_apart(from, to) {
+            self.peers.packets.remove(place);
+            return if is_cut { Ok(()) } else { self.shake_hands(from, to) };
+        }
+        let is_message = matches!(self.peers.packets[place].content, Content::Peer(..));
         if is_cut && !is_message {
             // It waits until the partition heals or the connection breaks.
             if self.prng.chance(1, 30) {
                 self.connection_breaks(from.node, to.node);
             }
-            return;
+            return Ok(());
         }
         let repeats = is_message && self.prng.chance(self.peers.repeated, 100);
         let content = if repeats {
@@ -224,22 +262,36 @@ impl World {
         };
         if is_message && (is_cut || self.prng.chance(self.peers.lost, 100)) {
             self.report.messages_lost += 1;
-            return;
+            return Ok(());
         }
         if is_message && self.connect_to_peer(from, to) {
             // What a store sends before the connection is open is lost.
             self.report.messages_lost += 1;
-            return;
+            return self.shake_hands(from, to);
         }
+        self.receive(Packet { from, to, content })
+    }
+
+    fn receive(&mut self, Packet { from, to, content }: Packet) -> Result<(), String> {
         let site = self.site(to);
-        let Some(process) = self.process_of(site) else { return };
+        if let Content::Peer(message, progress) = &content {
+            if message.level() > self.nodes[site / self.stores].levels.program {
+                return Ok(());
+            }
+            self.check_message_level(site / self.stores, message)?;
+            if let Some(progress) = progress {
+                self.note_progress(site, from, *progress);
+            }
+        }
+        let Some(process) = self.process_of(site) else { return Ok(()) };
         let event = match content {
-            Content::Peer(message) => Event::Input(Input::Peer(from, message)),
+            Content::Peer(message, _) => Event::Input(Input::Peer(from, message)),
             Content::Part(part) => Event::Part(part),
             Content::Reply(reply) if process.forwarded.answered(from, &reply) => Event::Reply(reply),
-            Content::Reply(_) => return,
+            Content::Reply(_) | Content::Hello => return Ok(()),
         };
         process.stores[usize::from(to.store.0)].inbox.push_back(event);
+        Ok(())
     }
 
     /// The connection between two nodes breaks. Both are told, and what was under way on it is lost.
@@ -248,7 +300,7 @@ impl World {
             let ends = (packet.from.node, packet.to.node);
             ends == (one, other) || ends == (other, one)
         };
-        self.peers.packets.retain(|packet| matches!(packet.content, Content::Peer(_)) || !between(packet));
+        self.peers.packets.retain(|packet| matches!(packet.content, Content::Peer(..)) || !between(packet));
         for (here, there) in [(one, other), (other, one)] {
             let node = self.nodes.iter_mut().find(|node| node.id == here).expect("a node of this world");
             let Some(process) = &mut node.process else { continue };
@@ -353,6 +405,7 @@ impl World {
         let is_cluster = self.is_cluster();
         let Some(core) = self.core(site) else { return Ok(()) };
         let applied = core.store.take_applied_entries();
+        applied.iter().try_for_each(|(_, entry)| self.check_entry_level(site / self.stores, entry))?;
         if !is_cluster {
             return Ok(());
         }

@@ -125,21 +125,19 @@ impl World {
         self.note(&format!("connection {connection} asks store {store}, request {id}: {what}"));
     }
 
-    pub(super) fn deliver_frame(&mut self) {
-        let node = self.prng.below(self.nodes.len() as u64) as usize;
-        let Some(process) = &mut self.nodes[node].process else { return };
-        if let Some((store, connection, frame)) = process.to_server.pop_front() {
-            process.stores[store % self.stores].inbox.push_back(Event::Frame(connection, frame));
-        }
+    /// Returns whether there was a frame for the node.
+    pub(super) fn deliver_frame_to(&mut self, node: usize) -> bool {
+        let Some(process) = &mut self.nodes[node].process else { return false };
+        let Some((store, connection, frame)) = process.to_server.pop_front() else { return false };
+        process.stores[store % self.stores].inbox.push_back(Event::Frame(connection, frame));
+        true
     }
 
-    pub(super) fn deliver_answer(&mut self) -> Result<(), String> {
-        let node = self.prng.below(self.nodes.len() as u64) as usize;
-        let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        if let Some((connection, frame)) = process.to_client.pop_front() {
-            self.handle_answer(connection, &frame)?;
-        }
-        Ok(())
+    /// Returns whether the node had an answer.
+    pub(super) fn deliver_answer_of(&mut self, node: usize) -> Result<bool, String> {
+        let Some(process) = &mut self.nodes[node].process else { return Ok(false) };
+        let Some((connection, frame)) = process.to_client.pop_front() else { return Ok(false) };
+        self.handle_answer(connection, &frame).map(|()| true)
     }
 
     pub(super) fn handle_answer(&mut self, connection: ConnectionId, bytes: &[u8]) -> Result<(), String> {

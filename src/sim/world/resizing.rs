@@ -10,8 +10,7 @@ use crate::types::limits::DEAD_AFTER_MICROS_MIN;
 
 /// The number of events within which the controller must answer an operator.
 const ANSWER_EVENTS_MAX: u64 = 400_000;
-/// The number of events within which the replicas of a lost node must be rebuilt. Most of them pass before the node
-/// counts as dead.
+/// The number of events within which the replicas of a lost node must be rebuilt.
 const REBUILD_EVENTS_MAX: u64 = 2_000_000;
 
 impl World {
@@ -98,6 +97,9 @@ impl World {
         self.nodes[lost].is_removed = true;
         self.report.nodes_lost += 1;
         self.note(&format!("node {lost} is lost with its disks"));
+        // Nothing happens until it counts as dead.
+        let almost_dead = self.now.plus(DEAD_AFTER_MICROS_MIN - 500_000);
+        self.fast_forward("time does not pass", |world| world.now >= almost_dead)?;
         for _ in 0..REBUILD_EVENTS_MAX {
             if self.is_rebuilt(lost) && self.is_placed() && self.agree() {
                 let number = self.cluster_state().and_then(|state| state.find(self.nodes[lost].id));
