@@ -27,6 +27,8 @@ pub(super) struct NodeEntry {
     pub(super) silent_micros: u64,
     /// Whether it may get replicas and leaders: it is active and not drained, and answers.
     pub(super) is_usable: bool,
+    /// Whether it has an address for other nodes. Replicas need it also to move between the node's own stores.
+    has_peer_address: bool,
     /// Number of shards that should be led here.
     pub(super) leaders: u64,
     /// Whether a shard has, had or should have a replica here.
@@ -230,6 +232,7 @@ impl Layout {
                 is_drained,
                 silent_micros,
                 is_usable: record.state == NodeState::Active && !is_drained && is_heard,
+                has_peer_address: !described.peers.is_empty(),
                 leaders: 0,
                 has_replicas: false,
             });
@@ -444,8 +447,10 @@ impl Layout {
     pub(super) fn may_receive(&self, store: usize, shard: usize) -> bool {
         let StoreEntry { node, is_suspect, .. } = self.stores[store];
         let node = &self.nodes[node];
+        // The nodes that a dry run imagines have no addresses.
+        let has_links = node.has_peer_address || self.nodes.len() > 1;
         // The meta shard is in the first store of each node.
-        node.is_usable && !is_suspect && (shard != 0 || store == node.stores.start)
+        node.is_usable && has_links && !is_suspect && (shard != 0 || store == node.stores.start)
     }
 
     /// Whether one of these stores is in the same zone as the node.

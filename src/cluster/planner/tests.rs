@@ -551,6 +551,18 @@ fn full_stores_are_relieved_even_without_balancing() {
     assert_eq!((world.copied[0].1.node, &world.problems[..]), (NodeId(4), &[][..]));
 }
 
+#[test]
+fn a_single_server_without_a_peer_address_moves_nothing_between_its_stores() {
+    let mut world = World::new(1, 1, PLAIN, 4, 1, 100 << 20);
+    world.groups.get_mut(&ShardId(1)).expect("known").bytes = 800 << 20;
+    assert!(!plan(&world.state, &world.map, &world.observe()).placements.is_empty(), "with an address it does");
+    let alone = NodeDescription { peers: String::new(), ..description(1, PLAIN) };
+    world.state.apply(&ClusterCommand::Describe(alone)).expect("the same node");
+    let plan = plan(&world.state, &world.map, &world.observe());
+    assert!(plan.placements.is_empty(), "{plan:?}");
+    assert!(plan.problems[0].starts_with("a store of node 1 uses more than 85 %"), "{plan:?}");
+}
+
 /// The leader of a shard reports a new replica before the store of that replica reports its memory.
 #[test]
 fn a_store_gets_no_more_than_it_has_room_for_although_its_report_is_old() {
