@@ -17,8 +17,11 @@ use crate::wire::client::TopKReply;
 const SKEW_SECONDS: u64 = 60;
 /// A shard keeps at least so many slices before the present one.
 const SLICES_KEPT: usize = 60;
+/// A window of whole hours goes back at least so many. Each may have a single slice.
+const HOURS_KEPT: usize = 24;
 /// A window of whole days goes back at least so many. A shard keeps 30, but a clock that jumps can use up two for a day.
 const DAYS_KEPT: usize = 15;
+const HOUR_SECONDS: u64 = 3_600;
 const DAY_SECONDS: u64 = 86_400;
 
 /// The present counts of a table.
@@ -113,7 +116,9 @@ impl<'a> History<'a> {
             let kept = &self.slices[*at..];
             let days = || kept.chunk_by(|one, next| one.start / DAY_SECONDS == next.start / DAY_SECONDS).count();
             let has_days = || !from.is_multiple_of(DAY_SECONDS) || days() > DAYS_KEPT;
-            *at > 0 && kept[0].start == since && kept.len() > SLICES_KEPT && has_days()
+            let least = if from.is_multiple_of(HOUR_SECONDS) { HOURS_KEPT } else { SLICES_KEPT };
+            let may_have_forgotten = *at > 0 && self.slices.len() > SLICES_KEPT;
+            may_have_forgotten && kept[0].start == since && kept.len() > least && has_days()
         };
         let whole = (since == known_since).then_some(first);
         whole.into_iter().chain((first..self.slices.len()).filter(may_be_oldest)).collect()
