@@ -173,8 +173,8 @@ impl CountersRestore {
     pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
         let table = self.pages.finish()?;
         let candidates = CandidateSet::for_restored_table(self.setup.candidates, self.setup.top_slice_members);
-        let recent = Recent::paused(self.setup.recent_members, self.lowest);
-        let at_end = Recent::of_pieces(self.setup.recent_members, &self.slices)?;
+        let recent = Recent::paused(self.setup.sketch_members_max, self.lowest);
+        let at_end = Recent::of_pieces(self.setup.sketch_members_max, &self.slices)?;
         let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
         Ok((Counters { table, candidates, scans: Vec::new(), recent, recent_at_end }, self.applied))
     }

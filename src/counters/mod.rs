@@ -219,8 +219,6 @@ pub struct CountersConfig {
     /// The number of highest keys to certify, at least 1. While counts only rise, [`Counters::top`] answers for up to
     /// this many keys without scanning the table.
     pub candidates: usize,
-    /// Members that the sketch of recent rises has in the present minute, at most.
-    pub recent_members: usize,
     /// The memory pool.
     pub pool: Pool,
     /// Members of the candidate set that one slice of a compaction looks at. A set of up to four times as many is
@@ -228,14 +226,16 @@ pub struct CountersConfig {
     pub top_slice_members: usize,
     /// The maximum number of keys in a page. It changes no answer, only the extent of pages and the scan order.
     pub page_keys_max: usize,
+    /// Members of the open slice of the sketch of recent rises, at most. Fewer make windows of time less exact.
+    pub sketch_members_max: usize,
 }
 
 impl CountersConfig {
     /// The default configuration for one of so many shards of a cluster.
     #[must_use]
     pub fn of_shard(hashes: RangeInclusive<KeyHash>, routing_seed: u64, shards: usize) -> CountersConfig {
-        let recent_members = recent::members_per_shard(shards);
-        CountersConfig { recent_members, ..CountersConfig::new(hashes, routing_seed, candidates_per_shard(shards)) }
+        let sketch_members_max = recent::members_per_shard(shards);
+        CountersConfig { sketch_members_max, ..CountersConfig::new(hashes, routing_seed, candidates_per_shard(shards)) }
     }
 
     /// The default configuration for a shard that owns `hashes`: pages of the usual size, in this thread's pool.
@@ -246,10 +246,10 @@ impl CountersConfig {
             routing_seed,
             secret: HashSecret::default(),
             candidates,
-            recent_members: candidates,
             pool: Pool::default(),
             top_slice_members: TOP_SLICE_MEMBERS,
             page_keys_max: PAGE_KEYS_MAX,
+            sketch_members_max: candidates,
         }
     }
 }
@@ -284,7 +284,7 @@ impl Counters {
             table: Table::new(hashing, setup.pool, setup.page_keys_max),
             candidates: CandidateSet::new(setup.candidates, setup.top_slice_members),
             scans: Vec::new(),
-            recent: Recent::new(setup.recent_members),
+            recent: Recent::new(setup.sketch_members_max),
             recent_at_end: None,
         }
     }
