@@ -1,6 +1,9 @@
 //! A node that is started from an old copy of its data directory must refuse to serve, every time. A node that crashes
 //! again and again must never be mistaken for an old copy.
 
+use std::path::Path;
+use std::time::Instant;
+
 use std::time::Duration;
 
 use super::cluster::{Cluster, Setup};
