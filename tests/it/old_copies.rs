@@ -2,9 +2,7 @@
 //! again and again must never be mistaken for an old copy.
 
 use std::path::Path;
-use std::time::Instant;
-
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, Setup};
 use super::server::{TEST_TIMEOUT, await_that, variable};

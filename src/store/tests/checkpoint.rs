@@ -214,18 +214,19 @@ fn many_segments_lie_between_two_checkpoints() {
             subject.increment(&[("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)]);
             subject.settle();
         }
-        let before = subject.store.status().shards[1].checkpoint_index;
-        while subject.store.status().shards[1].checkpoint_index == before {
+        let applied = subject.store.group(SHARD).expect("it lives here").applied();
+        while subject.store.status().shards[1].checkpoint_index < applied {
             subject.complete(1);
         }
     }
+    // A further checkpoint may have begun. It must not be completed.
+    let mut subject = subject.again(content());
     // The log is freed segment by segment, while it is written.
     for _ in 0..30 {
         subject.increment(&[("a", 1)]);
         subject.settle();
     }
-    // The newest file may be that of a checkpoint that has only begun.
-    let number = subject.again(content()).found.log.groups[&SHARD].kept.newest.expect("there is one").number;
+    let number = subject.found.log.groups[&SHARD].kept.newest.expect("there is one").number;
     let mut dir = subject.dir.clone();
     dir.checkpoints.get_mut(&CheckpointFile { shard: SHARD, number }.name()).expect("it is there")[100] ^= 1;
     assert_same(&mut subject, &mut Subject::open(dir, content()), &["a", "b", "c", "d", "e", "absent"]);
