@@ -88,7 +88,7 @@ impl Node {
 
     fn increment(&mut self, scope: Scope, keys: &[String], stamp: Option<SessionStamp>) -> Reply {
         self.ask(scope, |encoder, out| {
-            encoder.increment(out, 1, &packed(keys), &vec![1; keys.len()], true, stamp.as_ref())
+            encoder.increment(out, 1, &packed(keys), &vec![1; keys.len()], true, stamp.as_ref());
         })
     }
 
