@@ -254,7 +254,7 @@ fn half_of_all_keys_are_deleted_under_load_and_top_k_stays_exact() {
         loaded.calm();
     }
     let what = format!("bytes for each key that is left ({:.1} before)", full.bytes as f64 / keys as f64);
-    print_beside_limit(&what, usage(&loaded.cluster).shard_bytes as f64 / left as f64, 30.0);
-    println!("  with the free memory that only indexes can use again: {:.1}", bytes as f64 / left as f64);
+    print_beside_limit(&what, bytes as f64 / left as f64, 30.0);
+    println!("  in the shards alone: {:.1}", usage(&loaded.cluster).shard_bytes as f64 / left as f64);
     loaded.refill(keys - left, full);
 }
