@@ -632,7 +632,7 @@ impl StoreSetup {
         let mut disk = Disk::open(&directory.log).map_err(|error| error.to_string())?;
         disk.attach(&directory.checkpoints)
             .map_err(|error| format!("cannot duplicate the descriptor of a directory: {error}"))?;
-        // It keeps the files open that were read last, so removing them would free no disk space.
+        // Closes the files that recovery read last. While they are open, deleting them frees no disk space.
         drop(directory);
         let no_epoll = |error| format!("cannot set up epoll: {error}");
         let inbox = Rc::new(Inbox::new().map_err(no_epoll)?);

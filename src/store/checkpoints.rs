@@ -226,7 +226,7 @@ impl Store {
         self.output.events.push(ReplicaEvent::CaughtUpByCheckpoint { shard, from: reference.from.index });
     }
 
-    /// Scans one page of a state that came from another store, to find its highest counts again. Or frees a few pages
+    /// Scans one page of a state that came from a checkpoint, to find its highest counts again. Or frees a few pages
     /// of a dropped table.
     pub(super) fn maintain_tables(&mut self) {
         let Some(&shard) = self.checkpoints.unfinished_tables.first() else { return };

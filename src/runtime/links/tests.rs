@@ -266,7 +266,7 @@ fn witness_original_and_copy() -> [Peer; 3] {
 fn a_copy_is_refused_and_told_so_however_quiet_the_original_is() {
     let [mut witness, mut original, mut copy] = witness_original_and_copy();
     let clock = Clock::start();
-    // Time stands still for the witness during each round, so that no probe times out.
+    // The node that checks the copy gets a fixed time in each round, so its probe cannot time out.
     for now in [Micros(1), Micros(60_000_000)] {
         copy.links.next_copy_warning = Micros(0);
         while copy.links.next_copy_warning == Micros(0) {
