@@ -21,32 +21,32 @@ impl IndexMemory {
     }
 }
 
-/// Whether a pool can have a piece for this layout.
-fn is_piece(layout: Layout) -> bool {
-    layout.align() <= PIECE_ALIGNMENT && layout.size().is_multiple_of(PIECE_ALIGNMENT)
-}
-
 // SAFETY:
-// - A piece is cut from a region that the runtime has given away as an exclusive reference for the life of the process,
-//   and the pool never again uses that part as a slice. So it is valid memory for longer than the pool, its clones and
-//   this allocator can live or be moved.
-// - A piece is handed out again only after its only owner has returned it, so no two pieces in use overlap.
-// - A piece has the requested size and is aligned to `PIECE_ALIGNMENT`, which `is_piece` has checked: the address and
-//   size of each piece are multiples of it.
+// - A piece is an exclusive reference for the life of the process. So it is valid for longer than the pool, its clones
+//   and this allocator can live or be moved, and no two pieces in use overlap.
+// - A piece has at least the requested size, and is aligned to `PIECE_ALIGNMENT`.
 // - Whether memory is a piece or comes from the heap depends only on the layout and on how the pool was created, which
 //   never changes. All clones share the pool. So memory goes back to where it came from.
 unsafe impl Allocator for IndexMemory {
     fn allocate(&self, layout: Layout) -> Result<NonNull<[u8]>, AllocError> {
-        let piece = if is_piece(layout) { self.0.take_piece(layout.size()) } else { None };
-        piece.map_or_else(|| Global.allocate(layout), Ok)
+        let piece = if layout.align() <= PIECE_ALIGNMENT { self.0.take_piece(layout.size()) } else { None };
+        match piece {
+            // With the requested size, so that it is also freed with that size.
+            Some(piece) => Ok(NonNull::slice_from_raw_parts(NonNull::from(piece).cast(), layout.size())),
+            None => Global.allocate(layout),
+        }
     }
 
     unsafe fn deallocate(&self, memory: NonNull<u8>, layout: Layout) {
-        let piece = NonNull::slice_from_raw_parts(memory, layout.size());
-        if !(is_piece(layout) && self.0.give_back_piece(piece)) {
-            // SAFETY: `allocate` decides in the same way, so the memory is from the heap. The caller guarantees the
-            // rest.
-            unsafe { Global.deallocate(memory, layout) }
+        match self.0.piece_bytes(layout.size()).filter(|_| layout.align() <= PIECE_ALIGNMENT) {
+            // SAFETY: `allocate` decides in the same way, so the pointer was made from an exclusive reference to a whole
+            // piece of this length, and the caller gives it up. The bytes are initialized again before they are a slice.
+            Some(bytes) => self.0.give_back_piece(unsafe {
+                memory.write_bytes(0, bytes);
+                NonNull::slice_from_raw_parts(memory, bytes).as_mut()
+            }),
+            // SAFETY: likewise, the memory is from the heap. The caller guarantees the rest.
+            None => unsafe { Global.deallocate(memory, layout) },
         }
     }
 }

@@ -14,11 +14,10 @@
 //! left over.
 //!
 //! **Pieces** hold the indexes of pages ([`super::index_memory`]), in pools that support this. An index doubles when it
-//! grows, so pieces have three sizes. Memory of each size is soon used again: a page that splits leaves two pages with
-//! small indexes, and there are pages of every fill at any time.
+//! grows, so a piece has one, two or four units. A free piece is halved for smaller indexes, which pages need after
+//! deletes, and is cut into blocks before the pool grows. So new keys can use all free pieces.
 
 use std::cell::RefCell;
-use std::ptr::NonNull;
 use std::rc::Rc;
 
 use crate::types::limits::BLOCK_BYTES;
@@ -26,19 +25,28 @@ use crate::types::limits::BLOCK_BYTES;
 /// The block: the unit in which a pool hands out memory for counters.
 pub type BlockBytes = [u8; BLOCK_BYTES];
 
-/// Addresses and sizes of pieces are multiples of this.
+/// Addresses of pieces are multiples of this.
 pub(super) const PIECE_ALIGNMENT: usize = 16;
-/// Minimum size of a piece. Smaller indexes belong to tables that have only begun to grow.
-const PIECE_BYTES_MIN: usize = 2 << 10;
-/// Maximum size of a piece: an index of 4,096 buckets.
-const PIECE_BYTES_MAX: usize = 4_096 * (size_of::<u16>() + 1) + PIECE_ALIGNMENT;
+/// Size of the smallest piece: an index of 1,024 buckets.
+const PIECE_UNIT_BYTES: usize = 1_024 * (size_of::<u16>() + 1) + PIECE_ALIGNMENT;
+/// Number of sizes of pieces. Each is twice the one before.
+const PIECE_SIZES: usize = 3;
+/// Smaller indexes get no piece. They belong to tables that have only begun to grow.
+const INDEX_BYTES_MIN: usize = 2 << 10;
 /// Minimum size of a region in a pool that also holds indexes.
 pub const REGION_BYTES_MIN: usize = 64 << 10;
 
-const _: () = assert!(PIECE_BYTES_MAX <= REGION_BYTES_MIN / 4);
+const _: () = assert!(piece_bytes(PIECE_SIZES - 1) <= REGION_BYTES_MIN / 4);
 
 /// A block. Its holder owns it. A block from the pool has arbitrary content.
 pub(super) type Block = &'static mut BlockBytes;
+
+/// The memory of an index. Its holder owns it.
+pub(super) type Piece = &'static mut [u8];
+
+const fn piece_bytes(size_class: usize) -> usize {
+    PIECE_UNIT_BYTES << size_class
+}
 
 /// The memory for the counters of all shards of one thread. Clones share it.
 #[derive(Clone)]
@@ -54,10 +62,10 @@ struct PoolState {
     fresh: std::slice::IterMut<'static, BlockBytes>,
     /// The unused rest of the last region for pieces.
     piece_region: &'static mut [u8],
-    /// Bytes lost at the ends of regions for pieces, because they were too few to use.
+    /// Bytes lost at the ends of regions and of pieces that became blocks, because they were too few to use.
     wasted_bytes: usize,
-    /// Free pieces that were used before, by size.
-    pieces: Vec<(usize, Vec<NonNull<[u8]>>)>,
+    /// Free pieces that were used before, by size class.
+    pieces: [Vec<Piece>; PIECE_SIZES],
     /// Free blocks that were used before. The one that was returned last is used first.
     returned: Vec<Block>,
     regions_bytes: usize,
@@ -87,7 +95,7 @@ impl Pool {
             fresh: [].iter_mut(),
             piece_region: &mut [],
             wasted_bytes: 0,
-            pieces: Vec::new(),
+            pieces: Default::default(),
             returned: Vec::new(),
             regions_bytes: 0,
             lender: None,
@@ -125,42 +133,41 @@ impl Pool {
         self.blocks.borrow().regions_bytes
     }
 
-    /// Bytes of free blocks.
+    /// Bytes of free blocks and pieces. New keys get them before the pool grows.
     #[must_use]
-    pub fn free_blocks_bytes(&self) -> usize {
+    pub fn reusable_bytes(&self) -> usize {
         let blocks = self.blocks.borrow();
-        (blocks.fresh.len() + blocks.returned.len()) * BLOCK_BYTES
+        let pieces = blocks.pieces.iter().enumerate().map(|(size_class, free)| free.len() * piece_bytes(size_class));
+        (blocks.fresh.len() + blocks.returned.len()) * BLOCK_BYTES + pieces.sum::<usize>()
     }
 
     /// Bytes of all free memory: blocks, pieces, unusable rests, and the lists of free blocks and pieces.
     #[must_use]
     pub fn free_bytes(&self) -> usize {
         let blocks = self.blocks.borrow();
-        let pieces = |(size, pieces): &(usize, Vec<NonNull<[u8]>>)| {
-            pieces.len() * size + pieces.capacity() * size_of::<NonNull<[u8]>>()
-        };
-        (blocks.fresh.len() + blocks.returned.len()) * BLOCK_BYTES
+        self.reusable_bytes()
             + blocks.returned.capacity() * size_of::<Block>()
+            + blocks.pieces.iter().map(|free| free.capacity() * size_of::<Piece>()).sum::<usize>()
             + blocks.piece_region.len()
             + blocks.wasted_bytes
-            + blocks.pieces.iter().map(pieces).sum::<usize>()
     }
 
-    /// Allocates a piece. `size` must be a multiple of [`PIECE_ALIGNMENT`]. `None` if the pool has no pieces of this
-    /// size.
-    pub(super) fn take_piece(&self, size: usize) -> Option<NonNull<[u8]>> {
-        let mut blocks = self.blocks.borrow_mut();
-        if blocks.has_pieces(size) { Some(blocks.take_piece(size)) } else { None }
+    /// Size of the piece for an index of so many bytes. `None` if the pool has no pieces for it.
+    pub(super) fn piece_bytes(&self, index_bytes: usize) -> Option<usize> {
+        self.blocks.borrow().size_class(index_bytes).map(piece_bytes)
     }
 
-    /// Takes a piece back. Returns false if, by its size, it cannot be from this pool.
-    pub(super) fn give_back_piece(&self, piece: NonNull<[u8]>) -> bool {
+    /// Allocates a piece of [`Pool::piece_bytes`].
+    pub(super) fn take_piece(&self, index_bytes: usize) -> Option<Piece> {
         let mut blocks = self.blocks.borrow_mut();
-        let is_ours = blocks.has_pieces(piece.len());
-        if is_ours {
-            blocks.pieces_of(piece.len()).push(piece);
-        }
-        is_ours
+        blocks.size_class(index_bytes).map(|size_class| blocks.take_piece(size_class))
+    }
+
+    /// Takes a whole piece back.
+    pub(super) fn give_back_piece(&self, piece: Piece) {
+        let mut blocks = self.blocks.borrow_mut();
+        let size_class = blocks.size_class(piece.len()).expect("it is a piece of this pool");
+        blocks.pieces[size_class].push(piece);
     }
 
     pub(super) fn take(&self) -> Block {
@@ -174,49 +181,59 @@ impl Pool {
 
 impl PoolState {
     fn take(&mut self) -> Block {
-        if let Some(block) = self.returned.pop() {
-            return block;
+        loop {
+            if let Some(block) = self.returned.pop().or_else(|| self.fresh.next()) {
+                return block;
+            }
+            match self.pieces.iter_mut().find_map(Vec::pop) {
+                Some(piece) => self.cut_into_blocks(piece),
+                None => self.fresh = self.region().iter_mut(),
+            }
         }
-        if self.fresh.len() == 0 {
-            self.fresh = self.region().iter_mut();
-        }
-        self.fresh.next().expect("the runtime's regions have at least one block")
+    }
+
+    fn cut_into_blocks(&mut self, bytes: &'static mut [u8]) {
+        let (blocks, rest) = bytes.as_chunks_mut();
+        self.returned.extend(blocks);
+        self.wasted_bytes += rest.len();
     }
 
     fn region(&mut self) -> &'static mut [BlockBytes] {
         let region = (self.more)();
+        assert!(!region.is_empty(), "the runtime's regions have at least one block");
         self.regions_bytes += size_of_val(region);
         region
     }
 
-    fn has_pieces(&self, size: usize) -> bool {
-        self.in_pieces && (PIECE_BYTES_MIN..=PIECE_BYTES_MAX).contains(&size)
+    fn size_class(&self, index_bytes: usize) -> Option<usize> {
+        let fits = |size_class: &usize| (INDEX_BYTES_MIN..=piece_bytes(*size_class)).contains(&index_bytes);
+        (0..PIECE_SIZES).find(fits).filter(|_| self.in_pieces)
     }
 
-    fn pieces_of(&mut self, size: usize) -> &mut Vec<NonNull<[u8]>> {
-        let position = self.pieces.iter().position(|(of, _)| *of == size);
-        let position = position.unwrap_or_else(|| {
-            self.pieces.push((size, Vec::new()));
-            self.pieces.len() - 1
-        });
-        &mut self.pieces[position].1
-    }
-
-    fn take_piece(&mut self, size: usize) -> NonNull<[u8]> {
-        if let Some(piece) = self.pieces_of(size).pop() {
+    fn take_piece(&mut self, size_class: usize) -> Piece {
+        if let Some(piece) = self.take_free_piece(size_class) {
             return piece;
         }
-        if self.piece_region.len() < size {
-            let (rest, scraps) = std::mem::take(&mut self.piece_region).as_chunks_mut();
-            self.returned.extend(rest);
+        let bytes = piece_bytes(size_class);
+        if self.piece_region.len() < bytes {
+            let rest = std::mem::take(&mut self.piece_region);
+            self.cut_into_blocks(rest);
             let region = self.region().as_flattened_mut();
             let skipped = region.as_ptr().align_offset(PIECE_ALIGNMENT);
-            self.wasted_bytes += scraps.len() + skipped;
+            self.wasted_bytes += skipped;
             self.piece_region = &mut region[skipped..];
         }
-        let (piece, rest) = std::mem::take(&mut self.piece_region).split_at_mut(size);
-        self.piece_region = rest;
-        NonNull::from(piece)
+        self.piece_region.split_off_mut(..bytes).expect("a region is larger than a piece")
+    }
+
+    /// A piece that was used before, or half of a larger one.
+    fn take_free_piece(&mut self, size_class: usize) -> Option<Piece> {
+        if let Some(piece) = self.pieces.get_mut(size_class)?.pop() {
+            return Some(piece);
+        }
+        let (half, other) = self.take_free_piece(size_class + 1)?.split_at_mut(piece_bytes(size_class));
+        self.pieces[size_class].push(other);
+        Some(half)
     }
 }
 
@@ -256,30 +273,43 @@ mod tests {
         drop(again);
     }
 
+    fn pool_with_indexes() -> Pool {
+        Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak())
+    }
+
+    fn pieces(pool: &Pool, sizes: impl Iterator<Item = usize>) -> Vec<Piece> {
+        sizes.map(|size| pool.take_piece(size).expect("it is the size of an index")).collect()
+    }
+
     #[test]
     fn pieces_are_cut_from_regions_of_their_own_and_used_again() {
-        const REGION_BLOCKS: usize = REGION_BYTES_MIN / BLOCK_BYTES;
-        let pool = Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BLOCKS].leak());
-        assert!([PIECE_BYTES_MIN - 16, PIECE_BYTES_MAX + 16].iter().all(|&size| pool.take_piece(size).is_none()));
-        assert!(Pool::heap().take_piece(PIECE_BYTES_MAX).is_none(), "a pool without pieces");
-        let mut taken: Vec<NonNull<[u8]>> = Vec::new();
-        for size in [PIECE_BYTES_MAX, PIECE_BYTES_MIN, 6_160].into_iter().cycle().take(60) {
-            let piece = pool.take_piece(size).expect("it is no larger than the largest");
-            assert_eq!((piece.len(), piece.cast::<u8>().align_offset(PIECE_ALIGNMENT)), (size, 0));
-            taken.push(piece);
+        let pool = pool_with_indexes();
+        assert!([1_552, 24_592].iter().all(|&size| pool.take_piece(size).is_none()));
+        assert!(Pool::heap().take_piece(12_304).is_none(), "a pool without pieces");
+        let sizes = || [12_304, 3_088, 6_160].into_iter().cycle().take(60);
+        let taken = pieces(&pool, sizes());
+        for (piece, size) in taken.iter().zip(sizes()) {
+            assert!((size..size + 64).contains(&piece.len()) && pool.piece_bytes(size) == Some(piece.len()));
+            assert_eq!(piece.as_ptr().align_offset(PIECE_ALIGNMENT), 0);
         }
-        let bytes = |pieces: &[NonNull<[u8]>]| pieces.iter().map(|piece| piece.len()).sum::<usize>();
         let regions_bytes = pool.regions_bytes();
-        assert!(bytes(&taken) < regions_bytes && regions_bytes <= bytes(&taken) * 2);
-        let mut ranges: Vec<(usize, usize)> = taken.iter().map(|piece| (piece.addr().get(), piece.len())).collect();
-        ranges.sort_unstable();
-        assert!(ranges.is_sorted_by(|a, b| a.0 + a.1 <= b.0), "no two overlap");
-        assert!(taken.iter().all(|&piece| pool.give_back_piece(piece)));
+        assert!(regions_bytes <= 2 * sizes().sum::<usize>());
+        taken.into_iter().for_each(|piece| pool.give_back_piece(piece));
         assert!(pool.free_bytes() >= regions_bytes);
-        for &piece in &taken {
-            assert!(pool.take_piece(piece.len()).is_some());
-        }
+        pieces(&pool, sizes());
         assert_eq!(pool.regions_bytes(), regions_bytes, "all were used again");
+    }
+
+    #[test]
+    fn free_pieces_become_smaller_ones_and_blocks_before_the_pool_grows() {
+        let pool = pool_with_indexes();
+        pieces(&pool, [12_304; 100].into_iter()).into_iter().for_each(|piece| pool.give_back_piece(piece));
+        let regions_bytes = pool.regions_bytes();
+        assert!(pool.reusable_bytes() >= 100 * 12_304);
+        let smaller = pieces(&pool, [3_088; 100].into_iter().chain([6_160; 50]));
+        assert!(smaller.iter().all(|piece| piece.as_ptr().align_offset(PIECE_ALIGNMENT) == 0));
+        let blocks: Vec<Block> = (0..50 * 12).map(|_| pool.take()).collect();
+        assert_eq!((blocks.len(), pool.regions_bytes()), (600, regions_bytes));
     }
 
     #[test]

@@ -64,9 +64,9 @@ impl MemoryUse {
         self.replicas.bytes
     }
 
-    /// Memory in use, in bytes. Free blocks are not, because new keys may have them.
+    /// Memory in use, in bytes. What new keys can have from the pool is not.
     pub(super) fn used_bytes(&self) -> u64 {
-        self.bytes() - self.pool.free_blocks_bytes() as u64
+        self.bytes() - self.pool.reusable_bytes() as u64
     }
 
     /// Memory that was taken from the system, in bytes: by the replicas, and what they have left in the pool.
@@ -77,7 +77,7 @@ impl MemoryUse {
     /// Whether there is no memory for new keys. They may use what removed replicas and replaced states have left in the
     /// pool, unless that is no more than the pool always has free.
     pub(super) fn is_full(&self, bytes_max: u64) -> bool {
-        let pool_is_used_up = (self.pool.free_blocks_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
+        let pool_is_used_up = (self.pool.reusable_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
         self.replicas.bytes >= bytes_max || (self.bytes() >= bytes_max && pool_is_used_up)
     }
 
