@@ -193,6 +193,7 @@ impl Store {
         let known = self.membership.placements.get(&shard).map_or(Revision(0), |known| known.revision);
         if placement.revision > known {
             self.membership.placements.insert(shard, placement);
+            self.replicas[position].end_transfer_pause();
         }
         self.step_membership(position);
         self.handle_effects(position);

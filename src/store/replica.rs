@@ -214,6 +214,12 @@ impl Replica {
         self.next_transfer_at = now.plus(self.transfer_pause());
     }
 
+    /// The shard has a new placement. The pauses protect against a preferred leader that keeps failing, and this may be
+    /// another one.
+    pub(super) fn end_transfer_pause(&mut self) {
+        (self.leader_transfers, self.next_transfer_at) = (0, Micros(0));
+    }
+
     /// Whether it became leader only a short while ago.
     pub(super) fn is_new_leader(&self, now: Micros) -> bool {
         now < self.leader_since.plus(TRANSFER_PIN_MICROS_MAX)

@@ -23,7 +23,7 @@ use crate::store::part::{PartReply, PartRequest, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::{CONTROLLER_POLL_MICROS, OpenError, StoreConfig};
 use crate::types::clock::WallClock;
-use crate::types::cluster::{LoadReport, NodeDescription};
+use crate::types::cluster::{LoadReport, NodeDescription, Placement};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     AppendNumber, EntryId, Index, Micros, NodeId, ReadNumber, ReplicaId, Revision, Round, SessionEpoch, SessionId,
@@ -600,6 +600,21 @@ fn failed_leadership_transfers_become_rare() {
     }
     offers.dedup_by(|later, earlier| *later - *earlier < 400_000);
     assert!((2..=4).contains(&offers.len()), "{offers:?}");
+}
+
+/// Otherwise a node that has joined would lead its share only minutes later.
+#[test]
+fn a_new_placement_ends_the_pause_between_leadership_transfers() {
+    let mut leader = Follower::new(quiet());
+    leader.lead();
+    let at = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };
+    let placement = Placement { revision: Revision(1), locations: vec![at(1), at(2), at(3)] };
+    let offers_within_two_seconds = |leader: &mut Follower| {
+        leader.step(Input::Relocate { shard: SHARD, placement: placement.clone() });
+        (0..2_000_000 / STEP_MICROS).filter(|_| leader.go_on_leading()).count()
+    };
+    assert!(offers_within_two_seconds(&mut leader) > 0);
+    assert_eq!(offers_within_two_seconds(&mut leader), 0, "the controller only repeats the placement");
 }
 
 /// The shard may not apply anything else for a long time.
