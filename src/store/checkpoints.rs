@@ -60,7 +60,7 @@ impl Checkpoints {
 
     /// Whether there is work that can be done now.
     pub(super) fn has_work(&self) -> bool {
-        self.scheduler.can_write_now() || !self.unfinished_tables.is_empty()
+        self.scheduler.can_write_now() || self.transfers.is_decoding() || !self.unfinished_tables.is_empty()
     }
 
     /// When there is work again. A store that drains makes no checkpoints of its own.
@@ -154,6 +154,9 @@ impl Store {
     pub(super) fn run_checkpoints(&mut self) {
         if self.draining || self.wal.poisoned().is_some() {
             return;
+        }
+        if let Some(decoded) = self.checkpoints.transfers.decode_slice(self.now) {
+            self.handle_chunk(decoded);
         }
         let checkpoints = &mut self.checkpoints;
         checkpoints.transfers.give_up_idle(self.now);

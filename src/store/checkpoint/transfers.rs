@@ -9,8 +9,8 @@
 //! One checkpoint is received at a time, because each is as large as a shard. Meanwhile, first chunks for other groups
 //! are dropped. They are small, and are sent again. A transfer that stops is given up, so that the next one can begin.
 //! The file is written with exactly the bytes that the sender has. The state is decoded from the same bytes as they
-//! arrive, so nothing is left to read after the last chunk. Reading chunks for followers is rate-limited like writing
-//! checkpoints, so that client requests go first.
+//! arrive, so nothing is left to read after the last chunk. Client requests go first: decoding is background work, a page
+//! at a time, and reading chunks for followers is rate-limited like writing checkpoints.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -85,6 +85,8 @@ enum Stage {
     Create,
     /// Write the chunk.
     Write,
+    /// Decode the chunk.
+    Decode,
     /// Sync the file, after the last chunk.
     Sync,
     /// Sync the directory, after the file.
@@ -324,35 +326,52 @@ impl Transfers {
                 // The transfer may have been given up meanwhile, and another one begun.
                 let incoming = self.incoming.as_mut().filter(|incoming| incoming.file == file)?;
                 // Either the disk failed, or the received bytes are invalid.
-                let result = match done.result {
+                let progress = match done.result {
                     Ok(()) => incoming.advance().map_err(|_| Stored::Bad),
                     Err(_) => Err(Stored::Failed),
                 };
-                let (shard, checkpoint) = (incoming.shard, incoming.checkpoint);
-                let offset = incoming.piece.as_ref().map_or(0, |piece| piece.offset);
-                let stored = match result {
-                    Ok(None) => return None,
-                    Ok(Some(StoredPart::Piece)) => Stored::Piece,
-                    Ok(Some(StoredPart::Whole(reference, loaded))) => {
-                        self.failures.remove(&shard);
-                        self.incoming = None;
-                        self.arrived = Some((checkpoint, reference, *loaded));
-                        Stored::Whole(reference)
-                    }
-                    Err(why) => {
-                        self.give_up(shard);
-                        let (failures, until) = self.failures.entry(shard).or_default();
-                        *until = self
-                            .rate_limit
-                            .at()
-                            .plus(TRANSFER_RETRY_MICROS_MIN << (*failures).min(TRANSFER_RETRY_DOUBLINGS_MAX));
-                        *failures += 1;
-                        why
-                    }
-                };
-                Some(ChunkResult::Stored { shard, checkpoint, offset, stored })
+                self.chunk_result(progress)
             }
         }
+    }
+
+    /// Whether a received chunk waits for [`Transfers::decode_slice`].
+    pub(crate) fn is_decoding(&self) -> bool {
+        self.incoming.as_ref().is_some_and(|incoming| incoming.stage == Stage::Decode)
+    }
+
+    /// Decodes about a page of the received chunk.
+    pub(crate) fn decode_slice(&mut self, now: Micros) -> Option<ChunkResult> {
+        let incoming = self.incoming.as_mut().filter(|incoming| incoming.stage == Stage::Decode)?;
+        // The sender waits for this store meanwhile, so it is not idle.
+        incoming.last_chunk_at = now;
+        let progress = incoming.advance().map_err(|_| Stored::Bad);
+        self.chunk_result(progress)
+    }
+
+    /// What the replica is told about the received chunk, once it is stored or has failed.
+    fn chunk_result(&mut self, progress: Result<Option<StoredPart>, Stored>) -> Option<ChunkResult> {
+        let incoming = self.incoming.as_ref()?;
+        let (shard, checkpoint) = (incoming.shard, incoming.checkpoint);
+        let offset = incoming.piece.as_ref().map_or(0, |piece| piece.offset);
+        let stored = match progress.transpose()? {
+            Ok(StoredPart::Piece) => Stored::Piece,
+            Ok(StoredPart::Whole(reference, loaded)) => {
+                self.failures.remove(&shard);
+                self.incoming = None;
+                self.arrived = Some((checkpoint, reference, *loaded));
+                Stored::Whole(reference)
+            }
+            Err(why) => {
+                self.give_up(shard);
+                let (failures, until) = self.failures.entry(shard).or_default();
+                let pause = TRANSFER_RETRY_MICROS_MIN << (*failures).min(TRANSFER_RETRY_DOUBLINGS_MAX);
+                *until = self.rate_limit.at().plus(pause);
+                *failures += 1;
+                why
+            }
+        };
+        Some(ChunkResult::Stored { shard, checkpoint, offset, stored })
     }
 }
 
@@ -374,19 +393,24 @@ impl IncomingCheckpoint {
             }
             Stage::Sync => FileAction::Sync { file, bytes: self.bytes.next_multiple_of(WAL_BLOCK_BYTES as u64) },
             Stage::SyncDirectory => FileAction::SyncDirectory,
-            Stage::Wait => return None,
+            Stage::Decode | Stage::Wait => return None,
         })
     }
 
-    /// Continues after the operation of the current stage has succeeded.
+    /// Continues after the operation of the current stage has succeeded, or decodes the next envelope.
     fn advance(&mut self) -> Result<Option<StoredPart>, String> {
         match self.stage {
             Stage::Create => self.stage = Stage::Write,
             Stage::Write => {
                 let piece = self.piece.as_ref().ok_or("nothing was written")?;
-                let decoder = self.decoder.as_mut().ok_or("it has ended already")?;
-                decoder.push(&piece.bytes);
-                while decoder.step()? {}
+                self.decoder.as_mut().ok_or("it has ended already")?.push(&piece.bytes);
+                self.stage = Stage::Decode;
+            }
+            Stage::Decode => {
+                if self.decoder.as_mut().ok_or("it has ended already")?.step()? {
+                    return Ok(None);
+                }
+                let piece = self.piece.as_ref().ok_or("nothing was written")?;
                 self.bytes += piece.bytes.len() as u64;
                 if piece.last {
                     self.stage = match mutant!("arrived-checkpoints-not-synced") {

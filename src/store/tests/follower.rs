@@ -96,7 +96,9 @@ impl Follower {
             let Turn { output, had_work, had_files } = self.host.turn();
             assert_eq!(output.poisoned, None);
             self.replies.extend(output.replies);
-            if !had_work && !had_files {
+            if self.store.checkpoints.transfers.is_decoding() {
+                self.host.step(Input::Idle);
+            } else if !had_work && !had_files {
                 return;
             }
         }

@@ -77,6 +77,22 @@ impl Source {
         }
         panic!("no such checkpoint");
     }
+
+    /// The chunk at an offset.
+    fn chunk(&self, offset: usize) -> Message {
+        let most = if offset == 0 { FIRST_BYTES } else { PIECE_BYTES };
+        let end = (offset + most).min(self.bytes.len());
+        let CheckpointRef { number, from, to, .. } = self.reference;
+        Message::Chunk(Box::new(Chunk {
+            checkpoint: CheckpointId { maker: ReplicaId(1), number },
+            from,
+            to,
+            configuration: (Index(1), Rc::new(Configuration::initial(&[LEADER]).expect("one place"))),
+            total: self.bytes.len() as u64,
+            offset: offset as u64,
+            bytes: Rc::new(self.bytes[offset..end].to_vec()),
+        }))
+    }
 }
 
 impl Follower {
@@ -123,19 +139,7 @@ impl Follower {
     }
 
     fn piece(&mut self, source: &Source, to: u64, term: u64, offset: usize) {
-        let most = if offset == 0 { FIRST_BYTES } else { PIECE_BYTES };
-        let end = (offset + most).min(source.bytes.len());
-        let CheckpointRef { number, from, to: through, .. } = source.reference;
-        let chunk = Chunk {
-            checkpoint: CheckpointId { maker: ReplicaId(1), number },
-            from,
-            to: through,
-            configuration: (Index(1), Rc::new(Configuration::initial(&[LEADER]).expect("one place"))),
-            total: source.bytes.len() as u64,
-            offset: offset as u64,
-            bytes: Rc::new(source.bytes[offset..end].to_vec()),
-        };
-        self.hear(to, term, Message::Chunk(Box::new(chunk)));
+        self.hear(to, term, source.chunk(offset));
     }
 
     /// Sends chunks from an offset on, as a leader does: the one that is asked for, or the same again if there is no
@@ -178,6 +182,32 @@ fn one_file_is_synced_for_one_checkpoint() {
     let mut follower = Follower::new(quiet());
     follower.send_rest(&source, 2, 9, 0);
     assert_eq!(follower.dir.checkpoints_synced, 1);
+}
+
+/// A chunk has tens of thousands of keys. Requests must not wait for all of them.
+#[test]
+fn a_chunk_is_decoded_in_the_background_page_by_page() {
+    let source = Source::new(0, false);
+    let mut follower = Follower::new(quiet());
+    let message = PeerMessage::Raft(Envelope {
+        shard: SHARD,
+        from: ReplicaId(1),
+        to: ReplicaId(2),
+        term: Term(9),
+        message: source.chunk(0),
+    });
+    follower.host.step(Input::Peer(LEADER, message));
+    while !follower.store.checkpoints.transfers.is_decoding() {
+        assert!(follower.host.turn().had_files, "the chunk is written");
+    }
+    let mut slices = 0;
+    while follower.host.turn().output.has_background_work {
+        assert!(follower.answers().is_empty(), "the next chunk is not asked for yet");
+        follower.host.step(Input::Idle);
+        slices += 1;
+    }
+    assert!(slices > 10, "{slices} slices");
+    assert!(matches!(follower.answers()[..], [Message::ChunkReply { wanted, .. }] if wanted == FIRST_BYTES as u64));
 }
 
 #[test]
