@@ -8,6 +8,7 @@ mod files;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use crate::store::checkpoint::{FileAction, FileDone, FileOp};
 use crate::store::input::Input;
@@ -80,7 +81,8 @@ pub(super) struct SimDisk {
     prng: Prng,
     pub(super) faults: Faults,
     sabotage: Sabotage,
-    files: BTreeMap<FileId, File>,
+    /// Copies of the disk share a file until it is changed.
+    files: BTreeMap<FileId, Rc<File>>,
     log: SimDirectory,
     checkpoints: SimDirectory,
     next_file: FileId,
@@ -254,7 +256,7 @@ impl SimDisk {
                         self.next_file
                     }
                 };
-                let file = self.files.entry(id).or_default();
+                let file = Rc::make_mut(self.files.entry(id).or_default());
                 // What the recycled file held stays durable until the zeros are durable.
                 file.live = vec![0; bytes as usize];
                 file.dirty = (0..bytes as usize / WAL_SECTOR_BYTES).collect();
@@ -307,6 +309,7 @@ impl SimDisk {
         }
         let mode = self.prng.below(3);
         for (id, file) in &mut self.files {
+            let file = Rc::make_mut(file);
             let mut flip = self.flipped.as_mut().filter(|flip| flip.file == *id);
             let dirty = std::mem::take(&mut file.dirty);
             // A file whose zeros were never synced may have any length.
@@ -343,7 +346,7 @@ impl SimDisk {
             return;
         }
         let id = files[self.prng.below(files.len() as u64) as usize];
-        let file = self.files.get_mut(&id).expect("a named file exists");
+        let file = self.files.get_mut(&id).map(Rc::make_mut).expect("a named file exists");
         if file.live.is_empty() {
             return;
         }
@@ -364,7 +367,7 @@ impl SimDisk {
     /// Restores a flipped bit, unless something was written over it since.
     pub(super) fn restore_flipped_bit(&mut self) {
         let Some(flip) = self.flipped.take() else { return };
-        let Some(file) = self.files.get_mut(&flip.file) else { return };
+        let Some(file) = self.files.get_mut(&flip.file).map(Rc::make_mut) else { return };
         for (content, before) in [(&mut file.live, flip.live), (&mut file.durable, flip.durable)] {
             if let (Some(byte), Some(before)) = (content.get_mut(flip.byte), before) {
                 *byte = before;
@@ -388,7 +391,7 @@ impl SimDisk {
         {
             flip.durable = flip.live;
         }
-        persist(self.files.get_mut(&id), which);
+        persist(self.files.get_mut(&id).map(Rc::make_mut), which);
     }
 
     pub(super) fn has_flipped_bit(&self) -> bool {
@@ -422,8 +425,8 @@ impl SimDisk {
     }
 }
 
-fn write_sectors(files: &mut BTreeMap<FileId, File>, pending_write: &PendingWrite) {
-    let Some(file) = files.get_mut(&pending_write.file) else { return };
+fn write_sectors(files: &mut BTreeMap<FileId, Rc<File>>, pending_write: &PendingWrite) {
+    let Some(file) = files.get_mut(&pending_write.file).map(Rc::make_mut) else { return };
     for &sector in &pending_write.sectors {
         let from = sector * WAL_SECTOR_BYTES;
         let to = pending_write.offset + from;
@@ -492,7 +495,7 @@ impl SegmentDir for SimDisk {
         let mut file = File { live: content.to_vec(), ..File::default() };
         file.live.resize(bytes as usize, 0);
         file.dirty = (0..bytes as usize / WAL_SECTOR_BYTES).collect();
-        self.files.insert(self.next_file, file);
+        self.files.insert(self.next_file, Rc::new(file));
         self.log.link(name.clone(), self.next_file);
         self.count_call()?;
         if self.sabotage != Sabotage::ZeroSyncLies {

@@ -522,6 +522,13 @@ impl Store {
         std::mem::take(&mut self.applied_entries).concat()
     }
 
+    /// The segment that the log is written to.
+    #[cfg(any(test, feature = "sim"))]
+    #[must_use]
+    pub fn segment(&self) -> crate::types::ids::SegmentEpoch {
+        self.wal.segment()
+    }
+
     /// The group of a shard's replica, if there is one here.
     #[cfg(any(test, feature = "sim"))]
     #[must_use]

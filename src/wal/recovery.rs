@@ -37,7 +37,7 @@ use std::rc::Rc;
 
 use super::disk_op::{AlignedBuffer, parse_segment_file_name, segment_file_name};
 use super::record::{Chain, RECORD_HEADER_BYTES, Record, RecordHeader, RecordKind, u64_at};
-use super::sector::{Sector, disk_bytes, gather, inspect};
+use super::sector::{Sector, disk_bytes, gather, inspect, is_zero};
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::segment_dir::SegmentDir;
 use super::writer::{UsedSegment, WRITE_START_BYTES, update_group};
@@ -591,7 +591,7 @@ impl<'a> LogReader<'a> {
         }
         gather(&self.buffer[offset as usize..][..span as usize], &mut self.stream);
         let end = WRITE_START_BYTES + records_bytes as usize;
-        if self.stream[end..].iter().any(|&byte| byte != 0) {
+        if !is_zero(&self.stream[end..]) {
             return Err(unreadable("the padding of a write is not zero"));
         }
         self.stream.truncate(end);

@@ -85,15 +85,21 @@ pub fn gather(disk: &[u8], stream: &mut Vec<u8>) {
 #[must_use]
 pub fn inspect(sector: &[u8], store: StoreId, epoch: SegmentEpoch, number: u64) -> Sector {
     let found = u32_at(sector, 0);
-    if found == stamp(store, epoch, number, true) {
+    if found == 0 && is_zero(sector) {
+        Sector::Blank
+    } else if found == stamp(store, epoch, number, true) {
         Sector::Start
     } else if found == stamp(store, epoch, number, false) {
         Sector::Within
-    } else if sector.iter().all(|&byte| byte == 0) {
-        Sector::Blank
     } else {
         Sector::Foreign
     }
+}
+
+/// Whether all bytes are zero. It does not stop early, so that it compiles to vector instructions.
+#[must_use]
+pub fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().fold(0, |bits, byte| bits | byte) == 0
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Checkpoint files on a simulated disk: unsynced writes, a full disk, and the interface by which a start reads them.
 
+use std::rc::Rc;
+
 use super::names::FileId;
 use super::{PendingWrite, SimDisk};
 use crate::sim::sabotage::Sabotage;
@@ -81,7 +83,7 @@ impl SimDisk {
 
     /// Shortens a file to at most this length. Other checkpoints can take the space, also on a full disk.
     fn cut(&mut self, id: FileId, bytes: usize) {
-        let file = self.files.get_mut(&id).expect("a named file exists");
+        let file = self.files.get_mut(&id).map(Rc::make_mut).expect("a named file exists");
         self.given_back += file.live.len().saturating_sub(bytes);
         file.live.truncate(bytes);
         file.dirty.retain(|sector| sector * WAL_SECTOR_BYTES < bytes);
@@ -97,13 +99,13 @@ impl SimDisk {
     fn new_file(&mut self, name: &str) -> FileId {
         self.next_file += 1;
         self.checkpoints.link(name.to_string(), self.next_file);
-        self.files.insert(self.next_file, super::File::default());
+        self.files.insert(self.next_file, Rc::default());
         self.next_file
     }
 
     /// Extends a file to at least this length. False if the disk is full.
     fn grow(&mut self, id: FileId, bytes: usize) -> bool {
-        let file = self.files.get_mut(&id).expect("a named file exists");
+        let file = self.files.get_mut(&id).map(Rc::make_mut).expect("a named file exists");
         if file.live.len() >= bytes {
             return true;
         }

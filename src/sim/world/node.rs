@@ -268,13 +268,13 @@ impl World {
     /// Performs the output of a store.
     fn perform(&mut self, site: usize) -> Result<(), String> {
         let Some(core) = self.core(site) else { return Ok(()) };
-        let segment = core.store.status().segment;
+        let segment = core.store.segment();
         // As the driver does, so that the log is written before committed entries are applied.
         let early = core.store.take_log_ops();
         let output = core.store.take_output();
         self.check_applied(site)?;
         let Some(core) = self.core(site) else { return Ok(()) };
-        if core.store.status().segment > segment {
+        if core.store.segment() > segment {
             // The segments that this segment's header frees still exist, so this is the time to read the log. Not
             // before the first segment of a life: the log has just been read then, and ends there, although more of a
             // dead process's last write may have reached the file since.
