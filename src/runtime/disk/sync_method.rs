@@ -6,16 +6,18 @@
 //! But the kernel finishes such a write in a work queue of the core that submitted it, and if something else keeps that
 //! core busy, the write waits for a scheduler tick: 4 ms instead of 60 µs. Which one is faster depends on the machine and
 //! on its other processes, so it is measured. The other method gets a short trial now and then, less often each time it
-//! loses, and a bad trial ends with its first append. `RWF_DSYNC` wins even if it is a little slower, because it
-//! saves a tenth of a busy store's processor time. Where it may not be durable ([`FileSystem`]), it is never tried.
+//! loses. Disks stall now and then with either method, so the slowest append of a series does not count, and a bad trial
+//! ends with its second slow one. `RWF_DSYNC` wins even if it is a little slower, because it saves a tenth of a busy
+//! store's processor time. Where it may not be durable ([`FileSystem`]), it is never tried.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::runtime::file_system::FileSystem;
 use crate::types::limits::{APPEND_TRIAL_EVERY_MAX, APPEND_TRIAL_EVERY_MIN, APPEND_TRIAL_LENGTH};
 
-/// A trial ends at once if an append takes this many times longer than with the present method.
-const BAD: u32 = 8;
+/// An append is slow if it takes this many times longer than usual.
+const SLOW_FACTOR: u32 = 8;
 
 /// A method to make an append durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,16 +37,44 @@ impl SyncMethod {
     }
 }
 
+/// How long the last appends took, at most [`APPEND_TRIAL_LENGTH`].
+#[derive(Debug, Default)]
+struct Series(VecDeque<Duration>);
+
+impl Series {
+    fn push(&mut self, took: Duration) {
+        if self.is_full() {
+            self.0.pop_front();
+        }
+        self.0.push_back(took);
+    }
+
+    fn is_full(&self) -> bool {
+        self.0.len() >= APPEND_TRIAL_LENGTH as usize
+    }
+
+    /// The mean without the slowest append.
+    fn mean(&self) -> Duration {
+        let slowest = self.0.iter().max().copied().unwrap_or_default();
+        (self.0.iter().sum::<Duration>() - slowest) / (self.0.len() as u32).saturating_sub(1).max(1)
+    }
+
+    /// Whether several appends were slow, compared with this time.
+    fn has_slow_ones(&self, usual: Duration) -> bool {
+        self.0.iter().filter(|took| **took > SLOW_FACTOR * usual).count() > 1
+    }
+}
+
 /// The choice, and the measurements behind it.
 #[derive(Debug)]
 pub(super) struct SyncMethodChooser {
     /// Whether `RWF_DSYNC` may be tried.
     may_use_dsync: bool,
     current: SyncMethod,
-    /// How long appends take with the present method: a moving average.
-    time: Option<Duration>,
-    /// The trial of the other method, if there is one: how many appends have ended, and how long they took together.
-    trial: Option<(u32, Duration)>,
+    /// The last appends with the present method.
+    times: Series,
+    /// Those of the trial of the other method, if there is one.
+    trial: Option<Series>,
     until_trial: u32,
     trial_every: u32,
 }
@@ -55,7 +85,7 @@ impl SyncMethodChooser {
         SyncMethodChooser {
             may_use_dsync: file_system == FileSystem::SyncsWrites,
             current: SyncMethod::LinkedSync,
-            time: None,
+            times: Series::default(),
             trial: None,
             until_trial: APPEND_TRIAL_EVERY_MIN,
             trial_every: APPEND_TRIAL_EVERY_MIN,
@@ -68,8 +98,8 @@ impl SyncMethodChooser {
             return self.current.other();
         }
         self.until_trial = self.until_trial.saturating_sub(1);
-        if self.until_trial == 0 && self.time.is_some() && self.may_use_dsync {
-            self.trial = Some((0, Duration::ZERO));
+        if self.until_trial == 0 && self.times.is_full() && self.may_use_dsync {
+            self.trial = Some(Series::default());
         }
         self.current
     }
@@ -77,38 +107,31 @@ impl SyncMethodChooser {
     /// Records how long an append took.
     pub(super) fn note(&mut self, method: SyncMethod, took: Duration) {
         if method == self.current {
+            let fastest = self.times.0.iter().min().copied().unwrap_or(took);
+            self.times.push(took);
             // The core may have become busy. Find out at once, and not after thousands of slow appends.
-            if method == SyncMethod::SyncedWrite && self.time.is_some_and(|time| took > BAD * time) {
+            if method == SyncMethod::SyncedWrite && took > SLOW_FACTOR * fastest && self.times.has_slow_ones(fastest) {
                 self.until_trial = self.until_trial.min(1);
             }
-            self.time = Some(self.time.map_or(took, |time| (15 * time + took) / 16));
             return;
         }
-        let (Some((count, sum)), Some(time)) = (self.trial, self.time) else { return };
-        let (count, sum) = (count + 1, sum + took);
-        self.trial = Some((count, sum));
-        if took > BAD * time {
-            self.end_trial(None);
-        } else if count == APPEND_TRIAL_LENGTH {
-            let time_max = match method {
-                SyncMethod::SyncedWrite => time * 5 / 4,
-                // Well below the inverse, so that noise does not switch back and forth.
-                SyncMethod::LinkedSync => time * 2 / 3,
-            };
-            self.end_trial(Some(sum / count).filter(|tried| *tried <= time_max));
+        let Some(trial) = &mut self.trial else { return };
+        trial.push(took);
+        let usual = self.times.mean();
+        let time_max = match method {
+            SyncMethod::SyncedWrite => usual * 5 / 4,
+            // Well below the inverse, so that noise does not switch back and forth.
+            SyncMethod::LinkedSync => usual * 2 / 3,
+        };
+        if trial.is_full() && trial.mean() <= time_max {
+            (self.current, self.times) = (method, std::mem::take(trial));
+            self.trial_every = APPEND_TRIAL_EVERY_MIN;
+        } else if trial.is_full() || trial.has_slow_ones(usual) {
+            self.trial_every = (2 * self.trial_every).min(APPEND_TRIAL_EVERY_MAX);
+        } else {
+            return;
         }
-    }
-
-    fn end_trial(&mut self, faster: Option<Duration>) {
-        self.trial = None;
-        match faster {
-            Some(time) => {
-                (self.current, self.time) = (self.current.other(), Some(time));
-                self.trial_every = APPEND_TRIAL_EVERY_MIN;
-            }
-            None => self.trial_every = (2 * self.trial_every).min(APPEND_TRIAL_EVERY_MAX),
-        }
-        self.until_trial = self.trial_every;
+        (self.trial, self.until_trial) = (None, self.trial_every);
     }
 }
 
@@ -137,7 +160,7 @@ mod tests {
         let then = appends(&mut sync_method, 10_000, 110, 4_000);
         assert!(then < 30, "{then}");
         let later = appends(&mut sync_method, 100_000, 110, 4_000);
-        assert!(later < 20, "a lost trial is one append, and they become rare: {later}");
+        assert!(later < 20, "a lost trial is two appends, and they become rare: {later}");
     }
 
     #[test]
@@ -149,6 +172,15 @@ mod tests {
         // It has to be nearly as fast.
         let tried = appends(&mut SyncMethodChooser::on(FileSystem::SyncsWrites), 100_000, 100, 130);
         assert!(tried < 200, "{tried}");
+    }
+
+    #[test]
+    fn stalls_of_the_disk_do_not_change_the_method() {
+        let mut sync_method = SyncMethodChooser::on(FileSystem::SyncsWrites);
+        appends(&mut sync_method, 1_000, 100, 100);
+        let mut round = || appends(&mut sync_method, 1, 6_000, 6_000) + appends(&mut sync_method, 99, 100, 100);
+        let left = 100_000 - (0..1_000).map(|_| round()).sum::<usize>();
+        assert!(left < 200, "{left}");
     }
 
     /// It is faster only because nothing is synced.
