@@ -78,12 +78,6 @@ impl RateLimit {
         self.tokens > 0
     }
 
-    /// Whether the bucket is full: less is written than the rate allows.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.tokens >= burst(self.most)
-    }
-
     /// Takes tokens for what was written.
     pub fn spend(&mut self, bytes: usize) {
         self.tokens -= bytes as i64;

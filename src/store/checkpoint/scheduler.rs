@@ -31,12 +31,13 @@ use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, D
 
 /// When so many bytes of a checkpoint wait to be written, no further pages are added.
 const CHECKPOINT_PENDING_BYTES: usize = 1 << 20;
-/// How many pages one loop iteration may add to a checkpoint that is behind its schedule.
-const CHECKPOINT_TURN_PAGES: usize = 8;
-/// An iteration that has written much log is long anyway, and rare. It may add a page for so many bytes of log.
+/// Requests wait while pages are added to a checkpoint. So a loop iteration adds one, and more only if iterations are
+/// long anyway: a page for so many bytes of log since the last one.
 const CHECKPOINT_LOG_BYTES_PER_PAGE: u64 = 20 << 10;
-/// It adds no more pages than this for that reason.
-const CHECKPOINT_TURN_PAGES_MAX: usize = 32;
+/// Or a page for so much time.
+const CHECKPOINT_MICROS_PER_PAGE: u64 = 2_000;
+/// It adds no more pages than this for these reasons.
+const CHECKPOINT_TURN_PAGES_MAX: u64 = 32;
 /// A checkpoint should be complete this fraction of the log growth before the next one is due.
 const CHECKPOINT_SLACK_DIVISOR: u64 = 8;
 /// The next checkpoint of a shard is due after this fraction of its last one's size in log, or later. A restart replays
@@ -98,9 +99,10 @@ pub struct CheckpointScheduler {
     leftovers: Vec<CheckpointFile>,
     reserve: Reserve,
     rate_limit: RateLimit,
-    /// The log's total size in this loop iteration, and how much it has grown since the one before.
-    log_bytes: u64,
-    log_growth_bytes: u64,
+    /// The time and the log's total size in this loop iteration.
+    turn: (Micros, u64),
+    /// How many further pages it may add to a checkpoint.
+    turn_pages: u64,
     /// Shards whose last checkpoint failed.
     failing: BTreeMap<ShardId, Failures>,
     completed: u64,
@@ -236,8 +238,8 @@ impl CheckpointScheduler {
             leftovers,
             reserve: Reserve::default(),
             rate_limit: RateLimit::new(config.bytes_per_second, now),
-            log_bytes: 0,
-            log_growth_bytes: 0,
+            turn: (now, 0),
+            turn_pages: 0,
             failing: BTreeMap::new(),
             completed: 0,
             failed: 0,
@@ -461,8 +463,10 @@ impl CheckpointScheduler {
     /// The shard whose checkpoint may write another piece now, if any.
     #[must_use]
     pub fn shard_to_write(&mut self, now: Micros, total_disk_bytes: u64, disk_is_full: bool) -> Option<ShardId> {
-        self.log_growth_bytes = total_disk_bytes.saturating_sub(self.log_bytes);
-        self.log_bytes = total_disk_bytes;
+        let (before, log_bytes_before) = std::mem::replace(&mut self.turn, (now, total_disk_bytes));
+        let for_log = total_disk_bytes.saturating_sub(log_bytes_before) / CHECKPOINT_LOG_BYTES_PER_PAGE;
+        let for_time = now.0.saturating_sub(before.0) / CHECKPOINT_MICROS_PER_PAGE;
+        self.turn_pages = for_log.max(for_time).min(CHECKPOINT_TURN_PAGES_MAX);
         self.rate_limit.refill(now, total_disk_bytes, disk_is_full || !self.urgent.is_empty());
         let running = self.running.as_ref()?;
         (self.can_write() && self.rate_limit.has_tokens()).then_some(running.file.shard)
@@ -479,11 +483,8 @@ impl CheckpointScheduler {
     /// each page that the table has gained since the last call.
     pub(crate) fn grow(&mut self, machine: &StateMachine, at: EntryId) {
         let Some(running) = &mut self.running else { return };
-        // Pages may split faster than this is called, or the calls may be too rare for the rate limit. The walk has to
-        // make progress in both cases.
-        let more = if self.rate_limit.is_full() { CHECKPOINT_TURN_PAGES - 1 } else { 0 };
-        let for_log = (self.log_growth_bytes / CHECKPOINT_LOG_BYTES_PER_PAGE).min(CHECKPOINT_TURN_PAGES_MAX as u64);
-        for _ in 0..=running.builder.pages_gained(machine).max(more).max(for_log as usize) {
+        // Pages may split faster than this is called, and the walk has to make progress all the same.
+        for _ in 0..=running.builder.pages_gained(machine).max(self.turn_pages as usize) {
             self.rate_limit.spend(running.builder.step(machine, at));
             if running.builder.is_whole() || !self.rate_limit.has_tokens() {
                 break;
