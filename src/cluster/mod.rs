@@ -101,8 +101,10 @@ impl ClusterMap {
     #[inline]
     #[must_use]
     pub fn position_of(&self, hash: KeyHash) -> usize {
-        if self.shards.len() == 1 {
-            return 0;
+        // Ranges of equal size need no search.
+        let guess = ((u128::from(hash.0) * self.shards.len() as u128) >> 64) as usize;
+        if self.shards[guess].start <= hash && self.shards.get(guess + 1).is_none_or(|next| hash < next.start) {
+            return guess;
         }
         self.shards.partition_point(|range| range.start <= hash) - 1
     }

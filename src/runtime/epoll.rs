@@ -1,20 +1,21 @@
-//! The one place where a store sleeps: epoll, with its sockets, the io_uring of its log, and its mailbox.
+//! Where a store sleeps: epoll, with its sockets, the io_uring of its log, and its mailbox.
 //!
 //! Sockets are edge-triggered: each is reported once when something changes. So what was reported is remembered until a
 //! call shows that nothing is left ([`EpollRegistration::has_bytes`]), and bytes that are left unread, because a limit
 //! is reached, are not reported again and again.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::rc::Rc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use hashbrown::HashTable;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 
 use super::source::Source;
+use crate::types::prng::mix;
 
 /// How many ready sockets one call returns; the next call returns the others. It is high because connections to other
 /// nodes must not wait for many turns behind clients.
@@ -23,7 +24,7 @@ const EPOLL_EVENTS_MAX: usize = 1_024;
 /// An epoll instance, and the sources that its sockets belong to.
 pub struct Epoll {
     epoll: OwnedFd,
-    sockets: RefCell<BTreeMap<u64, Socket>>,
+    sockets: RefCell<HashTable<Socket>>,
     last_id: Cell<u64>,
     events: RefCell<Vec<epoll::Event>>,
     calls: SocketCalls,
@@ -41,6 +42,7 @@ pub struct SocketCalls {
 }
 
 struct Socket {
+    id: u64,
     source: Source,
     readable: Rc<Cell<Readable>>,
 }
@@ -97,7 +99,8 @@ impl Epoll {
         let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::RDHUP | epoll::EventFlags::ET;
         epoll::add(&self.epoll, socket, epoll::EventData::new_u64(id), flags)?;
         let readable = Rc::default();
-        self.sockets.borrow_mut().insert(id, Socket { source, readable: Rc::clone(&readable) });
+        let socket = Socket { id, source, readable: Rc::clone(&readable) };
+        self.sockets.borrow_mut().insert_unique(mix(id), socket, |socket| mix(socket.id));
         Ok(EpollRegistration { epoll: Rc::clone(self), id, readable })
     }
 
@@ -114,7 +117,7 @@ impl Epoll {
         let sockets = self.sockets.borrow();
         for event in events.iter() {
             let (id, flags) = (event.data.u64(), event.flags);
-            let Some(socket) = sockets.get(&id) else { continue };
+            let Some(socket) = sockets.find(mix(id), |socket| socket.id == id) else { continue };
             let Readable { has_bytes, has_ended } = socket.readable.get();
             socket.readable.set(Readable {
                 has_bytes: has_bytes || flags.intersects(ENDED.union(epoll::EventFlags::IN)),
@@ -166,7 +169,7 @@ impl EpollRegistration {
 
     /// From now on the socket belongs to another source.
     pub fn set_source(&self, source: Source) {
-        if let Some(socket) = self.epoll.sockets.borrow_mut().get_mut(&self.id) {
+        if let Some(socket) = self.epoll.sockets.borrow_mut().find_mut(mix(self.id), |socket| socket.id == self.id) {
             socket.source = source;
         }
     }
@@ -180,7 +183,9 @@ impl EpollRegistration {
 
 impl Drop for EpollRegistration {
     fn drop(&mut self) {
-        self.epoll.sockets.borrow_mut().remove(&self.id);
+        if let Ok(entry) = self.epoll.sockets.borrow_mut().find_entry(mix(self.id), |socket| socket.id == self.id) {
+            entry.remove();
+        }
     }
 }
 
