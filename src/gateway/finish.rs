@@ -43,7 +43,7 @@ impl Gateway {
     /// All parts are answered: sends the reply.
     pub(super) fn finish(&mut self, slot: u32) {
         let Some(pending) = self.close_slot(slot) else { return };
-        let Pending { connection, request_id: id, bytes, asked, answer, .. } = pending;
+        let Pending { connection, request_id: id, bytes, asked, answer, is_framed, .. } = pending;
         let refusal = answer.refusal();
         if let Some(code) = refusal {
             let text = match &answer {
@@ -55,6 +55,11 @@ impl Gateway {
             return self.release(bytes, asked);
         }
         match answer {
+            ReplyBuilder::Increment { reply, .. } if !is_framed => {
+                let unencoded = Some(self.output.unencoded.len() as u32);
+                self.output.unencoded.push((id, reply));
+                self.output.frames.push(ReplyFrame { unencoded, ..frame(connection, 0..0, true, false) });
+            }
             ReplyBuilder::Increment { reply, .. } => {
                 self.reply(connection, false, |encoder, out| encoder.increment_reply(out, id, &reply));
             }
@@ -143,18 +148,18 @@ impl Gateway {
             let start = self.output.bytes.len();
             self.encoder.map_changed(&mut self.output.bytes);
             let range = start..self.output.bytes.len();
-            self.push_frame(connection, range, false, false);
+            self.output.frames.push(frame(connection, range, false, false));
         }
         let start = self.output.bytes.len();
         encode(&mut self.encoder, &mut self.output.bytes);
         let range = start..self.output.bytes.len();
-        self.push_frame(connection, range, true, close);
+        self.output.frames.push(frame(connection, range, true, close));
     }
+}
 
-    fn push_frame(&mut self, connection: ConnectionId, range: Range<usize>, answers: bool, close: bool) {
-        let (asked, refused) = (RequestInfo::default(), None);
-        self.output.frames.push(ReplyFrame { connection, range, answers, asked, refused, released: 0, close });
-    }
+fn frame(connection: ConnectionId, range: Range<usize>, answers: bool, close: bool) -> ReplyFrame {
+    let (asked, refused) = (RequestInfo::default(), None);
+    ReplyFrame { connection, range, unencoded: None, answers, asked, refused, released: 0, close }
 }
 
 /// Leaves out keys without the prefix.

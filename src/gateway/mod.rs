@@ -48,8 +48,11 @@ use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::namespace::Scope;
 use crate::types::session::Credentials;
 use crate::types::update::Update;
-use crate::wire::client::{Encoder, Hello, NodeReadiness, PROTOCOL_VERSION, Request, Welcome, decode_request};
+use crate::wire::client::{
+    Encoder, Hello, IncrementRequest, NodeReadiness, PROTOCOL_VERSION, Request, Welcome, decode_request,
+};
 use crate::wire::frame::{Frame, FrameKind};
+use crate::wire::payload::PayloadError;
 use connection_state::ConnectionState;
 use namespaces::KnownNamespaces;
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo};
@@ -133,10 +136,23 @@ struct Slot {
     pending: Option<Pending>,
 }
 
+/// How a request has come.
+#[derive(Clone, Copy)]
+struct Arrival {
+    connection: ConnectionId,
+    id: u64,
+    kind: u8,
+    /// Size of its payload.
+    bytes: usize,
+    is_framed: bool,
+}
+
 /// A request that waits for answers to its parts.
 struct Pending {
     connection: ConnectionId,
     request_id: u64,
+    /// Whether the request came in a frame, and so gets one.
+    is_framed: bool,
     bytes: usize,
     missing: usize,
     asked: RequestInfo,
@@ -240,32 +256,50 @@ impl Gateway {
 
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
+        let (id, kind, bytes) = (frame.request_id, frame.kind, frame.payload.len());
+        let arrival = Arrival { connection, id, kind, bytes, is_framed: true };
+        self.admit(now, arrival, decode_request(kind, frame.payload))
+    }
+
+    /// Handles increments that were translated from another protocol. Unless they are refused as a whole, their reply is
+    /// not encoded either: two frames would take a fifth of this process's work for a single increment.
+    pub fn increment(
+        &mut self,
+        now: Micros,
+        connection: ConnectionId,
+        id: u64,
+        request: Result<IncrementRequest<'_>, PayloadError>,
+    ) -> Admission {
+        let bytes = request.as_ref().map_or(0, IncrementRequest::bytes);
+        let arrival = Arrival { connection, id, kind: FrameKind::Increment as u8, bytes, is_framed: false };
+        self.admit(now, arrival, request.map(Request::Increment))
+    }
+
+    fn admit(&mut self, now: Micros, arrival: Arrival, request: Result<Request<'_>, PayloadError>) -> Admission {
         self.now = self.now.max(now);
         let (frames, in_flight_bytes) = (self.output.frames.len(), self.in_flight_bytes);
-        let answer_bytes = self.accept(now, connection, frame);
+        let answer_bytes = match request {
+            Ok(request) => self.accept(now, arrival, request),
+            Err(PayloadError { code, text }) => {
+                self.reply_error(arrival.connection, arrival.id, code, &text, code == ErrorCode::Malformed);
+                0
+            }
+        };
         let at_once = &mut self.output.frames[frames..];
-        at_once.iter_mut().for_each(|answer| answer.asked = RequestInfo { kind: frame.kind, keys: 0, since: now });
+        at_once.iter_mut().for_each(|answer| answer.asked = RequestInfo { kind: arrival.kind, keys: 0, since: now });
         let close = at_once.iter().any(|frame| frame.close);
         Admission {
-            bytes: frame.payload.len() + answer_bytes,
+            bytes: arrival.bytes + answer_bytes,
             in_flight_bytes: self.in_flight_bytes - in_flight_bytes,
             close,
-            is_long: is_long(frame.kind),
+            is_long: is_long(arrival.kind),
         }
     }
 
     /// Returns the size of the largest answer that this loop iteration may have to produce. TopK and scans are answered
     /// in iterations of their own: of a TopK only the questions count here, of a scan nothing.
-    fn accept(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> usize {
-        let id = frame.request_id;
-        let request = match decode_request(frame.kind, frame.payload) {
-            Ok(request) => request,
-            Err(error) => {
-                let close = error.code == ErrorCode::Malformed;
-                self.reply_error(connection, id, error.code, &error.text, close);
-                return 0;
-            }
-        };
+    fn accept(&mut self, now: Micros, arrival: Arrival, request: Request<'_>) -> usize {
+        let Arrival { connection, id, kind, is_framed, .. } = arrival;
         if let Request::Hello(hello) = request {
             let before = self.output.bytes.len();
             self.hello(connection, id, &hello);
@@ -303,16 +337,17 @@ impl Gateway {
                 return 0;
             }
         };
-        let Some(state) = self.connections.get_mut(&connection) else { return 0 };
-        if matches!(request, Request::OpenSession { .. }) && !state.may_open_session(now) {
+        let opens_session = matches!(request, Request::OpenSession { .. });
+        let mut opener = if opens_session { self.connections.get_mut(&connection) } else { None };
+        if opener.as_mut().is_some_and(|state| !state.may_open_session(now)) {
             let text = "this connection has opened too many sessions within two minutes; open one and number all \
                         requests in it, or close those that are not needed any more";
             self.reply_error(connection, id, ErrorCode::Overloaded, text, false);
             return 0;
         }
         let answer_bytes = answer_bytes_max(&request, self.config.map.shards.len());
-        let bytes = frame.payload.len() + answer_bytes;
-        let this_turn = match frame.kind {
+        let bytes = arrival.bytes + answer_bytes;
+        let this_turn = match kind {
             kind if kind == FrameKind::TopK as u8 || kind == FrameKind::TopRecent as u8 => {
                 self.config.map.shards.len() * PART_BYTES
             }
@@ -324,16 +359,17 @@ impl Gateway {
             self.reply_error(connection, id, ErrorCode::Overloaded, text, false);
             return 0;
         }
-        if matches!(request, Request::OpenSession { .. }) {
+        if let Some(state) = opener {
             state.opening += 1;
         }
         let ticket = self.open_slot(now);
-        let asked = RequestInfo { kind: frame.kind, keys: keys_of(&request), since: now };
+        let asked = RequestInfo { kind, keys: keys_of(&request), since: now };
         let (answer, missing) = self.send_parts(ticket, request, counters);
         self.in_flight += 1;
         self.in_flight_bytes += bytes;
+        let redirects = BTreeMap::new();
         self.slots[ticket.slot as usize].pending =
-            Some(Pending { connection, request_id: id, bytes, missing, asked, redirects: BTreeMap::new(), answer });
+            Some(Pending { connection, request_id: id, is_framed, bytes, missing, asked, redirects, answer });
         this_turn
     }
 
@@ -536,6 +572,7 @@ impl Gateway {
         output.parts.clear();
         output.bytes.clear();
         output.bytes.shrink_to(REQUEST_BYTES_MAX);
+        output.unencoded.clear();
         output.frames.clear();
         self.spare_output = output;
     }

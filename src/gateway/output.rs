@@ -7,6 +7,7 @@ use crate::store::part::PartRequest;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;
+use crate::wire::client::IncrementReply;
 
 /// What a request was, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub struct ReplyFrame {
     pub connection: ConnectionId,
     /// Where the frame is in the buffer.
     pub range: Range<usize>,
+    /// Where the reply is in [`GatewayOutput::unencoded`] instead. Then the range is empty.
+    pub unencoded: Option<u32>,
     /// Whether it answers a request, which is then no longer in flight. Frame errors answer none.
     pub answers: bool,
     /// The request that it answers.
@@ -58,6 +61,8 @@ pub struct GatewayOutput {
     pub parts: Vec<(StoreLocation, PartRequest)>,
     /// Reply frames, one after another.
     pub bytes: Vec<u8>,
+    /// Replies to [`Gateway::increment`](super::Gateway::increment), with the ids of their requests.
+    pub unencoded: Vec<(u64, IncrementReply)>,
     /// Which frame is for which connection.
     pub frames: Vec<ReplyFrame>,
     /// Latest time at which to call `tick`.

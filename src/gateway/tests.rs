@@ -2,6 +2,7 @@
 
 mod operators;
 mod periods;
+mod unframed;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -41,8 +41,11 @@ use crate::types::ids::{Micros, NamespaceId, Sequence};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
 use crate::types::namespace::{Namespace, Scope};
-use crate::wire::client::{Encoder, Hello, NamespacesRequest, PROTOCOL_VERSION, SessionStamp};
+use crate::wire::client::{
+    Encoder, Hello, IncrementReply, IncrementRequest, NamespacesRequest, PROTOCOL_VERSION, SessionStamp,
+};
 use crate::wire::frame::Frame;
+use crate::wire::payload::PayloadError;
 use crate::wire::resp::{Parsed, Replies, RespVersion, Words, WordsOf, parse};
 use command::{Command, Local};
 use facts::ServerFacts;
@@ -72,7 +75,9 @@ struct RequestScratch {
     /// The keys that are gathered are in this namespace.
     namespace: NamespaceId,
     keys: PackedKeys,
-    deltas: Vec<i64>,
+    /// The other columns of gathered increments, as a frame would have them.
+    key_ends: Vec<[u8; 4]>,
+    deltas: Vec<[u8; 8]>,
     frame: Vec<u8>,
 }
 
@@ -80,6 +85,7 @@ impl RequestScratch {
     fn clear(&mut self) {
         self.keys.bytes.clear();
         self.keys.ends.clear();
+        self.key_ends.clear();
         self.deltas.clear();
         self.frame.clear();
     }
@@ -112,6 +118,8 @@ impl RequestScratch {
 pub enum Next<'a> {
     /// Give this request to the gateway, and call [`Session::next`] again.
     Request(Frame<'a>),
+    /// The same for plain increments, which need no frame, with the id of their request.
+    Increments(u64, Result<IncrementRequest<'a>, PayloadError>),
     /// It waits for bytes from the client.
     Bytes,
     /// It waits for an answer of the gateway.
@@ -225,7 +233,8 @@ impl Session {
         request.clear();
         if let Some((since, namespace, range)) = self.wider.take() {
             let answering = request.ask_range(self.last_request + 1, namespace, range);
-            return (0, Next::Request(self.sent(since, answering, &request.frame)));
+            self.note_request(since, answering);
+            return (0, Next::Request(whole(&request.frame)));
         }
         let (mut taken, mut gathered) = (0, None);
         let stopped = loop {
@@ -264,25 +273,30 @@ impl Session {
             }
         };
         let Some(answering) = gathered else { return (taken, stopped) };
-        let (id, RequestScratch { encoder, namespace, keys, deltas, frame }) = (self.last_request + 1, request);
-        encoder.within(Scope { namespace: *namespace, at: None });
-        match &answering {
-            Answering::Increments { .. } => encoder.increment(frame, id, keys, deltas, true, None),
-            Answering::Reads(_) => encoder.get(frame, id, keys, ReadConsistency::Linearizable),
-            _ => {}
-        }
         let since = self.waits_since.unwrap_or(now);
         if !matches!(answering, Answering::FindSet { .. }) {
             self.waits_since = None;
         }
-        (taken, Next::Request(self.sent(since, answering, frame)))
+        let RequestScratch { encoder, namespace, keys, key_ends, deltas, frame } = request;
+        let (id, scope) = (self.last_request + 1, Scope { namespace: *namespace, at: None });
+        let next = match &answering {
+            Answering::Increments { .. } => {
+                Next::Increments(id, IncrementRequest::of_columns(&keys.bytes, key_ends, deltas, scope))
+            }
+            Answering::Reads(_) => {
+                encoder.within(scope).get(frame, id, keys, ReadConsistency::Linearizable);
+                Next::Request(whole(frame))
+            }
+            _ => Next::Request(whole(frame)),
+        };
+        self.note_request(since, answering);
+        (taken, next)
     }
 
     /// Notes a request that the gateway gets now.
-    fn sent<'s>(&mut self, since: Micros, answering: Answering, frame: &'s [u8]) -> Frame<'s> {
+    fn note_request(&mut self, since: Micros, answering: Answering) {
         self.last_request += 1;
         self.pending.push_back(Pending { request_id: self.last_request, since, answering, reply: None });
-        whole(frame)
     }
 
     /// Handles a command, or leaves it for later.
@@ -301,7 +315,8 @@ impl Session {
                 if self.pending.is_empty() && request.takes(namespace, 1, key.len()) =>
             {
                 request.keys.push(key);
-                request.deltas.push(delta);
+                request.key_ends.push((request.keys.bytes.len() as u32).to_le_bytes());
+                request.deltas.push(delta.to_le_bytes());
                 let are_scores = namespace != NamespaceId::DEFAULT;
                 *gathered = Some(Answering::Increments { count: request.deltas.len(), are_scores });
                 Taken::Gathered
@@ -372,15 +387,12 @@ impl Session {
         if let Command::Range(range) = command {
             return Some(request.ask_range(id, request.namespace, range));
         }
-        let RequestScratch { encoder, namespace, frame, keys: packed, deltas } = request;
+        let RequestScratch { encoder, namespace, frame, keys: packed, .. } = request;
         encoder.within(Scope { namespace: *namespace, at: None });
         Some(match command {
             Command::Update { keys, update, delta, answering } => {
-                keys.for_each(|key| {
-                    packed.push(key);
-                    deltas.push(delta);
-                });
-                encoder.update(frame, id, (packed, deltas), update, None);
+                keys.for_each(|key| packed.push(key));
+                encoder.update(frame, id, (packed, &vec![delta; packed.len()]), update, None);
                 answering
             }
             Command::Numbered { key, delta, credentials, number } => {
@@ -481,7 +493,24 @@ impl Session {
     /// Handles a frame of the gateway. Writes the replies that are next to `out`.
     pub fn answered(&mut self, frame: &[u8], out: &mut Vec<u8>) {
         let frame = whole(frame);
-        let Some(position) = self.pending.iter().position(|pending| pending.request_id == frame.request_id) else {
+        self.take_answer(frame.request_id, out, |answering, replies| reply::answer(answering, frame, replies));
+    }
+
+    /// The same for the answer to [`Next::Increments`].
+    pub fn incremented(&mut self, request_id: u64, reply: &IncrementReply, out: &mut Vec<u8>) {
+        self.take_answer(request_id, out, |answering, replies| {
+            reply::increments(answering, reply, replies);
+            Then::Done
+        });
+    }
+
+    fn take_answer(
+        &mut self,
+        request_id: u64,
+        out: &mut Vec<u8>,
+        answer: impl FnOnce(&Answering, &mut Replies<'_>) -> Then,
+    ) {
+        let Some(position) = self.pending.iter().position(|pending| pending.request_id == request_id) else {
             // It was answered already, because it took too long, or it is the answer to `Hello`.
             return;
         };
@@ -489,7 +518,7 @@ impl Session {
         let pending = &mut self.pending[position];
         let mut replies = Replies { out: if position == 0 { &mut *out } else { &mut written }, version: self.version };
         // If something has to come first, this was the only request under way.
-        match reply::answer(&pending.answering, frame, &mut replies) {
+        match answer(&pending.answering, &mut replies) {
             Then::Done => {
                 pending.reply = Some(written);
                 self.pop_answered(out);

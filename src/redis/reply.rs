@@ -83,6 +83,18 @@ pub(super) enum Then {
     Found(Lookup),
 }
 
+/// Writes the new count or the refusal of each increment.
+pub(super) fn increments(answering: &Answering, reply: &IncrementReply, replies: &mut Replies<'_>) {
+    let are_scores = matches!(answering, Answering::Increments { are_scores: true, .. });
+    for (position, value) in reply.values.iter().enumerate() {
+        match reply.outcome(position) {
+            ErrorCode::Ok if are_scores => replies.score(*value),
+            ErrorCode::Ok => replies.integer(*value),
+            code => replies.error(&refusal(code, matches!(answering, Answering::Numbered))),
+        }
+    }
+}
+
 /// Writes the replies to the commands of a request, unless something else comes first.
 pub(super) fn answer(answering: &Answering, frame: Frame<'_>, replies: &mut Replies<'_>) -> Then {
     // Only if this process has a bug is it no reply.
@@ -100,18 +112,7 @@ pub(super) fn answer(answering: &Answering, frame: Frame<'_>, replies: &mut Repl
         }
         (Answering::Commands(query), _) => query.answer(replies),
         (_, Reply::Error { code, .. }) => refuse(answering, code, replies),
-        (Answering::Increments { .. } | Answering::Numbered, Reply::Increment(reply)) => {
-            let is_numbered = matches!(answering, Answering::Numbered);
-            for (position, value) in reply.values.iter().enumerate() {
-                match reply.outcome(position) {
-                    ErrorCode::Ok if matches!(answering, Answering::Increments { are_scores: true, .. }) => {
-                        replies.score(*value);
-                    }
-                    ErrorCode::Ok => replies.integer(*value),
-                    code => replies.error(&refusal(code, is_numbered)),
-                }
-            }
-        }
+        (Answering::Numbered, Reply::Increment(reply)) => increments(answering, &reply, replies),
         (Answering::Reads(reads), Reply::Get(reply)) => {
             let mut counts =
                 reply.found.iter().zip(&reply.counts).map(|(found, count)| (*found != 0).then_some(*count));

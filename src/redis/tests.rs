@@ -67,6 +67,14 @@ impl Subject {
                     frame.extend_from_slice(payload);
                     self.requests.push_back(frame);
                 }
+                Next::Increments(id, request) => {
+                    let request = request.expect("the commands were checked");
+                    let (mut keys, mut frame) = (PackedKeys::default(), Vec::new());
+                    request.keys.iter().for_each(|key| keys.push(key));
+                    let deltas: Vec<i64> = request.deltas().collect();
+                    Encoder::new().within(request.scope).increment(&mut frame, id, &keys, &deltas, true, None);
+                    self.requests.push_back(frame);
+                }
                 Next::Bytes | Next::Answer => return,
                 Next::Close => {
                     self.is_closed = true;
@@ -105,6 +113,10 @@ impl Subject {
                     };
                     reply.outcomes.push(code as u8);
                     reply.values.push(outcome.value());
+                }
+                if request.update == Update::Add && request.stamp.is_none() {
+                    self.session.incremented(id, &reply, &mut self.out);
+                    return self.run();
                 }
                 encoder.increment_reply(&mut out, id, &reply);
             }

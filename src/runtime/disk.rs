@@ -281,6 +281,13 @@ impl Disk {
         !self.refused.is_empty() || !self.files_ended.is_empty() || !self.ring.completion().is_empty()
     }
 
+    /// Sleeps until the kernel has finished something, or for this time.
+    pub fn wait(&self, patience: Duration) {
+        let timeout = types::Timespec::from(patience);
+        // An error, such as an interruption, is treated like a timeout: the caller checks everything again.
+        let _ = self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&timeout));
+    }
+
     /// The descriptor of the ring, which is readable when there are completions.
     #[must_use]
     pub fn ring(&self) -> BorrowedFd<'_> {

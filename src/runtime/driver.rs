@@ -26,6 +26,7 @@ use super::node::AdoptedLevel;
 use super::shard_events::{log_checkpoint_notice, log_replica_event};
 use super::source::Source;
 use crate::gateway::Gateway;
+use crate::raft::Message;
 use crate::store::Store;
 use crate::store::checkpoint::FileDone;
 use crate::store::input::Input;
@@ -89,6 +90,7 @@ struct LoopState {
     wake_at: Micros,
     store_deadline: Option<Micros>,
     gateway_deadline: Option<Micros>,
+    has_background_work: bool,
     /// When the last turn began, and until when the gateway's timeouts were last extended.
     last_turn: Micros,
     timeouts_extended_until: Micros,
@@ -134,11 +136,11 @@ impl Driver {
 
     /// Waits until there is something to do. Looks for news in any case, and does not sleep if there is work left.
     fn sleep(&mut self, state: &mut LoopState) {
+        self.await_log_write(state);
         loop {
             let now = self.clock.now();
-            let has_work = !self.inbox.is_empty() || !state.mail.is_empty() || self.disk.has_ended();
             // Under its lock the mailbox is found empty and told that the store sleeps, so no message is missed.
-            let may_sleep = !has_work && now < state.wake_at && self.mailbox.fall_asleep();
+            let may_sleep = !self.has_work(state) && now < state.wake_at && self.mailbox.fall_asleep();
             let patience = if may_sleep { state.wake_at.0 - now.0 } else { 0 };
             self.inbox.wait(Duration::from_micros(patience));
             self.mailbox.take(&mut state.mail);
@@ -150,6 +152,25 @@ impl Driver {
             if has_ended || !self.inbox.is_empty() || !state.mail.is_empty() || state.wake_at <= self.clock.now() {
                 return;
             }
+        }
+    }
+
+    fn has_work(&mut self, state: &LoopState) -> bool {
+        !self.inbox.is_empty() || !state.mail.is_empty() || !state.disk_done.is_empty() || self.disk.has_ended()
+    }
+
+    /// Interrupt coalescing: while increments gather behind a log write, only its end wakes the store. One turn for all
+    /// of them costs much less than a turn for each, and none could be written sooner.
+    fn await_log_write(&mut self, state: &mut LoopState) {
+        if !self.store.is_gathering() {
+            return;
+        }
+        let until = state.scheduler.gather_until(self.clock.now()).min(state.wake_at);
+        while !self.has_work(state)
+            && let Some(left @ 1..) = until.0.checked_sub(self.clock.now().0)
+        {
+            self.disk.wait(Duration::from_micros(left));
+            self.disk.reap(&mut state.disk_done);
         }
     }
 
@@ -171,6 +192,7 @@ impl Driver {
             let Some(source) = self.inbox.next_link() else { break };
             self.handle_source(now, source, &mut of_links, state);
         }
+        self.clients.receive_ahead();
         while allowance.is_left() {
             let Some(source) = self.inbox.next() else { break };
             match source {
@@ -218,6 +240,7 @@ impl Driver {
             state.gateway_deadline,
             self.clients.deadline(),
             long_reads_from,
+            state.has_background_work.then(|| state.scheduler.background_from()),
             self.links.deadline(),
             state.listeners().filter_map(Listener::deadline).min(),
         ];
@@ -278,7 +301,7 @@ impl Driver {
                 ) {
                     state.scheduler.note_light_request(now);
                 }
-                self.take_part(now, part);
+                self.take_part(now, part, state);
             }
             MeshMessage::Reply(reply) => self.gateway.answer(reply),
             MeshMessage::SessionsExpired(expired_up_to) => {
@@ -346,10 +369,15 @@ impl Driver {
     fn take_arrived(&mut self, now: Micros, state: &mut LoopState) {
         for arrived in self.links.take_arrived() {
             match arrived {
-                LinkEvent::Message(from, message) => self.store.step(now, Input::Peer(from, message)),
+                LinkEvent::Message(from, message) => {
+                    if matches!(&message, PeerMessage::Raft(one) if matches!(one.message, Message::Append { .. })) {
+                        state.scheduler.note_append(now);
+                    }
+                    self.store.step(now, Input::Peer(from, message));
+                }
                 LinkEvent::Part(part) => {
                     state.scheduler.note_light_request(now);
-                    self.take_part(now, part);
+                    self.take_part(now, part, state);
                 }
                 LinkEvent::Reply(reply) => self.gateway.answer(reply),
                 LinkEvent::NodeDown(node) => {
@@ -362,7 +390,8 @@ impl Driver {
     }
 
     /// Handles a part of a request: gives it to the store, or, if it is about the node file, to the main thread.
-    fn take_part(&mut self, now: Micros, part: PartRequest) {
+    fn take_part(&mut self, now: Micros, part: PartRequest, state: &mut LoopState) {
+        state.scheduler.note_part(now, &part.body);
         // Answers with the level that the node file has durably. The gateway asks again until that is high enough.
         let adopted = self.adopted.level();
         match part.body {
@@ -394,8 +423,9 @@ impl Driver {
             let mut for_neighbours = Vec::new();
             for (store, part) in asked.parts.drain(..) {
                 if store == self.here {
-                    self.take_part(now, part);
+                    self.take_part(now, part, state);
                 } else {
+                    state.scheduler.note_part(now, &part.body);
                     for_neighbours.push((store, part));
                 }
             }
@@ -407,9 +437,7 @@ impl Driver {
             let output = self.store.take_output();
             if idle && output.is_empty() {
                 state.store_deadline = output.deadline;
-                if output.has_background_work {
-                    self.inbox.wake(Source::Continue);
-                }
+                state.has_background_work = output.has_background_work;
                 self.gateway.recycle(asked);
                 return has_read;
             }
@@ -417,7 +445,7 @@ impl Driver {
             if !asked.frames.is_empty() {
                 state.metrics.answered(self.clock.now(), &asked.frames);
             }
-            self.clients.queue(&asked.bytes, &asked.frames);
+            self.clients.queue(&asked);
             self.gateway.recycle(asked);
         }
     }
@@ -491,10 +519,18 @@ impl Driver {
 
     /// Lets background work continue, now that everything urgent of this turn is on its way.
     fn run_background_work(&mut self, now: Micros, state: &mut LoopState) {
+        let began = self.clock.now();
+        if began < state.scheduler.background_from() {
+            // Only the slice itself finds out whether a rate limit allows more. Its deadline must not make the store spin.
+            state.store_deadline = state.store_deadline.map(|at| at.max(state.scheduler.background_from()));
+            return;
+        }
         self.store.step(now, Input::Idle);
+        state.scheduler.note_background_work(began, self.clock.now());
         let output = self.store.take_output();
+        state.has_background_work = output.has_background_work;
         // The gateway handles answers to parts in the next turn.
-        if output.has_background_work || !output.replies.is_empty() {
+        if !output.replies.is_empty() {
             self.inbox.wake(Source::Continue);
         }
         self.perform(now, output, Vec::new(), state);

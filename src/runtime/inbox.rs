@@ -68,6 +68,12 @@ impl Inbox {
         self.ready.borrow_mut().pop_front()
     }
 
+    /// Shows the first sources that [`Inbox::next`] will return, at most so many. A lone one is not shown.
+    pub fn peek(&self, count: usize, show: impl FnMut(Source)) {
+        let ready = self.ready.borrow();
+        ready.iter().take(if ready.len() > 1 { count } else { 0 }).copied().for_each(show);
+    }
+
     /// The next deferred source.
     pub fn next_deferred(&self) -> Option<Source> {
         self.deferred.borrow_mut().pop_front()

@@ -206,6 +206,7 @@ mod tests {
     fn what_is_answered_is_counted_once() {
         let mut metrics = Metrics::default();
         let frame = |kind, refused, answers| ReplyFrame {
+            unencoded: None,
             connection: ConnectionId(1),
             range: 0..0,
             answers,

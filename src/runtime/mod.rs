@@ -13,8 +13,8 @@
 //!                disk ──────────┘
 //! ```
 //!
-//! A store sleeps in one place (`epoll.rs`), which says what is ready ([`inbox`]). The driver handles everything that is
-//! ready, lets the engine decide, and carries out its output.
+//! A store sleeps in one place (`Driver::sleep`), and epoll says what is ready ([`inbox`]). The driver handles everything
+//! that is ready, lets the engine decide, and carries out its output.
 //!
 //! Absent on purpose: a thread pool, and a second source of the time that the engine sees.
 //!

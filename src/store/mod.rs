@@ -374,6 +374,12 @@ impl Store {
         ops
     }
 
+    /// Whether parts wait for the end of the log write that is under way. Further ones would only join them.
+    #[must_use]
+    pub fn is_gathering(&self) -> bool {
+        self.wal.is_writing() && !self.proposing.is_empty()
+    }
+
     /// Whether long reads wait for [`Input::RunLongReads`].
     #[must_use]
     pub fn has_reads_waiting(&self) -> bool {

@@ -86,6 +86,11 @@ impl Store {
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
             let replica = &self.replicas[position];
+            // No follower waits for the entry, so it takes all parts that come until the next write can begin.
+            if self.wal.is_writing() && !replica.has_peers() {
+                blocked.push_back(shard);
+                continue;
+            }
             let memory_full = own_memory_full || self.memory.is_full_at_voter(self.now, replica);
             let Some(part) = replica.next_waiting() else { continue };
             let bytes = target.max(part.encoded.len()) + RECORD_HEADER_BYTES + ENTRY_OVERHEAD_BYTES;

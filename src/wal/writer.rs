@@ -282,6 +282,12 @@ impl Wal {
         self.durable == self.appended
     }
 
+    /// Whether a write is under way. What is appended now has to wait for the next one.
+    #[must_use]
+    pub fn is_writing(&self) -> bool {
+        self.write.is_some()
+    }
+
     /// Epoch of the segment being written; before the first write, that of the last segment that recovery found, or 0.
     #[must_use]
     pub fn segment(&self) -> SegmentEpoch {

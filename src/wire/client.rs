@@ -240,6 +240,26 @@ pub struct IncrementRequest<'a> {
 }
 
 impl<'a> IncrementRequest<'a> {
+    /// A request without a session that asks for the new counts, from the columns that a frame would have.
+    ///
+    /// # Errors
+    /// As if the frame were decoded.
+    pub fn of_columns(
+        keys: &'a [u8],
+        key_ends: &'a [[u8; 4]],
+        deltas: &'a [[u8; 8]],
+        scope: Scope,
+    ) -> Result<IncrementRequest<'a>, PayloadError> {
+        let request = increments(request_keys(keys, key_ends)?, deltas, None)?;
+        Ok(IncrementRequest { want_values: true, scope, ..request })
+    }
+
+    /// Size of the keys and deltas in a frame.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.content.iter().map(|column| column.len()).sum()
+    }
+
     /// Equal for all copies of a request, so that a retry can be told from another request under the same number. A
     /// digest of keys, deltas, `want_values` and `update`, or the client's input digest if there is one.
     #[must_use]
@@ -326,7 +346,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         Some(FrameKind::Update) => decode_update(root(payload, 1)?),
         Some(FrameKind::Get) => {
             let table: fb::GetRequest<'_> = root(payload, 1)?;
-            let keys = request_keys(table.keys(), table.key_ends())?;
+            let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
             let scope = scope(table.namespace(), table.at());
             Ok(Request::Get(GetRequest { keys, reading: ReadConsistency::of(table.local()), scope }))
         }
@@ -430,14 +450,16 @@ fn decode_hello(table: fb::Hello<'_>) -> Result<Request<'_>, PayloadError> {
 }
 
 fn decode_increment(table: fb::IncrementRequest<'_>) -> Result<Request<'_>, PayloadError> {
-    let request = increments(table.keys(), table.key_ends(), table.deltas(), table.stamp())?;
+    let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
+    let request = increments(keys, elements(table.deltas()), table.stamp())?;
     let (want_values, input_digest) = (table.want_values(), NonZero::new(table.input_digest()));
     let (scope, unbounded) = (scope(table.namespace(), table.at()), table.unbounded());
     Ok(Request::Increment(IncrementRequest { want_values, input_digest, scope, unbounded, ..request }))
 }
 
 fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadError> {
-    let request = increments(table.keys(), table.key_ends(), table.deltas(), table.stamp())?;
+    let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
+    let request = increments(keys, elements(table.deltas()), table.stamp())?;
     let bounds = Bounds { minimum: table.minimum(), maximum: table.maximum() };
     let update = match table.kind() {
         fb::UpdateKind::AddWithin => Update::AddWithin(bounds),
@@ -457,13 +479,10 @@ fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadErr
 }
 
 fn increments<'a>(
-    keys: Vector<'a, u8>,
-    key_ends: Vector<'a, u32>,
-    deltas: Vector<'a, i64>,
+    keys: Keys<'a>,
+    deltas: &'a [[u8; 8]],
     number: Option<&fb::SessionStamp>,
 ) -> Result<IncrementRequest<'a>, PayloadError> {
-    let keys = request_keys(keys, key_ends)?;
-    let deltas = elements(deltas);
     if deltas.len() != keys.len() {
         return Err(PayloadError::malformed(format!("{} keys, but {} deltas", keys.len(), deltas.len())));
     }
@@ -503,7 +522,7 @@ fn decode_resolve(table: fb::ResolveRequest<'_>) -> Result<Request<'_>, PayloadE
     let stamp = stamp(table.stamp())?;
     let keys = match (table.keys(), table.key_ends()) {
         (None, None) => None,
-        (Some(bytes), Some(ends)) => Some(request_keys(bytes, ends)?),
+        (Some(bytes), Some(ends)) => Some(request_keys(bytes.bytes(), elements(ends))?),
         _ => return Err(PayloadError::malformed("one of `keys` and `key_ends` is missing")),
     };
     Ok(Request::Resolve { stamp, keys })
@@ -533,8 +552,8 @@ fn stamp(stamp: &fb::SessionStamp) -> Result<SessionStamp, PayloadError> {
     }
 }
 
-fn request_keys<'a>(bytes: Vector<'a, u8>, ends: Vector<'a, u32>) -> Result<Keys<'a>, PayloadError> {
-    let keys = Keys::new(bytes.bytes(), elements(ends), BATCH_KEYS_MAX)?;
+fn request_keys<'a>(bytes: &'a [u8], ends: &'a [[u8; 4]]) -> Result<Keys<'a>, PayloadError> {
+    let keys = Keys::new(bytes, ends, BATCH_KEYS_MAX)?;
     if keys.is_empty() {
         return Err(PayloadError::malformed("the batch has no keys"));
     }

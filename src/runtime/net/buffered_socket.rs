@@ -12,6 +12,8 @@ use crate::wire::frame::Decoder;
 
 /// Capacity that a connection's send queue keeps while it is empty, bytes.
 const SEND_QUEUE_BYTES_KEPT: usize = 4 << 10;
+/// How many bytes are received ahead.
+const AHEAD_BYTES: usize = 256;
 /// How often a closed connection is read before others get their turn.
 const DISCARDS_MAX: usize = 16;
 
@@ -22,6 +24,11 @@ pub(in crate::runtime) struct BufferedSocket {
     /// Bytes to be sent. The kernel has taken those before `sent`.
     queue: Vec<u8>,
     sent: usize,
+    /// The result of [`BufferedSocket::receive_ahead`], and the number of bytes in `ahead_bytes`.
+    ahead: Option<(Received, usize)>,
+    ahead_bytes: [u8; AHEAD_BYTES],
+    /// Whether the last bytes that came would have fit there.
+    gets_little: bool,
 }
 
 /// The result of receiving.
@@ -44,7 +51,8 @@ impl BufferedSocket {
     /// If the user's limit of watched descriptors is reached.
     pub(in crate::runtime) fn new(stream: TcpStream, inbox: &Inbox, source: Source) -> io::Result<BufferedSocket> {
         let registration = inbox.epoll().add_socket(stream.as_fd(), source)?;
-        Ok(BufferedSocket { registration, stream, queue: Vec::new(), sent: 0 })
+        let (ahead, ahead_bytes) = (None, [0; AHEAD_BYTES]);
+        Ok(BufferedSocket { registration, stream, queue: Vec::new(), sent: 0, ahead, ahead_bytes, gets_little: false })
     }
 
     /// Bytes that are queued.
@@ -64,12 +72,26 @@ impl BufferedSocket {
 
     /// Receives once, into a buffer of at least this many bytes.
     pub(in crate::runtime) fn receive_some(&mut self, decoder: &mut Decoder, bytes: usize) -> Received {
-        if !self.registration.has_bytes() {
-            return Received::Nothing;
-        }
-        let (received, count) = self.read(decoder.space(bytes));
+        let (received, count) = match self.ahead.take() {
+            Some((received, count)) => {
+                decoder.space(count)[..count].copy_from_slice(&self.ahead_bytes[..count]);
+                (received, count)
+            }
+            None if self.registration.has_bytes() => read(&self.stream, &self.registration, decoder.space(bytes)),
+            None => return Received::Nothing,
+        };
+        self.gets_little = count < AHEAD_BYTES;
         decoder.filled(count);
         received
+    }
+
+    /// Receives once for the next [`BufferedSocket::receive`], if little will probably come.
+    pub(in crate::runtime) fn receive_ahead(&mut self) {
+        if self.gets_little && self.ahead.is_none() && self.registration.has_bytes() {
+            let result = read(&self.stream, &self.registration, &mut self.ahead_bytes);
+            // If nothing came, the socket may be reported again before it is read.
+            self.ahead = Some(result).filter(|(received, _)| *received != Received::Nothing);
+        }
     }
 
     /// Receives what there is and forgets it. Returns `Some` if there may be more.
@@ -77,32 +99,12 @@ impl BufferedSocket {
         let mut received = Received::Some;
         // Bounded, because the other side may send without end.
         for _ in 0..DISCARDS_MAX {
-            received = self.read(&mut [0; 4_096]).0;
+            received = read(&self.stream, &self.registration, &mut [0; 4_096]).0;
             if received != Received::Some {
                 break;
             }
         }
         received
-    }
-
-    fn read(&mut self, space: &mut [u8]) -> (Received, usize) {
-        self.registration.calls().receives.update(|calls| calls + 1);
-        match self.stream.read(space) {
-            Ok(0) => (Received::End, 0),
-            Ok(count) => {
-                // If the buffer was not filled, nothing is left, except perhaps the end of the stream.
-                if count < space.len() {
-                    self.registration.is_drained();
-                }
-                (Received::Some, count)
-            }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                self.registration.is_drained();
-                (Received::Nothing, 0)
-            }
-            Err(error) if error.kind() == ErrorKind::Interrupted => (Received::Some, 0),
-            Err(_) => (Received::Broken, 0),
-        }
     }
 
     /// Sends as much as the kernel takes now, up to this many bytes. False if it might take more at once; otherwise the
@@ -167,5 +169,61 @@ impl BufferedSocket {
     /// The descriptor of the socket.
     pub(in crate::runtime) fn fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
+    }
+}
+
+fn read(mut stream: &TcpStream, registration: &EpollRegistration, space: &mut [u8]) -> (Received, usize) {
+    registration.calls().receives.update(|calls| calls + 1);
+    match stream.read(space) {
+        Ok(0) => (Received::End, 0),
+        Ok(count) => {
+            // If the buffer was not filled, nothing is left, except perhaps the end of the stream.
+            if count < space.len() {
+                registration.is_drained();
+            }
+            (Received::Some, count)
+        }
+        Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            registration.is_drained();
+            (Received::Nothing, 0)
+        }
+        Err(error) if error.kind() == ErrorKind::Interrupted => (Received::Some, 0),
+        Err(_) => (Received::Broken, 0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Shutdown, TcpListener};
+    use std::time::Duration;
+
+    use crate::gateway::ConnectionId;
+    use crate::runtime::net::buffered_socket::*;
+
+    #[test]
+    fn receiving_ahead_changes_neither_the_bytes_nor_their_end() {
+        for length in [0, 1, AHEAD_BYTES - 1, AHEAD_BYTES, AHEAD_BYTES + 1, 3 * AHEAD_BYTES] {
+            let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+            let mut client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connects");
+            let (stream, _) = listener.accept().expect("it has connected");
+            stream.set_nonblocking(true).expect("set");
+            let inbox = Inbox::new().expect("a descriptor");
+            let mut socket = BufferedSocket::new(stream, &inbox, Source::Connection(ConnectionId(1))).expect("room");
+            socket.gets_little = true;
+            let sent: Vec<u8> = (0..length).map(|position| (position % 251) as u8).collect();
+            client.write_all(&sent).and_then(|()| client.shutdown(Shutdown::Write)).expect("sent");
+            let (mut decoder, mut was_ahead) = (Decoder::new(sent.len()), false);
+            loop {
+                // A second call must not overwrite the first result.
+                (0..2).for_each(|_| socket.receive_ahead());
+                was_ahead |= socket.ahead.is_some();
+                match socket.receive(&mut decoder) {
+                    Received::Nothing => inbox.wait(Duration::from_secs(20)),
+                    Received::Some => {}
+                    end => break assert_eq!(end, Received::End),
+                }
+            }
+            assert!(was_ahead && decoder.pending() == sent, "{length} bytes");
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use super::buffered_socket::{BufferedSocket, Received};
 use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
-use crate::gateway::{ConnectionId, Gateway, ReplyFrame};
+use crate::gateway::{Admission, ConnectionId, Gateway, GatewayOutput};
 use crate::redis;
 use crate::redis::facts::ServerFacts;
 use crate::runtime::config::ClientLimits;
@@ -17,7 +17,7 @@ use crate::runtime::source::{LingeringId, Source};
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
-use crate::wire::frame::{Decoder, Frame, FrameError};
+use crate::wire::frame::{Decoder, FrameError};
 
 /// When a connection has timed out, it is checked once more after this time before it is closed.
 const TIMEOUT_GRACE_MICROS: u64 = 20_000;
@@ -34,6 +34,8 @@ const TURN_INPUTS_MAX: usize = 512;
 /// How many bytes of requests a store reads in one loop iteration, give or take one receive. The log is written at the
 /// end of an iteration, so it must not last long.
 const TURN_BYTES_MAX: usize = 1 << 20;
+/// From how many connections a store receives before it handles their requests.
+const RECEIVE_AHEAD_MAX: usize = 256;
 /// Fairness: how many requests of one connection are handled before the others get their turn. If a hundred connections
 /// have a thousand requests waiting on each, a new one waits for a few loop iterations and not for a hundred.
 const VISIT_INPUTS_MAX: usize = 16;
@@ -306,6 +308,21 @@ impl Clients {
         visit
     }
 
+    /// Receives the small requests of connections that are about to be visited. The kernel and the gateway then run
+    /// each in a loop of its own, and do not push each other out of the processor's caches.
+    pub fn receive_ahead(&mut self) {
+        if !self.receiving {
+            return;
+        }
+        self.inbox.peek(RECEIVE_AHEAD_MAX, |source| {
+            if let Source::Connection(id) = source
+                && let Some(connection) = connection_mut(&mut self.slots, id)
+            {
+                connection.receive_ahead();
+            }
+        });
+    }
+
     /// Defers a connection that is ready, if it sent heavy requests a moment ago. Returns whether it did.
     pub fn defer_if_heavy(&mut self, now: Micros, id: ConnectionId) -> bool {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return false };
@@ -381,14 +398,17 @@ impl Clients {
     }
 
     /// Queues replies. [`flush`](Clients::flush) sends them.
-    pub fn queue(&mut self, bytes: &[u8], frames: &[ReplyFrame]) {
-        for frame in frames {
+    pub fn queue(&mut self, output: &GatewayOutput) {
+        for frame in &output.frames {
             // The client may have disconnected.
             let Some(connection) = connection_mut(&mut self.slots, frame.connection) else { continue };
-            let (reply, before) = (&bytes[frame.range.clone()], connection.reply_bytes());
+            let before = connection.reply_bytes();
             connection.waiting -= usize::from(frame.answers);
             connection.waiting_bytes -= frame.released;
-            connection.reply(reply);
+            match frame.unencoded.map(|position| &output.unencoded[position as usize]) {
+                Some((request_id, reply)) => connection.reply_unencoded(*request_id, reply),
+                None => connection.reply(&output.bytes[frame.range.clone()]),
+            }
             self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
             if frame.close && connection.state == ConnectionPhase::Open {
                 connection.state = ConnectionPhase::Closing;
@@ -502,7 +522,7 @@ fn take_requests(
         let lacks_bytes = match &mut connection.protocol {
             Protocol::Frames => match decoder.next_frame()? {
                 Some(frame) => {
-                    take_request(now, id, connection, frame, gateway, intake);
+                    note_request(now, connection, gateway.request(now, id, frame), intake);
                     false
                 }
                 None => true,
@@ -525,8 +545,14 @@ fn take_requests(
                     session.next(now, decoder.pending(), &mut redis.facts, &find, &mut redis.scratch, &mut replies);
                 decoder.consume(count);
                 connection.replies().extend_from_slice(&replies);
+                let lacks_bytes = matches!(next, redis::Next::Bytes);
                 match next {
-                    redis::Next::Request(frame) => take_request(now, id, connection, frame, gateway, intake),
+                    redis::Next::Request(frame) => {
+                        note_request(now, connection, gateway.request(now, id, frame), intake);
+                    }
+                    redis::Next::Increments(request_id, request) => {
+                        note_request(now, connection, gateway.increment(now, id, request_id, request), intake);
+                    }
                     redis::Next::Bytes => {}
                     redis::Next::Answer => {
                         connection.throttle();
@@ -535,7 +561,7 @@ fn take_requests(
                     redis::Next::Close => connection.state = ConnectionPhase::Closing,
                 }
                 connection.note_progress(now);
-                matches!(next, redis::Next::Bytes)
+                lacks_bytes
             }
         };
         if lacks_bytes && (!receiving || !connection.receive(decoder)) {
@@ -546,17 +572,9 @@ fn take_requests(
     Ok(())
 }
 
-/// Gives a request to the gateway.
-fn take_request(
-    now: Micros,
-    id: ConnectionId,
-    connection: &mut Connection,
-    frame: Frame<'_>,
-    gateway: &mut Gateway,
-    intake: &mut Intake,
-) {
+/// The gateway has taken a request.
+fn note_request(now: Micros, connection: &mut Connection, taken: Admission, intake: &mut Intake) {
     connection.waiting += 1;
-    let taken = gateway.request(now, id, frame);
     connection.frame_taken(now, taken.in_flight_bytes);
     intake.left.spend(taken.bytes);
     intake.visit.asked = true;

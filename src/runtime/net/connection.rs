@@ -10,7 +10,7 @@ use crate::types::ids::Micros;
 use crate::types::limits::{
     CONNECTION_REPLY_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX, CONNECTION_REQUESTS_MAX, CONNECTION_SEND_BYTES_MAX,
 };
-use crate::wire::client::Encoder;
+use crate::wire::client::{Encoder, IncrementReply};
 use crate::wire::frame::Decoder;
 
 /// Maximum size of the replies that a Redis client has not read.
@@ -215,6 +215,13 @@ impl Connection {
         }
     }
 
+    /// Queues the answer to increments that came without a frame.
+    pub(super) fn reply_unencoded(&mut self, request_id: u64, reply: &IncrementReply) {
+        if let Protocol::Redis(session) = &mut self.protocol {
+            session.incremented(request_id, reply, self.socket.queue());
+        }
+    }
+
     /// Answers the commands of a Redis client that have waited too long.
     pub(super) fn answer_in_time(&mut self, now: Micros) {
         if let Protocol::Redis(session) = &mut self.protocol {
@@ -230,6 +237,14 @@ impl Connection {
     /// Bytes have come from a Redis client. It may read replies only after it has sent everything.
     pub(super) fn note_progress(&mut self, now: Micros) {
         self.reply_since = self.reply_since.map(|_| now);
+    }
+
+    /// Receives a small request now, for the next [`Connection::receive`]. Not before the client has spoken: until then
+    /// its socket may move to another store.
+    pub(super) fn receive_ahead(&mut self) {
+        if self.state == ConnectionPhase::Open && self.has_spoken {
+            self.socket.receive_ahead();
+        }
     }
 
     /// Receives once. False if there is nothing now; then the connection becomes ready when there is.

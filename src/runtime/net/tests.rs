@@ -86,6 +86,7 @@ fn drive(
         inbox.wait(if inbox.is_empty() { SLEEP } else { Duration::ZERO });
         let now = clock.now();
         let mut allowance = TurnBudget::of_a_turn();
+        clients.receive_ahead();
         while allowance.is_left()
             && let Some(source) = inbox.next().or_else(|| inbox.next_deferred())
         {
@@ -99,15 +100,15 @@ fn drive(
             }
         }
         clients.close_timed_out(now, &mut gateway);
-        let output = gateway.take_output();
-        waiting.extend(output.parts.into_iter().map(|(_, part)| part));
-        clients.queue(&output.bytes, &output.frames);
+        let mut output = gateway.take_output();
+        waiting.extend(output.parts.drain(..).map(|(_, part)| part));
+        clients.queue(&output);
         for PartRequest { ticket, shard, .. } in parts(&mut waiting) {
             let body = PartAnswer::Counts { index: Index(1), age_micros: 0, counts: vec![Some(7)] };
             gateway.answer(PartReply { ticket, shard, body });
         }
         let output = gateway.take_output();
-        clients.queue(&output.bytes, &output.frames);
+        clients.queue(&output);
         clients.flush(now, false, &mut gateway);
     }
 }

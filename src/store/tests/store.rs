@@ -511,3 +511,23 @@ fn tops_take_turns_with_everything_else() {
     }
     assert!(!subject.store.is_quiet(), "the write is still under way");
 }
+
+#[test]
+fn parts_that_come_during_a_log_write_become_one_entry() {
+    let mut subject = Subject::open(MemoryDir::default(), config());
+    subject.increment(&[("a", 1)]);
+    let write = subject.store.take_output().disk;
+    assert!(!write.is_empty() && !subject.store.is_gathering(), "the first one is written at once");
+    for _ in 0..3 {
+        subject.increment(&[("a", 1)]);
+        assert!(subject.store.take_output().is_empty() && subject.store.is_gathering());
+    }
+    subject.perform(write);
+    let index = |reply: PartReply| match reply.body {
+        PartAnswer::Incremented { index, .. } => index,
+        other => panic!("{other:?}"),
+    };
+    let indexes: Vec<_> = subject.settle().into_iter().map(index).collect();
+    assert_eq!(indexes[1..], [indexes[0].next(); 3]);
+    assert_eq!(subject.count("a"), Some(4));
+}

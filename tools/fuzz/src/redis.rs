@@ -41,6 +41,10 @@ fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
             let (taken, next) = session.next(Micros(0), &unread, &mut facts, &find, &mut scratch, &mut out);
             match next {
                 Next::Request(frame) => requests.push(frame.request_id),
+                Next::Increments(id, request) => {
+                    assert!(request.is_ok(), "the commands were checked: {request:?}");
+                    requests.push(id);
+                }
                 Next::Close => return (out, true),
                 Next::Bytes | Next::Answer if requests.is_empty() => {
                     assert!(!session.is_waiting(), "there is nothing to wait for");
