@@ -57,7 +57,7 @@ pub(super) struct Outgoing {
 enum State {
     /// Do not connect before this time.
     Resting(Micros),
-    Dialling(Dialler),
+    Dialling(Box<Dialler>),
     Greeting {
         stream: Box<FrameStream>,
         until: Micros,
@@ -127,7 +127,7 @@ impl Outgoing {
     pub(super) fn dial(&mut self, now: Micros, route: Route, addresses: &Arc<PeerAddresses>, inbox: &Rc<Inbox>) {
         self.waiting.clear();
         let Some(found) = addresses.find(now, route.to, self.failures > 0) else { return self.back_off(now) };
-        self.state = State::Dialling(Dialler::new(found, self.reached, self.failures == 0));
+        self.state = State::Dialling(Box::new(Dialler::new(found, self.reached, self.failures == 0)));
         inbox.wake(Source::LinkTo(route));
     }
 
