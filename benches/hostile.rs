@@ -23,6 +23,7 @@ mod mode;
 mod raw;
 
 use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -210,7 +211,7 @@ fn use_sessions(hostile_client: &HostileClient<'_>, closes: bool) {
     hostile_client.hold(vec![raw]);
 }
 
-/// A server of this build, on a free port of the loopback interface.
+/// A server of this build, or of the directory in `DKC_PROGRAMS`, on a free port of the loopback interface.
 struct Server {
     child: Child,
     address: String,
@@ -220,7 +221,9 @@ struct Server {
 impl Server {
     fn start() -> Server {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dkc-server"));
+        let other = std::env::var_os("DKC_PROGRAMS").map(|programs| Path::new(&programs).join("dkc-server"));
+        let mut command = Command::new(other.unwrap_or(env!("CARGO_BIN_EXE_dkc-server").into()));
+        command.env_remove("DKC_PROGRAMS");
         command.arg("--data-dir").arg(folder.path()).args(["--listen", "127.0.0.1:0", "--log-level", "error"]);
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the server's binary runs");
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
