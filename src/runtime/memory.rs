@@ -12,13 +12,8 @@
 //!
 //! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. The pool gets them in
 //! regions that start small and grow with the pool, because a whole region counts as used.
-//!
-//! **Prefaulting.** The kernel clears memory when it is first touched. That took a sixth of the time to load a
-//! checkpoint, and requests wait meanwhile. So a large pool gets its regions from a thread that has touched them. The
-//! thread of a pinned store shares its core.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Receiver};
 
 use memmap2::{Advice, MmapMut};
 
@@ -32,71 +27,27 @@ const RESERVE_BYTES: usize = 64 << 20;
 /// A region is 1/32 of what the pool already has, within these bounds, because two regions may be nearly empty.
 const REGION_BYTES: std::ops::RangeInclusive<usize> = REGION_BYTES_MIN..=HUGE_PAGE_BYTES;
 
-/// From this size on, the regions of a pool are prefaulted. At most two of them wait to be used.
-const PREFAULT_FROM_BYTES: usize = 64 << 20;
-/// Size of the smallest memory page.
-const SMALL_PAGE_BYTES: usize = 4 << 10;
-
-type Region = &'static mut [BlockBytes];
-
 /// A memory pool for the counters of one store, on huge pages if wanted and possible.
 #[must_use]
 pub fn pool(huge_pages: bool) -> Pool {
-    let mut regions = Regions { huge_pages, reserve: &mut [], had: 0 };
-    let mut prefaulted = None;
+    let mut reserve: &'static mut [BlockBytes] = &mut [];
+    let mut had = 0;
     Pool::with_indexes(move || {
-        if regions.had < PREFAULT_FROM_BYTES {
-            return regions.next();
+        if reserve.is_empty() {
+            reserve = map(huge_pages);
         }
-        let prefaulted = prefaulted.get_or_insert_with(|| prefault(Regions { reserve: &mut [], ..regions }));
-        // Without a thread it is only slower.
-        prefaulted.recv().unwrap_or_else(|_| regions.next())
-    })
-}
-
-/// Cuts reserves into regions.
-struct Regions {
-    huge_pages: bool,
-    reserve: Region,
-    /// Bytes of all regions so far.
-    had: usize,
-}
-
-impl Regions {
-    fn next(&mut self) -> Region {
-        if self.reserve.is_empty() {
-            self.reserve = map(self.huge_pages);
-        }
-        let bytes = (self.had / 32).clamp(*REGION_BYTES.start(), *REGION_BYTES.end());
-        let blocks = (bytes.next_multiple_of(REGION_BYTES_MIN) / BLOCK_BYTES).min(self.reserve.len());
-        let (region, rest) = std::mem::take(&mut self.reserve).split_at_mut(blocks);
-        self.reserve = rest;
-        self.had += size_of_val(region);
+        let bytes = (had / 32).clamp(*REGION_BYTES.start(), *REGION_BYTES.end());
+        let blocks = (bytes.next_multiple_of(REGION_BYTES_MIN) / BLOCK_BYTES).min(reserve.len());
+        let (region, rest) = std::mem::take(&mut reserve).split_at_mut(blocks);
+        reserve = rest;
+        had += size_of_val(region);
         region
-    }
-}
-
-/// Starts a thread that touches regions and hands them over, until the receiver is dropped.
-fn prefault(mut regions: Regions) -> Receiver<Region> {
-    let (sender, receiver) = mpsc::sync_channel(1);
-    let touch = move || {
-        loop {
-            let region = regions.next();
-            region.iter_mut().step_by(SMALL_PAGE_BYTES / BLOCK_BYTES).for_each(|block| block[0] = 1);
-            if sender.send(region).is_err() {
-                return;
-            }
-        }
-    };
-    if let Err(error) = std::thread::Builder::new().name("prefault".into()).spawn(touch) {
-        tracing::debug!(%error, "no thread to prefault memory for counters");
-    }
-    receiver
+    })
 }
 
 /// Maps a reserve. Uses the heap if the kernel refuses, because of a limit on addresses or strict overcommit
 /// accounting.
-fn map(huge_pages: bool) -> Region {
+fn map(huge_pages: bool) -> &'static mut [BlockBytes] {
     match MmapMut::map_anon(RESERVE_BYTES + HUGE_PAGE_BYTES) {
         Ok(map) => {
             // Fails on a kernel without huge pages.
@@ -264,15 +215,6 @@ mod tests {
         assert!(used as u64 <= 30 * KEYS / 2, "{used} bytes");
         change(Update::Add, &mut (KEYS..KEYS + KEYS / 2));
         assert!(pool.regions_bytes() <= full + full / 4, "{} bytes, {full} before", pool.regions_bytes());
-    }
-
-    #[test]
-    fn prefaulted_regions_are_whole_huge_pages_that_were_touched() {
-        let regions = prefault(Regions { huge_pages: true, reserve: &mut [], had: PREFAULT_FROM_BYTES });
-        for region in regions.iter().take(3) {
-            assert_eq!((size_of_val(region), region.as_ptr().align_offset(HUGE_PAGE_BYTES)), (HUGE_PAGE_BYTES, 0));
-            assert!(region.as_flattened().chunks(SMALL_PAGE_BYTES).all(|page| page[0] != 0));
-        }
     }
 
     #[test]
