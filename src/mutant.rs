@@ -448,6 +448,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "the second round of a TopK reads a period that began after the first",
     },
     Mutant { name: "namespaces-share-a-seed", what: "equal keys of all namespaces are sent to one shard" },
+    Mutant { name: "expired-periods-begin-again", what: "a late increment counts from 0 in a period that was deleted" },
     Mutant {
         name: "oldest-period-goes",
         what: "periods that a wrong clock has made stay, and push out the right ones",

@@ -131,7 +131,7 @@ impl Replay {
 
     fn batch(&mut self, index: Index, mut batch: Batch<'_>) -> Result<(), String> {
         self.times.extend(batch.time.map(|time| (index, time)));
-        let mut items = Vec::new();
+        let mut items: Vec<_> = self.tables.expire(batch.time).into_iter().map(LoggedChange::Emptied).collect();
         let mut position = 0;
         let text = |error: command::CommandError| error.to_string();
         while let Some(part) = batch.next_part().map_err(text)? {

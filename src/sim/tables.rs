@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::namespace::{NamespaceList, PartScope};
+use crate::types::namespace::{NamespaceList, PartScope, Periods};
 
 /// Namespace and period.
 pub(super) type TableKey = (NamespaceId, u64);
@@ -13,6 +13,10 @@ pub(super) const DEFAULT_TABLE: TableKey = (NamespaceId::DEFAULT, 0);
 
 /// So many seconds before its log entry a period may have begun by the clock of a gateway.
 const SKEW_SECONDS: u64 = 60;
+/// So many seconds after a period could last be read, an entry still counts in it.
+const LATE_SECONDS: u64 = 40;
+/// So many seconds after that moment an entry deletes it.
+const GRACE_SECONDS: u64 = 50;
 
 /// The tables of a shard.
 #[derive(Debug, Default)]
@@ -21,6 +25,7 @@ pub(super) struct ReplayTables {
     last: NamespaceId,
     cleared: BTreeMap<NamespaceId, Revision>,
     tables: BTreeSet<TableKey>,
+    periods: BTreeMap<NamespaceId, Periods>,
 }
 
 impl ReplayTables {
@@ -40,9 +45,20 @@ impl ReplayTables {
         let (Some(periods), Some(UnixSeconds(now))) = (scope.periods, time) else { return true };
         let length = u64::from(periods.seconds);
         let has_begun = scope.period * length <= now + SKEW_SECONDS;
-        // One more than are kept, because a period may end on the way.
-        let is_kept = scope.period + u64::from(periods.kept) + 1 >= now / length;
+        // At first one more than are kept, because a period may end on the way.
+        let is_kept = scope.period + u64::from(periods.kept) + u64::from(now % length < LATE_SECONDS) >= now / length;
         has_begun && is_kept
+    }
+
+    /// An entry of this time begins. Returns the periods that have to go.
+    pub(super) fn expire(&mut self, time: Option<UnixSeconds>) -> Vec<TableKey> {
+        let Some(UnixSeconds(now)) = time else { return Vec::new() };
+        let expired = self.periods.iter().filter_map(|(id, periods)| {
+            let length = u64::from(periods.seconds);
+            let period = (now / length).checked_sub(u64::from(periods.kept) + 1)?;
+            (now % length >= GRACE_SECONDS).then_some((*id, period))
+        });
+        expired.filter(|key| self.tables.remove(key)).collect()
     }
 
     /// Something is counted there. Returns the periods that have to go for it.
@@ -53,6 +69,7 @@ impl ReplayTables {
             return gone;
         }
         let Some(periods) = scope.periods else { return gone };
+        self.periods.insert(scope.namespace, periods);
         let present = time.map_or(scope.period, |UnixSeconds(now)| now / u64::from(periods.seconds));
         loop {
             let own: Vec<TableKey> = self.tables.iter().copied().filter(|(id, _)| *id == scope.namespace).collect();

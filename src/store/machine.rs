@@ -329,6 +329,7 @@ impl CountingShard {
         // is used up.
         let fits = batch.epoch == self.epoch;
         self.counters.begin_entry(index, batch.time);
+        self.tables.begin_entry(batch.time);
         let mut chunk = IncrementChunk::new(index, &batch);
         let mut position = 0;
         let mut deferred = Vec::new();

@@ -291,9 +291,12 @@ impl Replica {
     }
 
     /// Whether it needs periodic maintenance. The meta shard always does, because its leader tells other nodes which
-    /// sessions have expired.
+    /// sessions have expired. The tables of namespaces may have to go although nobody counts.
     pub(super) fn needs_maintenance(&self) -> bool {
-        self.has_peers() || self.shard == ShardId::META
+        match &self.machine {
+            StateMachine::Counters(shard) => self.has_peers() || shard.tables.iter().next().is_some(),
+            StateMachine::Meta(_) => true,
+        }
     }
 
     /// The redirect for a part that another replica has to answer. It returns the part itself.
@@ -459,15 +462,28 @@ impl Replica {
     }
 
     /// As a leader: tells the shard which namespaces exist, if it does not know yet. One such entry is under way at a time.
-    pub(super) fn propose_namespaces(&mut self, namespaces: &Namespaces, effects: &mut Effects) {
+    /// Or tells it the time if a period is expired, because no increment may come that does.
+    pub(super) fn propose_namespaces(
+        &mut self,
+        namespaces: &Namespaces,
+        time: Option<UnixSeconds>,
+        effects: &mut Effects,
+    ) {
         let StateMachine::Counters(shard) = &self.machine else { return };
-        let (term, known) = (self.group.term(), shard.tables.list.revision);
+        let term = self.group.term();
         let is_under_way = self.namespaces_proposed.0 == term && self.group.applied() < self.namespaces_proposed.1;
-        if namespaces.revision() <= known || !self.group.is_leader() || is_under_way {
+        if !self.group.is_leader() || is_under_way {
             return;
         }
-        let mut payload = self.begin_entry(Micros(0), None);
-        payload.extend(command::namespaces_part(&namespaces.list()));
+        let is_new = namespaces.revision() > shard.tables.list.revision;
+        let expires_at = time.filter(|time| shard.tables.expired(*time).next().is_some());
+        if !is_new && expires_at.is_none() {
+            return;
+        }
+        let mut payload = self.begin_entry(Micros(0), expires_at);
+        if is_new {
+            payload.extend(command::namespaces_part(&namespaces.list()));
+        }
         if let Ok(index) = self.group.propose(payload, effects) {
             self.namespaces_proposed = (term, index);
         }

@@ -5,9 +5,10 @@
 //! cleared, which a log entry tells each shard, and when its period is too old. All this depends on log entries alone.
 //!
 //! **Periods.** The gateway decides to which period an increment belongs, so that a client that counts and then reads sees
-//! its own count even if a period ends in between. An entry may name a period that was kept when the entry was written, or
-//! one more, because a period may end while the increment is on its way. If there are too many periods, the one goes that
-//! is farthest from the entry's own: so a leader whose clock is wrong for a minute cannot push out all others.
+//! its own count even if a period ends in between. So an entry may name a period that has ceased to be readable a moment
+//! ago. Such a period goes with the first entry after a grace period. Periods that are much older than an entry stay, unless
+//! there are too many: then the one goes that is farthest from the entry's own. So a leader whose clock is wrong for a minute
+//! cannot push out all periods.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +23,10 @@ use crate::types::prng::mix;
 
 /// So much earlier than its log entry a gateway's clock may show that a period has begun.
 const CLOCK_SKEW_SECONDS: u64 = 60;
+/// For so long after a period has ceased to be readable, increments that were on their way still count in it.
+const LATE_INCREMENT_SECONDS: u64 = 40;
+/// After so long its table goes. That is later, because the clock of the next leader may be a little behind.
+const PERIOD_GRACE_SECONDS: u64 = 50;
 
 /// Namespace and period.
 pub(super) type TableKey = (NamespaceId, u64);
@@ -36,6 +41,8 @@ pub(crate) struct NamespaceTables {
     dropped: Vec<DroppedCounters>,
     /// Memory of all tables, without the dropped ones.
     bytes: u64,
+    /// A time at which no table is expired. It saves the search for the other entries of that second.
+    none_expired_at: Option<UnixSeconds>,
 }
 
 /// The counters of a namespace, or of one of its periods.
@@ -62,11 +69,16 @@ pub(super) fn key_of(scope: PartScope) -> TableKey {
     (scope.namespace, scope.period)
 }
 
+/// For how long a period has not been readable at this time. `None` if it is readable, or has not begun.
+fn unreadable_seconds(periods: Periods, period: u64, time: UnixSeconds) -> Option<u64> {
+    time.0.checked_sub(periods.start(period.saturating_add(u64::from(periods.kept) + 1)).0)
+}
+
 impl NamespaceTables {
     /// No tables. `setup` is that of the default namespace.
     pub(super) fn new(setup: CountersConfig) -> NamespaceTables {
         let list = NamespaceList::default();
-        NamespaceTables { setup, list, tables: BTreeMap::new(), dropped: Vec::new(), bytes: 0 }
+        NamespaceTables { setup, list, tables: BTreeMap::new(), dropped: Vec::new(), bytes: 0, none_expired_at: None }
     }
 
     /// Tables of a checkpoint, until [`NamespaceTables::end_replay`].
@@ -76,7 +88,7 @@ impl NamespaceTables {
         tables: Vec<(TableKey, NamespaceTable)>,
     ) -> NamespaceTables {
         let bytes = tables.iter().map(|(_, table)| table.bytes).sum();
-        NamespaceTables { setup, list, tables: tables.into_iter().collect(), dropped: Vec::new(), bytes }
+        NamespaceTables { list, tables: tables.into_iter().collect(), bytes, ..NamespaceTables::new(setup) }
     }
 
     /// All entries that a checkpoint spans have been replayed.
@@ -96,8 +108,29 @@ impl NamespaceTables {
         }
         let (periods, time) = (scope.periods?, time?);
         let newest = periods.number(UnixSeconds(time.0.saturating_add(CLOCK_SKEW_SECONDS)));
-        let oldest = periods.number(time).saturating_sub(u64::from(periods.kept) + 1);
-        (!(oldest..=newest).contains(&scope.period)).then_some(ErrorCode::NoPeriod)
+        let late = if mutant!("expired-periods-begin-again") { u64::MAX } else { LATE_INCREMENT_SECONDS };
+        let is_over = unreadable_seconds(periods, scope.period, time)
+            .is_some_and(|over| over >= late.min(periods.seconds.into()));
+        (is_over || scope.period > newest).then_some(ErrorCode::NoPeriod)
+    }
+
+    /// The periods whose grace period is over at this time.
+    pub(super) fn expired(&self, time: UnixSeconds) -> impl Iterator<Item = TableKey> {
+        let is_expired = move |periods: Periods, period| {
+            let over = unreadable_seconds(periods, period, time);
+            over.is_some_and(|over| (PERIOD_GRACE_SECONDS..periods.seconds.into()).contains(&over))
+        };
+        self.iter()
+            .filter(move |(key, table)| table.periods.is_some_and(|periods| is_expired(periods, key.1)))
+            .map(|(key, _)| key)
+    }
+
+    /// An entry of this time begins: removes the periods that are expired.
+    pub(super) fn begin_entry(&mut self, time: Option<UnixSeconds>) {
+        if let Some(time) = time.filter(|time| self.none_expired_at != Some(*time)) {
+            self.expired(time).collect::<Vec<_>>().into_iter().for_each(|key| self.remove(key));
+            self.none_expired_at = Some(time);
+        }
     }
 
     /// Returns the table that an entry increments, and creates it if it does not exist.
@@ -109,8 +142,14 @@ impl NamespaceTables {
             let table = NamespaceTable::new(counters, scope.periods, index, None);
             self.bytes += table.bytes;
             self.tables.insert(key, table);
+            self.none_expired_at = None;
             if let Some(periods) = scope.periods {
-                self.expire(scope.namespace, periods, time.map_or(scope.period, |time| periods.number(time)), key);
+                self.limit_periods(
+                    scope.namespace,
+                    periods,
+                    time.map_or(scope.period, |time| periods.number(time)),
+                    key,
+                );
             }
         }
         let table = self.tables.get_mut(&key).expect("it was there, or has just been made");
@@ -128,7 +167,7 @@ impl NamespaceTables {
     }
 
     /// Removes the periods that are farthest from the present one, if there are too many. The new one stays.
-    fn expire(&mut self, namespace: NamespaceId, periods: Periods, present: u64, new: TableKey) {
+    fn limit_periods(&mut self, namespace: NamespaceId, periods: Periods, present: u64, new: TableKey) {
         let all = (namespace, 0)..=(namespace, u64::MAX);
         let kept = periods.kept as usize + 2;
         let present = if mutant!("oldest-period-goes") { u64::MAX } else { present };
@@ -276,14 +315,35 @@ mod tests {
     fn increments_for_other_times_are_refused() {
         let tables = tables();
         let refusal = |period, time| tables.refusal(scope(1, Some(period)), time);
-        for period in [100, 99, 98, 97] {
+        for period in [100, 99, 98] {
             assert_eq!(refusal(period, noon(100)), None);
         }
-        assert_eq!(refusal(96, noon(100)), Some(ErrorCode::NoPeriod));
+        assert_eq!(refusal(97, noon(100)), Some(ErrorCode::NoPeriod));
         assert_eq!(refusal(101, noon(100)), Some(ErrorCode::NoPeriod));
         let midnight = 101 * 86_400;
         assert_eq!(refusal(101, Some(UnixSeconds(midnight - CLOCK_SKEW_SECONDS))), None, "clocks differ a little");
         assert_eq!(tables.refusal(scope(1, None), None), None);
+    }
+
+    #[test]
+    fn a_period_that_cannot_be_read_goes_after_the_grace_period() {
+        let mut tables = tables();
+        (97..100).for_each(|day| count(&mut tables, scope(1, Some(day)), noon(day)));
+        let after_midnight = |seconds| Some(UnixSeconds(100 * 86_400 + seconds));
+        assert_eq!(tables.refusal(scope(1, Some(97)), after_midnight(LATE_INCREMENT_SECONDS - 1)), None);
+        tables.begin_entry(after_midnight(PERIOD_GRACE_SECONDS - 1));
+        tables.begin_entry(noon(475));
+        assert_eq!(periods(&tables), [97, 98, 99], "also with a clock that is wrong by a year");
+        tables.begin_entry(after_midnight(PERIOD_GRACE_SECONDS));
+        assert_eq!(periods(&tables), [98, 99]);
+        // Otherwise its counts would begin at 0 again, and a limit would be exceeded.
+        let behind = after_midnight(LATE_INCREMENT_SECONDS);
+        assert_eq!(tables.refusal(scope(1, Some(97)), behind), Some(ErrorCode::NoPeriod));
+    }
+
+    #[test]
+    fn an_expired_period_that_begins_again_is_noticed() {
+        mutant::assert_caught("expired-periods-begin-again", a_period_that_cannot_be_read_goes_after_the_grace_period);
     }
 
     fn what_was_dropped_stays_away() {

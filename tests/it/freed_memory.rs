@@ -26,6 +26,8 @@ const BATCH: u64 = 10_000;
 const KEYS_PER_SECOND: u64 = 300_000;
 /// So many keys are counted in each later period. Then every shard has some.
 const FEW_KEYS: u64 = 100;
+/// So long after its end a period that is not kept is deleted.
+const GRACE: Duration = Duration::from_secs(50);
 /// The length of the TopK that is checked.
 const TOP: usize = 1_000;
 
@@ -160,7 +162,7 @@ fn print_noticed(slowest: Duration, meanwhile: &Noticed, before: &Noticed) {
     println!("  the longest silence for other clients was {now} ms, and {before} ms before");
 }
 
-/// A shard keeps one period more than can be read. So the keys go when the period after theirs ends.
+/// The keys go 50 seconds after the end of their period, or at the end of the next one if that is sooner.
 #[test]
 fn a_large_period_ends_under_load_and_its_keys_go() {
     let keys = variable("DKC_PERIOD_KEYS", KEYS_DEFAULT);
@@ -183,11 +185,13 @@ fn a_large_period_ends_under_load_and_its_keys_go() {
     while usage(cluster).keys > 2 * FEW_KEYS {
         let limit = TEST_TIMEOUT + Duration::from_secs(2 * seconds);
         assert!(first_end.elapsed().unwrap_or_default() < limit, "the keys of the period stay");
-        let (from, mut slowest) = (next_end() - window() / 4, Duration::ZERO);
+        let expiry = Some(first_end + GRACE).filter(|expiry| *expiry > SystemTime::now());
+        let next = expiry.map_or_else(next_end, |expiry| expiry.min(next_end()));
+        let (from, mut slowest) = (next - window() / 4, Duration::ZERO);
         count_until(client, from - window());
         let before = others.watch(|| _ = count_until(client, from));
         let meanwhile = others.watch(|| slowest = count_until(client, from + window()));
-        println!("a period ends, and {} keys are left in memory", usage(cluster).keys);
+        println!("a period ends or is deleted, and {} keys are left in memory", usage(cluster).keys);
         print_noticed(slowest, &meanwhile, &before);
     }
     let freed = first_end.elapsed().unwrap_or_default();

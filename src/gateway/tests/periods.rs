@@ -5,6 +5,7 @@ use crate::gateway::tests::*;
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
 use crate::store::input::Input;
+use crate::types::limits::MAINTENANCE_MICROS;
 
 /// The beginning of a minute.
 const START: u64 = 1_700_000_040;
@@ -253,4 +254,18 @@ fn a_large_period_is_freed_in_the_background() {
         }
         assert!(bytes(&host) < full / 10);
     }
+}
+
+#[test]
+fn a_period_goes_within_a_minute_even_if_nobody_counts() {
+    let mut node = Node::new();
+    node.increment(PRESENT, &keys(9), None);
+    let mut keys_at = |seconds| {
+        node.set_clocks(seconds, seconds);
+        node.host.now = node.host.now.plus(2 * MAINTENANCE_MICROS);
+        node.host.step(Input::Tick);
+        while node.host.turn().had_work {}
+        node.host.store.status().shards.iter().map(|shard| shard.keys).sum::<u64>()
+    };
+    assert_eq!([keys_at(START + 115), keys_at(START + 120), keys_at(START + 170)], [9, 9, 0]);
 }
