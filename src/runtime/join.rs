@@ -138,10 +138,13 @@ pub(super) fn await_admission(
 ) -> Result<Option<ClusterState>, ServeError> {
     let Some(record) = node.join.clone() else { return Ok(None) };
     let question = Question { cluster: node.cluster, invitation: record.invitation(), description };
+    // It may have the address of a lost node. Its own port is bound already, but nobody answers there yet.
+    let others = record.contacts.iter().filter(|contact| !is_same_address(contact, &description.clients));
+    let contacts: Vec<String> = others.cloned().collect();
     let (mut pause, mut logged) = (ASK_AGAIN_MICROS_MIN, String::new());
     loop {
         let mut problems = Vec::new();
-        for contact in &record.contacts {
+        for contact in &contacts {
             match question.ask(contact) {
                 Ok((number, state)) => {
                     if let Err(error) = nodes_file::write(data_dir, &state) {
@@ -216,9 +219,12 @@ impl Question<'_> {
                 return Err(Failure::NoAnswer("it did not answer in time".into()));
             }
             stream.set_read_timeout(Some(Duration::from_micros(left)))?;
-            match stream.read(decoder.space(READ_BYTES))? {
-                0 => return Err(Failure::NoAnswer("it has closed the connection".into())),
-                count => decoder.filled(count),
+            match stream.read(decoder.space(READ_BYTES)) {
+                Ok(0) => return Err(Failure::NoAnswer("it has closed the connection".into())),
+                Ok(count) => decoder.filled(count),
+                // A signal, or the timeout.
+                Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -251,6 +257,17 @@ impl Question<'_> {
             _ => None,
         }
     }
+}
+
+/// Whether two HOST:PORT name the same server.
+fn is_same_address(one: &str, other: &str) -> bool {
+    let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+    let resolve = |address: &str| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>();
+    let has_same_host = || {
+        let others = resolve(other);
+        resolve(one).iter().any(|address| others.contains(address))
+    };
+    one == other || (port(one) == port(other) && has_same_host())
 }
 
 /// Connects to the first address of a server that accepts.
@@ -372,6 +389,27 @@ mod tests {
         std::fs::remove_file(file).expect("removed");
         assert_eq!(open(folder, "db5:7400").expect("opened"), (node.clone(), false));
         assert!(!node.awaits_admission());
+    }
+
+    #[test]
+    fn a_node_with_the_address_of_a_lost_one_does_not_ask_itself() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let (folder, file) = (folder.path(), folder.path().join("db4.toml"));
+        let own = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+        let address = own.local_addr().expect("bound");
+        invite(&file, vec![address.to_string(), format!("localhost:{}", address.port()), serve(Ok(()))]);
+        let (mut node, _) = open(folder, "db4:7400").expect("formatted");
+        let description = NodeDescription {
+            node: node.node,
+            incarnation: node.incarnation,
+            stores: 2,
+            clients: address.to_string(),
+            ..NodeDescription::default()
+        };
+        let ((_signals, events), manager) = (mpsc::channel(), ServiceManager::from_process());
+        await_admission(&mut node, &folder.join("data"), &description, &events, &manager).expect("admitted");
+        own.set_nonblocking(true).expect("a socket");
+        assert_eq!(own.accept().expect_err("nobody has connected").kind(), io::ErrorKind::WouldBlock);
     }
 
     #[test]

@@ -143,7 +143,10 @@ fn receive(stream: &mut TcpStream, deadline: Instant) -> Result<HttpRequest, Opt
     let (mut bytes, mut piece) = (Vec::new(), [0; 1_024]);
     loop {
         stream.set_read_timeout(Some(left(deadline).ok_or(None)?)).map_err(|_| None)?;
-        let count = stream.read(&mut piece).ok().filter(|count| *count > 0).ok_or(None)?;
+        let count = match stream.read(&mut piece) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+            read => read.ok().filter(|count| *count > 0).ok_or(None)?,
+        };
         bytes.extend_from_slice(&piece[..count]);
         if let Some(request) = parse(&bytes).map_err(Some)? {
             return Ok(request);
