@@ -25,7 +25,7 @@ mod layout;
 mod problems;
 mod repair;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::ClusterMap;
 use super::state::ClusterState;
@@ -36,8 +36,7 @@ use crate::types::limits::DEAD_AFTER_MICROS_MIN;
 use crate::types::location::StoreLocation;
 use layout::Layout;
 
-/// A node gets replicas and leaders only if it was heard so recently, and is not dead. It reports more often. A new
-/// controller waits longer for reports before it plans, so what it has never heard gets nothing.
+/// A node gets replicas and leaders only if it was heard so recently, and is not dead. It reports more often.
 pub(crate) const NODE_SILENT_MICROS_MAX: u64 = 8_000_000;
 /// A replica that was silent for longer does not answer at the moment. Leaders send heartbeats much more often.
 pub(crate) const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
@@ -70,6 +69,8 @@ pub struct Observed {
     /// How long ago each node was last heard, microseconds; 0 for the controller's own. A node that is missing here was
     /// never heard.
     pub silent_micros: BTreeMap<NodeId, u64>,
+    /// The nodes that have not reported to this controller. They may have been silent for much longer than it knows.
+    pub unheard: BTreeSet<NodeId>,
 }
 
 /// What should be done now.

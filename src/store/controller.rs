@@ -45,9 +45,9 @@ pub const CONTROLLER_POLL_MICROS: u64 = 2_000_000;
 const RUNS_PER_POLL: u64 = 4;
 /// A report counts for so many intervals. A shard of which there is no younger one has no leader.
 const REPORT_POLLS_MAX: u64 = 5;
-/// A new controller waits for reports of all stores before it plans, for so many intervals at most.
-const FIRST_PLAN_POLLS_MAX: u64 = 5;
-const _: () = assert!(NODE_SILENT_MICROS_MAX < FIRST_PLAN_POLLS_MAX * CONTROLLER_POLL_MICROS);
+/// A new controller waits for reports of all stores before it plans, for so many intervals at most. Nodes that it has not
+/// heard by then get no replicas and no leaders.
+const FIRST_PLAN_POLLS_MAX: u64 = 1;
 /// If the controller did nothing for so many intervals, its process stood still, and it counts the silence of nodes anew.
 const STOOD_STILL_POLLS: u64 = 2;
 /// A node that was heard within so many intervals cannot be replaced, unless it counts as dead already.
@@ -108,6 +108,8 @@ pub(super) struct Controller {
     planned_at: Micros,
     /// The last entry that it has proposed.
     proposed: Index,
+    /// The revision of the cluster state when it last sent placements.
+    sent: Revision,
     /// The last report of each store, and when it came.
     reports: BTreeMap<StoreLocation, (Micros, Arc<LoadReport>)>,
     /// The last report of each shard, when it came, and from where. Until a new leader reports, that of the one before
@@ -171,6 +173,7 @@ impl Controller {
         for (_, node) in state.nodes() {
             let node = node.description.node;
             observed.silent_micros.insert(node, self.silent_micros(now, node));
+            observed.unheard.extend(self.heard(node).is_none().then_some(node));
         }
         for (&shard, (heard, leader, load)) in &self.shards {
             if since(now, *heard) > REPORT_POLLS_MAX * self.poll_micros {
@@ -268,9 +271,12 @@ impl Controller {
         })
     }
 
-    /// Whether it knows enough to plan: all stores have reported, or it has waited for long.
+    /// Whether it knows enough to plan: all stores have reported or are known to be silent, or it has waited long enough.
     fn may_plan(&self, now: Micros, state: &ClusterState) -> bool {
-        let has_all = || state.stores().iter().all(|store| self.reports.contains_key(store));
+        let is_known = |store: &StoreLocation| {
+            self.reports.contains_key(store) || self.silent_micros(now, store.node) > ANSWER_MICROS_MAX
+        };
+        let has_all = || state.stores().iter().all(is_known);
         since(now, self.since) > FIRST_PLAN_POLLS_MAX * self.poll_micros || has_all()
     }
 }
@@ -400,7 +406,10 @@ impl Store {
     pub(super) fn controller_deadline(&self) -> Option<Micros> {
         let poll_micros = self.config.controller_poll_micros;
         if self.leads_meta() {
-            return Some(self.controller.ran_at.plus(poll_micros / RUNS_PER_POLL));
+            // New placements are sent at once, and a change by an operator is planned at once.
+            let state = self.replicas[0].machine.cluster().filter(|state| !state.is_empty());
+            let has_changed = state.is_some_and(|state| state.revision() != self.controller.sent);
+            return Some(self.controller.ran_at.plus(if has_changed { 0 } else { poll_micros / RUNS_PER_POLL }));
         }
         let asks = self.here.store == StoreId(0) && !self.cluster.nodes.is_empty();
         let ClusterView { polled_at, asked_at, .. } = self.cluster;
@@ -549,6 +558,7 @@ impl Store {
     fn send_placements(&mut self, position: usize) {
         let state = self.replicas[position].machine.cluster().expect("the meta shard has a cluster state");
         let observed = self.controller.observed(self.now, state);
+        self.controller.sent = state.revision();
         let mut open = Vec::new();
         for (shard, placement) in state.placements() {
             let Some((leader, load)) = observed.shards.get(&shard) else { continue };
@@ -601,7 +611,8 @@ impl Store {
                 let mut imagined = state.clone();
                 let mut problems = imagine(&mut imagined, without, with);
                 let mut observed = self.controller.observed(self.now, state);
-                // Imagined nodes answer.
+                // Nodes that a new controller has not heard yet may answer in a moment. Imagined nodes answer.
+                observed.unheard.clear();
                 for (_, node) in imagined.nodes() {
                     observed.silent_micros.entry(node.description.node).or_insert(0);
                 }

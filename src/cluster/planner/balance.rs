@@ -120,10 +120,11 @@ impl Layout {
     }
 
     /// Balances leaders over nodes, by the number of their stores. If two nodes have no shard in common, a third one
-    /// takes a leader of one and gives another one to the other.
+    /// takes a leader of one and gives another one to the other. The meta shard's leader stays: it is the controller, and
+    /// a new one first has to collect reports.
     pub(super) fn balance_leaders(&mut self) {
         let mut followers = vec![Vec::new(); self.nodes.len()];
-        for (at, shard) in self.shards.iter().enumerate().filter(|(_, shard)| shard.is_settled) {
+        for (at, shard) in self.shards.iter().enumerate().skip(1).filter(|(_, shard)| shard.is_settled) {
             for replica in shard.replicas.iter().skip(1).filter(|replica| self.may_lead(replica)) {
                 followers[self.stores[replica.store].node].push(at);
             }

@@ -219,7 +219,8 @@ impl Layout {
             let silent_micros = observed.silent_micros.get(&described.node).copied().unwrap_or(u64::MAX);
             let is_drained = record.drain_micros > 0;
             // A node must not be chosen again as soon as it was given up, so it has to be silent for less time than that.
-            let is_heard = silent_micros <= NODE_SILENT_MICROS_MAX.min(self.dead_after_micros / 2);
+            let is_heard = silent_micros <= NODE_SILENT_MICROS_MAX.min(self.dead_after_micros / 2)
+                && !observed.unheard.contains(&described.node);
             self.nodes.push(NodeEntry {
                 id: described.node,
                 number,

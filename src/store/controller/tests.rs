@@ -54,6 +54,27 @@ fn a_new_controller_learns_how_long_nodes_have_been_silent() {
 }
 
 #[test]
+fn a_new_controller_does_not_wait_for_a_dead_node() {
+    for (silent, waits) in [(500, false), (0, true)] {
+        let (state, mut controller) = begin(report([0, 0, 0, silent]));
+        controller.reports.extend([2, 3].map(|node| (at(node), (NOW, Arc::default()))));
+        assert_eq!(controller.may_plan(NOW, &state), !waits);
+        assert!(controller.may_plan(NOW.plus(CONTROLLER_POLL_MICROS + 1), &state));
+    }
+}
+
+#[test]
+fn a_node_that_a_new_controller_has_not_heard_gets_no_replica() {
+    let mut report = report([0, 0, 700, 0]);
+    (report.shards[0].is_stable, _) = (true, report.shards[0].members.pop());
+    let (state, mut controller) = begin(report);
+    let placements = |controller: &Controller| plan(&state, &map(3), &controller.observed(NOW, &state)).placements;
+    assert_eq!(placements(&controller), []);
+    controller.reports.insert(at(4), (NOW, Arc::default()));
+    assert_eq!(placements(&controller), [(ShardId(1), vec![at(1), at(2), at(4)])]);
+}
+
+#[test]
 fn a_shard_has_a_leader_until_its_report_is_old() {
     let (state, mut controller) = begin(report([0; 4]));
     // Node 1 has transferred the leadership, and its successor has not reported yet.
