@@ -32,6 +32,8 @@ struct Moving {
     /// The first look at them, and how many bytes there were.
     since: Duration,
     total: u64,
+    /// The first look after some had arrived, and the bytes that were left.
+    first_arrival: Option<(Duration, u64)>,
     /// The last look.
     at: Duration,
     left: u64,
@@ -42,13 +44,14 @@ impl Progress {
     pub(crate) fn note(&mut self, at: Duration, status: &ClusterStatus) {
         for node in &status.nodes {
             let left = node.pending_bytes;
-            let begun = Moving { since: at, total: left, at, left };
+            let begun = Moving { since: at, total: left, first_arrival: None, at, left };
             let moving = self.nodes.entry(node.number).or_insert(begun);
             // More replicas than before: measured anew. Under load the same replicas grow a little.
             *moving = if left.saturating_sub(moving.left) > moving.left / GROWTH_DIVISOR {
                 begun
             } else {
-                Moving { at, left, ..*moving }
+                let first_arrival = moving.first_arrival.or(has_moved(moving.total, left).then_some((at, left)));
+                Moving { first_arrival, at, left, ..*moving }
             };
         }
     }
@@ -66,15 +69,22 @@ impl Progress {
         if node.pending_replicas == 0 {
             return None;
         }
-        let has_moved = |moving: &&Moving| moving.left < moving.total - moving.total / PROGRESS_DIVISOR;
-        let Some(moving) = self.nodes.get(&node.number).filter(has_moved) else {
+        let Some(moving) = self.nodes.get(&node.number).filter(|moving| has_moved(moving.total, moving.left)) else {
             return Some(format!("{left} left"));
         };
-        let elapsed = moving.at.saturating_sub(moving.since).as_micros();
-        let micros = elapsed * u128::from(moving.left) / u128::from(moving.total - moving.left);
+        // The first replicas wait for their checkpoints. Those of later ones are written meanwhile.
+        let steady = moving.first_arrival.filter(|(_, then)| has_moved(*then, moving.left));
+        let (since, then) = steady.unwrap_or((moving.since, moving.total));
+        let micros =
+            moving.at.saturating_sub(since).as_micros() * u128::from(moving.left) / u128::from(then - moving.left);
         let micros = u64::try_from(micros).unwrap_or(u64::MAX);
         Some(format!("{left} of {} left, {}", HumanBytes(moving.total), short_time(micros)))
     }
+}
+
+/// Whether so much less is left than before that a rate can be estimated.
+fn has_moved(before: u64, left: u64) -> bool {
+    left < before - before / PROGRESS_DIVISOR
 }
 
 /// A time in the largest unit of which there are at least two, rounded up.
@@ -409,6 +419,7 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
         assert_eq!(look(&mut progress, 22, 79).as_deref(), Some("7.90 GiB left"), "too little for an estimate");
         assert_eq!(look(&mut progress, 24, 81).as_deref(), Some("8.10 GiB left"), "the same replicas have grown");
         assert_eq!(look(&mut progress, 30, 40).as_deref(), Some("4.00 GiB of 8.00 GiB left, 10 s"));
+        assert_eq!(look(&mut progress, 32, 20).as_deref(), Some("2.00 GiB of 8.00 GiB left, 2 s"), "without the start");
         assert_eq!(look(&mut progress, 40, 0), None);
     }
 
