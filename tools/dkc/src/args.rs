@@ -144,7 +144,8 @@ pub enum Command {
         #[arg(value_name = "K", conflicts_with = "k", value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64))]
         count: Option<u32>,
         /// The keys that rose most in the last minutes, hours or days instead, such as 5m, 2h or 7d (at most 30d), and by how
-        /// much at least, from the lowest count that each had since. The last column says by how much more it may have been
+        /// much at least, from the lowest count that each had since. The last column says by how much more it may have been.
+        /// The window begins at a full minute, hour or day, so it can be a little longer
         #[arg(long, value_name = "TIME", value_parser = nodes::parse_window, conflicts_with = "local")]
         last: Option<Duration>,
         /// Local read: any replicas answer, even if they are cut off from the others. Counts may be out of date; their

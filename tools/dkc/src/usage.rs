@@ -20,11 +20,24 @@ const OTHER_DATABASES: [(&[&str], &str); 4] = [
     (&["keys", "scan", "ls", "dump"], "to see the highest counts: `dkc top`; to see all: `dkc list`"),
 ];
 
+/// The same for what follows `dkc node` and `dkc cluster`.
+const OTHER_NODE_COMMANDS: [(&[&str], &str); 3] = [
+    (
+        &["add", "join", "invite"],
+        "to add a node: `dkc-server invite` on an old one, then `dkc-server join` on the new one",
+    ),
+    (&["remove", "rm", "del", "delete", "leave"], "to remove a node: `dkc node decommission NODE`"),
+    (
+        &["replace"],
+        "to replace a lost node: `dkc-server invite --replaces NODE`, then `dkc-server join` on the new one",
+    ),
+];
+
 /// Adds advice about unknown commands. This is enough for the prompt, where no other flags and no environment variables
 /// apply.
 pub(crate) fn explain_line(error: Error) -> Error {
     if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
-        && let Some(advice) = advice(word)
+        && let Some(advice) = advice(&error, word)
     {
         let text = format!("there is no command `{word}`: {advice}");
         return Args::command().error(ErrorKind::InvalidSubcommand, text);
@@ -48,9 +61,17 @@ pub(crate) fn explain(error: Error, arguments: &[OsString]) -> Error {
 }
 
 /// Advice for a command that other databases have.
-fn advice(word: &str) -> Option<&'static str> {
+fn advice(error: &Error, word: &str) -> Option<&'static str> {
+    // Only the usage tells whose subcommand is unknown.
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    let parent = usage.split_whitespace().find(|word| Args::command().find_subcommand(word).is_some());
+    let known: &[_] = match parent {
+        None => &OTHER_DATABASES,
+        Some("node" | "cluster") => &OTHER_NODE_COMMANDS,
+        Some(_) => &[],
+    };
     let word = word.to_ascii_lowercase();
-    OTHER_DATABASES.iter().find(|(words, _)| words.contains(&word.as_str())).map(|(_, advice)| *advice)
+    known.iter().find(|(words, _)| words.contains(&word.as_str())).map(|(_, advice)| *advice)
 }
 
 /// The environment variable that an invalid value came from, if the flag was not given.
@@ -74,4 +95,20 @@ fn usage(arguments: &[OsString]) -> clap::builder::StyledStr {
         }
     }
     command.render_usage()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::usage::*;
+
+    #[test]
+    fn advice_fits_the_command_before_the_unknown_word() {
+        let said = |line: &str| explain_line(Args::try_parse_from(line.split(' ')).expect_err("unknown")).to_string();
+        assert!(said("dkc remove 3").contains("`dkc delete KEY...`"));
+        assert!(said("dkc node remove 3").contains("`dkc node decommission NODE`"));
+        assert!(said("dkc cluster add db4").contains("`dkc-server invite`"));
+        assert!(!said("dkc namespace add views").contains("dkc incr"));
+    }
 }

@@ -72,7 +72,8 @@ pub enum NamespaceCommand {
         /// Lowest count of a key: what would go below it is refused, unless an increment has a --min of its own
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         min: Option<i64>,
-        /// Highest count of a key. With --every, this is a rate limit: `dkc incr` fails with exit code 4 when it is reached
+        /// Highest count of a key. With --every, this is a rate limit: `dkc incr` fails with exit code 4 when it is reached.
+        /// An increment with a --max of its own has that one instead
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
     },
