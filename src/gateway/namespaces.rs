@@ -135,8 +135,7 @@ impl Gateway {
         let may_be_retry = matches!(request, Request::Increment(increment) if increment.stamp.is_some());
         let (scope, bounds) = self.part_scope(request.scope(), may_be_retry).map_err(|code| (code, code.advice()))?;
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
-            let text =
-                "the counts of this namespace begin anew after each period, so it has no windows; read its periods";
+            let text = "the counts of this namespace begin anew after each period, so it has no windows; read a period, such as with `top --at 1d`";
             return Err((ErrorCode::Unsupported, text));
         }
         Ok((scope, bounds))

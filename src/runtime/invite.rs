@@ -28,9 +28,13 @@ const OWNER_MODE: u32 = 0o700;
 pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
     let node = open(&wanted.data_dir)?;
     let Some(own) = node.member() else {
-        let what = "other nodes cannot connect to this one. Restart it with --peer-listen HOST:PORT, from then on always (and with \
-                    --insecure, if the network is trusted: there is no TLS yet); then invite";
-        return Err(NodeError::Impossible(what.into()).into());
+        let what = format!(
+            "other nodes cannot connect to the single server in {}. If you meant another node, set --data-dir. Otherwise \
+             restart it with --peer-listen HOST:PORT, from then on always (and with --insecure, if the network is trusted: \
+             there is no TLS yet); then invite",
+            wanted.data_dir.display()
+        );
+        return Err(NodeError::Impossible(what).into());
     };
     let state = nodes_file::read(&wanted.data_dir);
     let replaces = match &wanted.replaces {

@@ -51,7 +51,7 @@ pub(super) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<(Node,
     let peers = peers.ok_or_else(|| {
         let at = &wanted.at;
         NodeError::Impossible(format!(
-            "{at} is not a valid HOST:PORT, or has no port {PEER_PORTS_ABOVE} above it; set --peers"
+            "--at {at} must be a HOST:PORT, such as db4:7400. If there is no port {PEER_PORTS_ABOVE} above it, set --peers, too"
         ))
     })?;
     match Node::open(&config.data_dir, config.shape) {
@@ -94,8 +94,10 @@ fn format(config: &Config, wanted: &JoinSettings, peers: String) -> Result<Node,
 fn update(node: &Node, data_dir: &Path, wanted: &JoinSettings, peers: String) -> Result<Node, NodeError> {
     let (Some(own), Some(record)) = (&node.own, &node.join) else {
         let directory = data_dir.display();
-        let what =
-            format!("{directory} belongs to a node that did not join with an invitation; start it without `join`");
+        let what = format!(
+            "{directory} belongs to a node that did not join with an invitation. For a new node, choose an empty \
+             --data-dir; to start the old one, leave out `join`"
+        );
         return Err(NodeError::Impossible(what));
     };
     let own = ClusterMember { clients: wanted.at.clone(), peers, ..own.clone() };

@@ -67,7 +67,7 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     };
     let peers = peers.map_err(|clients| {
         impossible(format!(
-            "{clients} is not a valid HOST:PORT, or has no port {PEER_PORTS_ABOVE} above it; set --peers"
+            "{clients} must be a HOST:PORT, such as db1:7400. If there is no port {PEER_PORTS_ABOVE} above it, set --peers, too"
         ))
     })?;
     if peers.len() != wanted.nodes.len() {
@@ -244,7 +244,7 @@ fn free_ports(ip: IpAddr, count: usize, stores: u16) -> io::Result<Vec<u16>> {
 }
 
 fn greeting(cluster: &ClusterFile, nodes: &Nodes) -> String {
-    let mut text = format!("a cluster of {} nodes in {}\n", nodes.pids.len(), nodes.folder.display());
+    let mut text = format!("a cluster of {} nodes in {}\n", cluster.nodes.len(), nodes.folder.display());
     let mut endpoints: Vec<SocketAddr> = Vec::new();
     for (&number, pid) in &nodes.pids {
         let clients = &cluster.nodes[number - 1].clients;
@@ -306,7 +306,7 @@ impl Nodes {
             let directory = node_folder(&self.folder, number);
             let directory = directory.display();
             print_to_stdout(&format!(
-                "node {number} is not started: {directory} is gone, and the node's votes with it\n"
+                "node {number} is not started: {directory} is gone. To replace the node, use `dkc-server invite --replaces {number}`\n"
             ));
         }
         is_lost

@@ -37,7 +37,8 @@ impl Ports {
             (None, Some(member)) => named_address(&member.clients, "--listen", node, config)?,
             (None, None) => SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)),
         };
-        let clients = net::bind("--listen", listen, stores, LISTEN_WAIT_MICROS_MAX)?;
+        let setting = if config.join.is_some() && config.listen.is_none() { "--at" } else { "--listen" };
+        let clients = net::bind(setting, listen, stores, LISTEN_WAIT_MICROS_MAX)?;
         let peer_listen = match (config.peer_listen, own) {
             (None, Some(member)) => Some(named_address(&member.peers, "--peer-listen", node, config)?),
             (listen, _) => listen,

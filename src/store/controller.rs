@@ -645,8 +645,8 @@ impl Store {
                 }
                 let seconds = heard_max.div_ceil(1_000_000);
                 Some(PartAnswer::ChangeRefused(format!(
-                    "node {replaced} has answered in the last {seconds} seconds; stop it first, or invite a node without \
-                     --replaces"
+                    "node {replaced} has answered in the last {seconds} seconds; if it still runs, stop it. Then \
+                     wait for {seconds} seconds, and run this command again"
                 )))
             }
             PartBody::ChangeCluster(ClusterChange::Decommission(number)) => {
