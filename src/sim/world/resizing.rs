@@ -62,8 +62,7 @@ impl World {
     fn await_ends(&mut self) -> Result<(), String> {
         for _ in 0..ANSWER_EVENTS_MAX {
             let state = self.cluster_state().cloned().unwrap_or_default();
-            // A new node knows the cluster from its admission, which is not simulated.
-            let has_ended = |node: &SimNode| node.is_removed || node.saved_nodes.is_empty();
+            let has_ended = |node: &SimNode| node.is_removed || !self.can_ask(node);
             let mut removed = state.nodes().filter(|(_, record)| record.state == NodeState::Removed);
             if removed
                 .all(|(_, record)| self.nodes.iter().any(|node| node.id == record.description.node && has_ended(node)))
@@ -73,6 +72,15 @@ impl World {
             self.event()?;
         }
         Err("a node does not notice that it was removed".into())
+    }
+
+    /// Whether a node knows the present address of one that stays. All may have moved or left while it was away. And a new
+    /// node knows the cluster from its admission, which is not simulated.
+    fn can_ask(&self, node: &SimNode) -> bool {
+        (0..self.nodes.len()).filter(|other| !self.was_removed(*other)).any(|other| {
+            let known = node.saved_nodes.find(self.nodes[other].id);
+            known.is_some_and(|(_, record)| record.description.peers == self.description(other).peers)
+        })
     }
 
     /// A node is lost with its disks. Its replicas must be rebuilt elsewhere, if there are enough nodes. Then it is
