@@ -51,7 +51,9 @@ impl World {
     /// Before its admission it stays: the request to join is repeated with the first address, unlike that of a real node.
     pub(super) fn move_sometimes(&mut self, node: usize) {
         let is_member = self.nodes[node].saved_nodes.find(self.nodes[node].id).is_some();
-        let may_move = !self.is_healed && self.lost.is_none() && !self.has_old_disks(node);
+        // Nobody else can find it at first.
+        let can_tell = self.nodes.len() == 1 || self.can_ask(&self.nodes[node]);
+        let may_move = can_tell && !self.is_healed && self.lost.is_none() && !self.has_old_disks(node);
         if may_move && is_member && self.prng.chance(3, 4) && self.are_addresses_known() {
             self.nodes[node].moves += 1;
             self.report.nodes_moved += 1;

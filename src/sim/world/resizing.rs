@@ -74,13 +74,15 @@ impl World {
         Err("a node does not notice that it was removed".into())
     }
 
-    /// Whether a node knows the present address of one that stays. All may have moved or left while it was away. And a new
+    /// Whether a node knows the present address of another one that stays. All may have moved or left while it was away. And a new
     /// node knows the cluster from its admission, which is not simulated.
-    fn can_ask(&self, node: &SimNode) -> bool {
-        (0..self.nodes.len()).filter(|other| !self.was_removed(*other)).any(|other| {
-            let known = node.saved_nodes.find(self.nodes[other].id);
-            known.is_some_and(|(_, record)| record.description.peers == self.description(other).peers)
-        })
+    pub(super) fn can_ask(&self, node: &SimNode) -> bool {
+        (0..self.nodes.len()).filter(|other| self.nodes[*other].id != node.id && !self.was_removed(*other)).any(
+            |other| {
+                let known = node.saved_nodes.find(self.nodes[other].id);
+                known.is_some_and(|(_, record)| record.description.peers == self.description(other).peers)
+            },
+        )
     }
 
     /// A node is lost with its disks. Its replicas must be rebuilt elsewhere, if there are enough nodes. Then it is
