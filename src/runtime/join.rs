@@ -140,13 +140,11 @@ pub(super) fn await_admission(
 ) -> Result<Option<ClusterState>, ServeError> {
     let Some(record) = node.join.clone() else { return Ok(None) };
     let question = Question { cluster: node.cluster, invitation: record.invitation(), description };
-    // It may have the address of a lost node. Its own port is bound already, but nobody answers there yet.
-    let others = record.contacts.iter().filter(|contact| !is_same_address(contact, &description.clients));
-    let contacts: Vec<String> = others.cloned().collect();
     let (mut pause, mut logged) = (ASK_AGAIN_MICROS_MIN, String::new());
     loop {
         let mut problems = Vec::new();
-        for contact in &contacts {
+        // It may have the address of a lost node. Its own port is bound already, but nobody answers there yet.
+        for contact in record.contacts.iter().filter(|contact| !is_same_address(contact, &description.clients)) {
             match question.ask(contact) {
                 Ok((number, state)) => {
                     if let Err(error) = nodes_file::write(data_dir, &state) {
