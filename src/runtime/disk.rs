@@ -18,7 +18,7 @@
 //!
 //! At most [`DISK_OPERATIONS_MAX`] operations are under way. Each has at most two entries in the kernel (a
 //! log write), and the ring has room for all of them. If it is full nevertheless, the log has broken its
-//! promise, and the operation is refused and not queued.
+//! promise, and the operation is refused and not queued. One more entry frees the disk space of removed files (`freeing`).
 //!
 //! # Memory that the kernel uses
 //!
@@ -34,6 +34,7 @@
 
 mod checkpoint_ops;
 mod fill_pace;
+mod freeing;
 mod log_ops;
 mod sync_method;
 
@@ -41,6 +42,7 @@ mod sync_method;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -48,10 +50,12 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use io_uring::{IoUring, Probe, opcode, types};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use self::fill_pace::FillPace;
-use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep};
+use self::freeing::{FreeStep, Freeing};
+use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, answer, opened};
 use self::sync_method::{SyncMethod, SyncMethodChooser};
 use super::checkpoint_dir::CheckpointDirectory;
 use super::file_system::FileSystem;
@@ -73,8 +77,10 @@ const DISK_CLOSE_MICROS_MAX: u64 = 2_000_000;
 
 /// Maximum number of entries of an operation: a write and its sync.
 const ENTRIES_PER_OPERATION: usize = 2;
+/// The slot that frees the disk space of removed files. It comes after those of the store's operations.
+const FREEING_SLOT: usize = DISK_OPERATIONS_MAX;
 /// Room for all of them. The kernel makes the completion queue twice as long, so that it cannot overflow.
-const RING_ENTRIES: u32 = (DISK_OPERATIONS_MAX * ENTRIES_PER_OPERATION).next_power_of_two() as u32;
+const RING_ENTRIES: u32 = (DISK_OPERATIONS_MAX * ENTRIES_PER_OPERATION + 1).next_power_of_two() as u32;
 /// How often a submission is retried that was interrupted or refused for the moment, before the ring counts
 /// as failed.
 const ENTER_ATTEMPTS_MAX: usize = 1_000;
@@ -113,7 +119,9 @@ pub struct Disk {
     /// prepared one.
     files: BTreeMap<SegmentEpoch, Rc<File>>,
     /// The operations under way. An operation's position here is its id in the ring.
-    slots: [Option<Slot>; DISK_OPERATIONS_MAX],
+    slots: [Option<Slot>; FREEING_SLOT + 1],
+    /// Removed files that still have disk space.
+    freeing: Freeing,
     /// Results that do not come from the kernel: refusals, and operations that were under way when the ring
     /// failed.
     refused: Vec<DiskDone>,
@@ -132,10 +140,12 @@ pub struct Disk {
 
 /// An operation under way.
 struct Slot {
-    /// `None` if the result was already reported because the ring failed. The kernel may still be working
-    /// on it.
+    /// `None` if the store has not asked for it, or if the result was already reported because the ring failed. The
+    /// kernel may still be working on it.
     id: Option<OperationId>,
     work: Operation,
+    /// The file that the operation removes. While it is open, it keeps its disk space.
+    removed: Option<File>,
 }
 
 /// The id of an operation, as the store knows it.
@@ -149,6 +159,13 @@ enum Operation {
     Append(Append),
     Chain(LogStep),
     File(checkpoint_ops::CheckpointStep),
+    /// Open the file that an operation is about to remove or replace.
+    BeforeRemoval {
+        directory: Rc<File>,
+        name: CString,
+        then: Box<Operation>,
+    },
+    Free(FreeStep),
 }
 
 impl Disk {
@@ -175,7 +192,8 @@ impl Disk {
             site,
             checkpoints: None,
             files: BTreeMap::new(),
-            slots: [const { None }; DISK_OPERATIONS_MAX],
+            slots: [const { None }; FREEING_SLOT + 1],
+            freeing: Freeing::default(),
             refused: Vec::new(),
             files_ended: Vec::new(),
             closed: None,
@@ -222,7 +240,7 @@ impl Disk {
     /// Starts an operation. [`reap`](Disk::reap) returns its result, even if it is refused.
     pub fn submit(&mut self, op: DiskOp) {
         let DiskOp { id, action } = op;
-        let free = self.slots.iter().position(Option::is_none);
+        let free = self.slots[..FREEING_SLOT].iter().position(Option::is_none);
         let started = match (&self.closed, free) {
             (Some(reason), _) => Err((DiskError::Failed(reason.clone()), buffer_of(action))),
             (None, None) => {
@@ -232,7 +250,7 @@ impl Disk {
             (None, Some(index)) => self.plan(action).map(|work| (index, work)),
         };
         match started {
-            Ok((index, work)) => self.start(index, Slot { id: Some(OperationId::Log(id)), work }),
+            Ok((index, work)) => self.start(index, Slot { id: Some(OperationId::Log(id)), work, removed: None }),
             Err((error, buffer)) => {
                 self.refused.push(DiskDone { id, result: Err(error), buffer });
             }
@@ -243,16 +261,22 @@ impl Disk {
     /// result.
     pub fn submit_file(&mut self, op: FileOp) {
         let FileOp { id, action } = op;
-        let free = self.slots.iter().position(Option::is_none);
+        let free = self.slots[..FREEING_SLOT].iter().position(Option::is_none);
         let refused = |text: &str| Err((DiskError::Failed(text.into()), None));
         let planned = match (&self.closed, &mut self.checkpoints, free) {
             (Some(reason), ..) => refused(reason),
             (None, None, _) => refused("there is no directory for checkpoints"),
             (None, _, None) => refused("too many disk operations at once"),
-            (None, Some(site), Some(index)) => site.plan(action).map(|step| (index, Operation::File(step))),
+            (None, Some(site), Some(index)) => site.plan(action).map(|step| match step.removed_name() {
+                Some(name) => {
+                    let (directory, then) = (site.directory(), Box::new(Operation::File(step)));
+                    (index, Operation::BeforeRemoval { directory, name, then })
+                }
+                None => (index, Operation::File(step)),
+            }),
         };
         match planned {
-            Ok((index, work)) => self.start(index, Slot { id: Some(OperationId::File(id)), work }),
+            Ok((index, work)) => self.start(index, Slot { id: Some(OperationId::File(id)), work, removed: None }),
             Err((error, buffer)) => {
                 self.files_ended.push(FileDone { id, result: Err(error), buffer });
             }
@@ -314,6 +338,7 @@ impl Disk {
                 }
                 let since = Instant::now();
                 self.site.pace.note_append(since, buffer.len());
+                self.freeing.note_append(since, buffer.len());
                 let method = if buffer.len() <= APPEND_SYNCED_BYTES_MAX {
                     self.sync_method.choose()
                 } else {
@@ -351,7 +376,9 @@ impl Disk {
             }
             DiskAction::Remove { epoch } => {
                 self.files.remove(&epoch);
-                LogStep::remove(epoch)
+                let (directory, then) =
+                    (self.site.directory.clone(), Box::new(Operation::Chain(LogStep::remove(epoch))));
+                return Ok(Operation::BeforeRemoval { directory, name: log_ops::published(epoch), then });
             }
         }))
     }
@@ -393,6 +420,15 @@ impl Disk {
                 // completion has arrived, or it is leaked.
                 unsafe { self.ring.submission().push(&entry) }
             }
+            Operation::BeforeRemoval { directory, name, .. } => {
+                let flags = OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+                let open = opcode::OpenAt::new(types::Fd(directory.as_raw_fd()), name.as_ptr());
+                let entry = open.flags(flags.bits() as i32).build().user_data(user_data);
+                // SAFETY: as above. The slot owns the name, on the heap, and shares the directory.
+                unsafe { self.ring.submission().push(&entry) }
+            }
+            // SAFETY: as above. The slot owns the step's file, and its time, on the heap.
+            Operation::Free(step) => unsafe { self.ring.submission().push(&step.entry().user_data(user_data)) },
         };
         if let Err(reason) = pushed.map_err(|e| e.to_string()).and_then(|()| self.enter()) {
             self.close(format!("io_uring failed: {reason}"));
@@ -419,7 +455,7 @@ impl Disk {
     /// Handles one completion.
     fn complete(&mut self, user_data: u64, result: i32, ended: &mut Vec<DiskDone>) {
         let index = (user_data >> 1) as usize;
-        let Slot { id, work } = self.slots[index]
+        let Slot { id, work, mut removed } = self.slots[index]
             .take()
             .expect("the kernel completes each of our entries once, and a slot is emptied by its last completion");
         let (result, buffer) = match work {
@@ -435,14 +471,14 @@ impl Disk {
                         (outcome, Some(append.buffer))
                     }
                     None => {
-                        self.slots[index] = Some(Slot { id, work: Operation::Append(append) });
+                        self.slots[index] = Some(Slot { id, work: Operation::Append(append), removed });
                         return;
                     }
                 }
             }
             Operation::Chain(step) => match step.finish(result, &mut self.site) {
                 LogProgress::Next(step) if self.closed.is_none() => {
-                    self.start(index, Slot { id, work: Operation::Chain(step) });
+                    self.start(index, Slot { id, work: Operation::Chain(step), removed });
                     return;
                 }
                 LogProgress::Next(_) => return,
@@ -454,9 +490,9 @@ impl Disk {
             },
             Operation::File(step) => {
                 let site = self.checkpoints.as_mut().expect("the step was planned by it");
-                match step.finish(result, site) {
+                match step.finish(result, site, &self.freeing, &mut removed) {
                     checkpoint_ops::CheckpointProgress::Next(step) if self.closed.is_none() => {
-                        self.start(index, Slot { id, work: Operation::File(step) });
+                        self.start(index, Slot { id, work: Operation::File(step), removed });
                         return;
                     }
                     checkpoint_ops::CheckpointProgress::Next(step) => {
@@ -465,8 +501,34 @@ impl Disk {
                     checkpoint_ops::CheckpointProgress::Done(result, buffer) => (result, buffer),
                 }
             }
+            Operation::BeforeRemoval { then, .. } => {
+                // If the file cannot be opened, its removal frees it at once, or reports the error.
+                let removed = answer(result).ok().map(opened).filter(|file| self.freeing.accepts(file));
+                if self.closed.is_none() {
+                    self.start(index, Slot { id, work: *then, removed });
+                }
+                return;
+            }
+            Operation::Free(step) => {
+                let next = self.freeing.finish(step, result);
+                return self.free(next);
+            }
         };
         self.tell(id, result, buffer, ended);
+        if let Some(file) = removed {
+            self.freeing.add(file);
+            if self.slots[FREEING_SLOT].is_none() {
+                let first = self.freeing.next_piece();
+                self.free(first);
+            }
+        }
+    }
+
+    /// Starts the next step that frees the disk space of removed files, if there is one.
+    fn free(&mut self, step: Option<FreeStep>) {
+        if let Some(step) = step.filter(|_| self.closed.is_none()) {
+            self.start(FREEING_SLOT, Slot { id: None, work: Operation::Free(step), removed: None });
+        }
     }
 
     /// Stores the result of an operation where it will be collected, unless it was reported before.

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! Reserve          OpenReserve ──► Allocate ──► done          (if it is too large: Free ──► Allocate)
+//!   far too large  OpenReserve ──► Replace ──► OpenReserve …  (the old one is freed in the background)
 //! Create           Clear ──► Open(new file)
 //!   from reserve   Clear ──► Take ──► Open           (no reserve: as without)
 //! Write            Write … Write ──► done
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 
@@ -23,7 +24,8 @@ use io_uring::squeue::{Entry, Flags};
 use io_uring::{opcode, types};
 use rustix::fs::{FallocateFlags, OFlags};
 
-use super::log_ops::{answer, has_room, is_gone};
+use super::freeing::Freeing;
+use super::log_ops::{answer, has_room, is_gone, opened};
 use crate::runtime::checkpoint_dir::CheckpointDirectory;
 use crate::runtime::segment_dir::{FILE_MODE, disk_error};
 use crate::store::checkpoint::{FileAction, RESERVE_FILE_NAME};
@@ -44,6 +46,8 @@ pub(super) struct CheckpointDirHandle {
 pub(super) enum CheckpointStep {
     /// Open the reserve, or create it.
     OpenReserve { name: CString, bytes: u64 },
+    /// Remove the reserve, to create a smaller one.
+    Replace { name: CString, bytes: u64 },
     /// Allocate blocks.
     Allocate { file: Rc<File>, before: u64, bytes: u64 },
     /// Free the blocks of a file from an offset on. The file keeps its length: the kernel frees blocks in the
@@ -139,6 +143,14 @@ impl CheckpointStep {
         }
     }
 
+    /// The file that this first step of an action removes or replaces.
+    pub(super) fn removed_name(&self) -> Option<CString> {
+        match self {
+            CheckpointStep::Clear { name, then: None } | CheckpointStep::Retire { to: name, .. } => Some(name.clone()),
+            _ => None,
+        }
+    }
+
     /// The entry for the kernel. It points only to memory that `self` owns.
     pub(super) fn entry(&mut self, site: &CheckpointDirHandle) -> Entry {
         let directory = types::Fd(site.directory.as_raw_fd());
@@ -160,7 +172,9 @@ impl CheckpointStep {
                     .mode(flags.bits() as i32)
                     .build()
             }
-            CheckpointStep::Clear { name, .. } => opcode::UnlinkAt::new(directory, name.as_ptr()).build(),
+            CheckpointStep::Clear { name, .. } | CheckpointStep::Replace { name, .. } => {
+                opcode::UnlinkAt::new(directory, name.as_ptr()).build()
+            }
             CheckpointStep::Take { from, to, .. } | CheckpointStep::Retire { from, to } => {
                 opcode::RenameAt::new(directory, from.as_ptr(), directory, to.as_ptr()).build()
             }
@@ -184,21 +198,35 @@ impl CheckpointStep {
         }
     }
 
-    /// Handles the kernel's result.
-    pub(super) fn finish(self, result: i32, site: &mut CheckpointDirHandle) -> CheckpointProgress {
+    /// Handles the kernel's result. A file that the next step removes is put into `removed`, for `freeing`.
+    pub(super) fn finish(
+        self,
+        result: i32,
+        site: &mut CheckpointDirHandle,
+        freeing: &Freeing,
+        removed: &mut Option<File>,
+    ) -> CheckpointProgress {
         let what = self.to_string();
         let failed = |e: &io::Error| CheckpointProgress::Done(Err(disk_error(&what, e)), None);
         match (self, answer(result)) {
-            (CheckpointStep::OpenReserve { bytes, .. }, Ok(number)) => {
+            (CheckpointStep::OpenReserve { name, bytes }, Ok(number)) => {
                 let file = opened(number);
                 // A file may be longer than what it has on disk, see `Free`. Blocks are counted in units of 512 bytes.
                 let before = file.metadata().map_or(0, |metadata| metadata.len().min(512 * metadata.blocks()));
                 if !has_room(&file, bytes.saturating_sub(before)) {
                     return CheckpointProgress::Done(Err(DiskError::Full), None);
                 }
+                if before / 2 > bytes && removed.is_none() && freeing.accepts(&file) {
+                    *removed = Some(file);
+                    return CheckpointProgress::Next(CheckpointStep::Replace { name, bytes });
+                }
                 let file = Rc::new(file);
                 let allocate = CheckpointStep::Allocate { file: file.clone(), before, bytes };
                 CheckpointProgress::Next(allocate.after_freeing(file, bytes))
+            }
+            // If it is still there, it is made smaller instead.
+            (CheckpointStep::Replace { name, bytes }, _) => {
+                CheckpointProgress::Next(CheckpointStep::OpenReserve { name, bytes })
             }
             // Some file systems cannot. Then the file keeps its space until it is removed.
             (CheckpointStep::Free { then, .. }, _) => CheckpointProgress::Next(*then),
@@ -286,7 +314,9 @@ impl std::fmt::Display for CheckpointStep {
             }
             CheckpointStep::Allocate { bytes, .. } => write!(f, "keep {bytes} bytes free for a checkpoint"),
             CheckpointStep::Free { from, .. } => write!(f, "free the disk space of a checkpoint's file from {from} on"),
-            CheckpointStep::Clear { name, .. } => write!(f, "remove {}", name.to_string_lossy()),
+            CheckpointStep::Clear { name, .. } | CheckpointStep::Replace { name, .. } => {
+                write!(f, "remove {}", name.to_string_lossy())
+            }
             CheckpointStep::Take { from, to, .. } | CheckpointStep::Retire { from, to } => {
                 write!(f, "rename {} to {}", from.to_string_lossy(), to.to_string_lossy())
             }
@@ -296,11 +326,6 @@ impl std::fmt::Display for CheckpointStep {
             CheckpointStep::Sync { name, .. } => write!(f, "sync {name}"),
         }
     }
-}
-
-fn opened(number: u32) -> File {
-    // SAFETY: a successful openat returns a new descriptor, which nothing else uses.
-    File::from(unsafe { OwnedFd::from_raw_fd(number as i32) })
 }
 
 fn c_name(name: String) -> CString {

@@ -14,8 +14,8 @@ pub(super) const PAUSE: Duration = Duration::from_millis(4);
 const PIECE_BYTES_MIN: usize = 64 << 10;
 /// Zeros to write for each byte of log.
 const ZEROS_PER_LOG_BYTE: usize = 2;
-/// After this time without a log write, zeros delay nobody. The log may even be waiting for them.
-const IDLE_AFTER: Duration = Duration::from_millis(20);
+/// After this time without a log write, other work of the disk delays nobody. The log may even be waiting for it.
+pub(super) const IDLE_AFTER: Duration = Duration::from_millis(20);
 
 /// How many zeros are due.
 #[derive(Debug, Default)]

@@ -216,8 +216,7 @@ impl LogStep {
                 LogProgress::Next(LogStep::Open { name, create: true, blank })
             }
             (LogStep::Open { name, create, blank }, Ok(number)) => {
-                // SAFETY: a successful openat returns a new descriptor, which nothing else uses.
-                let file = File::from(unsafe { OwnedFd::from_raw_fd(number as i32) });
+                let file = opened(number);
                 match file.metadata() {
                     Ok(metadata) if !create && metadata.len() != blank.bytes => {
                         LogProgress::Next(LogStep::Clear { name, blank })
@@ -284,6 +283,12 @@ pub(super) fn answer(result: i32) -> io::Result<u32> {
     u32::try_from(result).map_err(|_| io::Error::from_raw_os_error(result.saturating_neg()))
 }
 
+/// The file whose descriptor is the result of an `openat`.
+pub(super) fn opened(number: u32) -> File {
+    // SAFETY: a successful openat returns a new descriptor, which nothing else uses.
+    File::from(unsafe { OwnedFd::from_raw_fd(number as i32) })
+}
+
 /// Whether a file that was to be removed does not exist now.
 pub(super) fn is_gone(answer: &io::Result<u32>) -> bool {
     match answer {
@@ -292,7 +297,7 @@ pub(super) fn is_gone(answer: &io::Result<u32>) -> bool {
     }
 }
 
-fn published(epoch: SegmentEpoch) -> CString {
+pub(super) fn published(epoch: SegmentEpoch) -> CString {
     c_name(segment_file_name(epoch))
 }
 

@@ -384,6 +384,70 @@ fn a_checkpoint_keeps_no_disk_space_of_the_reserve_that_it_does_not_need() {
     assert!(on_disk(RESERVE_FILE_NAME) < 1 << 20);
 }
 
+#[test]
+fn removed_files_are_freed_piece_by_piece_and_hard_links_keep_their_content() {
+    const BYTES: usize = 4 << 20;
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let directory = StoreDirectory::open(data.path(), StoreId(0)).expect("the directory can be made");
+    let mut bench = Bench::new(&directory.log);
+    bench.disk.attach(&directory.checkpoints).expect("a handle");
+    // As if the log were written all the time, however slow this test is.
+    bench.disk.freeing.note_append(Instant::now() + Duration::from_secs(3_600), 0);
+    let (epoch, file) = (SegmentEpoch(1), CheckpointFile { shard: ShardId(1), number: CheckpointNumber(1) });
+    let segment = directory.log.path().join(segment_file_name(epoch));
+    let checkpoint = directory.log.path().with_file_name("checkpoint").join(file.name());
+    let (reserve, link) = (checkpoint.with_file_name(RESERVE_FILE_NAME), data.path().join("link"));
+    for is_linked in [false, true] {
+        for (path, action) in [
+            (&segment, None),
+            (&checkpoint, Some(FileAction::Remove { file })),
+            (&reserve, Some(FileAction::Retire { file })),
+            (&reserve, Some(FileAction::Reserve { bytes: 1 << 20 })),
+        ] {
+            let case = format!("{action:?}, linked: {is_linked}");
+            std::fs::write(&checkpoint, "the next reserve").expect("written");
+            std::fs::write(path, vec![7; BYTES]).expect("written");
+            let watched = File::open(path).expect("it is there");
+            watched.sync_all().expect("it has its blocks");
+            if is_linked {
+                std::fs::hard_link(path, &link).expect("linked");
+            }
+            assert!(bench.disk.freeing.accepts(&watched), "this test needs 2 GiB of free disk space");
+            let submissions = bench.disk.submissions();
+            match action {
+                Some(action) => assert_eq!(bench.perform_file(action), Ok(()), "{case}"),
+                None => bench.succeed(DiskAction::Remove { epoch }),
+            }
+            while !bench.disk.is_idle() {
+                bench.sleep();
+                bench.disk.reap(&mut bench.ended);
+            }
+            let (metadata, steps) = (watched.metadata().expect("it is open"), bench.disk.submissions() - submissions);
+            assert_eq!(metadata.nlink(), u64::from(is_linked), "{case}");
+            if is_linked {
+                assert!(std::fs::read(&link).expect("it is there") == vec![7; BYTES], "{case}");
+                std::fs::remove_file(&link).expect("removed");
+            } else {
+                assert!(metadata.blocks() < 64 && steps > 16, "{case}: {} blocks, {steps} steps", metadata.blocks());
+            }
+        }
+    }
+    assert_eq!(reserve.metadata().expect("a new one").len(), 1 << 20);
+    bench.succeed(DiskAction::Remove { epoch });
+    bench.perform_file(FileAction::Remove { file }).expect("removed");
+    assert_eq!(bench.perform_file(FileAction::Remove { file }), Ok(()), "what is gone can be removed again");
+    assert!(bench.ended.is_empty(), "the store hears nothing of the pieces");
+}
+
+/// The store counts on the space of a removed file when the disk is full.
+#[test]
+fn a_file_is_freed_at_once_if_disk_space_is_short() {
+    let (file, freeing) = (tempfile::tempfile().expect("a temporary file"), Freeing::default());
+    let status = rustix::fs::fstatvfs(&file).expect("the file system tells");
+    file.set_len(status.f_blocks * status.f_frsize).expect("a sparse file");
+    assert!(!freeing.accepts(&file));
+}
+
 /// ext4 gives a reservation that does not fit all the room that is left, which the log may need.
 #[test]
 fn what_does_not_fit_takes_no_room() {
