@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -13,6 +14,10 @@ use super::durable_directory::create_directory;
 /// Name of the lock file. It stays when the server ends; the kernel releases the lock with the process, however that
 /// ends.
 pub(super) const LOCK_FILE: &str = "LOCK";
+/// How long to wait for a holder that was killed. The kernel frees its memory first, which takes seconds if it is large.
+const EXIT_WAIT_MAX: Duration = Duration::from_secs(120);
+/// How often the lock is tried meanwhile.
+const EXIT_POLL: Duration = Duration::from_millis(10);
 
 /// Locks a data directory until it is dropped.
 #[derive(Debug)]
@@ -76,18 +81,35 @@ impl DirectoryLock {
 }
 
 fn lock(file: &File, directory: &Path, path: &Path) -> Result<(), LockError> {
-    match flock(file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(()),
-        Err(Errno::WOULDBLOCK) => {
-            let holder = fs::read_to_string(path).unwrap_or_default();
-            let holder = match holder.trim() {
-                "" => "another process".into(),
-                process => format!("process {process}"),
-            };
-            Err(LockError::InUse { directory: directory.into(), holder })
+    let since = Instant::now();
+    loop {
+        // Before the attempt: a holder that ends between the two has released the lock.
+        let holder = fs::read_to_string(path).unwrap_or_default();
+        let will_be_free = holder.trim().parse().is_ok_and(is_exiting) && since.elapsed() < EXIT_WAIT_MAX;
+        match flock(file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return Ok(()),
+            Err(Errno::WOULDBLOCK) if will_be_free => std::thread::sleep(EXIT_POLL),
+            Err(Errno::WOULDBLOCK) => {
+                let holder = match holder.trim() {
+                    "" => "another process".into(),
+                    process => format!("process {process}"),
+                };
+                return Err(LockError::InUse { directory: directory.into(), holder });
+            }
+            Err(errno) => return Err(LockError::Io { action: "lock", path: path.into(), error: errno.into() }),
         }
-        Err(errno) => Err(LockError::Io { action: "lock", path: path.into(), error: errno.into() }),
     }
+}
+
+/// Whether a process was killed, or its main thread has ended. Its other threads may still be freeing memory.
+fn is_exiting(process: u32) -> bool {
+    const SIGKILL_BIT: u64 = 1 << 8;
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    status.lines().filter_map(|line| line.split_once(':')).any(|(name, value)| match name {
+        "State" => value.trim().starts_with('Z'),
+        "ShdPnd" => u64::from_str_radix(value.trim(), 16).is_ok_and(|pending| pending & SIGKILL_BIT != 0),
+        _ => false,
+    })
 }
 
 #[cfg(test)]
@@ -105,6 +127,22 @@ mod tests {
         DirectoryLock::acquire(&directory).expect("free again");
         let mode = std::os::unix::fs::PermissionsExt::mode(&directory.metadata().expect("it is there").permissions());
         assert_eq!(mode & 0o077, 0, "the data is for its owner alone");
+    }
+
+    /// The holder is killed, and has the lock until the kernel has cleaned up.
+    #[test]
+    fn a_start_right_after_a_kill_gets_the_lock() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join(LOCK_FILE);
+        let DirectoryLock { _file: file } = DirectoryLock::acquire(directory.path()).expect("free");
+        let mut holder = std::process::Command::new("sleep").arg("600").stdin(file).spawn().expect("it runs");
+        fs::write(&path, holder.id().to_string()).expect("written");
+        assert!(!is_exiting(holder.id()) && DirectoryLock::acquire(directory.path()).is_err());
+        holder.kill().expect("killed");
+        assert!(is_exiting(holder.id()));
+        let lock = DirectoryLock::acquire(directory.path());
+        holder.wait().expect("it has ended");
+        lock.expect("it was waited for");
     }
 
     #[test]

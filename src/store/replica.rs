@@ -463,7 +463,7 @@ impl Replica {
 
     /// As a leader: tells the shard which namespaces exist, if it does not know yet. One such entry is under way at a time.
     /// Or tells it the time if a period is expired, because no increment may come that does.
-    pub(super) fn propose_namespaces(
+    pub(super) fn propose_namespaces_or_expiry(
         &mut self,
         namespaces: &Namespaces,
         time: Option<UnixSeconds>,
