@@ -129,22 +129,6 @@ mod tests {
         assert_eq!(mode & 0o077, 0, "the data is for its owner alone");
     }
 
-    /// The holder is killed, and has the lock until the kernel has cleaned up.
-    #[test]
-    fn a_start_right_after_a_kill_gets_the_lock() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let path = directory.path().join(LOCK_FILE);
-        let DirectoryLock { _file: file } = DirectoryLock::acquire(directory.path()).expect("free");
-        let mut holder = std::process::Command::new("sleep").arg("600").stdin(file).spawn().expect("it runs");
-        fs::write(&path, holder.id().to_string()).expect("written");
-        assert!(!is_exiting(holder.id()) && DirectoryLock::acquire(directory.path()).is_err());
-        holder.kill().expect("killed");
-        assert!(is_exiting(holder.id()));
-        let lock = DirectoryLock::acquire(directory.path());
-        holder.wait().expect("it has ended");
-        lock.expect("it was waited for");
-    }
-
     #[test]
     fn a_look_locks_and_writes_nothing() {
         let parent = tempfile::tempdir().expect("a temporary directory");

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use dkc::client::batch::Batch;
+use dkc::runtime::lock::DirectoryLock;
 use dkc::wire::client::Reply;
 use rustix::process::Signal;
 
@@ -42,6 +43,15 @@ fn a_data_directory_has_one_server() {
     let folder = tempfile::tempdir().unwrap();
     let _server = Server::start(folder.path(), &["--stores", "1"]);
     assert!(refusal(folder.path(), &[]).contains("in use"));
+}
+
+/// The killed process has the lock until the kernel has freed its memory.
+#[test]
+fn a_start_right_after_a_kill_gets_the_data_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    server.send(Signal::KILL);
+    DirectoryLock::acquire(folder.path()).expect("the end of the process is waited for");
 }
 
 #[test]
