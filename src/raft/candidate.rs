@@ -3,6 +3,11 @@
 //! A replica whose election timeout ends first *asks* whether it would win (pre-vote). It begins a term only if a
 //! quorum would vote for it. So a replica that was cut off returns with its old term and deposes nobody. Voters decide
 //! by log and term alone, not by their own configuration, which may be out of date (Ongaro 4.1, 4.2.3, 9.6).
+//!
+//! When a leader's process ends, all followers ask within milliseconds. They agree on one of them during the pre-vote,
+//! because a failed election costs a whole timeout.
+
+use std::cmp::Reverse;
 
 use super::leader::Leader;
 use super::quorum::{self, VoteCount};
@@ -102,6 +107,24 @@ impl Group {
     ) {
         let granted = campaign > self.term && self.is_up_to_date(last) && !self.has_active_leader(now);
         self.send_now(from, Message::PreVoteReply { campaign, granted }, effects);
+        if campaign == self.term.next() {
+            self.break_tie(from, last, effects);
+        }
+    }
+
+    /// Another replica asks for pre-votes for the next term. If this one does too, the better log goes on, or else the
+    /// lower id. Only the present pre-vote is given up, so a rival that cannot win blocks nobody.
+    fn break_tie(&mut self, rival: ReplicaId, last: EntryId, effects: &mut Effects) {
+        let own = self.log.last();
+        let is_behind = !self.is_up_to_date(last);
+        let Role::PreCandidate(votes) = &mut self.role else { return };
+        if (last.term, last.index, Reverse(rival)) > (own.term, own.index, Reverse(self.me)) {
+            self.role = Role::Follower;
+        } else if is_behind {
+            // It may have refused, or missed the request, while it still had a leader.
+            votes.retain(|(voter, granted)| *voter != rival || *granted);
+            self.send_now(rival, Message::PreVoteRequest { campaign: self.term.next(), last: own }, effects);
+        }
     }
 
     pub(super) fn on_pre_vote_reply(

@@ -42,7 +42,7 @@
 //! | B11 | an answer waits for commit and apply, and for nothing else | `nothing_is_answered_or_visible_before_it_is_durable` |
 //! | B12 | old entries are sent from memory, together with the term of the entry before them | `terms_are_known_from_the_entry_before_the_first_on` `a_slow_follower_gets_a_checkpoint_and_then_the_log` |
 //! | B13 | backpressure: a leader that cannot commit refuses proposals | `a_leader_that_cannot_commit_takes_only_so_much` |
-//! | C1 | election timeouts are random, and restart on contact with the leader | `election_timeouts_are_spread_over_an_interval` `heartbeats_keep_elections_away` `a_split_vote_is_followed_by_another_election` |
+//! | C1 | election timeouts are random, and restart on contact with the leader | `election_timeouts_are_spread_over_an_interval` `heartbeats_keep_elections_away` `a_split_vote_is_followed_by_another_election` `pre_votes_that_cross_leave_one_candidate` `a_pre_vote_of_a_shorter_log_is_answered_with_a_pre_vote` |
 //! | C2 | pre-votes change no state | `votes_are_refused_while_a_leader_is_heard` `a_replica_that_lags_gets_no_pre_votes` |
 //! | C3 | a leader without answers from a quorum steps down; a leader with contact to its followers is not deposed | `leads-without-a-quorum` `candidates-depose-a-heard-leader` `a_leader_that_nobody_answers_steps_down` |
 //! | C4 | a replica in a later term answers with that term, so that the leader catches up with it | `old-leaders-not-answered` `a_replica_stuck_in_a_later_term_is_freed` |

@@ -260,7 +260,6 @@ impl Links {
                 // What has come already is not reported again.
                 self.inbox.wake(Source::LinkTo(route));
                 self.dirty_outgoing.insert(route);
-                self.schedule_tick(now.plus(LINK_HANDSHAKE_MICROS_MAX));
             }
             Err(error) => {
                 if link.is_node_down(&error) {
@@ -281,14 +280,10 @@ impl Links {
     pub fn visit_outgoing(&mut self, now: Micros, route: Route, allowance: &mut TurnBudget) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         if link.is_dialling() {
-            match link.dialled(now, route, &self.inbox) {
-                Some(result) => self.dialled(now, route, result),
-                None => {
-                    let deadline = link.deadline();
-                    deadline.into_iter().for_each(|until| self.schedule_tick(until));
-                }
+            if let Some(result) = link.dialled(now, route, &self.inbox) {
+                self.dialled(now, route, result);
             }
-            return;
+            return self.watch(route);
         }
         let was_open = link.is_open();
         let (arrived, forwarded) = (&mut self.arrived, &mut self.forwarded);
@@ -361,6 +356,14 @@ impl Links {
         } else {
             link.back_off(now);
         }
+        self.watch(route);
+    }
+
+    /// Lets [`Links::tick`] be called at the deadline of a link.
+    fn watch(&mut self, route: Route) {
+        if let Some(until) = self.outgoing.get(&route).and_then(Outgoing::deadline) {
+            self.schedule_tick(until);
+        }
     }
 
     /// Accepts a connection from another store, which has yet to introduce itself.
@@ -410,6 +413,10 @@ impl Links {
         if let Some((from, start)) = from {
             if !was_known && !self.has_place_for(from) {
                 return self.end(id);
+            }
+            let route = Route { to: from, lane: Lane::Messages };
+            if !was_known && let Some(link) = self.outgoing.get_mut(&route) {
+                link.note_hello(now, start);
             }
             if is_held {
                 self.begin_probe(now, from);
@@ -495,7 +502,7 @@ impl Links {
         self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
     }
 
-    /// Gives up handshakes and parts that have timed out.
+    /// Gives up handshakes and parts that have timed out, and connects broken links again.
     pub fn tick(&mut self, now: Micros) {
         if self.deadline.is_none_or(|deadline| now < deadline) {
             return;
@@ -508,10 +515,10 @@ impl Links {
         let late = self.outgoing.iter().filter(|(_, link)| is_late(link.deadline()));
         let late: Vec<Route> = late.map(|(&route, _)| route).collect();
         for route in late {
-            if self.outgoing.get(&route).is_some_and(Outgoing::is_dialling) {
-                self.visit_outgoing(now, route, &mut TurnBudget::of_a_turn());
-            } else {
-                self.reconnect(now, route);
+            match self.outgoing.get_mut(&route) {
+                Some(link) if link.may_dial(now) => link.dial(now, route, &self.addresses, &self.inbox),
+                Some(link) if link.is_dialling() => self.visit_outgoing(now, route, &mut TurnBudget::of_a_turn()),
+                _ => self.reconnect(now, route),
             }
         }
         let greeted = self.outgoing.values().filter_map(Outgoing::deadline);

@@ -31,6 +31,11 @@ use crate::types::location::StoreLocation;
 /// Maximum send queue of a connection to another store, bytes. When it is full, messages are dropped and parts of
 /// requests are refused.
 const LINK_BYTES_MAX: usize = 16 << 20;
+/// How often a link that broke connects without backoff. A process that ends may close its port after its connections.
+/// Then the first attempt is reset, and only the second is refused.
+const IMMEDIATE_RETRIES_MAX: u8 = 2;
+/// After so many failures a link that broke connects again only if there is something to send.
+const UNPROMPTED_FAILURES_MAX: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct Outgoing {
@@ -41,8 +46,12 @@ pub(super) struct Outgoing {
     level: FormatLevel,
     /// The start of the other store, as of the last open connection.
     start: Start,
+    /// The start of the other store, as of the last connection that came from it.
+    announced: Start,
     /// Since the link was last open for some time.
     failures: u32,
+    /// How often it may still connect without backoff.
+    immediate_retries: u8,
     opened_at: Micros,
     /// Whether it was open, and its node has not been reported as down since.
     was_open: bool,
@@ -116,10 +125,14 @@ impl Outgoing {
     /// and again soon after opening.
     pub(super) fn should_reconnect(&mut self, now: Micros) -> bool {
         let has_lasted = self.opened_at.plus(LINK_BACK_OFF_MICROS_MAX) <= now;
-        let is_worth_it = self.is_open() && (has_lasted || self.failures == 0);
-        if is_worth_it {
-            self.failures = u32::from(!has_lasted);
+        if self.is_open() {
+            self.immediate_retries = 0;
+            if has_lasted || self.failures == 0 {
+                (self.failures, self.immediate_retries) = (u32::from(!has_lasted), IMMEDIATE_RETRIES_MAX);
+            }
         }
+        let is_worth_it = self.immediate_retries > 0;
+        self.immediate_retries -= u8::from(is_worth_it);
         is_worth_it
     }
 
@@ -140,9 +153,20 @@ impl Outgoing {
     /// Waits before the next attempt to connect, longer each time.
     pub(super) fn back_off(&mut self, now: Micros) {
         let wait = LINK_BACK_OFF_MICROS_MIN << self.failures.min(16);
-        self.failures += 1;
+        (self.failures, self.immediate_retries) = (self.failures.saturating_add(1), 0);
         self.waiting.clear();
         self.state = State::Resting(now.plus(wait.min(LINK_BACK_OFF_MICROS_MAX)));
+    }
+
+    /// The other store has connected to this one. If it was restarted, the backoff ends: until the link is open, votes for
+    /// it are lost. That happens once for each start, so two stores cannot keep each other connecting.
+    pub(super) fn note_hello(&mut self, now: Micros, start: Start) {
+        if std::mem::replace(&mut self.announced, start).id != start.id {
+            self.failures = 0;
+            if let State::Resting(until) = &mut self.state {
+                *until = now;
+            }
+        }
     }
 
     /// The other store has refused the link for the moment. Perhaps it does not know this node yet.
@@ -190,9 +214,11 @@ impl Outgoing {
         Ok(())
     }
 
-    /// When connecting or the handshake times out.
+    /// When connecting or the handshake times out, or when to connect again. A follower has nothing to send to a silent
+    /// leader, but has to find out whether its process has ended.
     pub(super) fn deadline(&self) -> Option<Micros> {
         match &self.state {
+            State::Resting(until) if self.was_open && self.failures <= UNPROMPTED_FAILURES_MAX => Some(*until),
             State::Dialling(dialler) => dialler.deadline(),
             State::Greeting { until, .. } => Some(*until),
             _ => None,
@@ -232,7 +258,10 @@ impl Outgoing {
                 PeerFrame::Reply(reply) => take(reply),
                 PeerFrame::Welcome(welcome) if !self.is_open() => {
                     handshake.welcomed(now, to, &welcome)?;
-                    self.start = welcome.start;
+                    // Failures to reach an earlier process say nothing about this one.
+                    if std::mem::replace(&mut self.start, welcome.start).id != welcome.start.id {
+                        self.failures = 0;
+                    }
                     self.open(now, welcome.level);
                 }
                 PeerFrame::Refused(ErrorCode::Unsupported, why) => return Err(LinkError::Refused(why)),
@@ -267,5 +296,21 @@ impl Outgoing {
             while !stream.socket.send(CONNECTION_SEND_BYTES_MAX)? {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::links::outgoing::*;
+
+    #[test]
+    fn the_backoff_ends_once_for_each_start_of_the_other_store() {
+        let (mut link, now) = (Outgoing::default(), Micros(1));
+        let mut may_dial_after_hello = |id| {
+            (0..10).for_each(|_| link.back_off(now));
+            link.note_hello(now, Start { id, ..Start::default() });
+            link.may_dial(now)
+        };
+        assert_eq!([7, 7, 8, 8].map(&mut may_dial_after_hello), [true, false, true, false]);
     }
 }

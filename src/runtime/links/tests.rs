@@ -14,6 +14,7 @@ use crate::runtime::net::Listener;
 use crate::store::starts::{KnownStarts, Start};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, StoreId};
+use crate::types::limits::{LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN};
 
 /// A node with one store.
 struct Peer {
@@ -293,4 +294,61 @@ fn a_node_that_has_moved_is_accepted_whether_its_old_address_refuses_or_is_silen
         next_arrival(&Clock::start(), &mut moved, &mut witness);
         assert_eq!(witness.links.handshake.peer_identities.last_start(moved.at).id, 22);
     }
+}
+
+/// Node 1 with a link to node 2, which was restarted a moment ago, and the time.
+fn linked_after_a_restart() -> (Peer, Peer, Micros) {
+    let [mut follower, mut leader, _] = witness_original_and_copy();
+    let (now, route) = (Micros(1), Route { to: leader.at, lane: Lane::Messages });
+    follower.links.send(now, leader.at, &heartbeat());
+    follower.links.outgoing.get_mut(&route).expect("it connects").back_off(now);
+    let now = now.plus(LINK_BACK_OFF_MICROS_MAX);
+    while !follower.links.outgoing[&route].is_open() {
+        follower.links.send(now, leader.at, &heartbeat());
+        follower.turn(now);
+        leader.turn(now);
+    }
+    (follower, leader, now)
+}
+
+/// Lets a process end as the kernel may do it: first its connections, then its port. Until then it resets so many new
+/// connections. Returns how long the other node, which sends nothing, needs to notice.
+fn micros_to_notice_the_end(resets: usize) -> u64 {
+    let (mut follower, mut leader, began) = linked_after_a_restart();
+    let mut now = began;
+    let mut turn = |follower: &mut Peer| {
+        follower.turn(now);
+        let route = Route { to: StoreLocation { node: NodeId(2), store: StoreId(0) }, lane: Lane::Messages };
+        if follower.links.outgoing[&route].may_dial(Micros(u64::MAX)) && follower.arrived.is_empty() {
+            now = follower.links.deadline().expect("it will connect again by itself");
+            follower.links.tick(now);
+        }
+    };
+    let mut is_greeted = |follower: &mut Peer, leader: &mut Peer| {
+        turn(follower);
+        let mut accepted = None;
+        leader.listener.accept(began, &leader.inbox, |stream| accepted = Some(stream));
+        accepted
+    };
+    follower.arrived.clear();
+    leader.links.incoming.clear();
+    leader.links.outgoing.clear();
+    let mut last = None;
+    for _ in 0..resets {
+        drop(last.take());
+        while last.is_none() {
+            last = is_greeted(&mut follower, &mut leader);
+        }
+    }
+    drop(leader);
+    drop(last);
+    while !follower.arrived.iter().any(|event| matches!(event, LinkEvent::NodeDown(NodeId(2)))) {
+        turn(&mut follower);
+    }
+    now.0 - began.0
+}
+
+#[test]
+fn the_end_of_a_process_is_noticed_without_traffic_even_if_its_port_closes_late() {
+    assert_eq!([1, 2].map(micros_to_notice_the_end), [0, 2 * LINK_BACK_OFF_MICROS_MIN]);
 }
