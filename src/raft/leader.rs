@@ -8,7 +8,7 @@ use super::configuration::{Change, Configuration, ConfigurationError};
 use super::progress::{Flow, Progress};
 use super::reads::ReadRounds;
 use super::snapshot_transfer::{CheckpointSender, Offer};
-use super::{Conditions, Effects, Entry, Group, Message, Notice, Refusal, Role, quorum};
+use super::{Conditions, Effects, Entry, Group, Message, Notice, Refusal, Role, log, quorum};
 use crate::mutant::mutant;
 use crate::raft::configuration::NO_OP;
 use crate::types::ids::{AppendNumber, EntryId, Index, Micros, ReadNumber, ReplicaId, Round};
@@ -168,10 +168,10 @@ impl Group {
         if self.faulty.is_some() {
             return Err(Refusal::Faulty);
         }
-        let Role::Leader(leader) = &mut self.role else { return Err(Refusal::NotLeader { leader: self.leader }) };
-        if leader.is_transferring() {
+        if self.is_transferring() {
             return Err(Refusal::Transferring);
         }
+        let Role::Leader(leader) = &mut self.role else { return Err(Refusal::NotLeader { leader: self.leader }) };
         if leader.uncommitted_bytes + payload.len() > GROUP_UNCOMMITTED_BYTES_MAX && !mutant!("proposals-unbounded") {
             return Err(Refusal::Overloaded);
         }
@@ -193,10 +193,12 @@ impl Group {
 
     fn append_own(&mut self, payload: Vec<u8>, effects: &mut Effects) -> Index {
         let index = self.log.last().index.next();
+        let entry = Entry { term: self.term, index, payload: Rc::new(payload) };
         if let Role::Leader(leader) = &mut self.role {
-            leader.uncommitted_bytes += payload.len();
+            leader.uncommitted_bytes += entry.payload.len();
+            leader.peers.iter_mut().for_each(|peer| peer.note_growth(log::bytes_of(&entry)));
         }
-        self.append_entry(Entry { term: self.term, index, payload: Rc::new(payload) }, effects);
+        self.append_entry(entry, effects);
         index
     }
 
@@ -382,12 +384,13 @@ impl Group {
             let more = peer.next() <= self.log.last().index;
             // A probe is sent even without entries. Commit index and nudge are sent even if the flow-control window is
             // full.
-            let with_entries = peer.may_send() && (more || probes);
-            if !with_entries && (probes || !(peer.nudge || peer.commit_sent < self.commit)) {
-                return;
-            }
-            let (entries, bytes) =
-                if with_entries { self.log.batch(peer.next(), self.batch_entries_max) } else { (Vec::new(), 0) };
+            let is_learner = || !self.history.latest().1.votes(peer.replica);
+            let bytes_target = (more || probes).then(|| peer.append_bytes_target(is_learner())).flatten();
+            let (entries, bytes) = match bytes_target {
+                Some(bytes_target) => self.log.batch(peer.next(), self.batch_entries_max, bytes_target),
+                None if probes || !(peer.nudge || peer.commit_sent < self.commit) => return,
+                None => (Vec::new(), 0),
+            };
             let last = entries.last().map(|entry| entry.index);
             let number = peer.sends(last, bytes, self.commit);
             let to = peer.replica;

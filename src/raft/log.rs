@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use super::message::Entry;
 use crate::types::ids::{EntryId, Index, Term};
-use crate::types::limits::{APPEND_BYTES_TARGET, RAFT_ENTRY_OVERHEAD_BYTES};
+use crate::types::limits::RAFT_ENTRY_OVERHEAD_BYTES;
 
 /// When a replica applies an entry, it removes up to so many old ones from memory, or more if the new one needs the
 /// space. There can be many, because a leader keeps entries for a follower that lags.
@@ -125,13 +125,13 @@ impl Log {
     }
 
     /// The entries for one message from an index on, and their size. At least one entry, if there is any.
-    pub(super) fn batch(&self, from: Index, entries_max: usize) -> (Vec<Entry>, usize) {
+    pub(super) fn batch(&self, from: Index, entries_max: usize, bytes_target: usize) -> (Vec<Entry>, usize) {
         let Some(start) = from.0.checked_sub(self.before.index.0 + 1) else { return (Vec::new(), 0) };
         let mut bytes = 0;
         let mut fits = |entry: &&Entry| {
             let first = bytes == 0;
             bytes += bytes_of(entry);
-            first || bytes <= APPEND_BYTES_TARGET
+            first || bytes <= bytes_target
         };
         let rest = self.entries.range((start as usize).min(self.entries.len())..);
         let count = rest.clone().take(entries_max).take_while(&mut fits).count();
@@ -168,6 +168,7 @@ mod tests {
     use std::rc::Rc;
 
     use crate::raft::log::*;
+    use crate::types::limits::APPEND_BYTES_TARGET;
 
     fn log(before: (u64, u64), terms: &[u64]) -> Log {
         let entry = |(position, &term): (usize, &u64)| Entry {
@@ -239,7 +240,9 @@ mod tests {
             let payload = Rc::new(vec![0; APPEND_BYTES_TARGET / 2]);
             log.append(Entry { term: Term(1), index: Index(index), payload });
         }
-        let batch = |from| log.batch(Index(from), 9).0.iter().map(|entry| entry.index.0).collect::<Vec<_>>();
+        let batch = |from| {
+            log.batch(Index(from), 9, APPEND_BYTES_TARGET).0.iter().map(|entry| entry.index.0).collect::<Vec<_>>()
+        };
         assert_eq!((batch(1), batch(5), batch(6), batch(0)), (vec![1], vec![5], vec![], vec![]));
         assert_eq!(log.payload_bytes_behind(Index(3)), APPEND_BYTES_TARGET);
     }

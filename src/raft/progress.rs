@@ -11,6 +11,10 @@
 //!
 //! A follower that has been away for long is only probed: a checkpoint would be out of date when it returns.
 //!
+//! A learner catches up at a limited pace. Nothing waits for it, but the clients of its store wait while it applies
+//! entries. It gets one small append at a time, and besides that twice the bytes that the log gains. So it catches up
+//! under any load.
+//!
 //! `matched` never goes down, and `next` is always above it. Appends are numbered. An answer to one that was sent
 //! before the present state began changes nothing.
 
@@ -21,13 +25,18 @@ use super::snapshot_transfer::CheckpointSender;
 use crate::mutant::mutant;
 use crate::types::ids::{AppendNumber, Index, Micros, ReplicaId, Round};
 use crate::types::limits::{
-    APPEND_WINDOW_BYTES_MAX, APPEND_WINDOW_MESSAGES_MAX, RAFT_HEARTBEAT_MICROS, TRANSFER_IDLE_MICROS_MAX,
+    APPEND_BYTES_TARGET, APPEND_WINDOW_BYTES_MAX, APPEND_WINDOW_MESSAGES_MAX, RAFT_HEARTBEAT_MICROS,
+    TRANSFER_IDLE_MICROS_MAX,
 };
 
 /// Heartbeat intervals from one attempt to the next at a follower that does not answer.
 const SILENT_INTERVALS: u32 = 16;
 /// Heartbeat intervals without an answer after which a follower counts as absent.
 const ABSENT_INTERVALS: u32 = (TRANSFER_IDLE_MICROS_MAX / RAFT_HEARTBEAT_MICROS) as u32;
+/// The size of an append to a learner without credit. It is applied in about a millisecond.
+const LEARNER_APPEND_BYTES_TARGET: usize = 64 << 10;
+/// A learner's credit for each byte that the log gains.
+const LEARNER_CREDIT_FACTOR: usize = 2;
 
 /// How a follower is brought up to date. In etcd these states are called probe, replicate and snapshot.
 #[derive(Debug)]
@@ -64,6 +73,8 @@ pub(super) struct Progress {
     /// The flow-control window: appends with entries that are not acknowledged yet, with their last index and size.
     window: VecDeque<(Index, usize)>,
     window_bytes: usize,
+    /// As a learner it may be sent so many bytes without waiting for an answer.
+    credit_bytes: usize,
     /// When it last answered, in this term.
     pub(super) last_contact: Micros,
     /// The last heartbeat round that it has answered.
@@ -96,6 +107,7 @@ impl Progress {
             matched_since: AppendNumber(1),
             window: VecDeque::new(),
             window_bytes: 0,
+            credit_bytes: 0,
             last_contact: now,
             round: Round(0),
             questions: Questions::default(),
@@ -116,8 +128,8 @@ impl Progress {
         self.next
     }
 
-    /// Whether an append with entries may be sent now.
-    pub(super) fn may_send(&self) -> bool {
+    /// Whether its state and the window allow an append with entries.
+    fn may_send(&self) -> bool {
         match self.flow {
             Flow::Probe { sent } => sent.is_none(),
             Flow::Replicate => {
@@ -126,6 +138,20 @@ impl Progress {
             }
             Flow::Checkpoint(_) | Flow::Lost => false,
         }
+    }
+
+    /// The log has gained an entry of this size.
+    pub(super) fn note_growth(&mut self, bytes: usize) {
+        self.credit_bytes = (self.credit_bytes + LEARNER_CREDIT_FACTOR * bytes).min(APPEND_WINDOW_BYTES_MAX);
+    }
+
+    /// The size of the next append with entries. `None` if none may be sent now.
+    pub(super) fn append_bytes_target(&self, is_learner: bool) -> Option<usize> {
+        if !is_learner {
+            return self.may_send().then_some(APPEND_BYTES_TARGET);
+        }
+        let free = if self.window.is_empty() { LEARNER_APPEND_BYTES_TARGET } else { 0 };
+        Some((free + self.credit_bytes).min(APPEND_BYTES_TARGET)).filter(|bytes| *bytes > 0 && self.may_send())
     }
 
     /// Notes that an append is sent, with entries up to `last` or without any. Returns its number.
@@ -137,6 +163,7 @@ impl Progress {
             Flow::Probe { sent } => *sent = Some(self.number),
             Flow::Replicate => {
                 if let Some(last) = last {
+                    self.credit_bytes = self.credit_bytes.saturating_sub(bytes);
                     self.window.push_back((last, bytes));
                     self.window_bytes += bytes;
                     self.next = last.next();
@@ -209,7 +236,7 @@ impl Progress {
         self.next = next;
         self.flow_since = self.number.next();
         self.window.clear();
-        self.window_bytes = 0;
+        (self.window_bytes, self.credit_bytes) = (0, 0);
     }
 
     /// Whether it has been away for longer than a short interruption. Then no entries are kept and no checkpoint is
@@ -291,6 +318,27 @@ mod tests {
         assert!(peer.may_send());
         peer.sends(Some(Index(10 + sent + 1)), APPEND_WINDOW_BYTES_MAX, Index(0));
         assert!(!peer.may_send(), "bytes count too");
+    }
+
+    #[test]
+    fn a_learner_gets_one_small_append_at_a_time_and_twice_what_the_log_gains() {
+        let mut peer = progress();
+        peer.note_growth(1 << 20);
+        peer.acknowledged(Index(10), Index(1));
+        let send_all = |peer: &mut Progress| {
+            let mut sent = 0;
+            while let Some(bytes) = peer.append_bytes_target(true) {
+                peer.sends(Some(peer.next()), bytes, Index(0));
+                sent += bytes;
+            }
+            sent
+        };
+        assert_eq!(send_all(&mut peer), LEARNER_APPEND_BYTES_TARGET, "earlier growth does not count");
+        assert_eq!(peer.append_bytes_target(false), Some(APPEND_BYTES_TARGET), "commits may wait for a voter");
+        peer.note_growth(300_000);
+        assert_eq!(send_all(&mut peer), 600_000);
+        peer.acknowledged(Index(peer.next().0 - 1), Index(1));
+        assert_eq!(send_all(&mut peer), LEARNER_APPEND_BYTES_TARGET);
     }
 
     #[test]

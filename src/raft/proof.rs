@@ -34,7 +34,7 @@
 //! | B3 | no completion of a write is lost or out of order | `one_write_is_under_way_and_the_rest_gathers` |
 //! | B4 | leader and followers write at the same time | `a_leader_commits_before_its_own_disk` |
 //! | B5 | a commit index that could not be used yet is sent again | `a_restarted_follower_hears_of_the_commit_index_again` `followers_learn_of_a_commit_at_once` |
-//! | B6 | followers are in one of three states: probe, replicate, checkpoint; a flow-control window limits messages and bytes, but not the commit index | `window-ignored` `the_window_bounds_what_is_under_way` `appends_pause_at_the_window_and_the_commit_index_goes_on` |
+//! | B6 | followers are in one of three states: probe, replicate, checkpoint; a flow-control window limits messages and bytes, but not the commit index | `window-ignored` `the_window_bounds_what_is_under_way` `a_learner_gets_one_small_append_at_a_time_and_twice_what_the_log_gains` `appends_pause_at_the_window_and_the_commit_index_goes_on` |
 //! | B7 | appends to a follower that arrive together share one log write | `parts_of_one_turn_share_an_entry_and_keep_their_places` `one_write_is_under_way_and_the_rest_gathers` |
 //! | B8 | one probe for each term, not for each entry, finds where logs match | `figure_7_is_repaired_with_a_probe_a_term` `a_hint_is_the_last_place_where_logs_can_agree` |
 //! | B9 | answers to heartbeats cause a retry of what was lost | `probe-never-repeated` `lost-appends-not-noticed` `an_answer_to_a_heartbeat_ends_a_probe` `a_lost_append_is_noticed_by_the_next_heartbeat` |
@@ -48,7 +48,7 @@
 //! | C4 | a replica in a later term answers with that term, so that the leader catches up with it | `old-leaders-not-answered` `a_replica_stuck_in_a_later_term_is_freed` |
 //! | C5 | votes do not depend on the voter's configuration; a removed server disturbs nobody | `only-members-get-votes` `a_learner_that_is_a_voter_unawares_votes` `a_removed_server_disturbs_nobody` |
 //! | C6 | a replica without a vote does not campaign | `dismissed-voters-do-not-lead` `a_voter_is_added_as_a_learner_first` |
-//! | C7 | leadership transfer: the log first, no proposals meanwhile, no pre-vote, and a timeout | `transfers-never-end` `late-timeouts-heeded` `a_transfer_waits_for_the_log_and_beats_stickiness` `a_transfer_that_comes_to_nothing_ends` `a_lost_request_to_take_over_is_sent_again` `a_late_request_to_lead_is_ignored` |
+//! | C7 | leadership transfer: the log first, no proposals meanwhile, no pre-vote, and a timeout | `transfers-never-end` `late-timeouts-heeded` `a_transfer_waits_for_the_log_and_beats_stickiness` `a_transfer_that_comes_to_nothing_ends` `a_lost_request_to_take_over_is_sent_again` `a_late_request_to_lead_is_ignored` `a_dismissed_leader_hands_over_under_load` |
 //! | C8 | no leading with a stalled disk | `leads-with-a-stalled-log` `a_leader_whose_disk_stands_still_gives_way` |
 //! | C9 | the number of concurrent campaigns in a store is limited, and failed ones let others try | `lost-campaigns-keep-their-turn` |
 //! | C10 | a replica on a full disk leads only if no other can | `full-disks-lead` `a_replica_on_a_full_disk_lets_others_campaign_first` |

@@ -76,10 +76,12 @@ impl Group {
         quorum::reached(self.history.latest().1, leader.reached_by(self.me, now, |peer| peer.last_contact))
     }
 
-    /// Whether a leadership transfer is in progress.
+    /// Whether a leadership transfer is in progress. One begins, too, with the entry that takes the leader's vote. That
+    /// entry stays the last one. So when it is committed, a voter has the whole log and can take over at once.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.is_transferring())
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.is_transferring() || !self.history.latest().1.votes(self.me)
     }
 
     /// The leader, if this replica knows it.
