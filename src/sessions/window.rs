@@ -385,7 +385,12 @@ impl DedupTable {
     /// Whether any session in these ranges has a window.
     #[must_use]
     pub fn keeps_any(&self, ranges: &[SessionRange]) -> bool {
-        ranges.iter().any(|range| self.windows.has_any(*range))
+        self.sessions_in(ranges).next().is_some()
+    }
+
+    /// The sessions in these ranges that have a window.
+    pub fn sessions_in(&self, ranges: &[SessionRange]) -> impl Iterator<Item = SessionId> {
+        ranges.iter().flat_map(|range| self.windows.sessions_in(*range))
     }
 
     /// The sessions above the expired ones that have ended.

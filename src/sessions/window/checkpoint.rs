@@ -54,7 +54,7 @@ impl DedupTable {
     pub fn with_expired_up_to(self, expired_up_to: SessionId) -> Result<DedupTable, &'static str> {
         let has_expired = self.windows.iter().next().is_some_and(|(first, _)| first <= expired_up_to)
             || self.ended.iter().next().is_some_and(|(first, _)| first <= expired_up_to)
-            || self.ended.iter().any(|range| self.windows.has_any(range));
+            || self.ended.iter().any(|range| self.keeps_any(&[range]));
         if has_expired {
             Err("there are windows of sessions that have expired or ended")
         } else {

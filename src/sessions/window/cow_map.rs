@@ -110,10 +110,11 @@ impl<T: Clone> CowMap<T> {
         }
     }
 
-    /// Whether the map has a session in this range.
-    pub(super) fn has_any(&self, (first, last): SessionRange) -> bool {
-        let mut blocks = self.blocks.range(first.0 / BLOCK_IDS..=last.0 / BLOCK_IDS);
-        blocks.any(|(_, block)| block.iter().any(|(session, _)| (first..=last).contains(session)))
+    /// The sessions in this range, in ascending order.
+    pub(super) fn sessions_in(&self, (first, last): SessionRange) -> impl Iterator<Item = SessionId> {
+        let blocks = self.blocks.range(first.0 / BLOCK_IDS..=last.0 / BLOCK_IDS);
+        let sessions = blocks.flat_map(|(_, block)| block.iter().map(|(session, _)| *session));
+        sessions.filter(move |session| (first..=last).contains(session))
     }
 
     /// The blocks in order.
@@ -149,7 +150,9 @@ mod tests {
                 1 => copies.push((blocks.clone(), map.clone())),
                 51 | 52 => {
                     let (mut removed, last) = (Vec::new(), SessionId(session.0 + prng.below(40)));
-                    assert_eq!(blocks.has_any((session, last)), map.range(session..=last).next().is_some());
+                    assert!(
+                        blocks.sessions_in((session, last)).eq(map.range(session..=last).map(|(session, _)| *session))
+                    );
                     blocks.remove_range((session, last), |value| removed.push(*value));
                     assert!(map.extract_if(session..=last, |_, _| true).map(|(_, value)| value).eq(removed));
                 }

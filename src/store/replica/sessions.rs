@@ -27,6 +27,9 @@ const SESSION_SLOTS_FREE: usize = 4_096;
 
 /// Sessions that one entry evicts, at most.
 const EVICTED_AT_ONCE: usize = 1_024;
+/// One entry expires or ends this fraction of the sessions that a shard may have, at most. Clients wait while it is
+/// applied.
+const DROPPED_AT_ONCE_DIVISOR: usize = 512;
 
 /// How many sessions there is room for, and which the meta shard may evict when there is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +84,8 @@ pub(super) struct SessionProposals {
     evicts_at: Micros,
     /// The last entry that it has proposed to refuse ended sessions.
     ended: (Term, Index),
+    /// Ended sessions that it has been told of, and has yet to propose.
+    ended_waiting: Vec<SessionRange>,
     /// Where the next announcement of ended sessions continues.
     next_ended: SessionId,
 }
@@ -206,32 +211,60 @@ impl Replica {
         None
     }
 
-    /// As a leader: writes the expiry of sessions into this shard's log, unless it is there already.
+    /// Up to which session one entry may drop these sessions, which are in ascending order. At most up to `last`.
+    fn end_of_step(&self, mut sessions: impl Iterator<Item = SessionId>, last: SessionId) -> SessionId {
+        let step = self.room.shard_max / DROPPED_AT_ONCE_DIVISOR;
+        sessions.nth(step + 1).map_or(last, |next| last.min(SessionId(next.0 - 1)))
+    }
+
+    /// As a leader: writes the next step of the expiry of sessions into this shard's log, unless it is there already.
+    /// Also goes on with sessions that have ended.
     pub(crate) fn propose_expiry(&mut self, expired_up_to: SessionId, effects: &mut Effects) {
-        let StateMachine::Counters(shard) = &mut self.machine else { return };
-        if mutant!("mark-not-logged") {
+        self.propose_ended_waiting(effects);
+        if mutant!("mark-not-logged")
+            && let StateMachine::Counters(shard) = &mut self.machine
+        {
             return shard.windows.expire(expired_up_to);
         }
-        let (term, due) = (self.group.term(), self.group.is_leader() && shard.windows.expired_up_to() < expired_up_to);
-        let proposed = due && self.session_proposals.may_propose(term, expired_up_to);
-        if proposed && self.group.propose(command::expire(expired_up_to), effects).is_ok() {
-            self.session_proposals.expired_up_to = (term, expired_up_to);
+        let StateMachine::Counters(shard) = &self.machine else { return };
+        if !self.group.is_leader() || shard.windows.expired_up_to() >= expired_up_to {
+            return;
+        }
+        let up_to = self.end_of_step(shard.windows.sessions_in(&[(SessionId::NONE, expired_up_to)]), expired_up_to);
+        let term = self.group.term();
+        if self.session_proposals.may_propose(term, up_to)
+            && self.group.propose(command::expire(up_to), effects).is_ok()
+        {
+            self.session_proposals.expired_up_to = (term, up_to);
         }
     }
 
-    /// As a leader: refuses ended sessions from now on, if the shard remembers any of them. One such entry is under way
-    /// at a time; what it leaves out is announced again.
+    /// As a leader: refuses ended sessions from now on, if the shard remembers any of them. What it leaves out is
+    /// announced again.
     pub(crate) fn propose_ended(&mut self, ranges: &[SessionRange], effects: &mut Effects) {
         let StateMachine::Counters(shard) = &self.machine else { return };
-        let is_under_way = self.is_under_way(self.session_proposals.ended);
-        if !self.group.is_leader() || is_under_way || !shard.windows.keeps_any(ranges) {
+        if self.group.is_leader() {
+            self.session_proposals.ended_waiting = cut_after(ranges, reachable_from(shard.windows.newest()));
+            self.propose_ended_waiting(effects);
+        }
+    }
+
+    /// Proposes the next step of the ended sessions. One such entry is under way at a time.
+    fn propose_ended_waiting(&mut self, effects: &mut Effects) {
+        if self.session_proposals.ended_waiting.is_empty() || self.is_under_way(self.session_proposals.ended) {
             return;
         }
-        let end = reachable_from(shard.windows.newest());
-        let reachable = ranges.iter().filter(|(first, _)| *first <= end);
-        let ranges: Vec<SessionRange> = reachable.map(|&(first, last)| (first, last.min(end))).collect();
-        if let Ok(index) = self.group.propose(command::ended(&ranges), effects) {
-            self.session_proposals.ended = (self.group.term(), index);
+        let waiting = std::mem::take(&mut self.session_proposals.ended_waiting);
+        let StateMachine::Counters(shard) = &self.machine else { return };
+        if !shard.windows.keeps_any(&waiting) {
+            return;
+        }
+        let end = self.end_of_step(shard.windows.sessions_in(&waiting), SessionId(u64::MAX));
+        if let Ok(index) = self.group.propose(command::ended(&cut_after(&waiting, end)), effects) {
+            let rest = waiting.into_iter().filter(|(_, last)| *last > end);
+            let rest = rest.map(|(first, last)| (first.max(SessionId(end.0 + 1)), last));
+            (self.session_proposals.ended, self.session_proposals.ended_waiting) =
+                ((self.group.term(), index), rest.collect());
         }
     }
 
@@ -253,4 +286,9 @@ impl Replica {
         let (names, last): (Vec<NamedSession>, bool) = registry.names_after(after, limit as usize);
         Some(SessionList { names, last, open: registry.len() as u64, open_max: self.room.open_max as u64 })
     }
+}
+
+/// The parts of these ranges up to a session.
+fn cut_after(ranges: &[SessionRange], end: SessionId) -> Vec<SessionRange> {
+    ranges.iter().filter(|(first, _)| *first <= end).map(|&(first, last)| (first, last.min(end))).collect()
 }

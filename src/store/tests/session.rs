@@ -59,6 +59,28 @@ fn a_closed_session_gives_its_place_back_and_its_late_copies_are_refused() {
     assert_eq!(subject.count("a"), Some(3));
 }
 
+/// Otherwise one entry would drop half a million, and all clients of the store would wait for it.
+#[test]
+fn many_sessions_are_dropped_in_steps() {
+    // With these limits an entry drops one session.
+    for (is_first_closed, age_micros) in [(true, u64::MAX), (false, u64::MAX), (false, SESSION_EXPIRY_MICROS)] {
+        let config = StoreConfig { session_age_micros: age_micros, ..newest() };
+        let mut subject = Subject::open(MemoryDir::default(), config);
+        let sessions = [(); 4].map(|()| subject.session(b""));
+        for session in sessions {
+            subject.stamped(stamp(session, 1, 0), &[("a", 1)]);
+        }
+        let applied = |subject: &Subject| subject.store.status().shards[1].applied_index.0;
+        let before = applied(&subject);
+        let closed = if age_micros == u64::MAX { &sessions[usize::from(!is_first_closed)..] } else { &[] };
+        closed.iter().for_each(|session| close(&mut subject, *session, 1));
+        wait_until_told(&mut subject);
+        let left = u64::from(!is_first_closed && age_micros == u64::MAX);
+        assert_eq!(kept(&subject), (left, left));
+        assert!(applied(&subject) - before >= 4 - left, "an entry for each session");
+    }
+}
+
 /// N2: what was announced once and lost is announced again.
 #[test]
 fn sessions_that_ended_are_told_round_and_round() {
