@@ -81,14 +81,22 @@ impl DirectoryLock {
 }
 
 fn lock(file: &File, directory: &Path, path: &Path) -> Result<(), LockError> {
-    let since = Instant::now();
+    let (since, mut is_logged) = (Instant::now(), false);
     loop {
         // Before the attempt: a holder that ends between the two has released the lock.
         let holder = fs::read_to_string(path).unwrap_or_default();
         let will_be_free = holder.trim().parse().is_ok_and(is_exiting) && since.elapsed() < EXIT_WAIT_MAX;
         match flock(file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(()),
-            Err(Errno::WOULDBLOCK) if will_be_free => std::thread::sleep(EXIT_POLL),
+            Err(Errno::WOULDBLOCK) if will_be_free => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    tracing::info!(
+                        process = holder.trim(),
+                        "waiting for the killed server of this data directory to end"
+                    );
+                }
+                std::thread::sleep(EXIT_POLL);
+            }
             Err(Errno::WOULDBLOCK) => {
                 let holder = match holder.trim() {
                     "" => "another process".into(),
