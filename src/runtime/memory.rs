@@ -8,7 +8,7 @@
 //! misses the TLB, too. Therefore a store's pool maps its own memory, aligned to huge pages of 2 MiB, and asks for
 //! those (`MADV_HUGEPAGE`). That works where the kernel's setting is "madvise", which is the usual default. If the
 //! kernel has no huge page left, it gives small ones. To make one it may have to move other pages, on the thread that
-//! asks and so on a store's thread, unless `defrag` is set to `defer`.
+//! first touches it, unless `defrag` is set to `defer`. That is rarely a store's thread (`prefault.rs`).
 //!
 //! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. The pool gets them in
 //! regions that start small and grow with the pool, because a whole region counts as used.
@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use memmap2::{Advice, MmapMut};
 
+use super::prefault::{Chunk, Prefaulter};
 use crate::counters::{BlockBytes, Pool, REGION_BYTES_MIN};
 use crate::types::limits::{BLOCK_BYTES, STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 
@@ -30,16 +31,29 @@ const REGION_BYTES: std::ops::RangeInclusive<usize> = REGION_BYTES_MIN..=HUGE_PA
 /// A memory pool for the counters of one store, on huge pages if wanted and possible.
 #[must_use]
 pub fn pool(huge_pages: bool) -> Pool {
-    let mut reserve: &'static mut [BlockBytes] = &mut [];
-    let mut had = 0;
-    Pool::with_indexes(move || {
+    let mut reserve: Chunk = &mut [];
+    let mut fresh = move || {
         if reserve.is_empty() {
             reserve = map(huge_pages);
         }
+        reserve.split_off_mut(..HUGE_PAGE_BYTES / BLOCK_BYTES).expect("a reserve has whole huge pages")
+    };
+    let (mut chunk, mut had): (Chunk, usize) = (&mut [], 0);
+    let mut prefaulter = None;
+    Pool::with_indexes(move || {
+        if chunk.is_empty() {
+            // A store with few counters needs neither the thread nor memory ahead.
+            if had == HUGE_PAGE_BYTES {
+                prefaulter = Prefaulter::start();
+            }
+            chunk = match &mut prefaulter {
+                Some(prefaulter) => prefaulter.next(&mut fresh),
+                None => fresh(),
+            };
+        }
         let bytes = (had / 32).clamp(*REGION_BYTES.start(), *REGION_BYTES.end());
-        let blocks = (bytes.next_multiple_of(REGION_BYTES_MIN) / BLOCK_BYTES).min(reserve.len());
-        let (region, rest) = std::mem::take(&mut reserve).split_at_mut(blocks);
-        reserve = rest;
+        let blocks = (bytes.next_multiple_of(REGION_BYTES_MIN) / BLOCK_BYTES).min(chunk.len());
+        let region = chunk.split_off_mut(..blocks).expect("it is within the chunk");
         had += size_of_val(region);
         region
     })

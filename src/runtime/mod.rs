@@ -61,6 +61,7 @@ pub mod node;
 mod nodes_file;
 mod phase;
 mod ports;
+mod prefault;
 mod read_ahead;
 mod recovery_progress;
 mod save_attempts;
