@@ -33,6 +33,7 @@ mod session;
 mod source;
 mod split;
 mod status;
+mod time_left;
 mod unnamed;
 mod usage;
 

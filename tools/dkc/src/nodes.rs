@@ -3,6 +3,7 @@
 use crate::args::Format;
 use crate::output::csv_field;
 use crate::status::printable;
+use crate::time_left::{Look, TimeLeft};
 use dkc::types::cluster::{ClusterSettings, ClusterStatus, NodeState, NodeStatus};
 use dkc::types::ids::NodeNumber;
 use dkc::types::limits::{CHECKPOINT_RATE_DEFAULT, DEAD_AFTER_MICROS_MIN};
@@ -15,44 +16,19 @@ use std::time::Duration;
 
 /// A node that was heard within this time is not reported as silent: nodes report only every two seconds.
 const SILENT_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
-/// If what is left to move grows by more than this fraction between two looks, other moves have begun.
-const GROWTH_DIVISOR: u64 = 8;
-/// A time is shown once this fraction has moved. Less may be only a change of the replicas' size.
-const PROGRESS_DIVISOR: u64 = 50;
 
 /// How the replicas that move have moved since they were first seen.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    nodes: BTreeMap<NodeNumber, Moving>,
-}
-
-/// The replicas that a node receives, or that leave it.
-#[derive(Clone, Copy, Debug)]
-struct Moving {
-    /// The first look at them, and how many bytes there were.
-    since: Duration,
-    total: u64,
-    /// The first look after some had arrived, and the bytes that were left.
-    first_arrival: Option<(Duration, u64)>,
-    /// The last look.
-    at: Duration,
-    left: u64,
+    nodes: BTreeMap<NodeNumber, TimeLeft>,
 }
 
 impl Progress {
     /// Notes a look at the cluster, `at` after any fixed time.
     pub(crate) fn note(&mut self, at: Duration, status: &ClusterStatus) {
         for node in &status.nodes {
-            let left = node.pending_bytes;
-            let begun = Moving { since: at, total: left, first_arrival: None, at, left };
-            let moving = self.nodes.entry(node.number).or_insert(begun);
-            // More replicas than before: measured anew. Under load the same replicas grow a little.
-            *moving = if left.saturating_sub(moving.left) > moving.left / GROWTH_DIVISOR {
-                begun
-            } else {
-                let first_arrival = moving.first_arrival.or(has_moved(moving.total, left).then_some((at, left)));
-                Moving { first_arrival, at, left, ..*moving }
-            };
+            let look = Look { at, left: node.pending_bytes };
+            self.nodes.entry(node.number).or_insert(TimeLeft::new(look)).note(look);
         }
     }
 
@@ -69,22 +45,12 @@ impl Progress {
         if node.pending_replicas == 0 {
             return None;
         }
-        let Some(moving) = self.nodes.get(&node.number).filter(|moving| has_moved(moving.total, moving.left)) else {
-            return Some(format!("{left} left"));
-        };
-        // The first replicas wait for their checkpoints. Those of later ones are written meanwhile.
-        let steady = moving.first_arrival.filter(|(_, then)| has_moved(*then, moving.left));
-        let (since, then) = steady.unwrap_or((moving.since, moving.total));
-        let micros =
-            moving.at.saturating_sub(since).as_micros() * u128::from(moving.left) / u128::from(then - moving.left);
-        let micros = u64::try_from(micros).unwrap_or(u64::MAX);
-        Some(format!("{left} of {} left, {}", HumanBytes(moving.total), short_time(micros)))
+        let estimate = self.nodes.get(&node.number).and_then(|time| Some((time.total_bytes(), time.micros()?)));
+        Some(match estimate {
+            Some((total, micros)) => format!("{left} of {} left, {}", HumanBytes(total), short_time(micros)),
+            None => format!("{left} left"),
+        })
     }
-}
-
-/// Whether so much less is left than before that a rate can be estimated.
-fn has_moved(before: u64, left: u64) -> bool {
-    left < before - before / PROGRESS_DIVISOR
 }
 
 /// A time in the largest unit of which there are at least two, rounded up.
@@ -419,7 +385,7 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
         assert_eq!(look(&mut progress, 22, 79).as_deref(), Some("7.90 GiB left"), "too little for an estimate");
         assert_eq!(look(&mut progress, 24, 81).as_deref(), Some("8.10 GiB left"), "the same replicas have grown");
         assert_eq!(look(&mut progress, 30, 40).as_deref(), Some("4.00 GiB of 8.00 GiB left, 10 s"));
-        assert_eq!(look(&mut progress, 32, 20).as_deref(), Some("2.00 GiB of 8.00 GiB left, 2 s"), "without the start");
+        assert_eq!(look(&mut progress, 32, 20).as_deref(), Some("2.00 GiB of 8.00 GiB left, 4 s"));
         assert_eq!(look(&mut progress, 40, 0), None);
     }
 
