@@ -4,6 +4,10 @@ use super::layout::{Health, Layout, ReplicaEntry};
 use super::problems::Problem;
 use crate::mutant::mutant;
 
+/// A replica moves only if two stores differ by more than this multiple of its size. With less they would only swap
+/// their roles.
+const DIFFERENCE_FACTOR_MIN: f64 = 1.25;
+
 /// A replica that could move to an emptier store. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Donation {
@@ -77,9 +81,10 @@ impl Layout {
                 continue;
             }
             for &shard in donor.shards.iter().filter(|shard| **shard != 0) {
-                // Half a shard on each side, and a bit for rounding: otherwise it could come back.
-                let half = (self.share_of(shard, from) + self.share_of(shard, receiver)) / 2.0;
-                if difference <= half * 1.000_001 || !self.is_open(shard) || !self.is_healthy(shard) {
+                let size = (self.share_of(shard, from) + self.share_of(shard, receiver)) / 2.0;
+                let overshoots = is_waiting && share + self.share_of(shard, receiver) / 2.0 >= self.share_mean;
+                let is_worth_it = difference > DIFFERENCE_FACTOR_MIN * size && !overshoots;
+                if !is_worth_it || !self.is_open(shard) || !self.is_healthy(shard) {
                     continue;
                 }
                 if let Some(replica) = self.may_move(shard, from, receiver) {

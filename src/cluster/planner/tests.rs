@@ -440,6 +440,23 @@ fn a_fourth_node_gets_a_quarter_of_the_replicas_and_nothing_else_moves() {
     }
 }
 
+/// Large shards are never equal. No replica may move between the old nodes for that.
+#[test]
+fn shards_that_differ_a_little_cause_no_further_moves() {
+    for seed in 0..100 {
+        let (shape, nodes) = (Shape { stores: 1, memory_bytes_max: 16 << 30, zones: 0 }, 3 + seed % 3);
+        let mut world = World::new(seed, nodes, shape, 4 * nodes as u32, 3, 80 << 20);
+        for group in world.groups.values_mut().skip(1) {
+            group.bytes += world.prng.below(8 << 20);
+        }
+        world.join(nodes + 1, shape);
+        world.settle(seed % 2 == 0);
+        let between_old = world.copied.iter().filter(|(shard, at)| *shard != ShardId::META && at.node.0 <= nodes);
+        assert_eq!(between_old.count(), 0, "seed {seed}: {:?}", world.copied);
+        assert!(world.copied.len() as u64 >= 12 * nodes / (nodes + 1), "seed {seed}: {:?}", world.copied);
+    }
+}
+
 #[test]
 fn of_a_leaving_or_dead_node_only_its_own_replicas_move() {
     for dies in [false, true] {
