@@ -160,8 +160,11 @@ impl FormatLevel {
     /// From this level on, log entries of counting shards have a time, so that clients can ask what is rising, and there are
     /// namespaces.
     pub const TIMES: FormatLevel = FormatLevel(3);
+    /// From this level on, the limits and the retention of a namespace can change, log entries delete expired periods, and
+    /// nodes relay messages around a broken link. Commit 2b067a5 knows the levels below.
+    pub const RETENTION: FormatLevel = FormatLevel(4);
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel::TIMES;
+    pub const NEWEST: FormatLevel = FormatLevel::RETENTION;
 }
 
 impl NamespaceId {
