@@ -289,7 +289,7 @@ impl State {
     ) -> Option<()> {
         self.index += 1;
         let part = Part { shard: ShardId(1), applied_index: Index(self.index), ..Part::default() };
-        if matches!(request, Request::Scan { request: ScanRequest { piece: 1.., .. }, .. } | Request::Finalize)
+        if matches!(request, Request::Scan { request: ScanRequest { piece: 1.., .. }, .. } | Request::Finalize { .. })
             && let Some(code) = self.refusals.pop()
         {
             refuse(encoder, out, id, code);
@@ -327,7 +327,7 @@ impl State {
                 encoder.top_k_reply(out, id, &reply);
             }
             Request::Scan { request: scan, .. } => encoder.scan_reply(out, id, &self.scan(scan, part)),
-            Request::Finalize => {
+            Request::Finalize { .. } => {
                 let reply = FinalizeReply { level: FormatLevel::NEWEST, is_raised: true, nodes: Vec::new() };
                 encoder.finalize_reply(out, id, &reply);
             }

@@ -6,6 +6,7 @@
 
 use super::batch::Batch;
 use crate::types::consistency::ReadConsistency;
+use crate::types::ids::NodeId;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::REPLY_BYTES_MAX;
 use crate::types::namespace::Scope;
@@ -141,8 +142,8 @@ impl Pipeline {
         self.request(Expected::Status, Encoder::status)
     }
 
-    pub(super) fn finalize(&mut self) -> u64 {
-        self.request(Expected::Finalizing, Encoder::finalize)
+    pub(super) fn finalize(&mut self, lost: &[NodeId]) -> u64 {
+        self.request(Expected::Finalizing, |encoder, out, id| encoder.finalize_without(out, id, lost))
     }
 
     /// The next request is about these counters.

@@ -38,7 +38,7 @@ impl Gateway {
             }
             Request::Namespaces(request) => self.ask_about_namespaces(ticket, request),
             Request::Status => self.split_status(ticket),
-            Request::Finalize => self.begin_finalizing(ticket),
+            Request::Finalize { without } => self.begin_finalizing(ticket, without),
             Request::ClusterStatus => {
                 self.ask_about_cluster(ticket, ClusterRequest::Describe, PartBody::DescribeCluster)
             }

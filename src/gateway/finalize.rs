@@ -11,6 +11,10 @@
 //! not read the first entry of a new kind. All nodes are asked before any of them saves anything, so if one node is not
 //! ready, the others can still be downgraded.
 //!
+//! An operator can name lost nodes. The level then rises although they are unreachable. Should one return with its old
+//! program, the other nodes refuse it in the handshake (`runtime/links/handshake.rs`). A named node that replies is treated
+//! like any other, so a mistake cannot cut off a running node.
+//!
 //! The gateway keeps no state between two requests, so a request may fail at any step: what nodes have saved stays, and
 //! the next request continues from there.
 
@@ -36,13 +40,19 @@ pub(super) enum FinalizeStep {
 pub(super) struct Finalization {
     step: FinalizeStep,
     reply: FinalizeReply,
+    /// The nodes that may be unreachable.
+    lost: Vec<NodeId>,
 }
 
 impl Finalization {
     pub(super) fn new(level: FormatLevel, nodes: impl IntoIterator<Item = NodeId>) -> Finalization {
         let silent = |node| NodeReadiness { node, readiness: Readiness::Silent };
         let nodes = nodes.into_iter().map(silent).collect();
-        Finalization { step: FinalizeStep::Ask, reply: FinalizeReply { level, is_raised: false, nodes } }
+        Finalization {
+            step: FinalizeStep::Ask,
+            reply: FinalizeReply { level, is_raised: false, nodes },
+            lost: Vec::new(),
+        }
     }
 
     /// Handles the answer to one part: from the meta shard in the last step, else from a node.
@@ -63,7 +73,11 @@ impl Finalization {
 
     /// Moves to the next step if all nodes are ready. Returns it, or `None` if there is nothing more to do.
     pub(super) fn advance(&mut self) -> Option<FinalizeStep> {
-        let is_ready = |node: &NodeReadiness| node.readiness == Readiness::Ready;
+        let is_ready = |node: &NodeReadiness| match node.readiness {
+            Readiness::Ready => true,
+            Readiness::Silent => self.lost.contains(&node.node),
+            Readiness::Writing | Readiness::OlderProgram => false,
+        };
         if self.step == FinalizeStep::Raise || !self.reply.nodes.iter().all(is_ready) {
             return None;
         }
@@ -91,8 +105,8 @@ impl Finalization {
 impl Gateway {
     /// Asks every node that was not removed, through its first store, whether its program knows the newest level. A node
     /// without an address is asked as well: it does not answer, so the level does not rise without it.
-    pub(super) fn begin_finalizing(&mut self, ticket: Ticket) -> (ReplyBuilder, usize) {
-        let finalizing = Finalization::new(FormatLevel::NEWEST, self.present_nodes());
+    pub(super) fn begin_finalizing(&mut self, ticket: Ticket, lost: Vec<NodeId>) -> (ReplyBuilder, usize) {
+        let finalizing = Finalization { lost, ..Finalization::new(FormatLevel::NEWEST, self.present_nodes()) };
         let asked = self.ask_nodes(ticket, finalizing.questions());
         (ReplyBuilder::Finalize(finalizing), asked)
     }
@@ -244,6 +258,22 @@ mod tests {
         assert_eq!(finalizing.advance(), Some(FinalizeStep::Adopt));
         assert_eq!(asked(&finalizing), [PartBody::AdoptLevel(LEVEL), PartBody::AdoptLevel(LEVEL)]);
         assert_eq!(finalizing.advance(), None, "nobody has answered that");
+    }
+
+    #[test]
+    fn only_a_named_node_that_is_unreachable_is_left_out() {
+        let steps = |lost, code| {
+            let mut finalizing =
+                Finalization { lost: vec![NodeId(lost)], ..Finalization::new(LEVEL, [1, 2].map(NodeId)) };
+            [(); 2].map(|()| {
+                finalizing.take(0, &PartAnswer::Level(LEVEL));
+                finalizing.take(1, &PartAnswer::Refused { code });
+                finalizing.advance()
+            })
+        };
+        assert_eq!(steps(2, ErrorCode::Unavailable), [Some(FinalizeStep::Adopt), Some(FinalizeStep::Raise)]);
+        assert_eq!(steps(1, ErrorCode::Unavailable), [None; 2], "another node is unreachable");
+        assert_eq!(steps(2, ErrorCode::Unsupported), [None; 2], "it runs an older program");
     }
 
     #[test]

@@ -177,7 +177,7 @@ fn answer_bytes_max(request: &Request<'_>, shards: usize) -> usize {
         Request::Get(get) => get.keys.len() * 16,
         Request::AttachSession(_) | Request::Resolve { .. } => shards * 64,
         Request::Scan { .. } => SCAN_REPLY_BYTES_MAX,
-        Request::Finalize => CLUSTER_STORES_MAX * size_of::<NodeReadiness>(),
+        Request::Finalize { .. } => CLUSTER_STORES_MAX * size_of::<NodeReadiness>(),
         Request::ClusterStatus | Request::JoinCluster { .. } => CLUSTER_STATE_BYTES_MAX,
         Request::PlanCluster { .. } => CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX,
         Request::Namespaces(_) => NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 64),

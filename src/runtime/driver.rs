@@ -25,6 +25,7 @@ use super::net::{Clients, Listener, TurnBudget};
 use super::node::AdoptedLevel;
 use super::shard_events::{log_checkpoint_notice, log_replica_event};
 use super::source::Source;
+use super::warning_log::WarningLog;
 use crate::gateway::Gateway;
 use crate::raft::Message;
 use crate::store::Store;
@@ -104,6 +105,7 @@ struct LoopState {
     clients: Option<Listener>,
     peers: Option<Listener>,
     metrics: Metrics,
+    warnings: WarningLog,
     reported_log: bool,
     reported_ready: bool,
     reported_full: bool,
@@ -245,6 +247,7 @@ impl Driver {
             state.listeners().filter_map(Listener::deadline).min(),
         ];
         state.wake_at = deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min);
+        state.warnings.check(now, self.id, &self.store);
         self.report_to_main_thread(state);
     }
 
@@ -595,7 +598,8 @@ impl Driver {
     /// Answers all status requests.
     fn report_status(&self, askers: &[Sender<StoreReport>], state: &LoopState) {
         let (status, namespaces) = (self.store.status(), self.store.namespace_sizes());
-        let mut report = StoreReport { status, metrics: state.metrics.clone(), namespaces };
+        let mut report =
+            StoreReport { status, metrics: state.metrics.clone(), namespaces, node_numbers: self.store.node_numbers() };
         self.add_runtime_status(&mut report.status);
         report.metrics.log_writes = self.disk.append_times().clone();
         let calls = self.inbox.epoll().calls();

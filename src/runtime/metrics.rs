@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use crate::gateway::ReplyFrame;
 use crate::store::output::ReplicaEvent;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, ShardId};
+use crate::types::ids::{Micros, NodeId, NodeNumber, ShardId};
 use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::types::status::{NamespaceSize, StoreStatus};
@@ -75,7 +75,7 @@ impl DurationHistogram {
 }
 
 /// The status and the metrics of a store, for other threads.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StoreReport {
     /// The status.
     pub status: StoreStatus,
@@ -83,6 +83,8 @@ pub struct StoreReport {
     pub metrics: Metrics,
     /// The size of each namespace, without the default one.
     pub namespaces: Vec<NamespaceSize>,
+    /// The number of each node of the cluster.
+    pub node_numbers: BTreeMap<NodeId, NodeNumber>,
 }
 
 /// What a store has counted since the server was started.

@@ -75,3 +75,4 @@ pub mod source;
 mod starts_file;
 mod startup_message;
 pub mod verify;
+mod warning_log;

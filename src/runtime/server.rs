@@ -486,6 +486,10 @@ impl Server {
         if nodes.nodes_revision() <= self.nodes.nodes_revision() {
             return None;
         }
+        // The upgrade may have been finalized while this node was away.
+        if self.node.level < nodes.level() {
+            self.raise_level(nodes.level());
+        }
         self.nodes = nodes;
         self.has_unsaved_nodes = true;
         self.save_nodes();

@@ -27,6 +27,7 @@
 //! | `checkpoints` | the store's own checkpoints, and snapshot transfers |
 //! | `tables` | the counters of namespaces |
 //! | `disk_health` | whether disks hang or are full, here and at other stores |
+//! | `warnings` | what operators must be told |
 //! | `memory_use` | whether there is memory for new keys |
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
@@ -58,6 +59,7 @@ mod schedule;
 mod sessions;
 pub mod starts;
 mod tables;
+mod warnings;
 
 #[cfg(test)]
 mod tests;
@@ -441,6 +443,7 @@ impl Store {
             memory_bytes_max: self.config.memory_bytes_max,
             checkpoints: self.checkpoints.scheduler.status(),
             shards: self.replicas.iter().map(|replica| self.shard_status(replica)).collect(),
+            warnings: self.warnings(),
         }
     }
 

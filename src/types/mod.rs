@@ -15,3 +15,4 @@ pub mod session;
 pub mod status;
 pub mod totals;
 pub mod update;
+pub mod warning;

@@ -2,6 +2,7 @@
 //! the gateway that answers.
 
 use super::location::StoreLocation;
+use super::warning::Warning;
 use crate::types::ids::{FormatLevel, Index, KeyHash, ReplicaId, SessionId, ShardId, StoreId, Term};
 
 /// The state of one store.
@@ -39,6 +40,8 @@ pub struct StoreStatus {
     pub checkpoints: CheckpointStatus,
     /// The shards with a replica in this store.
     pub shards: Vec<ShardStatus>,
+    /// What needs an operator. The controller's store also has the warnings about the whole cluster.
+    pub warnings: Vec<Warning>,
 }
 
 /// How much of a namespace is in a store, with all its periods.

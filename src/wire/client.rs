@@ -34,7 +34,7 @@ use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    ClusterId, NameVersion, NamespaceId, NodeNumber, OpeningId, Revision, Sequence, SessionEpoch, SessionId,
+    ClusterId, NameVersion, NamespaceId, NodeId, NodeNumber, OpeningId, Revision, Sequence, SessionEpoch, SessionId,
     SessionToken, ShardId, UnixSeconds,
 };
 use crate::types::limits::{
@@ -137,7 +137,10 @@ pub enum Request<'a> {
         scope: Scope,
     },
     /// Raise the cluster's format level.
-    Finalize,
+    Finalize {
+        /// Lost nodes: the level rises although they are unreachable.
+        without: Vec<NodeId>,
+    },
     /// Ask for the state of the cluster.
     ClusterStatus,
     /// Change the cluster.
@@ -382,7 +385,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         }
         Some(FrameKind::Namespaces) => namespaces::decode_request(root(payload, 1)?),
         Some(FrameKind::Status) => root::<fb::StatusRequest<'_>>(payload, 1).map(|_| Request::Status),
-        Some(FrameKind::Finalize) => root::<fb::FinalizeRequest<'_>>(payload, 1).map(|_| Request::Finalize),
+        Some(FrameKind::Finalize) => cluster::decode_finalize(root(payload, 1)?),
         Some(FrameKind::ClusterStatus) => {
             root::<fb::ClusterStatusRequest<'_>>(payload, 1).map(|_| Request::ClusterStatus)
         }

@@ -8249,6 +8249,122 @@ impl ::core::fmt::Debug for ShardStatus<'_> {
       ds.finish()
   }
 }
+pub enum WarningOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A state that needs an operator.
+pub struct Warning<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for Warning<'a> {
+  type Inner = Warning<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> Warning<'a> {
+  pub const VT_KIND: ::flatbuffers::VOffsetT = 4;
+  pub const VT_TEXT: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    Warning { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args WarningArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<Warning<'bldr>> {
+    let mut builder = WarningBuilder::new(_fbb);
+    if let Some(x) = args.text { builder.add_text(x); }
+    if let Some(x) = args.kind { builder.add_kind(x); }
+    builder.finish()
+  }
+
+
+  /// What it is about, such as "memory_full". Newer servers may have more kinds.
+  #[inline]
+  pub fn kind(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Warning::VT_KIND, None)}
+  }
+  /// One line for people: what is wrong, and what to do.
+  #[inline]
+  pub fn text(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Warning::VT_TEXT, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for Warning<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("kind", Self::VT_KIND, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct WarningArgs<'a> {
+    pub kind: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub text: Option<::flatbuffers::WIPOffset<&'a str>>,
+}
+impl<'a> Default for WarningArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    WarningArgs {
+      kind: None,
+      text: None,
+    }
+  }
+}
+
+pub struct WarningBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> WarningBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_kind(&mut self, kind: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Warning::VT_KIND, kind);
+  }
+  #[inline]
+  pub fn add_text(&mut self, text: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Warning::VT_TEXT, text);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> WarningBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    WarningBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<Warning<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for Warning<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("Warning");
+      ds.field("kind", &self.kind());
+      ds.field("text", &self.text());
+      ds.finish()
+  }
+}
 pub enum StoreStatusOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -8286,6 +8402,7 @@ impl<'a> StoreStatus<'a> {
   pub const VT_CHECKPOINT_RESERVE_BYTES: ::flatbuffers::VOffsetT = 40;
   pub const VT_LOG_WAITS_MICROS: ::flatbuffers::VOffsetT = 42;
   pub const VT_LOG_IN_MEMORY: ::flatbuffers::VOffsetT = 44;
+  pub const VT_WARNINGS: ::flatbuffers::VOffsetT = 46;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -8308,6 +8425,7 @@ impl<'a> StoreStatus<'a> {
     builder.add_log_durable_bytes(args.log_durable_bytes);
     builder.add_log_bytes(args.log_bytes);
     builder.add_segment(args.segment);
+    if let Some(x) = args.warnings { builder.add_warnings(x); }
     if let Some(x) = args.checkpoint_failure { builder.add_checkpoint_failure(x); }
     builder.add_checkpoint_shard(args.checkpoint_shard);
     if let Some(x) = args.shards { builder.add_shards(x); }
@@ -8480,6 +8598,14 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(StoreStatus::VT_LOG_IN_MEMORY, Some(false)).unwrap()}
   }
+  /// The store that leads the meta shard also has the warnings about the whole cluster.
+  #[inline]
+  pub fn warnings(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Warning<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Warning>>>>(StoreStatus::VT_WARNINGS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for StoreStatus<'_> {
@@ -8509,6 +8635,7 @@ impl ::flatbuffers::Verifiable for StoreStatus<'_> {
      .visit_field::<u64>("checkpoint_reserve_bytes", Self::VT_CHECKPOINT_RESERVE_BYTES, false)?
      .visit_field::<u64>("log_waits_micros", Self::VT_LOG_WAITS_MICROS, false)?
      .visit_field::<bool>("log_in_memory", Self::VT_LOG_IN_MEMORY, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Warning>>>>("warnings", Self::VT_WARNINGS, false)?
      .finish();
     Ok(())
   }
@@ -8535,6 +8662,7 @@ pub struct StoreStatusArgs<'a> {
     pub checkpoint_reserve_bytes: u64,
     pub log_waits_micros: u64,
     pub log_in_memory: bool,
+    pub warnings: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Warning<'a>>>>>,
 }
 impl<'a> Default for StoreStatusArgs<'a> {
   #[inline]
@@ -8561,6 +8689,7 @@ impl<'a> Default for StoreStatusArgs<'a> {
       checkpoint_reserve_bytes: 0,
       log_waits_micros: 0,
       log_in_memory: false,
+      warnings: None,
     }
   }
 }
@@ -8655,6 +8784,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StoreStatusBuilder<'a, 'b, A>
     self.fbb_.push_slot::<bool>(StoreStatus::VT_LOG_IN_MEMORY, log_in_memory, false);
   }
   #[inline]
+  pub fn add_warnings(&mut self, warnings: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Warning<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StoreStatus::VT_WARNINGS, warnings);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StoreStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     StoreStatusBuilder {
@@ -8693,6 +8826,7 @@ impl ::core::fmt::Debug for StoreStatus<'_> {
       ds.field("checkpoint_reserve_bytes", &self.checkpoint_reserve_bytes());
       ds.field("log_waits_micros", &self.log_waits_micros());
       ds.field("log_in_memory", &self.log_in_memory());
+      ds.field("warnings", &self.warnings());
       ds.finish()
   }
 }
@@ -8916,6 +9050,7 @@ impl<'a> ::flatbuffers::Follow<'a> for FinalizeRequest<'a> {
 }
 
 impl<'a> FinalizeRequest<'a> {
+  pub const VT_WITHOUT: ::flatbuffers::VOffsetT = 4;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -8924,12 +9059,22 @@ impl<'a> FinalizeRequest<'a> {
   #[allow(unused_mut)]
   pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
     _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    _args: &'args FinalizeRequestArgs
+    args: &'args FinalizeRequestArgs<'args>
   ) -> ::flatbuffers::WIPOffset<FinalizeRequest<'bldr>> {
     let mut builder = FinalizeRequestBuilder::new(_fbb);
+    if let Some(x) = args.without { builder.add_without(x); }
     builder.finish()
   }
 
+
+  /// Ids of lost nodes. The level rises although they are unreachable. Servers of level 3 and below ignore this, and wait.
+  #[inline]
+  pub fn without(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(FinalizeRequest::VT_WITHOUT, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for FinalizeRequest<'_> {
@@ -8938,16 +9083,19 @@ impl ::flatbuffers::Verifiable for FinalizeRequest<'_> {
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
     v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("without", Self::VT_WITHOUT, false)?
      .finish();
     Ok(())
   }
 }
-pub struct FinalizeRequestArgs {
+pub struct FinalizeRequestArgs<'a> {
+    pub without: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
-impl<'a> Default for FinalizeRequestArgs {
+impl<'a> Default for FinalizeRequestArgs<'a> {
   #[inline]
   fn default() -> Self {
     FinalizeRequestArgs {
+      without: None,
     }
   }
 }
@@ -8957,6 +9105,10 @@ pub struct FinalizeRequestBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> 
   start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> FinalizeRequestBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_without(&mut self, without: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(FinalizeRequest::VT_WITHOUT, without);
+  }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> FinalizeRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
@@ -8975,6 +9127,7 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> FinalizeRequestBuilder<'a, 'b
 impl ::core::fmt::Debug for FinalizeRequest<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("FinalizeRequest");
+      ds.field("without", &self.without());
       ds.finish()
   }
 }

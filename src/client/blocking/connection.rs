@@ -14,6 +14,7 @@ use crate::client::{ClientError, TIMEOUT_MAX, TOO_LATE, batch_of, check_top_k, p
 use crate::types::cluster::ClusterStatus;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
+use crate::types::ids::NodeId;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::CONNECTION_REQUESTS_MAX;
 #[cfg(doc)]
@@ -189,8 +190,17 @@ impl Connection {
     /// # Errors
     /// See [`ClientError`].
     pub fn finalize(&mut self) -> Result<FinalizeReply, ClientError> {
+        self.finalize_without(&[])
+    }
+
+    /// Like [`Connection::finalize`], but does not wait for `lost` nodes that are unreachable. The cluster refuses them
+    /// from then on, unless they run a version that knows the new level.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn finalize_without(&mut self, lost: &[NodeId]) -> Result<FinalizeReply, ClientError> {
         self.ready_to_send()?;
-        let request_id = self.pipeline.finalize();
+        let request_id = self.pipeline.finalize(lost);
         match self.receive_until(Some(request_id), self.deadline())?.1 {
             Reply::Finalize(reply) => Ok(reply),
             Reply::Error { code, text } => Err(ClientError::from_code(code, text, 0)),

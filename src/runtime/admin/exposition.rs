@@ -7,6 +7,7 @@ use crate::runtime::metrics::DurationHistogram;
 use crate::runtime::metrics::StoreReport;
 use crate::types::ids::{ClusterId, Micros, NodeId};
 use crate::types::status::{NamespaceSize, PeerStatus, ShardStatus, StoreStatus};
+use crate::types::warning::WarningKind;
 
 /// The content type that Prometheus expects.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -192,6 +193,34 @@ impl Exposition {
         }
     }
 
+    /// Adds a sample for each kind of warning, also if it is absent: an alarm needs a series that returns to 0.
+    fn warnings(&mut self, reports: &[StoreReport]) {
+        self.metric(
+            "dkc_warning",
+            "1 if something of this kind needs an operator; `dkc status` and the log say what to do.",
+        );
+        for kind in WarningKind::ALL {
+            let is_present = reports.iter().flat_map(|report| &report.status.warnings).any(|one| one.kind == kind);
+            self.sample(format_args!("{{kind=\"{}\"}} {}", kind.name(), u8::from(is_present)));
+        }
+    }
+
+    /// Adds what leaders know of the other replicas. `peer` is the id of their node, and `peer_number` its number.
+    fn peers(&mut self, reports: &[StoreReport]) {
+        let mut peers = Vec::new();
+        for report in reports {
+            for shard in &report.status.shards {
+                for peer in &shard.peers {
+                    let node = peer.place.node;
+                    let number = report.node_numbers.get(&node).map(ToString::to_string).unwrap_or_default();
+                    let labels = format!("shard=\"{}\",peer=\"{node}\",peer_number=\"{number}\"", shard.shard);
+                    peers.push((labels, (shard.last_index.0, peer.clone())));
+                }
+            }
+        }
+        self.numbers(PEERS, &peers);
+    }
+
     fn durations(&mut self, labels: &str, durations: &DurationHistogram) {
         let bounds = bounds_micros();
         for (bound, count) in bounds.iter().zip(durations.cumulative_counts(&bounds)) {
@@ -249,6 +278,7 @@ pub(super) fn write(
         "Stores that did not respond in time, and are missing from the metrics of stores and shards.",
     );
     metrics.sample(format_args!(" {}", stores - reports.len()));
+    metrics.warnings(reports);
 
     let label = |report: &StoreReport| format!("store=\"{}\"", report.status.store);
     let statuses: Vec<_> = reports.iter().map(|report| (label(report), &report.status)).collect();
@@ -288,18 +318,15 @@ pub(super) fn write(
     let shards = || reports.iter().flat_map(|report| &report.status.shards);
     let labelled: Vec<_> = shards().map(|shard| (format!("shard=\"{}\"", shard.shard), shard)).collect();
     metrics.numbers(SHARDS, &labelled);
-    let of = |shard: &ShardStatus, peer: &PeerStatus| format!("shard=\"{}\",peer=\"{}\"", shard.shard, peer.place.node);
-    let peers = shards().flat_map(|shard| shard.peers.iter().map(move |peer| (shard, peer)));
-    let peers: Vec<_> = peers.map(|(shard, peer)| (of(shard, peer), (shard.last_index.0, peer.clone()))).collect();
-    metrics.numbers(PEERS, &peers);
+    metrics.peers(reports);
     metrics.text()
 }
 
 #[cfg(test)]
 mod tests {
     use crate::runtime::admin::exposition::*;
-    use crate::runtime::metrics::Metrics;
-    use crate::types::ids::{Index, StoreId};
+    use crate::types::ids::{Index, NodeNumber, StoreId};
+    use crate::types::warning::Warning;
     use std::collections::BTreeSet;
 
     #[test]
@@ -309,10 +336,16 @@ mod tests {
         let report = |store| {
             let status = StoreStatus { store: StoreId(store), shards: vec![], ..StoreStatus::default() };
             let namespaces = vec![NamespaceSize { name: "a \"b\"".into(), keys: 3, memory_bytes: 40 }];
-            StoreReport { status, metrics: Metrics::default(), namespaces }
+            StoreReport {
+                status,
+                namespaces,
+                node_numbers: [(NodeId(0), NodeNumber(2))].into(),
+                ..StoreReport::default()
+            }
         };
         let mut reports = [report(0), report(1)];
         reports[0].status.shards.push(shard);
+        reports[1].status.warnings.push(Warning { kind: WarningKind::Zones, text: String::new() });
         reports[0].metrics.log_writes.record(100);
         let text = write(NodeId(5), ClusterId(1), Micros(1_500_000), 3, &reports);
         let (mut metric, mut metrics, mut samples) = (String::new(), BTreeSet::new(), BTreeSet::new());
@@ -333,12 +366,14 @@ mod tests {
             "dkc_uptime_seconds 1.5",
             "dkc_stores_unresponsive 1",
             "dkc_stores_silent 1",
+            "dkc_warning{kind=\"zones\"} 1",
+            "dkc_warning{kind=\"memory_full\"} 0",
             "dkc_log_write_duration_seconds_bucket{store=\"0\",le=\"0.000064\"} 0",
             "dkc_log_write_duration_seconds_bucket{store=\"0\",le=\"0.000128\"} 1",
             "# HELP dkc_shard_peer_behind_entries Deprecated: the same as dkc_shard_replica_lag_entries, which replaces it.",
             "dkc_namespace_keys{store=\"1\",namespace=\"a \\\"b\\\"\"} 3",
-            "dkc_shard_replica_lag_entries{shard=\"0\",peer=\"0\"} 4",
-            "dkc_shard_peer_behind_entries{shard=\"0\",peer=\"0\"} 4",
+            "dkc_shard_replica_lag_entries{shard=\"0\",peer=\"0\",peer_number=\"2\"} 4",
+            "dkc_shard_peer_behind_entries{shard=\"0\",peer=\"0\",peer_number=\"2\"} 4",
         ] {
             assert!(text.lines().any(|there| there == line), "{line} is missing in\n{text}");
         }

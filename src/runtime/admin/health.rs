@@ -100,14 +100,13 @@ fn stores<'a>(
 #[cfg(test)]
 mod tests {
     use crate::runtime::admin::health::*;
-    use crate::runtime::metrics::Metrics;
     use crate::types::location::StoreLocation;
 
     fn report(change: impl Fn(&mut StoreStatus)) -> Option<StoreReport> {
         let shard = ShardStatus { leader: Some(StoreLocation::default()), in_step: true, ..ShardStatus::default() };
         let mut status = StoreStatus { shards: vec![shard], ..StoreStatus::default() };
         change(&mut status);
-        Some(StoreReport { status, metrics: Metrics::default(), namespaces: vec![] })
+        Some(StoreReport { status, ..StoreReport::default() })
     }
 
     #[test]

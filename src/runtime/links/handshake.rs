@@ -11,7 +11,7 @@ use crate::peer_wire::{PEER_VERSION, PeerHello, PeerWelcome};
 use crate::runtime::lifecycle::ServerEvent;
 use crate::store::starts::{Start, StartHistory};
 use crate::types::error::ErrorCode;
-use crate::types::ids::Micros;
+use crate::types::ids::{FormatLevel, Micros, NodeId};
 use crate::types::location::StoreLocation;
 
 /// While a store has sent something within this time, another process that claims to be the same store is refused.
@@ -133,6 +133,7 @@ impl Handshake {
                 return Err(Refusal::ForGood(format!("node {node} {FORMATTED_AGAIN}; keep it stopped")));
             }
         }
+        self.check_level(node, hello.level).map_err(Refusal::ForGood)?;
         let is_formatted_again = ![0, self.here.incarnation].contains(&hello.remembered_incarnation);
         self.check_own(hello.from, hello.remembered, is_formatted_again).map_err(Refusal::ForNow)?;
         let remembered = self.on_hello(now, hello.from, hello.start).map_err(Refusal::ForNow)?;
@@ -155,12 +156,24 @@ impl Handshake {
                 return Err(LinkError::Refused(format!("it {FORMATTED_AGAIN}; keep it stopped")));
             }
         }
+        self.check_level(by.node, welcome.level).map_err(LinkError::Refused)?;
         // A store that welcomes this one has compared the incarnation.
         self.check_own(by, welcome.remembered, false)?;
         self.on_hello(now, by, welcome.start)?;
         self.start_confirmed(by, welcome.start);
         // The receiver is gone only when the main thread has ended, and the process with it.
         let _ = self.events.send(ServerEvent::PeerWelcomes);
+        Ok(())
+    }
+
+    /// Refuses a node whose program cannot read what the cluster writes. The upgrade was finalized without that node.
+    fn check_level(&self, node: NodeId, known: FormatLevel) -> Result<(), String> {
+        let level = self.peer_identities.nodes().level();
+        if known < level {
+            return Err(format!(
+                "node {node} runs a version that does not know the cluster's format level {level}; upgrade it"
+            ));
+        }
         Ok(())
     }
 
@@ -235,9 +248,11 @@ fn check(here: &PeerHello, hello: &PeerHello) -> Result<(), Refusal> {
 mod tests {
     use std::sync::mpsc::{channel, sync_channel};
 
+    use crate::cluster::state::{ClusterCommand, ClusterState};
     use crate::runtime::links::handshake::*;
     use crate::store::starts::KnownStarts;
-    use crate::types::ids::{ClusterId, FormatLevel, Lsn, NodeId, StoreId};
+    use crate::types::cluster::NodeDescription;
+    use crate::types::ids::{ClusterId, Lsn, StoreId};
 
     fn hello(from: u64, to: u64, incarnation: u64) -> PeerHello {
         let [from, to] = [from, to].map(|node| StoreLocation { node: NodeId(node), store: StoreId(0) });
@@ -256,13 +271,12 @@ mod tests {
         }
     }
 
-    /// What ends node 2, whose incarnation is 20, when node 1 remembers a start that is not in its list.
-    fn last_error(remembered_incarnation: u64) -> String {
-        let (events, reported) = channel();
+    /// The handshake of node 2, whose incarnation is 20, and which has met node 1.
+    fn handshake(events: Sender<ServerEvent>) -> Handshake {
         let (save_requests, _saves) = sync_channel(1);
         let mut starts = StartHistory::default();
         starts.begin(7, Lsn(0));
-        let handshake = Handshake {
+        Handshake {
             here: hello(2, 0, 20),
             starts,
             peer_identities: Arc::new(PeerIdentities::new(
@@ -272,7 +286,28 @@ mod tests {
             )),
             recent_starts: RecentStarts::default(),
             events,
-        };
+        }
+    }
+
+    #[test]
+    fn a_node_that_missed_the_upgrade_is_refused_until_it_has_the_new_program() {
+        let handshake = handshake(channel().0);
+        let (new, old) = (hello(1, 2, 10), PeerHello { level: FormatLevel::TIMES, ..hello(1, 2, 10) });
+        let welcome = PeerWelcome { incarnation: 10, level: old.level, start: old.start, remembered: old.remembered };
+        assert!(handshake.admit(Micros(0), &old).is_ok() && handshake.welcomed(Micros(0), old.from, &welcome).is_ok());
+        let mut nodes = ClusterState::default();
+        nodes.apply(&ClusterCommand::Found(vec![NodeDescription::default()], 1)).expect("the first node");
+        nodes.raise_level(FormatLevel::NEWEST);
+        handshake.peer_identities.learn_nodes(&Arc::new(nodes));
+        assert!(matches!(handshake.admit(Micros(0), &old), Err(Refusal::ForGood(_))));
+        assert!(matches!(handshake.welcomed(Micros(0), old.from, &welcome), Err(LinkError::Refused(_))));
+        assert!(handshake.admit(Micros(0), &new).is_ok());
+    }
+
+    /// What ends node 2 when node 1 remembers a start that is not in its list.
+    fn last_error(remembered_incarnation: u64) -> String {
+        let (events, reported) = channel();
+        let handshake = handshake(events);
         let remembered = Start { number: 3, id: 9, position: Lsn(500) };
         let refused = handshake.admit(Micros(0), &PeerHello { remembered, remembered_incarnation, ..hello(1, 2, 10) });
         assert!(matches!(refused, Err(Refusal::ForNow(_))));

@@ -191,6 +191,14 @@ pub(super) fn decode_change(table: fb::ChangeClusterRequest<'_>) -> Result<Reque
     Ok(Request::ChangeCluster { key, change })
 }
 
+pub(super) fn decode_finalize(table: fb::FinalizeRequest<'_>) -> Result<Request<'_>, PayloadError> {
+    let without = table.without().unwrap_or_default();
+    if without.len() > NODES_MAX {
+        return Err(PayloadError::too_large("lost nodes", without.len(), NODES_MAX));
+    }
+    Ok(Request::Finalize { without: without.iter().map(NodeId).collect() })
+}
+
 pub(super) fn decode_plan_request(table: fb::PlanClusterRequest<'_>) -> Result<Request<'_>, PayloadError> {
     let (leaving, joining) = (table.leaving().unwrap_or_default(), table.joining().unwrap_or_default());
     let count = leaving.len().max(joining.len());
@@ -376,6 +384,8 @@ mod tests {
             let decoded = decode_request(kind, &payload);
             assert!(matches!(decoded, Ok(Request::ChangeCluster { key: KEY, change }) if change == expected));
         }
+        let (kind, payload) = frame_of(|encoder, out| encoder.finalize_without(out, 77, &[NodeId(3)]));
+        assert!(matches!(decode_request(kind, &payload), Ok(Request::Finalize { without }) if without == [NodeId(3)]));
         let (leaves, joins) = ([NodeNumber(2)], [PlannedNode { stores: 4, memory_bytes_max: 1 << 33 }; 2]);
         let (kind, payload) = frame_of(|encoder, out| encoder.plan_cluster(out, 77, &leaves, &joins));
         let Ok(Request::PlanCluster { leaving, joining }) = decode_request(kind, &payload) else { panic!("no plan") };

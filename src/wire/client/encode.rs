@@ -6,13 +6,14 @@ use super::{
 };
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, NameVersion, OpeningId, Sequence};
+use crate::types::ids::{ClusterId, NameVersion, NodeId, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::Scope;
 use crate::types::status::{PeerStatus, ShardStatus, StoreStatus};
 use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
+use crate::types::warning::Warning;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::payload::{create_bytes, truncate_text};
 use flatbuffers::{FlatBufferBuilder, Push, Vector, WIPOffset};
@@ -369,7 +370,13 @@ impl Encoder {
 
     /// Asks to raise the cluster's format level.
     pub fn finalize(&mut self, out: &mut Vec<u8>, request_id: u64) {
-        let root = fb::FinalizeRequest::create(&mut self.builder, &fb::FinalizeRequestArgs {});
+        self.finalize_without(out, request_id, &[]);
+    }
+
+    /// Asks to raise the cluster's format level, even if the `lost` nodes are unreachable.
+    pub fn finalize_without(&mut self, out: &mut Vec<u8>, request_id: u64, lost: &[NodeId]) {
+        let without = (!lost.is_empty()).then(|| self.builder.create_vector_from_iter(lost.iter().map(|node| node.0)));
+        let root = fb::FinalizeRequest::create(&mut self.builder, &fb::FinalizeRequestArgs { without });
         self.finish(out, FrameKind::Finalize, request_id, root);
     }
 
@@ -406,8 +413,15 @@ impl Encoder {
         self.finish(out, FrameKind::Error, request_id, root);
     }
 
+    fn warning(&mut self, warning: &Warning) -> WIPOffset<fb::Warning<'static>> {
+        let kind = Some(self.builder.create_string(warning.kind.name()));
+        let text = Some(self.builder.create_string(truncate_text(&warning.text)));
+        fb::Warning::create(&mut self.builder, &fb::WarningArgs { kind, text })
+    }
+
     fn store_status(&mut self, store: &StoreStatus) -> WIPOffset<fb::StoreStatus<'static>> {
         let shards: Vec<_> = store.shards.iter().map(|shard| self.shard_status(shard)).collect();
+        let warnings: Vec<_> = store.warnings.iter().map(|warning| self.warning(warning)).collect();
         let checkpoints = &store.checkpoints;
         let failure = truncate_text(&checkpoints.last_failure);
         let failure = (!failure.is_empty()).then(|| self.builder.create_string(failure));
@@ -433,6 +447,7 @@ impl Encoder {
             checkpoint_reserve_bytes: checkpoints.reserve_bytes,
             log_waits_micros: store.log_waits_micros,
             log_in_memory: store.log_in_memory,
+            warnings: (!warnings.is_empty()).then(|| self.builder.create_vector(&warnings)),
         };
         fb::StoreStatus::create(&mut self.builder, &args)
     }

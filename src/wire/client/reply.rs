@@ -19,6 +19,7 @@ use crate::types::namespace::Namespace;
 use crate::types::operator::ClusterPlan;
 use crate::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
 use crate::types::totals::{TopWindow, Totals};
+use crate::types::warning::{Warning, WarningKind};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{cluster_id, elements, expect_length, integers, owned_keys, root};
 use flatbuffers::Vector;
@@ -549,6 +550,10 @@ fn decode_status(table: fb::StatusReply<'_>) -> Result<Status, PayloadError> {
 }
 
 fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
+    let warning = |warning: fb::Warning<'_>| Warning {
+        kind: WarningKind::from_name(warning.kind().unwrap_or_default()),
+        text: warning.text().unwrap_or_default().to_owned(),
+    };
     StoreStatus {
         store: StoreId(table.store()),
         segment: table.segment(),
@@ -560,6 +565,7 @@ fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
         disk_full: table.disk_full(),
         direct_io: table.direct_io(),
         log_in_memory: table.log_in_memory(),
+        warnings: table.warnings().unwrap_or_default().iter().map(warning).collect(),
         connections: table.connections(),
         memory_bytes: table.memory_bytes(),
         memory_bytes_max: table.memory_bytes_max(),

@@ -14,6 +14,7 @@ use crate::types::namespace::Periods;
 use crate::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::update::{Bounds, Update};
+use crate::types::warning::{Warning, WarningKind};
 use crate::wire::client::*;
 use crate::wire::frame::Frame;
 use proptest::prelude::*;
@@ -258,6 +259,7 @@ fn every_field_of_a_status_round_trips() {
         disk_full: true,
         direct_io: true,
         log_in_memory: true,
+        warnings: WarningKind::ALL.map(|kind| Warning { kind, text: "add a node".into() }).into(),
         connections: 16,
         memory_bytes: 17,
         memory_bytes_max: 18,

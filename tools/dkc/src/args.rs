@@ -299,12 +299,17 @@ pub enum Cluster {
     ///
     /// Until then, the cluster writes only formats that the previous version can read, so each node can be downgraded;
     /// `dkc status` shows that the upgrade is not finished. Afterwards, older versions refuse to start on the cluster's
-    /// nodes. If a node runs an older version or does not answer, the command is refused and names the node. It can be
+    /// nodes. If a node runs an older version or is unreachable, the command is refused and names the node. It can be
     /// run again at any time.
-    Finalize,
+    Finalize {
+        /// Lost nodes, by number or address: finish although they are unreachable. They can then be replaced, and can
+        /// return only with the new version
+        #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+        without: Vec<String>,
+    },
     /// Change settings of the whole cluster
     ///
-    /// Prints all settings. CSV output: replicas, seconds of silence, whether the load is balanced (true or false).
+    /// Prints all settings. CSV output: replication factor, dead-after in seconds, whether the load is balanced (true or false).
     Set {
         #[command(flatten)]
         settings: SettingArgs,

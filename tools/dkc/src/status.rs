@@ -9,18 +9,18 @@ use dkc::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus}
 use dkc::wire::client::Status;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// A replica that has not answered for this long is reported as silent.
-const SILENT_MICROS: u64 = 1_000_000;
+/// A replica that has not replied for this long is unreachable, and a log write that takes this long has stalled.
+const LATE_MICROS: u64 = 1_000_000;
 
 /// Explains shard 0 to people who look for keys in it.
 const SHARD_0: &str = "shard 0 has no keys: it stores the cluster map and the sessions";
 
-/// Prints the status of all nodes. Returns whether the cluster is healthy: every node answers, every shard has a
-/// leader, there is room for sessions, and no replica, log or disk has a problem.
+/// Prints the status of all nodes. Returns whether the cluster is healthy: every node is reachable, every shard has a
+/// leader, there is room for sessions, no replica, log or disk has a problem, and no store has a warning.
 pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, details: bool) -> io::Result<bool> {
     let nodes = &cluster.nodes;
     match format {
@@ -33,7 +33,7 @@ pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, deta
 
 fn is_healthy(cluster: &Survey) -> bool {
     let leaders = leaders(&cluster.nodes);
-    let is_there = |peer: &PeerStatus| !peer.is_lost && peer.silent_micros <= SILENT_MICROS;
+    let is_there = |peer: &PeerStatus| !peer.is_lost && peer.silent_micros <= LATE_MICROS;
     let mut stores = statuses(&cluster.nodes).flat_map(|status| &status.stores);
     cluster.nodes.iter().all(|node| node.status.is_ok())
         && cluster.shards.iter().all(|shard| leaders.contains_key(shard))
@@ -41,7 +41,7 @@ fn is_healthy(cluster: &Survey) -> bool {
         && leaders
             .get(&ShardId::META)
             .is_none_or(|(_, meta)| meta.sessions_max == 0 || meta.sessions < meta.sessions_max)
-        && stores.all(|store| !store.disk_full && store.log_waits_micros <= SILENT_MICROS)
+        && stores.all(|store| !store.disk_full && store.log_waits_micros <= LATE_MICROS && store.warnings.is_empty())
 }
 
 /// The leader of each shard. A deposed leader may not know that yet, so the highest term wins.
@@ -71,6 +71,7 @@ fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Resu
     }
     write_level(out, nodes)?;
     write_sessions(out, nodes)?;
+    write_warnings(out, nodes)?;
     for report in nodes {
         write_node(out, report)?;
         let stores = report.status.iter().flat_map(|status| &status.stores);
@@ -94,12 +95,29 @@ fn write_level(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
     let level = replicas.filter(is_known).map(|shard| shard.level).max();
     let newest = statuses(nodes).map(|status| status.level_newest).max();
     match level.zip(newest) {
-        Some((level, newest)) if level < newest => writeln!(
-            out,
-            "UPGRADE NOT FINISHED: format level {level} of {newest}; once all nodes run the new version, run: dkc cluster finalize"
-        ),
+        Some((level, newest)) if level < newest => {
+            let is_older = |node: &&NodeReport| node.status.as_ref().is_ok_and(|status| status.level_newest < newest);
+            let older: Vec<String> =
+                nodes.iter().filter(is_older).map(|node| format!("node {}", node.number)).collect();
+            let next = match older.is_empty() {
+                true => "once all nodes run the new version,".to_owned(),
+                false => format!("upgrade {}, then", older.join(", ")),
+            };
+            writeln!(out, "UPGRADE NOT FINISHED: format level {level} of {newest}; {next} run: dkc cluster finalize")
+        }
         _ => Ok(()),
     }
+}
+
+/// Prints the warnings of all stores. One that several stores of a node have is printed once.
+fn write_warnings(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
+    for node in nodes {
+        let warnings = node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings);
+        for text in warnings.map(|warning| printable(&warning.text)).collect::<BTreeSet<_>>() {
+            writeln!(out, "WARNING from node {}: {text}", node.number)?;
+        }
+    }
+    Ok(())
 }
 
 /// Prints how many sessions are open. The leader of the meta shard knows. Nodes of the first release do not report the
@@ -127,9 +145,11 @@ fn write_node(out: &mut impl Write, report: &NodeReport) -> io::Result<()> {
     match status {
         Ok(status) => {
             let uptime = HumanDuration(Duration::from_micros(status.uptime_micros));
-            writeln!(out, ", version {}, up for {uptime}, id {node}", printable(&status.server_version))
+            // Two releases have the version 0.0.1. Only the format levels that they know differ.
+            let (version, level) = (printable(&status.server_version), status.level_newest);
+            writeln!(out, ", version {version} (format level {level}), up for {uptime}, id {node}")
         }
-        Err(error) => writeln!(out, " DOES NOT ANSWER: {}", printable(&error.to_string())),
+        Err(error) => writeln!(out, " UNREACHABLE, id {node}: {}", printable(&error.to_string())),
     }
 }
 
@@ -149,7 +169,7 @@ fn write_problems(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     if store.log_in_memory {
         writeln!(out, "  LOG IN MEMORY (tmpfs): a reboot loses everything; put the data directory on a disk")?;
     }
-    if store.log_waits_micros > SILENT_MICROS {
+    if store.log_waits_micros > LATE_MICROS {
         let seconds = store.log_waits_micros / 1_000_000;
         writeln!(out, "  DISK STALLED: a log write has been pending for {seconds} s")?;
     }
@@ -200,9 +220,9 @@ fn write_groups(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
         let peer = |peer: &PeerStatus| {
             let StoreLocation { node, .. } = peer.place;
             let behind = status.last_index.0.saturating_sub(peer.matched_index.0);
-            match (peer.is_lost, peer.silent_micros > SILENT_MICROS) {
+            match (peer.is_lost, peer.silent_micros > LATE_MICROS) {
                 (true, _) => format!("{} HAS LOST ITS LOG", address(node)),
-                (_, true) => format!("{} SILENT for {} s", address(node), peer.silent_micros / 1_000_000),
+                (_, true) => format!("{} UNREACHABLE for {} s", address(node), peer.silent_micros / 1_000_000),
                 _ if behind == 0 => format!("{} up to date", address(node)),
                 _ => format!("{} {} behind", address(node), HumanCount(behind)),
             }
@@ -322,6 +342,7 @@ mod tests {
     use super::*;
     use dkc::client::ClientError;
     use dkc::types::ids::{FormatLevel, Index, NodeNumber};
+    use dkc::types::warning::{Warning, WarningKind};
 
     fn printed(format: Format, cluster: &Survey) -> String {
         let mut out = Vec::new();
@@ -376,6 +397,33 @@ mod tests {
     }
 
     #[test]
+    fn nodes_that_are_not_upgraded_are_named() {
+        let node = |(node, level)| {
+            let meta = ShardStatus { shard: ShardId::META, applied_index: Index(1), ..ShardStatus::default() };
+            let mut report = report(node, vec![meta]);
+            let status = report.status.as_mut().expect("it replies");
+            (status.server_version, status.level_newest) = ("0.0.1".into(), FormatLevel(level));
+            report
+        };
+        let text = printed(Format::Text, &Survey { nodes: [(1, 3), (2, 0), (3, 0)].map(node).into(), shards: vec![] });
+        for expected in
+            ["upgrade node 2, node 3, then", "db1:7400, version 0.0.1 (format level 3)", "0.0.1 (format level 0)"]
+        {
+            assert!(text.contains(expected), "{expected:?} is missing in\n{text}");
+        }
+    }
+
+    #[test]
+    fn a_warning_is_a_line_and_a_failure() {
+        let warnings = vec![Warning { kind: WarningKind::MemoryFull, text: "memory is full".into() }];
+        let cluster =
+            Survey { nodes: vec![report_of(2, StoreStatus { warnings, ..Default::default() })], shards: vec![] };
+        assert!(printed(Format::Text, &cluster).contains("WARNING from node 2: memory is full\n"));
+        assert!(printed(Format::Json, &cluster).contains(r#"{"kind":"memory_full","text":"memory is full"}"#));
+        assert!(!is_healthy(&cluster));
+    }
+
+    #[test]
     fn a_lack_of_sessions_is_said_before_it_comes() {
         let status = |sessions, sessions_max| {
             let (shard, role) = (ShardId::META, "leader".into());
@@ -419,10 +467,10 @@ mod tests {
         let cluster = Survey { nodes, shards: (1..=4).map(ShardId).collect() };
         let text = printed(Format::Text, &cluster);
         for expected in [
-            "node 3     at db3:7400 DOES NOT ANSWER",
+            "node 3     at db3:7400 UNREACHABLE",
             "node 1     at db1:7400, version",
             "shard 0 has no keys",
-            "db2:7400 1,000 behind, db3:7400 SILENT for 7 s",
+            "db2:7400 1,000 behind, db3:7400 UNREACHABLE for 7 s",
             "db1:7400 up to date",
             "3              NO LEADER",
             "4              NO LEADER",
@@ -447,9 +495,9 @@ mod tests {
         let healthy = store(PeerStatus::default());
         assert!(is_healthy(healthy.clone(), 1));
         assert!(!is_healthy(healthy.clone(), 2), "nobody leads shard 1");
-        assert!(!is_healthy(store(PeerStatus { silent_micros: 2 * SILENT_MICROS, ..PeerStatus::default() }), 1));
+        assert!(!is_healthy(store(PeerStatus { silent_micros: 2 * LATE_MICROS, ..PeerStatus::default() }), 1));
         assert!(!is_healthy(store(PeerStatus { is_lost: true, ..PeerStatus::default() }), 1));
         assert!(!is_healthy(StoreStatus { disk_full: true, ..healthy.clone() }, 1));
-        assert!(!is_healthy(StoreStatus { log_waits_micros: 2 * SILENT_MICROS, ..healthy }, 1));
+        assert!(!is_healthy(StoreStatus { log_waits_micros: 2 * LATE_MICROS, ..healthy }, 1));
     }
 }

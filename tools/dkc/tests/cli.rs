@@ -128,7 +128,7 @@ fn answer(request: &Request<'_>, counts: &mut Counts, encoder: &mut Encoder, out
             encoder.open_session_reply(out, id, &opened);
         }
         Request::CloseSession { .. } => encoder.close_session_reply(out, id),
-        Request::Finalize
+        Request::Finalize { .. }
         | Request::ClusterStatus
         | Request::ChangeCluster { .. }
         | Request::PlanCluster { .. }

@@ -163,7 +163,7 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
         Request::TopRecent { k, last_seconds, reading, .. } => encoder.top_recent(out, 1, *k, *last_seconds, *reading),
         Request::Namespaces(request) => encoder.namespaces(out, 1, request),
         Request::Status => encoder.status(out, 1),
-        Request::Finalize => encoder.finalize(out, 1),
+        Request::Finalize { without } => encoder.finalize_without(out, 1, without),
         Request::ClusterStatus => encoder.cluster_status(out, 1),
         Request::ChangeCluster { key, change } => encoder.change_cluster(out, 1, *key, change),
         Request::PlanCluster { leaving, joining } => encoder.plan_cluster(out, 1, leaving, joining),
@@ -205,9 +205,8 @@ fn check_same(one: &Request<'_>, other: &Request<'_>) {
             Request::TopRecent { k: other, last_seconds: again, reading: same, .. },
         ) => assert_eq!((one, last_seconds, reading), (other, again, same)),
         (Request::Namespaces(one), Request::Namespaces(other)) => assert_eq!(one, other),
-        (Request::Status, Request::Status)
-        | (Request::Finalize, Request::Finalize)
-        | (Request::ClusterStatus, Request::ClusterStatus) => {}
+        (Request::Finalize { without }, Request::Finalize { without: again }) => assert_eq!(without, again),
+        (Request::Status, Request::Status) | (Request::ClusterStatus, Request::ClusterStatus) => {}
         (Request::ChangeCluster { key, change }, Request::ChangeCluster { key: same, change: again }) => {
             assert_eq!((key, change), (same, again));
         }

@@ -1,0 +1,26 @@
+//! The warnings of a store: all its states that need an operator.
+
+use std::collections::BTreeMap;
+
+use super::Store;
+use crate::types::ids::{NodeId, NodeNumber};
+use crate::types::warning::{Warning, WarningKind};
+
+impl Store {
+    /// What needs an operator now.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Warning> {
+        let mut warnings = Vec::new();
+        if self.memory.is_full(self.config.memory_bytes_max) {
+            let text = "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys";
+            warnings.push(Warning { kind: WarningKind::MemoryFull, text: text.into() });
+        }
+        warnings
+    }
+
+    /// The number of each node, by which operators know it. Empty at format level 0.
+    #[must_use]
+    pub fn node_numbers(&self) -> BTreeMap<NodeId, NodeNumber> {
+        self.cluster.nodes.nodes().map(|(number, node)| (node.description.node, number)).collect()
+    }
+}
