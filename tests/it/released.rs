@@ -1,33 +1,48 @@
-//! What an earlier version has stored opens whole, also after the cluster uses the newest formats.
+//! Data that a released version has stored opens whole, before and after the cluster is finalized.
 //!
-//! `tests/released/COMMIT/` has the data directory of a killed server of that commit, with checkpoints and a log, what it
-//! exported just before, and the input of its named session `nightly`. tests/README.md says how to make another one.
+//! `tests/released/COMMIT/` has the data directories of killed servers of that commit, with checkpoints and logs, what
+//! they exported just before, and the input of their named sessions. `2b067a5/make.sh` shows how to make such a folder.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
 
-use super::server::{Server, run_dkc, stdout};
+use serde_json::Value;
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
+use super::server::{Server, await_that, bare_command, run_dkc, stdout};
 
-/// All counts of a server, sorted.
-fn exported(server: &Server) -> Vec<String> {
-    let mut lines: Vec<String> =
-        stdout(&run_dkc(server, &["export", "-o", "csv"])).lines().map(str::to_owned).collect();
+const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
+const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");
+/// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
+/// has a loopback address of its own, where no other test or program takes its ports.
+const FIRST_NODE: &str = "127.43.6.7:26100";
+
+fn unpack(archive: &str) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(folder.path()).status();
+    assert!(status.expect("tar runs").success());
+    folder
+}
+
+fn sorted_lines(text: &str) -> Vec<String> {
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
     lines
 }
 
+/// All counts of the default namespace, sorted.
+fn exported(server: &Server) -> Vec<String> {
+    sorted_lines(&stdout(&run_dkc(server, &["export", "-o", "csv"])))
+}
+
 #[test]
 fn data_of_the_first_release_opens_whole_and_can_be_upgraded() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (archive, mut unpacking) = (Path::new(FOLDER).join("one.tar.gz"), Command::new("tar"));
-    unpacking.arg("-xzf").arg(archive).arg("-C").arg(folder.path());
-    assert!(unpacking.status().expect("there is a tar").success());
-    let expected = std::fs::read_to_string(Path::new(FOLDER).join("one.csv")).expect("there");
-    let mut expected: Vec<&str> = expected.lines().collect();
-    expected.sort_unstable();
-    let input = Path::new(FOLDER).join("lines.txt").display().to_string();
+    let folder = unpack(&format!("{FIRST}/one.tar.gz"));
+    let expected = fs::read_to_string(Path::new(FIRST).join("one.csv")).expect("the export");
+    let expected = sorted_lines(&expected);
+    let input = Path::new(FIRST).join("lines.txt").display().to_string();
 
     let mut server = Server::start(folder.path(), &[]);
     assert_eq!(exported(&server), expected);
@@ -38,7 +53,7 @@ fn data_of_the_first_release_opens_whole_and_can_be_upgraded() {
         // The session is still known: its input is not counted again.
         let repeated = run_dkc(&server, &["count", "--session", "nightly", &input]);
         assert!(repeated.status.success(), "{repeated:?}");
-        // It is not known there what was counted, so nobody may rely on it.
+        // That release did not record the input of a session, and the message says so.
         let said = String::from_utf8_lossy(&repeated.stderr);
         assert!(said.contains("if this is other input"), "{said}");
         assert_eq!(exported(&server), expected);
@@ -46,4 +61,103 @@ fn data_of_the_first_release_opens_whole_and_can_be_upgraded() {
         server = Server::start(folder.path(), &[]);
         assert_eq!(exported(&server), expected);
     }
+}
+
+/// The rows of the folder of an `export --all`, by namespace with its settings and period. Empty files are left out:
+/// which periods are empty depends on the date.
+fn rows_by_period(folder: &Path) -> BTreeMap<String, Vec<[String; 2]>> {
+    let list = fs::read_to_string(folder.join("namespaces.json")).expect("the export is complete");
+    let entries = list.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    let file = |entry: Value| {
+        let text = fs::read_to_string(folder.join(entry["file"].as_str()?)).expect("a listed file");
+        // Whether a key has quotes does not matter.
+        let row = |line: &str| line.rsplit_once(',').map(|(key, count)| [key.trim_matches('"').into(), count.into()]);
+        let rows: Vec<[String; 2]> = text.lines().map(|line| row(line).expect("key,count")).collect();
+        let names = ["name", "every_seconds", "keep", "min", "max", "at"];
+        (!rows.is_empty()).then(|| (names.map(|name| entry[name].to_string()).join(" "), rows))
+    };
+    entries.filter_map(file).collect()
+}
+
+/// Checks that a cluster has the counts that the second release exported, except those that have expired since 2020.
+fn assert_counts_of_second_release(server: &Server) {
+    let mut expected = rows_by_period(&Path::new(SECOND).join("export"));
+    expected.retain(|period, _| !period.starts_with("\"hourly\""));
+    assert_eq!(expected.len(), 7);
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    stdout(&run_dkc(server, &["export", "--all", "--sorted", &folder.path().display().to_string()]));
+    assert_eq!(rows_by_period(folder.path()), expected);
+    let namespaces = stdout(&run_dkc(server, &["namespace", "list", "-o", "csv"]));
+    let names: Vec<&str> = namespaces.lines().filter_map(|line| line.split(',').next()).collect();
+    assert_eq!(names, ["plain", "stock", "yearly", "hourly", "cleared"]);
+}
+
+fn start_nodes(folder: &Path) -> [Server; 3] {
+    let start = |node: &str| {
+        let mut command = bare_command();
+        Server::await_ready(command.arg("--data-dir").arg(folder.join(node)).args(["--admin-listen", "127.0.0.1:0"]))
+    };
+    std::thread::scope(|scope| {
+        let starting = ["node-1", "node-2", "node-3"].map(|node| scope.spawn(move || start(node)));
+        starting.map(|node| node.join().expect("the node starts"))
+    })
+}
+
+/// Repeats the counts and imports that the second release has completed under named sessions. None may count again.
+fn repeat_sessions(server: &Server) {
+    let (lines, counts) = (format!("{SECOND}/lines.txt"), format!("{SECOND}/counts.csv"));
+    for command in [
+        &["count", "--session", "nightly", &lines][..],
+        &["-n", "yearly", "count", "--session", "nightly", &lines],
+        &["import", &counts],
+        &["-n", "yearly", "--at", "2020-06-15", "import", &counts],
+        &["-n", "yearly", "--at", "2019-06-01", "import", &counts],
+    ] {
+        let repeated = run_dkc(server, command);
+        let said = String::from_utf8_lossy(&repeated.stderr);
+        assert!(repeated.status.success() && said.contains("nothing was counted"), "{command:?}: {said}");
+    }
+}
+
+#[test]
+fn a_cluster_of_the_second_release_opens_whole_and_can_be_upgraded() {
+    // Another run of this test on the same machine has to wait. Servers use TCP, so their port stays free.
+    let mut reservation = None;
+    await_that("the addresses of the cluster are free", || {
+        reservation = UdpSocket::bind(FIRST_NODE).ok();
+        reservation.is_some()
+    });
+    let folder = unpack(&format!("{SECOND}/three.tar.gz"));
+    let mut nodes = start_nodes(folder.path());
+    for is_finalized in [false, true] {
+        if is_finalized {
+            stdout(&run_dkc(&nodes[0], &["cluster", "finalize"]));
+        }
+        repeat_sessions(&nodes[1]);
+        let refused = run_dkc(&nodes[2], &["-n", "stock", "incr", "late full"]);
+        assert_eq!(refused.status.code(), Some(4), "the limit of the namespace holds: {refused:?}");
+        assert_counts_of_second_release(&nodes[2]);
+    }
+    drop(nodes);
+    nodes = start_nodes(folder.path());
+    // The founder had the only replicas at first. The nodes that joined have all counts without it.
+    nodes[0].kill();
+    assert_counts_of_second_release(&nodes[1]);
+}
+
+#[test]
+fn exports_of_both_releases_are_imported() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    for _ in 0..2 {
+        let imported = run_dkc(&server, &["import", "--all", &format!("{SECOND}/export")]);
+        let said = String::from_utf8_lossy(&imported.stderr);
+        assert!(imported.status.code() == Some(1) && said.contains("6.csv was skipped"), "{said}");
+        assert_counts_of_second_release(&server);
+    }
+    stdout(&run_dkc(&server, &["namespace", "create", "first"]));
+    stdout(&run_dkc(&server, &["-n", "first", "import", &format!("{FIRST}/one.csv")]));
+    let expected = fs::read_to_string(format!("{FIRST}/one.csv")).expect("the export of the first release");
+    let exported = stdout(&run_dkc(&server, &["-n", "first", "export", "-o", "csv"]));
+    assert_eq!(sorted_lines(&exported), sorted_lines(&expected));
 }

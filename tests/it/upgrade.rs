@@ -1,47 +1,117 @@
 //! A rolling upgrade of a cluster under load. One node is downgraded and upgraded again in between. After `dkc cluster
 //! finalize` the older version must refuse to start. Then a fourth node joins, and gets its share.
 //!
-//! `cargo xtask upgrade` builds the older version and runs this (the variable `DKC_OLDER_PROGRAMS` names the folder
-//! with its `dkc-server`).
+//! If the older version has namespaces, the load also counts in them. `cargo xtask upgrade` builds each release and runs
+//! this test with it (the variable `DKC_OLDER_PROGRAMS` names the folder with its `dkc-server`).
 
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, Namespace, Periods, Scope};
+use dkc::types::error::ErrorCode;
+use dkc::types::update::Bounds;
+
 use super::cluster::{Cluster, Setup};
 use super::grow::is_settled;
 use super::server::{TEST_TIMEOUT, await_that, dkc, stdout};
 
 const CLIENTS: usize = 4;
+const KEY_PREFIX: &str = "key-";
 
 /// Clients that increment one key each, and check the new count every time.
 struct Load {
     stop: Arc<AtomicBool>,
-    clients: Vec<JoinHandle<i64>>,
+    /// Each client returns its last count.
+    clients: Vec<(Scope, JoinHandle<i64>)>,
+    /// A client whose periods expire during the upgrade.
+    expiring: Option<JoinHandle<()>>,
 }
 
 impl Load {
     fn start(cluster: &Cluster) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
-        let count = |number: usize| {
-            let (mut client, stop) = (cluster.client(TEST_TIMEOUT), Arc::clone(&stop));
-            move || {
-                let mut count = 0;
-                while !stop.load(Ordering::SeqCst) {
-                    count += 1;
-                    assert_eq!(client.increment(format!("key-{number}"), 1), Ok(count), "each once, and in order");
-                }
-                count
-            }
+        let connect = |scope: Scope| {
+            let mut client = cluster.client(TEST_TIMEOUT);
+            client.select(scope);
+            (client, Arc::clone(&stop))
         };
-        let clients = (0..CLIENTS).map(|number| std::thread::spawn(count(number))).collect();
-        Load { stop, clients }
+        let namespaces = create_namespaces(&mut cluster.client(TEST_TIMEOUT));
+        let mut scopes = [Scope::default(); CLIENTS];
+        if let Some([bounded, yearly, _]) = namespaces {
+            scopes[..2].copy_from_slice(&[bounded, yearly]);
+        }
+        let count = |(number, scope): (usize, Scope)| {
+            let (client, stop) = connect(scope);
+            (scope, std::thread::spawn(move || count_until(client, &format!("{KEY_PREFIX}{number}"), &stop)))
+        };
+        let clients = scopes.into_iter().enumerate().map(count).collect();
+        let expiring = namespaces.map(|[_, _, short]| {
+            let (client, stop) = connect(short);
+            std::thread::spawn(move || count_in_short_periods(client, &stop))
+        });
+        Load { stop, clients, expiring }
     }
 
-    fn finish(self) -> Vec<Option<i64>> {
+    /// Stops the clients, and checks that the cluster has their last counts. Returns the sum of the counts.
+    fn finish(self, cluster: &Cluster) -> i64 {
         self.stop.store(true, Ordering::SeqCst);
-        self.clients.into_iter().map(|client| Some(client.join().expect("every answer was right"))).collect()
+        if let Some(expiring) = self.expiring {
+            expiring.join().expect("every reply was right");
+        }
+        let mut reader = cluster.client(TEST_TIMEOUT);
+        let check = |(number, (scope, client)): (usize, (Scope, JoinHandle<i64>))| {
+            let count = client.join().expect("every reply was right");
+            reader.select(scope);
+            assert_eq!(reader.get(&[format!("{KEY_PREFIX}{number}")]), Ok(vec![Some(count)]));
+            count
+        };
+        self.clients.into_iter().enumerate().map(check).sum()
+    }
+}
+
+/// Creates a namespace with bounds, one with long periods, and one with short periods. Returns their scopes, or `None`
+/// if the older version has no namespaces.
+fn create_namespaces(client: &mut Client) -> Option<[Scope; 3]> {
+    let mut create = |name: &str, periods, bounds| {
+        client.create_namespace(Namespace { name: name.into(), periods, bounds, ..Namespace::default() })
+    };
+    let bounded = match create("bounded", None, Bounds { minimum: 0, maximum: 1 << 40 }) {
+        Err(ClientError::Refused { code: ErrorCode::Unsupported, .. }) => return None,
+        created => created.expect("created"),
+    };
+    let yearly = create("yearly", Some(Periods { seconds: 366 * 86_400, kept: 1 }), Bounds::NONE).expect("created");
+    let short = create("short", Some(Periods { seconds: 2, kept: 1 }), Bounds::NONE).expect("created");
+    // The client stays in this period, even if it ends during the test.
+    client.select(yearly.scope());
+    let period = client.top_k(1).expect("read").period.expect("the reply names its period");
+    println!("the load also counts in three namespaces");
+    Some([bounded.scope(), yearly.at(period.0), short.scope()])
+}
+
+fn count_until(mut client: Client, key: &str, stop: &AtomicBool) -> i64 {
+    let mut count = 0;
+    while !stop.load(Ordering::SeqCst) {
+        count += 1;
+        assert_eq!(client.increment(key, 1), Ok(count), "each once, and in order");
+    }
+    count
+}
+
+/// Expiry needs a new kind of log entry, which must not reach a node of the older version.
+fn count_in_short_periods(mut client: Client, stop: &AtomicBool) {
+    let mut highest = 0;
+    while !stop.load(Ordering::SeqCst) {
+        match client.increment("expiring", 1) {
+            Ok(count) => {
+                assert!((1..=highest + 1).contains(&count), "{count} follows {highest}");
+                highest = highest.max(count);
+            }
+            // The period expired while the request waited for a leader.
+            Err(error) => assert_eq!(error.code(), Some(ErrorCode::NoPeriod), "{error}"),
+        }
     }
 }
 
@@ -81,7 +151,7 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.await_progress();
     cluster.change_program(0, true);
     cluster.await_progress();
-    println!("the first one has gone back");
+    println!("the first node was downgraded");
     cluster.change_program(0, false);
     cluster.await_progress();
     cluster.change_program(2, false);
@@ -91,15 +161,13 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.terminate(1);
     cluster.set_program(1, true);
     let text = cluster.refusal(1);
-    assert!(text.contains("this server knows 4"), "{text}");
+    assert!(text.contains("node.toml has format"), "{text}");
     println!("the older version says: {}", text.trim());
     cluster.set_program(1, false);
     cluster.start_node(1);
     cluster.await_progress();
     grow(&mut cluster);
-    let counted = load.finish();
-    let keys: Vec<String> = (0..CLIENTS).map(|number| format!("key-{number}")).collect();
-    assert_eq!(cluster.client(TEST_TIMEOUT).get(&keys).expect("read"), counted);
+    let counted = load.finish(&cluster);
     cluster.await_agreement();
-    println!("{} increments, all counted once", counted.iter().flatten().sum::<i64>());
+    println!("{counted} increments, all counted once");
 }

@@ -1,6 +1,6 @@
-//! `cargo xtask upgrade`: upgrades a cluster of an earlier version under load, node by node.
+//! `cargo xtask upgrade`: upgrades a cluster of each release under load, node by node.
 //!
-//! The earlier version is built from the git history, so the whole history must be here.
+//! Releases are built from the git history, so the whole history must be here.
 
 use crate::process::{output, run as run_program, run_tests};
 use anyhow::{Context, Result, ensure};
@@ -8,30 +8,45 @@ use clap::Args;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The last commit whose clusters are at format level 0.
-const OLDER: &str = "0bcafbb7050f08406ae4dc93e3b1370c5dc17e77";
+/// The released commits, oldest first. Their clusters are at the format levels 0 and 3.
+const RELEASES: [&str; 2] = ["0bcafbb7050f08406ae4dc93e3b1370c5dc17e77", "2b067a515c4c2e9c7fa47fa41801c4a150e4530d"];
 
-/// Upgrades a cluster of an earlier version under load, downgrades one node in between, adds a node, and checks
-/// every count.
+/// Upgrades a cluster of each release under load, downgrades one node in between, adds a node, and checks every count.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Uses the `dkc-server` of the earlier version in this folder instead of building it.
+    /// Tests only the upgrade from the latest release.
+    #[arg(long, conflicts_with = "programs")]
+    latest: bool,
+    /// Tests only the `dkc-server` in this folder, and builds no release.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
-    run_tests(&[], "upgrade::", &["--ignored"], &[("DKC_OLDER_PROGRAMS", &older_programs(flags.programs.clone())?)])
+    let test = |programs: &Path| {
+        run_tests(&["--workspace"], "upgrade::", &["--ignored"], &[("DKC_OLDER_PROGRAMS", &absolute(programs)?)])
+    };
+    if let Some(programs) = &flags.programs {
+        return test(programs);
+    }
+    let first = if flags.latest { RELEASES.len() - 1 } else { 0 };
+    RELEASES[first..].iter().try_for_each(|commit| test(&build(commit)?))
 }
 
-/// The absolute path of the folder with the server of the earlier version. It is built unless a folder is given.
+/// The absolute path of the folder with the server of the first release. It is built unless a folder is given.
 pub(crate) fn older_programs(given: Option<PathBuf>) -> Result<String> {
-    let programs = given.map_or_else(|| build(OLDER), Ok)?;
-    let programs = fs::canonicalize(&programs).with_context(|| format!("there is no {}", programs.display()))?;
-    Ok(programs.to_string_lossy().into_owned())
+    absolute(&given.map_or_else(|| build(RELEASES[0]), Ok)?)
+}
+
+fn absolute(folder: &Path) -> Result<String> {
+    let folder = fs::canonicalize(folder).with_context(|| format!("there is no {}", folder.display()))?;
+    Ok(folder.to_string_lossy().into_owned())
 }
 
 /// Builds the server of a commit in a folder of its own, unless it was built before.
+///
+/// Intermediate files go to this workspace's build directory, so dependencies that are compiled already are reused. The
+/// server itself is not optimized. That is faster to build, and keeps its files apart from those of this version.
 fn build(commit: &str) -> Result<PathBuf> {
     let folder = Path::new("target/upgrade").join(&commit[..12]);
     let programs = folder.join("target/debug");
@@ -45,10 +60,17 @@ fn build(commit: &str) -> Result<PathBuf> {
     let (archive, source) = (folder.join("source.tar"), source.to_string_lossy().into_owned());
     let archive = archive.to_string_lossy();
     run_program("git", &["archive", "--output", &archive, commit], &[])?;
-    run_program("tar", &["-xf", &archive, "-C", &source], &[])?;
+    // Both releases have the same version number. With the times of the commit, cargo would take one for the other.
+    run_program("tar", &["--touch", "-xf", &archive, "-C", &source], &[])?;
     let manifest = format!("{source}/Cargo.toml");
     let target = folder.join("target");
-    let build = ["build", "--locked", "--manifest-path", &manifest, "--bin", "dkc-server"];
-    run_program("cargo", &build, &[("CARGO_TARGET_DIR", &target.to_string_lossy())])?;
+    let unoptimized = "profile.dev.package.distributed-key-counter.opt-level=0";
+    let build = ["build", "--locked", "--manifest-path", &manifest, "--bin", "dkc-server", "--config", unoptimized];
+    let shared = std::env::var("CARGO_TARGET_DIR").unwrap_or_else(|_| "target".to_owned());
+    run_program(
+        "cargo",
+        &build,
+        &[("CARGO_TARGET_DIR", &target.to_string_lossy()), ("CARGO_BUILD_BUILD_DIR", &shared)],
+    )?;
     Ok(programs)
 }
