@@ -120,7 +120,8 @@ impl Routes {
         }
         match leader {
             Some(leader) if leader != route.leader => {
-                route.leader = leader;
+                // The former leader's missing replies say nothing about this one.
+                (route.leader, route.unanswered_since) = (leader, None);
                 self.changes += 1;
             }
             Some(_) => {}
@@ -142,6 +143,15 @@ impl Routes {
             ShardRange { start: home.start, shard: home.shard, node, store }
         };
         map.shards.iter().map(range).collect()
+    }
+}
+
+#[cfg(feature = "sim")]
+impl super::Gateway {
+    /// Where this gateway would send a part for the leader of a shard.
+    #[must_use]
+    pub fn leader(&self, shard: ShardId) -> StoreLocation {
+        self.routes.leader(shard)
     }
 }
 

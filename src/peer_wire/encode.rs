@@ -41,6 +41,25 @@ type Bytes = Option<WIPOffset<Vector<'static, u8>>>;
 impl Encoder {
     /// The first frame of a store that connects.
     pub fn hello(&mut self, out: &mut Vec<u8>, hello: &PeerHello) {
+        self.first_frame(out, FrameKind::PeerHello, hello);
+    }
+
+    /// The first frame of a store that connects through a relay.
+    pub fn relay(&mut self, out: &mut Vec<u8>, hello: &PeerHello) {
+        self.first_frame(out, FrameKind::PeerRelay, hello);
+    }
+
+    /// Checks that a relayed connection still reaches the other store.
+    pub fn ping(&mut self, out: &mut Vec<u8>) {
+        push_frame(out, FrameKind::PeerPing, 0, &[]);
+    }
+
+    /// The reply to a ping.
+    pub fn pong(&mut self, out: &mut Vec<u8>) {
+        push_frame(out, FrameKind::PeerPong, 0, &[]);
+    }
+
+    fn first_frame(&mut self, out: &mut Vec<u8>, kind: FrameKind, hello: &PeerHello) {
         let args = fb::PeerHelloArgs {
             protocol_min: hello.protocol_min,
             protocol_max: hello.protocol_max,
@@ -55,7 +74,7 @@ impl Encoder {
             remembered_incarnation: hello.remembered_incarnation,
         };
         let root = fb::PeerHello::create(&mut self.builder, &args);
-        self.finish(out, FrameKind::PeerHello, root);
+        self.finish(out, kind, root);
     }
 
     /// Accepts a connection.
@@ -94,6 +113,9 @@ impl Encoder {
                 let lasts = Some(self.builder.create_vector_from_iter(ranges.iter().map(|(_, last)| last.0)));
                 let kind = fb::NoteKind::SessionsEnded;
                 fb::PeerNoteArgs { kind, ended_firsts: firsts, ended_lasts: lasts, ..Default::default() }
+            }
+            PeerMessage::Leads { shard, term } => {
+                fb::PeerNoteArgs { kind: fb::NoteKind::Leads, shard: shard.0, term: term.0, ..Default::default() }
             }
             PeerMessage::Control(message) => {
                 let content = Some(self.builder.create_vector(&message.encode()));

@@ -348,15 +348,16 @@ impl ::flatbuffers::SimpleToVerifyInSlice for RaftKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NOTE_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NOTE_KIND: u8 = 4;
+pub const ENUM_MAX_NOTE_KIND: u8 = 5;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NOTE_KIND: [NoteKind; 5] = [
+pub const ENUM_VALUES_NOTE_KIND: [NoteKind; 6] = [
   NoteKind::SessionMark,
   NoteKind::Belongs,
   NoteKind::Removed,
   NoteKind::SessionsEnded,
   NoteKind::Control,
+  NoteKind::Leads,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -374,15 +375,18 @@ impl NoteKind {
   pub const SessionsEnded: Self = Self(3);
   /// A message from or to the cluster's controller, in `content`. Needs format level 1.
   pub const Control: Self = Self(4);
+  /// The sender leads `shard` in `term`. For nodes without a replica of the shard. Needs format level 4.
+  pub const Leads: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 4;
+  pub const ENUM_MAX: u8 = 5;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::SessionMark,
     Self::Belongs,
     Self::Removed,
     Self::SessionsEnded,
     Self::Control,
+    Self::Leads,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -392,6 +396,7 @@ impl NoteKind {
       Self::Removed => Some("Removed"),
       Self::SessionsEnded => Some("SessionsEnded"),
       Self::Control => Some("Control"),
+      Self::Leads => Some("Leads"),
       _ => None,
     }
   }
@@ -3674,6 +3679,7 @@ impl<'a> PeerNote<'a> {
   pub const VT_ENDED_FIRSTS: ::flatbuffers::VOffsetT = 12;
   pub const VT_ENDED_LASTS: ::flatbuffers::VOffsetT = 14;
   pub const VT_CONTENT: ::flatbuffers::VOffsetT = 16;
+  pub const VT_TERM: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -3685,6 +3691,7 @@ impl<'a> PeerNote<'a> {
     args: &'args PeerNoteArgs<'args>
   ) -> ::flatbuffers::WIPOffset<PeerNote<'bldr>> {
     let mut builder = PeerNoteBuilder::new(_fbb);
+    builder.add_term(args.term);
     builder.add_session_mark(args.session_mark);
     builder.add_replica(args.replica);
     if let Some(x) = args.content { builder.add_content(x); }
@@ -3747,6 +3754,13 @@ impl<'a> PeerNote<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(PeerNote::VT_CONTENT, None)}
   }
+  #[inline]
+  pub fn term(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(PeerNote::VT_TERM, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PeerNote<'_> {
@@ -3762,6 +3776,7 @@ impl ::flatbuffers::Verifiable for PeerNote<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ended_firsts", Self::VT_ENDED_FIRSTS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ended_lasts", Self::VT_ENDED_LASTS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("content", Self::VT_CONTENT, false)?
+     .visit_field::<u64>("term", Self::VT_TERM, false)?
      .finish();
     Ok(())
   }
@@ -3774,6 +3789,7 @@ pub struct PeerNoteArgs<'a> {
     pub ended_firsts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub ended_lasts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub content: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub term: u64,
 }
 impl<'a> Default for PeerNoteArgs<'a> {
   #[inline]
@@ -3786,6 +3802,7 @@ impl<'a> Default for PeerNoteArgs<'a> {
       ended_firsts: None,
       ended_lasts: None,
       content: None,
+      term: 0,
     }
   }
 }
@@ -3824,6 +3841,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PeerNoteBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PeerNote::VT_CONTENT, content);
   }
   #[inline]
+  pub fn add_term(&mut self, term: u64) {
+    self.fbb_.push_slot::<u64>(PeerNote::VT_TERM, term, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PeerNoteBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PeerNoteBuilder {
@@ -3848,6 +3869,7 @@ impl ::core::fmt::Debug for PeerNote<'_> {
       ds.field("ended_firsts", &self.ended_firsts());
       ds.field("ended_lasts", &self.ended_lasts());
       ds.field("content", &self.content());
+      ds.field("term", &self.term());
       ds.finish()
   }
 }

@@ -103,6 +103,12 @@ pub struct PeerWelcome {
 pub enum PeerFrame {
     /// Who connects.
     Hello(PeerHello),
+    /// Who connects, and to which store of a third node the connection has to be relayed.
+    Relay(PeerHello),
+    /// Checks that a relayed connection still reaches the other store.
+    Ping,
+    /// The reply to a ping.
+    Pong,
     /// The connection is accepted.
     Welcome(PeerWelcome),
     /// The connection is refused. The text says why, in one line.
@@ -126,7 +132,10 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
         return Err(PayloadError::too_large("bytes of a peer's frame", payload.len(), PEER_FRAME_BYTES_MAX));
     }
     match FrameKind::from_u8(kind) {
-        Some(FrameKind::PeerHello) => hello(root(payload, 1)?),
+        Some(FrameKind::PeerHello) => hello(root(payload, 1)?).map(PeerFrame::Hello),
+        Some(FrameKind::PeerRelay) => hello(root(payload, 1)?).map(PeerFrame::Relay),
+        Some(FrameKind::PeerPing) => Ok(PeerFrame::Ping),
+        Some(FrameKind::PeerPong) => Ok(PeerFrame::Pong),
         Some(FrameKind::PeerWelcome) => {
             let table: fb::PeerWelcome<'_> = root(payload, 1)?;
             Ok(PeerFrame::Welcome(PeerWelcome {
@@ -192,8 +201,8 @@ fn unknown(what: &str, number: u8) -> PayloadError {
     PayloadError { code: ErrorCode::Unsupported, text: format!("{what} has the unknown kind {number}") }
 }
 
-fn hello(table: fb::PeerHello<'_>) -> Result<PeerFrame, PayloadError> {
-    Ok(PeerFrame::Hello(PeerHello {
+fn hello(table: fb::PeerHello<'_>) -> Result<PeerHello, PayloadError> {
+    Ok(PeerHello {
         protocol_min: table.protocol_min(),
         protocol_max: table.protocol_max(),
         cluster: cluster_id(Some(table.cluster_id()))?,
@@ -205,7 +214,7 @@ fn hello(table: fb::PeerHello<'_>) -> Result<PeerFrame, PayloadError> {
         start: start(table.start())?,
         remembered: start(table.remembered())?,
         remembered_incarnation: table.remembered_incarnation(),
-    }))
+    })
 }
 
 fn start(start: Option<&fb::Start>) -> Result<Start, PayloadError> {
@@ -332,6 +341,7 @@ fn note(table: fb::PeerNote<'_>) -> Result<PeerMessage, PayloadError> {
         fb::NoteKind::Belongs => Ok(PeerMessage::MembershipQuery { shard, replica }),
         fb::NoteKind::Removed => Ok(PeerMessage::Removed { shard, replica }),
         fb::NoteKind::SessionsEnded => ranges(&table).map(PeerMessage::SessionsEnded),
+        fb::NoteKind::Leads => Ok(PeerMessage::Leads { shard, term: Term(number(table.term())?) }),
         fb::NoteKind::Control => {
             let message = ControlMessage::decode(table.content().unwrap_or_default().bytes());
             message.map(PeerMessage::Control).map_err(|error| PayloadError::malformed(error.to_string()))

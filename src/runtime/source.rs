@@ -16,7 +16,7 @@ pub enum Source {
     PeerListener,
     /// A connection to a store of another node has been established or has failed, or can be read or written.
     LinkTo(Route),
-    /// A connection from a store of another node can be read or written.
+    /// A connection from a store of another node, or one that is relayed for it, can be read or written.
     LinkFrom(LinkId),
     /// Work was left for the next turn.
     Continue,
@@ -29,6 +29,8 @@ pub enum Lane {
     Messages,
     /// Pieces of checkpoints.
     Checkpoints,
+    /// Nothing: it shows whether a store that is reached through a relay can be reached directly again.
+    DirectTrial,
 }
 
 /// A connection to another store, by its destination and its purpose.

@@ -77,6 +77,7 @@ impl Store {
                     self.end_replica(shard, replica);
                 }
             }
+            PeerMessage::Leads { shard, term } => self.take_announcement(from, shard, term),
             PeerMessage::Control(message) => self.control(from, message),
         }
     }
@@ -316,6 +317,7 @@ impl Store {
                 replica.became_leader(self.now);
                 let term = replica.group.term();
                 self.output.events.push(ReplicaEvent::Leads { shard, term });
+                self.begin_announcing(position);
             }
             Notice::SteppedDown => {
                 replica.lost_leadership(&mut self.output.replies);

@@ -8,6 +8,7 @@ use crate::cluster::next_membership_change;
 use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::peer::PeerMessage;
+use crate::store::peer::leaders::Announcements;
 use crate::store::replica::Replica;
 use crate::types::cluster::Placement;
 use crate::types::ids::{Index, ReplicaId, Revision, ShardId};
@@ -23,11 +24,13 @@ pub(super) struct Membership {
     pub(super) removed: BTreeMap<ShardId, ReplicaId>,
     /// The newest known placement of each shard that has a replica here.
     pub(super) placements: BTreeMap<ShardId, Placement>,
+    /// Who leads the shards, for nodes without a replica.
+    pub(super) announcements: Announcements,
 }
 
 impl Membership {
     pub(super) fn new(removed: BTreeMap<ShardId, ReplicaId>) -> Membership {
-        Membership { removed, placements: BTreeMap::new() }
+        Membership { removed, placements: BTreeMap::new(), announcements: Announcements::default() }
     }
 
     /// Whether a replica was here before, and was removed.
@@ -48,6 +51,7 @@ impl Store {
             }
             return;
         }
+        self.announce_leader(position);
         // It was refused if leadership was being transferred, and the shard may have applied nothing since.
         self.replicas[position].propose_expiry(self.sessions.expired_up_to, &mut self.effects);
         let time = self.entry_time();

@@ -33,7 +33,7 @@ pub enum ReplicaEvent {
         /// The term in which it leads.
         term: Term,
     },
-    /// A replica here has learned who leads its group.
+    /// A replica here has learned who leads its group, or the leader of another shard has announced itself.
     Follows {
         /// The group's shard.
         shard: ShardId,

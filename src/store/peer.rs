@@ -1,5 +1,8 @@
 //! Messages between stores of different nodes. Parts of requests use the same links, but are no messages of this kind.
 
+pub mod detours;
+pub(super) mod leaders;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -10,7 +13,7 @@ use crate::raft::Envelope;
 use crate::raft::heartbeats::Beat;
 use crate::sessions::ended::SessionRange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, ReplicaId, SessionId, ShardId};
+use crate::types::ids::{FormatLevel, ReplicaId, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
 /// A message from one store to another. Each may be lost, late or repeated.
@@ -46,6 +49,13 @@ pub enum PeerMessage {
         /// Who was removed.
         replica: ReplicaId,
     },
+    /// The sender has become the leader of a shard. For nodes without a replica of it. Needs format level 4.
+    Leads {
+        /// The shard.
+        shard: ShardId,
+        /// The term in which the sender leads.
+        term: Term,
+    },
     /// A message from or to the cluster's controller. Needs at least format level 1.
     Control(ControlMessage),
 }
@@ -61,6 +71,7 @@ impl PeerMessage {
             | PeerMessage::MembershipQuery { .. }
             | PeerMessage::Removed { .. } => FormatLevel::FIRST,
             PeerMessage::SessionsEnded(_) => FormatLevel::CLUSTERS,
+            PeerMessage::Leads { .. } => FormatLevel::RETENTION,
             PeerMessage::Control(message) => message.level(),
         }
     }
@@ -70,13 +81,36 @@ impl PeerMessage {
 /// they are answered here, because nobody else will.
 #[derive(Debug, Default)]
 pub struct ForwardedParts {
-    parts: BTreeMap<Ticket, (StoreLocation, ShardId, bool)>,
+    parts: BTreeMap<Ticket, (StoreLocation, ShardId, IfLost)>,
+}
+
+/// What becomes of a part whose answer will never come.
+#[derive(Debug)]
+enum IfLost {
+    /// It is a read, which any replica can answer: it is sent again.
+    Resend(Box<PartBody>),
+    /// It is a scan, whose state only one replica has: it is refused.
+    Refuse,
+    /// It changes something, which may have been done.
+    Unknown,
 }
 
 impl ForwardedParts {
     /// A part leaves for another store.
     pub fn sent(&mut self, to: StoreLocation, part: &PartRequest) {
-        self.parts.insert(part.ticket, (to, part.shard, part.body.is_read()));
+        let if_lost = match part.body.question() {
+            PartBody::Scan(_) => IfLost::Refuse,
+            _ if part.body.is_read() => IfLost::Resend(Box::new(part.body.clone())),
+            _ if mutant!("lost-parts-taken-for-refused") => IfLost::Refuse,
+            _ => IfLost::Unknown,
+        };
+        self.parts.insert(part.ticket, (to, part.shard, if_lost));
+    }
+
+    /// Whether a part that was sent to this store has no answer yet.
+    #[must_use]
+    pub fn waits_for(&self, store: StoreLocation) -> bool {
+        self.parts.values().any(|(to, ..)| *to == store)
     }
 
     /// An answer has come. False if it is too late, because its part has been answered here.
@@ -93,22 +127,23 @@ impl ForwardedParts {
     /// something may have been applied, or may yet be.
     pub fn connections_broke(&mut self, is_lost: impl Fn(StoreLocation) -> bool) -> Vec<PartReply> {
         let given_up = self.parts.extract_if(.., |_, (to, ..)| is_lost(*to));
-        given_up.map(|(ticket, (_, shard, is_read))| lost(ticket, shard, is_read)).collect()
+        given_up.map(|(ticket, (_, shard, if_lost))| lost(ticket, shard, if_lost, None)).collect()
     }
 
     /// Parts for a shard that were sent to other stores than this one.
     #[must_use]
     pub fn sent_to_others(&self, shard: ShardId, location: StoreLocation) -> Vec<(Ticket, StoreLocation)> {
-        let elsewhere = |(_, (to, of, _)): &(&Ticket, &(StoreLocation, ShardId, bool))| *of == shard && *to != location;
-        self.parts.iter().filter(elsewhere).map(|(ticket, (to, ..))| (*ticket, *to)).collect()
+        let elsewhere = self.parts.iter().filter(|(_, (to, of, _))| *of == shard && *to != location);
+        elsewhere.map(|(ticket, (to, ..))| (*ticket, *to)).collect()
     }
 
-    /// Gives up the given parts if they still wait for the given stores, as if the connection had broken.
-    pub fn give_up(&mut self, parts: &[(Ticket, StoreLocation)]) -> Vec<PartReply> {
+    /// Gives up the given parts if they still wait for the given stores, as if the connection had broken. Reads go to
+    /// the new leader.
+    pub fn give_up(&mut self, parts: &[(Ticket, StoreLocation)], new_leader: StoreLocation) -> Vec<PartReply> {
         let given_up = |(ticket, location): &(Ticket, StoreLocation)| {
             self.parts.get(ticket).filter(|(to, ..)| to == location)?;
-            let (_, shard, is_read) = self.parts.remove(ticket)?;
-            Some(lost(*ticket, shard, is_read))
+            let (_, shard, if_lost) = self.parts.remove(ticket)?;
+            Some(lost(*ticket, shard, if_lost, Some(new_leader)))
         };
         parts.iter().filter_map(given_up).collect()
     }
@@ -126,21 +161,35 @@ impl ForwardedParts {
     }
 }
 
-/// The answer to a part whose own answer will never come. If it changes something, that may have been done.
-fn lost(ticket: Ticket, shard: ShardId, is_read: bool) -> PartReply {
-    let is_harmless = is_read || mutant!("lost-parts-taken-for-refused");
-    let code = if is_harmless { ErrorCode::Unavailable } else { ErrorCode::Unknown };
-    PartReply { ticket, shard, body: PartAnswer::Refused { code } }
+/// The answer to a part whose own answer will never come.
+fn lost(ticket: Ticket, shard: ShardId, if_lost: IfLost, leader: Option<StoreLocation>) -> PartReply {
+    let body = match if_lost {
+        IfLost::Resend(body) => PartAnswer::Redirect { leader, members: Vec::new(), body },
+        IfLost::Refuse => PartAnswer::Refused { code: ErrorCode::Unavailable },
+        IfLost::Unknown => PartAnswer::Refused { code: ErrorCode::Unknown },
+    };
+    PartReply { ticket, shard, body }
 }
 
 /// The answer to a part that cannot leave, because there is no connection to its node. It was sent nowhere.
 #[must_use]
 pub fn unsent(part: PartRequest) -> PartReply {
+    returned(part, None)
+}
+
+/// The answer to a part whose connection is about to open. It was sent nowhere, and should try the same store again:
+/// the next replica might be one that hangs.
+#[must_use]
+pub fn deferred(part: PartRequest, to: StoreLocation) -> PartReply {
+    returned(part, Some(to))
+}
+
+fn returned(part: PartRequest, leader: Option<StoreLocation>) -> PartReply {
     let PartRequest { ticket, shard, body } = part;
     let body = match body {
         // These are for that node only.
         PartBody::AskLevel(_) | PartBody::AdoptLevel(_) => PartAnswer::Refused { code: ErrorCode::Unavailable },
-        body => PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) },
+        body => PartAnswer::Redirect { leader, members: Vec::new(), body: Box::new(body) },
     };
     PartReply { ticket, shard, body }
 }
@@ -171,8 +220,24 @@ mod tests {
         let body = PartAnswer::Redirect { leader: Some(at(3)), members: Vec::new(), body };
         assert!(forwarded.answered(at(2), &PartReply { ticket, shard: ShardId(1), body }));
         forwarded.sent(at(3), &part);
-        assert_eq!(forwarded.give_up(&superseded), []);
+        assert_eq!(forwarded.give_up(&superseded, at(3)), []);
         let again = forwarded.sent_to_others(ShardId(1), at(4));
-        assert_eq!(forwarded.give_up(&again).len(), 1, "it is still waited for");
+        assert_eq!(forwarded.give_up(&again, at(4)).len(), 1, "it is still waited for");
+    }
+
+    #[test]
+    fn a_lost_read_goes_to_the_new_leader_and_a_lost_increment_is_unknown() {
+        let at = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };
+        let read = PartBody::ListNamespaces;
+        let increment = PartBody::Increment { count: 0, encoded: Vec::new(), want_values: false, stamp: None };
+        let mut forwarded = ForwardedParts::default();
+        for (part, body) in (0..).zip([read.clone(), increment]) {
+            let ticket = Ticket { origin: at(1), slot: 0, generation: 0, part };
+            forwarded.sent(at(2), &PartRequest { ticket, shard: ShardId(1), body });
+        }
+        let replies = forwarded.give_up(&forwarded.sent_to_others(ShardId(1), at(3)), at(3));
+        let resent = PartAnswer::Redirect { leader: Some(at(3)), members: Vec::new(), body: Box::new(read) };
+        let expected = [resent, PartAnswer::Refused { code: ErrorCode::Unknown }];
+        assert!(replies.into_iter().map(|reply| reply.body).eq(expected));
     }
 }

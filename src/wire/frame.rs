@@ -68,7 +68,7 @@ pub enum FrameKind {
     TopRecent = 20,
     /// List or change the namespaces.
     Namespaces = 21,
-    /// The first frame of a store that connects to another. Kinds 64 to 68 are only for stores; clients send none of
+    /// The first frame of a store that connects to another. Kinds 64 to 70 are only for stores; clients send none of
     /// them.
     PeerHello = 64,
     /// A Raft message from one replica to another.
@@ -79,6 +79,10 @@ pub enum FrameKind {
     PeerNote = 67,
     /// A part of a client's request, sent to another store.
     Part = 68,
+    /// Instead of `PeerHello`: the first frame of a store that connects to another through a relay.
+    PeerRelay = 69,
+    /// Checks that a relayed connection still reaches the other store.
+    PeerPing = 70,
     /// Answers `Hello`.
     Welcome = 129,
     /// Answers `Increment` and `Update`.
@@ -121,12 +125,14 @@ pub enum FrameKind {
     PeerWelcome = 192,
     /// Answers `Part`.
     PartReply = 196,
+    /// Answers `PeerPing`.
+    PeerPong = 198,
     /// Answers any request that is refused as a whole.
     Error = 255,
 }
 
 impl FrameKind {
-    const ALL: [FrameKind; 47] = [
+    const ALL: [FrameKind; 50] = [
         FrameKind::Hello,
         FrameKind::Increment,
         FrameKind::Get,
@@ -152,6 +158,8 @@ impl FrameKind {
         FrameKind::Beats,
         FrameKind::PeerNote,
         FrameKind::Part,
+        FrameKind::PeerRelay,
+        FrameKind::PeerPing,
         FrameKind::Welcome,
         FrameKind::IncrementReply,
         FrameKind::GetReply,
@@ -173,6 +181,7 @@ impl FrameKind {
         FrameKind::NamespacesReply,
         FrameKind::PeerWelcome,
         FrameKind::PartReply,
+        FrameKind::PeerPong,
         FrameKind::Error,
     ];
 

@@ -15,6 +15,8 @@ use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 
 /// How many addresses of a host name a store tries.
 const LINK_ADDRESSES_MAX: usize = 4;
+/// How long the first attempt after a broken connection may take. If it fails, a detour is tried, so it is short.
+const RECONNECT_MICROS_MAX: u64 = 500_000;
 
 /// Tries the addresses one after another.
 pub(super) struct Dialler {
@@ -23,6 +25,7 @@ pub(super) struct Dialler {
     attempt: Option<(BufferedSocket, Micros)>,
     /// The error of the first address, which may show that a process has ended.
     failed: Option<io::Error>,
+    attempt_micros_max: u64,
 }
 
 impl Dialler {
@@ -35,7 +38,8 @@ impl Dialler {
         addresses.sort_by_key(|address| Some(*address) != reached);
         let is_known = was_there && addresses.first().copied() == reached;
         addresses.truncate(if is_known { 1 } else { LINK_ADDRESSES_MAX });
-        Dialler { addresses: addresses.into_iter(), attempt: None, failed }
+        let attempt_micros_max = if is_known { RECONNECT_MICROS_MAX } else { LINK_HANDSHAKE_MICROS_MAX };
+        Dialler { addresses: addresses.into_iter(), attempt: None, failed, attempt_micros_max }
     }
 
     /// When the present attempt times out.
@@ -62,7 +66,7 @@ impl Dialler {
                 return Some(Err(self.failed.take().unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())));
             };
             match begin(address).and_then(|stream| BufferedSocket::new(stream, inbox, source)) {
-                Ok(socket) => self.attempt = Some((socket, now.plus(LINK_HANDSHAKE_MICROS_MAX))),
+                Ok(socket) => self.attempt = Some((socket, now.plus(self.attempt_micros_max))),
                 Err(error) => self.note(error),
             }
         }

@@ -5,7 +5,7 @@ use std::io;
 use super::handshake::{Handshake, Refusal};
 use super::transport::{FrameReceiver, LinkEvent};
 use crate::cluster::control::ControlMessage;
-use crate::peer_wire::{Encoder, PeerFrame, decode};
+use crate::peer_wire::{Encoder, PeerFrame, PeerHello, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
 use crate::store::starts::Start;
@@ -17,6 +17,16 @@ use crate::wire::client;
 /// Maximum queue of answers to another store's parts, bytes. When it is full, the connection is closed, and the other
 /// store asks again.
 const LINK_ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// How far a visit has come.
+pub(super) enum Visited {
+    /// Everything that has arrived was handled.
+    Done,
+    /// There is more than the allowance permits.
+    More,
+    /// The connection is for another store, and has to be relayed.
+    Relay(PeerHello),
+}
 
 pub(super) struct Incoming {
     socket: BufferedSocket,
@@ -78,8 +88,12 @@ impl Incoming {
         self.socket.queue()
     }
 
-    /// Handles what has arrived. Returns whether there is more than the allowance permits. The error says why the
-    /// connection has ended.
+    /// The socket, and the bytes that were received and not handled.
+    pub(super) fn into_parts(self) -> (BufferedSocket, Vec<u8>) {
+        (self.socket, self.frames.decoder.pending().to_vec())
+    }
+
+    /// Handles what has arrived. The error says why the connection has ended.
     pub(super) fn visit(
         &mut self,
         now: Micros,
@@ -87,15 +101,15 @@ impl Incoming {
         allowance: &mut TurnBudget,
         encoder: &mut Encoder,
         arrived: &mut Vec<LinkEvent>,
-    ) -> Result<bool, String> {
+    ) -> Result<Visited, String> {
         while allowance.is_left() {
             if self.is_held {
-                return Ok(false);
+                return Ok(Visited::Done);
             }
             let Some(frame) = self.frames.decoder.next_frame().map_err(|error| error.to_string())? else {
                 match self.frames.receive(&mut self.socket) {
                     Received::Some => continue,
-                    Received::Nothing => return Ok(false),
+                    Received::Nothing => return Ok(Visited::Done),
                     Received::End => return Err("closed by the other side".into()),
                     Received::Broken => return Err("connection lost".into()),
                 }
@@ -133,6 +147,10 @@ impl Incoming {
                         }
                     }
                 },
+                (None, PeerFrame::Relay(hello)) => {
+                    return handshake.admit_to_relay(&hello).map(|()| Visited::Relay(hello));
+                }
+                (Some(_), PeerFrame::Ping) => encoder.pong(self.socket.queue()),
                 (Some((from, start)), PeerFrame::Beats(beats, durable)) => {
                     handshake.peer_identities.note_durable(from, start, durable);
                     arrived.push(LinkEvent::Message(from, beats));
@@ -143,7 +161,7 @@ impl Incoming {
                 (Some(_), _) => return Err("it sent a message that only the accepting side may send".into()),
             }
         }
-        Ok(true)
+        Ok(Visited::More)
     }
 
     /// Sends as much as the kernel takes. The link becomes ready again when it takes more.

@@ -18,6 +18,8 @@
 //! - **Failover without waiting.** A link that breaks is connected again at once, unless it breaks again and again. If
 //!   the connection is then refused, nobody listens there any more: the process has ended, and is not only slow or cut
 //!   off. So its followers need not wait for the election timeout.
+//! - **Detours.** If a store cannot be reached, the connection goes through a store of a third node (`detour.rs`,
+//!   `relay.rs`). So one broken link between two nodes stops nothing.
 //! - **Format levels.** Both sides say which format level their program knows. A message of a higher level is not sent,
 //!   and counts as lost.
 //! - **Identity.** Both sides name their node's incarnation. A node that was formatted again after it lost its disk has
@@ -30,6 +32,7 @@
 //!   that was off meanwhile. It is refused, connects again, and sends its cluster state behind its hello. The links of a
 //!   node that was removed are closed. When it connects again, it is told, and its process ends.
 
+mod detour;
 mod dialler;
 mod handshake;
 mod incoming;
@@ -37,6 +40,7 @@ mod outgoing;
 mod peer_addresses;
 mod peer_identities;
 mod probes;
+mod relay;
 mod transport;
 
 pub use peer_addresses::PeerAddresses;
@@ -60,25 +64,37 @@ use crate::mutant::mutant;
 use crate::peer_wire::{Encoder, PeerHello};
 use crate::raft::Message;
 use crate::store::part::{PartReply, PartRequest, Ticket};
-use crate::store::peer::{ForwardedParts, PeerMessage, unknown_there, unsent};
+use crate::store::peer::detours::{Detours, Path};
+use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
 use crate::store::starts::StartHistory;
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{Lsn, Micros, NodeId, ShardId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
+use crate::wire::frame::Decoder;
 use handshake::{Handshake, LinkError, RecentStarts};
-use incoming::Incoming;
+use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
+use relay::Tunnel;
 use transport::set_options;
 
 /// Maximum number of incoming connections from other stores that have not sent `PeerHello` yet. When there are more,
 /// the oldest is closed.
 const LINK_HANDSHAKES_MAX: usize = 64;
-/// Maximum number of incoming connections from one store: it uses one for messages and one for checkpoints.
-const LINKS_OF_STORE_MAX: usize = 2;
+/// Maximum number of incoming connections from one store: one for each [`Lane`].
+const LINKS_OF_STORE_MAX: usize = 3;
 /// After a leader change, how long to wait for answers to parts that were sent to the old leader. It is longer than a
 /// round trip on a network for which the election timeout fits.
 const FORMER_LEADER_WAIT_MICROS_MAX: u64 = 20_000;
+
+/// Parts that were sent to the former leader of a shard.
+struct Superseded {
+    /// Until when to wait for their answers.
+    until: Micros,
+    parts: Vec<(Ticket, StoreLocation)>,
+    new_leader: StoreLocation,
+}
+
 /// The links of one store: its connections to and from the stores of other nodes.
 pub struct Links {
     /// Whether this store may talk to others yet.
@@ -94,6 +110,14 @@ pub struct Links {
     outgoing: BTreeMap<Route, Outgoing>,
     incoming: BTreeMap<LinkId, Incoming>,
     last_id: u64,
+    /// The cluster state, as far as this store knows.
+    nodes: Arc<ClusterState>,
+    detours: Detours,
+    /// The stores whose detours are no longer needed, and until when at most these wait for replies.
+    draining: BTreeMap<StoreLocation, Micros>,
+    /// The connections that this store relays for others, and the buffer that all of them read into.
+    tunnels: BTreeMap<LinkId, Tunnel>,
+    tunnel_buffer: Decoder,
     /// The stores whose connections are held, and until when at most.
     probes: BTreeMap<StoreLocation, Micros>,
     /// No warning about a copy of a store is logged before this time.
@@ -101,8 +125,7 @@ pub struct Links {
     /// By which connection each store sent its last parts. Answers go there.
     answer_links: BTreeMap<StoreLocation, LinkId>,
     forwarded: ForwardedParts,
-    /// Parts that were sent to a leader which has been replaced since, and until when to wait for their answers.
-    superseded: VecDeque<(Micros, Vec<(Ticket, StoreLocation)>)>,
+    superseded: VecDeque<Superseded>,
     /// When a handshake or a part times out, or earlier.
     deadline: Option<Micros>,
     arrived: Vec<LinkEvent>,
@@ -127,6 +150,11 @@ impl Links {
             is_started: false,
             durable: hello.start.position,
             description,
+            nodes: peer_identities.nodes(),
+            detours: Detours::new(hello.from),
+            draining: BTreeMap::new(),
+            tunnels: BTreeMap::new(),
+            tunnel_buffer: Decoder::new(0),
             handshake: Handshake {
                 here: hello,
                 starts,
@@ -159,6 +187,7 @@ impl Links {
 
     /// The nodes of the cluster have changed. Closes the links with those that were removed.
     pub fn nodes_changed(&mut self, nodes: &Arc<ClusterState>) {
+        self.nodes = Arc::clone(nodes);
         self.addresses.learn_nodes(nodes);
         // Before the links are closed: a removed node connects again at once, and must be told.
         self.handshake.peer_identities.learn_nodes(nodes);
@@ -169,8 +198,12 @@ impl Links {
         let links: Vec<LinkId> = links.map(|(id, _)| *id).collect();
         links.into_iter().for_each(|id| self.end(id));
         self.outgoing.retain(|route, _| !removed.contains(&route.to.node));
-        let lost = self.forwarded.connections_broke(|location| removed.contains(&location.node));
-        self.arrived.extend(lost.into_iter().map(LinkEvent::Reply));
+        self.lose_parts(|location| removed.contains(&location.node));
+    }
+
+    /// The parts that were sent to these stores will never be answered. Tells their gateway.
+    fn lose_parts(&mut self, is_lost: impl Fn(StoreLocation) -> bool) {
+        self.arrived.extend(self.forwarded.connections_broke(is_lost).into_iter().map(LinkEvent::Reply));
     }
 
     /// Whether every answer is in the kernel's hands, and every part that was sent is answered.
@@ -191,8 +224,9 @@ impl Links {
         }
         let is_piece = matches!(message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::Chunk(_)));
         let route = Route { to, lane: if is_piece { Lane::Checkpoints } else { Lane::Messages } };
-        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route) else { return };
-        if let Some(queue) = link.queue_for_messages(message.level()) {
+        let way = (route, self.detours.path(to));
+        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else { return };
+        if let Some(queue) = link.queue_for_messages(message.level(), self.nodes.level()) {
             self.encoder.message_with_durable(queue, message, self.durable);
             self.dirty_outgoing.insert(route);
         }
@@ -205,9 +239,13 @@ impl Links {
             return Err(unsent(part));
         }
         let route = Route { to, lane: Lane::Messages };
-        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route) else {
+        let way = (route, self.detours.path(to));
+        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else {
             return Err(unsent(part));
         };
+        if link.is_about_to_open(now) || self.draining.contains_key(&to) {
+            return Err(deferred(part, to));
+        }
         let level = link.level();
         let Some(queue) = link.queue_for_parts() else { return Err(unsent(part)) };
         if level < part.body.level() {
@@ -222,10 +260,10 @@ impl Links {
     /// A shard has a new leader. The former one still answers what it can, if it can be reached at all, so parts that
     /// it has are waited for only briefly.
     pub fn led_by(&mut self, now: Micros, shard: ShardId, leader: StoreLocation) {
-        let tickets = self.forwarded.sent_to_others(shard, leader);
-        if !tickets.is_empty() {
+        let parts = self.forwarded.sent_to_others(shard, leader);
+        if !parts.is_empty() {
             let until = now.plus(FORMER_LEADER_WAIT_MICROS_MAX);
-            self.superseded.push_back((until, tickets));
+            self.superseded.push_back(Superseded { until, parts, new_leader: leader });
             self.schedule_tick(until);
         }
     }
@@ -246,9 +284,12 @@ impl Links {
                 let hello = self.handshake.hello(route.to);
                 let nodes = link.may_be_unknown().then(|| self.handshake.peer_identities.nodes());
                 let nodes = nodes.filter(|nodes| !nodes.is_empty());
-                let encoder = &mut self.encoder;
+                let (encoder, path) = (&mut self.encoder, link.path());
                 let greet = |queue: &mut Vec<u8>| {
-                    encoder.hello(queue, &hello);
+                    match path {
+                        Path::Direct => encoder.hello(queue, &hello),
+                        Path::Via(_) => encoder.relay(queue, &hello),
+                    }
                     if let Some(nodes) = nodes {
                         encoder.message(queue, &PeerMessage::Control(ControlMessage::Nodes(nodes)));
                     }
@@ -266,11 +307,12 @@ impl Links {
                     self.arrived.push(LinkEvent::NodeDown(route.to.node));
                 }
                 // Logged once per outage, or a node that is down would fill the logs of all others.
-                if route.lane == Lane::Messages && link.note_failure(&error) {
+                if route.lane == Lane::Messages && link.path() == Path::Direct && link.note_failure(&error) {
                     let address = self.addresses.address(route.to);
                     tracing::warn!(node = route.to.node.0, store = route.to.store.0, address, %error, "cannot connect to another store; will retry");
                 }
                 link.back_off(now);
+                self.path_failed(now, route);
                 self.end_probe(now, route, None);
             }
         }
@@ -292,12 +334,14 @@ impl Links {
                 arrived.push(LinkEvent::Reply(reply));
             }
         };
-        match link.visit(now, &self.handshake, route.to, allowance, &mut take) {
+        match link.visit(now, &self.handshake, route, allowance, &mut take) {
             Ok(true) => self.inbox.wake(Source::LinkTo(route)),
             Ok(false) => {}
             Err(error) => {
                 let (node, store) = (route.to.node.0, route.to.store.0);
                 let is_final = matches!(error, LinkError::Refused(_));
+                // A store that is reached and refuses is no reason for a detour, unless it is the wrong store.
+                let was_reached = matches!(error, LinkError::RefusedForNow(_) | LinkError::Removed(_));
                 match error {
                     LinkError::Refused(why) if link.note_refusal(&why) => {
                         tracing::warn!(node, store, why, "another store refuses connections from this one");
@@ -317,14 +361,17 @@ impl Links {
                         tracing::debug!(node, store, why, "connection to another store closed");
                     }
                 }
-                self.reconnect(now, route);
+                self.redial(now, route, was_reached);
                 if is_final {
                     self.end_probe(now, route, None);
                 }
             }
         }
-        if !was_open && route.lane == Lane::Messages {
-            self.introduce(route);
+        if !was_open && self.outgoing.get(&route).is_some_and(Outgoing::is_open) {
+            self.path_opened(now, route);
+            if route.lane == Lane::Messages {
+                self.introduce(route);
+            }
         }
         self.dirty_outgoing.insert(route);
     }
@@ -333,30 +380,47 @@ impl Links {
     /// that have moved could not find each other.
     fn introduce(&mut self, route: Route) {
         let nodes = self.handshake.peer_identities.nodes();
-        let Some(link) = self.outgoing.get_mut(&route).filter(|link| link.is_open()) else { return };
+        let Some(link) = self.outgoing.get_mut(&route) else { return };
         let here = Some(&self.description).filter(|here| !here.peers.is_empty());
         let here = here.map(|here| ControlMessage::Describe(here.clone()));
         let others = (!nodes.is_empty()).then_some(ControlMessage::Nodes(nodes));
         for message in here.into_iter().chain(others).map(PeerMessage::Control) {
-            if let Some(queue) = link.queue_for_messages(message.level()) {
+            if let Some(queue) = link.queue_for_messages(message.level(), self.nodes.level()) {
                 self.encoder.message(queue, &message);
             }
         }
     }
 
-    /// A connection to another store has ended. What was sent on it is lost; it is connected again.
+    /// A connection to another store has broken or timed out.
     fn reconnect(&mut self, now: Micros, route: Route) {
+        self.redial(now, route, false);
+    }
+
+    /// A connection to another store has ended. What was sent on it is lost; it is connected again. A direct path has
+    /// failed only when the immediate retries have: they find out whether the other process has ended.
+    fn redial(&mut self, now: Micros, route: Route, was_reached: bool) {
         if route.lane == Lane::Messages {
-            let lost = self.forwarded.connections_broke(|location| location == route.to);
-            self.arrived.extend(lost.into_iter().map(LinkEvent::Reply));
+            self.lose_parts(|location| location == route.to);
         }
         let Some(link) = self.outgoing.get_mut(&route) else { return };
-        if link.should_reconnect(now) {
-            link.dial(now, route, &self.addresses, &self.inbox);
-        } else {
+        let at_once = link.should_reconnect(now);
+        if !was_reached && (!at_once || link.path() != Path::Direct) {
+            self.path_failed(now, route);
+        }
+        if at_once {
+            self.dial(now, route);
+        } else if let Some(link) = self.outgoing.get_mut(&route) {
             link.back_off(now);
         }
         self.watch(route);
+    }
+
+    /// Begins to connect a link on its present path.
+    fn dial(&mut self, now: Micros, route: Route) {
+        let path = if route.lane == Lane::DirectTrial { Path::Direct } else { self.detours.path(route.to) };
+        if let Some(link) = self.outgoing.get_mut(&route) {
+            link.dial(now, (route, path), &self.addresses, &self.inbox);
+        }
     }
 
     /// Lets [`Links::tick`] be called at the deadline of a link.
@@ -389,7 +453,7 @@ impl Links {
 
     /// Handles a connection from another store that is ready.
     pub fn visit_incoming(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
-        let Some(link) = self.incoming.get_mut(&id) else { return };
+        let Some(link) = self.incoming.get_mut(&id) else { return self.visit_tunnel(now, id, allowance) };
         let (arrived, was_known) = (self.arrived.len(), link.from().is_some());
         let visited = link.visit(now, &self.handshake, allowance, &mut self.encoder, &mut self.arrived);
         for event in &self.arrived[arrived..] {
@@ -400,8 +464,9 @@ impl Links {
             }
         }
         match visited {
-            Ok(true) => self.inbox.wake(Source::LinkFrom(id)),
-            Ok(false) => {}
+            Ok(Visited::More) => self.inbox.wake(Source::LinkFrom(id)),
+            Ok(Visited::Done) => {}
+            Ok(Visited::Relay(hello)) => return self.begin_tunnel(now, id, &hello),
             Err(why) => {
                 tracing::debug!(link = id.0, why, "connection from another store closed");
                 self.warn_of_copy(now, &why);
@@ -415,8 +480,8 @@ impl Links {
                 return self.end(id);
             }
             let route = Route { to: from, lane: Lane::Messages };
-            if !was_known && let Some(link) = self.outgoing.get_mut(&route) {
-                link.note_hello(now, start);
+            if !was_known && self.outgoing.get_mut(&route).is_some_and(|link| link.note_hello(now, start)) {
+                self.detours.note_direct(from);
             }
             if is_held {
                 self.begin_probe(now, from);
@@ -471,6 +536,9 @@ impl Links {
         if !self.probes.is_empty() {
             self.advance_probes(now);
         }
+        if !self.draining.is_empty() {
+            self.end_drained_detours(now);
+        }
         for route in std::mem::take(&mut self.dirty_outgoing) {
             let Some(link) = self.outgoing.get_mut(&route) else { continue };
             if link.flush().is_err() {
@@ -507,23 +575,28 @@ impl Links {
         if self.deadline.is_none_or(|deadline| now < deadline) {
             return;
         }
-        while let Some((_, tickets)) = self.superseded.pop_front_if(|(until, _)| *until <= now) {
-            self.arrived.extend(self.forwarded.give_up(&tickets).into_iter().map(LinkEvent::Reply));
+        while let Some(Superseded { parts, new_leader, .. }) = self.superseded.pop_front_if(|one| one.until <= now) {
+            self.arrived.extend(self.forwarded.give_up(&parts, new_leader).into_iter().map(LinkEvent::Reply));
         }
         let is_late = |deadline: Option<Micros>| deadline.is_some_and(|deadline| deadline <= now);
         self.incoming.retain(|_, link| !is_late(link.deadline()));
         let late = self.outgoing.iter().filter(|(_, link)| is_late(link.deadline()));
         let late: Vec<Route> = late.map(|(&route, _)| route).collect();
         for route in late {
-            match self.outgoing.get_mut(&route) {
-                Some(link) if link.may_dial(now) => link.dial(now, route, &self.addresses, &self.inbox),
+            match self.outgoing.get(&route) {
+                Some(link) if link.may_dial(now) => self.dial(now, route),
+                Some(link) if link.is_open() => self.check_detour(now, route),
                 Some(link) if link.is_dialling() => self.visit_outgoing(now, route, &mut TurnBudget::of_a_turn()),
                 _ => self.reconnect(now, route),
             }
         }
-        let greeted = self.outgoing.values().filter_map(Outgoing::deadline);
-        let superseded = self.superseded.front().map(|(until, _)| *until);
-        self.deadline = greeted.chain(self.incoming.values().filter_map(Incoming::deadline)).chain(superseded).min();
+        let late = self.tunnels.iter().filter(|(_, tunnel)| is_late(tunnel.deadline()));
+        late.for_each(|(id, _)| self.inbox.wake(Source::LinkFrom(*id)));
+        let outgoing = self.outgoing.values().filter_map(Outgoing::deadline);
+        let incoming = self.incoming.values().filter_map(Incoming::deadline);
+        let tunnels = self.tunnels.values().filter_map(Tunnel::deadline);
+        let waits = self.superseded.front().map(|one| one.until).into_iter().chain(self.draining.values().copied());
+        self.deadline = outgoing.chain(incoming).chain(tunnels).chain(waits).min();
     }
 }
 
@@ -533,14 +606,14 @@ fn link_to<'a>(
     addresses: &Arc<PeerAddresses>,
     inbox: &Rc<Inbox>,
     now: Micros,
-    route: Route,
+    (route, path): (Route, Path),
 ) -> Option<&'a mut Outgoing> {
     if !outgoing.contains_key(&route) {
         addresses.address(route.to)?;
     }
     let link = outgoing.entry(route).or_default();
     if link.may_dial(now) {
-        link.dial(now, route, addresses, inbox);
+        link.dial(now, (route, path), addresses, inbox);
     }
     Some(link)
 }

@@ -18,15 +18,15 @@ use super::transport::{FrameReceiver, set_options};
 use crate::peer_wire::{PeerFrame, decode};
 use crate::runtime::inbox::Inbox;
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
-use crate::runtime::source::{Route, Source};
+use crate::runtime::source::{Lane, Route, Source};
 use crate::store::part::PartReply;
+use crate::store::peer::detours::{Path, RELAY_LEVEL};
 use crate::store::starts::Start;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX,
 };
-use crate::types::location::StoreLocation;
 
 /// Maximum send queue of a connection to another store, bytes. When it is full, messages are dropped and parts of
 /// requests are refused.
@@ -34,8 +34,15 @@ const LINK_BYTES_MAX: usize = 16 << 20;
 /// How often a link that broke connects without backoff. A process that ends may close its port after its connections.
 /// Then the first attempt is reset, and only the second is refused.
 const IMMEDIATE_RETRIES_MAX: u8 = 2;
-/// After so many failures a link that broke connects again only if there is something to send.
+/// After this number of failures, a link that broke connects again only if there is something to send.
 const UNPROMPTED_FAILURES_MAX: u32 = 5;
+/// How long after the start of a first attempt to connect parts wait for the link, instead of trying other replicas.
+const FIRST_ATTEMPT_MICROS: u64 = 100_000;
+/// Interval of pings through a relay.
+const PING_MICROS: u64 = 1_000_000;
+/// The number of pings in a row without a reply that ends a relayed connection. They are counted, not timed, so that
+/// a pause of this process ends none.
+const PINGS_UNANSWERED_MAX: u8 = 3;
 
 #[derive(Default)]
 pub(super) struct Outgoing {
@@ -61,6 +68,12 @@ pub(super) struct Outgoing {
     refused: Option<String>,
     /// Whether the other store may not know this node yet, so that it has to be told which nodes there are.
     may_be_unknown: bool,
+    /// The path of the last attempt to connect, and when it began.
+    path: Path,
+    dialled_at: Micros,
+    /// When the next ping is due, if this connection is for messages and goes through a relay.
+    ping_at: Option<Micros>,
+    pings_unanswered: u8,
 }
 
 enum State {
@@ -87,9 +100,15 @@ impl Default for State {
 
 impl Outgoing {
     /// The queue for messages of a format level. `None` if the message is dropped.
-    pub(super) fn queue_for_messages(&mut self, level: FormatLevel) -> Option<&mut Vec<u8>> {
-        // Before the welcome it is not known which program will read it.
-        if level > FormatLevel::FIRST && !(self.is_open() && level <= self.level) {
+    pub(super) fn queue_for_messages(&mut self, level: FormatLevel, cluster: FormatLevel) -> Option<&mut Vec<u8>> {
+        // Before the welcome, only the cluster's level says what the other program knows. Lower levels have messages
+        // with the time of day, which must not wait in a queue.
+        let known = match self.is_open() {
+            true => self.level,
+            false if cluster >= RELAY_LEVEL => cluster,
+            false => FormatLevel::FIRST,
+        };
+        if level > known {
             return None;
         }
         let waiting = match &mut self.state {
@@ -116,6 +135,29 @@ impl Outgoing {
         }
     }
 
+    /// The queue for a ping that is due. `None` if too many had no reply.
+    pub(super) fn queue_for_ping(&mut self, now: Micros) -> Option<&mut Vec<u8>> {
+        match &mut self.state {
+            State::Open(stream) if self.pings_unanswered < PINGS_UNANSWERED_MAX => {
+                self.ping_at = Some(now.plus(PING_MICROS));
+                self.pings_unanswered += 1;
+                Some(stream.socket.queue())
+            }
+            _ => None,
+        }
+    }
+
+    /// The path of the connection, or of the last attempt to connect.
+    pub(super) fn path(&self) -> Path {
+        self.path
+    }
+
+    /// Whether it has just begun to connect, and nothing suggests that this will fail.
+    pub(super) fn is_about_to_open(&self, now: Micros) -> bool {
+        let is_connecting = matches!(self.state, State::Dialling(_) | State::Greeting { .. });
+        is_connecting && self.failures == 0 && now < self.dialled_at.plus(FIRST_ATTEMPT_MICROS)
+    }
+
     /// Whether it is time to connect.
     pub(super) fn may_dial(&self, now: Micros) -> bool {
         matches!(self.state, State::Resting(until) if until <= now)
@@ -137,10 +179,27 @@ impl Outgoing {
     }
 
     /// Begins to connect. The link becomes ready when there is a result.
-    pub(super) fn dial(&mut self, now: Micros, route: Route, addresses: &Arc<PeerAddresses>, inbox: &Rc<Inbox>) {
+    pub(super) fn dial(
+        &mut self,
+        now: Micros,
+        (route, path): (Route, Path),
+        addresses: &Arc<PeerAddresses>,
+        inbox: &Rc<Inbox>,
+    ) {
         self.waiting.clear();
-        let Some(found) = addresses.find(now, route.to, self.failures > 0) else { return self.back_off(now) };
-        self.state = State::Dialling(Box::new(Dialler::new(found, self.reached, self.failures == 0)));
+        (self.path, self.dialled_at) = (path, now);
+        let dialler = match path {
+            Path::Direct => {
+                let found = addresses.find(now, route.to, self.failures > 0);
+                found.map(|found| Dialler::new(found, self.reached, self.failures == 0))
+            }
+            Path::Via(relay) => {
+                let found = addresses.find(now, relay, false);
+                Some(Dialler::new(found.unwrap_or_else(|| Ok(Vec::new())), None, false))
+            }
+        };
+        let Some(dialler) = dialler else { return self.back_off(now) };
+        self.state = State::Dialling(Box::new(dialler));
         inbox.wake(Source::LinkTo(route));
     }
 
@@ -160,13 +219,21 @@ impl Outgoing {
 
     /// The other store has connected to this one. If it was restarted, the backoff ends: until the link is open, votes for
     /// it are lost. That happens once for each start, so two stores cannot keep each other connecting.
-    pub(super) fn note_hello(&mut self, now: Micros, start: Start) {
-        if std::mem::replace(&mut self.announced, start).id != start.id {
-            self.failures = 0;
-            if let State::Resting(until) = &mut self.state {
-                *until = now;
-            }
+    /// Returns whether the link starts over, so that it should try the direct path first.
+    pub(super) fn note_hello(&mut self, now: Micros, start: Start) -> bool {
+        if std::mem::replace(&mut self.announced, start).id == start.id {
+            return false;
         }
+        self.failures = 0;
+        let starts_over = match self.state {
+            State::Resting(_) => true,
+            State::Dialling(_) | State::Greeting { .. } => self.path != Path::Direct,
+            State::Open(_) => false,
+        };
+        if starts_over {
+            self.state = State::Resting(now);
+        }
+        starts_over
     }
 
     /// The other store has refused the link for the moment. Perhaps it does not know this node yet.
@@ -196,7 +263,8 @@ impl Outgoing {
 
     /// Whether a failure to connect shows that the process has ended which was there before. True once per outage.
     pub(super) fn is_node_down(&mut self, error: &io::Error) -> bool {
-        error.kind() == io::ErrorKind::ConnectionRefused && std::mem::take(&mut self.was_open)
+        let is_refused = self.path == Path::Direct && error.kind() == io::ErrorKind::ConnectionRefused;
+        is_refused && std::mem::take(&mut self.was_open)
     }
 
     /// The connection is established: sends the hello.
@@ -206,7 +274,9 @@ impl Outgoing {
         mut socket: BufferedSocket,
         hello: impl FnOnce(&mut Vec<u8>),
     ) -> io::Result<()> {
-        self.reached = socket.stream().peer_addr().ok();
+        if self.path == Path::Direct {
+            self.reached = socket.stream().peer_addr().ok();
+        }
         set_options(&socket)?;
         hello(socket.queue());
         let stream = Box::new(FrameStream { socket, frames: FrameReceiver::default() });
@@ -214,14 +284,15 @@ impl Outgoing {
         Ok(())
     }
 
-    /// When connecting or the handshake times out, or when to connect again. A follower has nothing to send to a silent
-    /// leader, but has to find out whether its process has ended.
+    /// When connecting or the handshake times out, or when to ping or to connect again. A follower has nothing to send
+    /// to an unresponsive leader, but has to find out whether its process has ended.
     pub(super) fn deadline(&self) -> Option<Micros> {
         match &self.state {
             State::Resting(until) if self.was_open && self.failures <= UNPROMPTED_FAILURES_MAX => Some(*until),
             State::Dialling(dialler) => dialler.deadline(),
             State::Greeting { until, .. } => Some(*until),
-            _ => None,
+            State::Open(_) => self.ping_at,
+            State::Resting(_) => None,
         }
     }
 
@@ -236,7 +307,7 @@ impl Outgoing {
         &mut self,
         now: Micros,
         handshake: &Handshake,
-        to: StoreLocation,
+        route: Route,
         allowance: &mut TurnBudget,
         take: &mut dyn FnMut(PartReply),
     ) -> Result<bool, LinkError> {
@@ -257,13 +328,14 @@ impl Outgoing {
             match decode(frame.kind, frame.payload, handshake.here.from).map_err(|error| error.text)? {
                 PeerFrame::Reply(reply) => take(reply),
                 PeerFrame::Welcome(welcome) if !self.is_open() => {
-                    handshake.welcomed(now, to, &welcome)?;
+                    handshake.welcomed(now, route.to, &welcome)?;
                     // Failures to reach an earlier process say nothing about this one.
                     if std::mem::replace(&mut self.start, welcome.start).id != welcome.start.id {
                         self.failures = 0;
                     }
-                    self.open(now, welcome.level);
+                    self.open(now, route.lane, welcome.level);
                 }
+                PeerFrame::Pong => self.pings_unanswered = 0,
                 PeerFrame::Refused(ErrorCode::Unsupported, why) => return Err(LinkError::Refused(why)),
                 PeerFrame::Refused(ErrorCode::NodeRemoved, why) => return Err(LinkError::Removed(why)),
                 PeerFrame::Refused(_, why) => return Err(LinkError::RefusedForNow(why)),
@@ -282,11 +354,13 @@ impl Outgoing {
     }
 
     /// The other store has welcomed this one: sends the queued messages.
-    fn open(&mut self, now: Micros, level: FormatLevel) {
+    fn open(&mut self, now: Micros, lane: Lane, level: FormatLevel) {
         let State::Greeting { mut stream, .. } = std::mem::take(&mut self.state) else { return };
         stream.socket.queue().append(&mut self.waiting);
         (self.opened_at, self.was_open, self.refused, self.level) = (now, true, None, level);
         self.may_be_unknown = false;
+        let is_pinged = lane == Lane::Messages && self.path != Path::Direct;
+        (self.ping_at, self.pings_unanswered) = (is_pinged.then_some(now), 0);
         self.state = State::Open(stream);
     }
 

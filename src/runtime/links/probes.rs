@@ -42,7 +42,8 @@ impl Links {
             let route = Route { to, lane: Lane::Checkpoints };
             let found = self.outgoing.get(&route).and_then(Outgoing::welcomed_by);
             let is_over = found.is_some() || until <= now;
-            if is_over || link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route).is_none() {
+            let way = (route, self.detours.path(to));
+            if is_over || link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way).is_none() {
                 self.end_probe(now, route, found);
             } else {
                 self.schedule_tick(now.plus(LINK_BACK_OFF_MICROS_MIN));

@@ -1,5 +1,7 @@
 //! Tests of the links between stores, on real sockets.
 
+mod detours;
+
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::Receiver;
@@ -188,7 +190,7 @@ fn a_node_learns_the_new_address_of_another_one_from_its_connection() {
 
 #[test]
 fn connections_of_other_stores_are_counted() {
-    mutant::assert_caught("links-not-counted", connected_three_times);
+    mutant::assert_caught("links-not-counted", connected_once_too_often);
     mutant::assert_caught("links-not-counted", connected_as_a_store_that_does_not_exist);
 }
 
@@ -218,7 +220,7 @@ fn connect(now: Micros, to: &mut Peer, address: SocketAddr, from: StoreLocation)
 
 /// A store whose connections have died unnoticed connects again.
 #[test]
-fn connected_three_times() {
+fn connected_once_too_often() {
     let (mut peer, address) = first_of_two();
     let there = StoreLocation { node: NodeId(2), store: StoreId(0) };
     let mut in_use = connect(Micros(1), &mut peer, address, there);
@@ -229,8 +231,8 @@ fn connected_three_times() {
     while peer.links.incoming.contains_key(&LinkId(1)) && peer.arrived.is_empty() {
         peer.turn(Micros(3));
     }
-    let _third = connect(Micros(4), &mut peer, address, there);
-    assert!(peer.links.incoming.keys().eq(&[LinkId(1), LinkId(3)]));
+    let _more = [4, 5].map(|now| connect(Micros(now), &mut peer, address, there));
+    assert!(peer.links.incoming.keys().eq(&[LinkId(1), LinkId(3), LinkId(4)]));
 }
 
 #[test]

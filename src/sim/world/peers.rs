@@ -1,6 +1,7 @@
 //! The network between nodes. Raft messages may be lost, delayed, repeated and reordered. A connection delivers parts
-//! of requests, and their answers, at most once. Partitions cut one direction or both. This module also checks that all
-//! replicas apply the same committed entries.
+//! of requests, and their answers, at most once. Partitions cut one direction or both, between groups of nodes or on a
+//! single link. Connections take the paths that the product's own logic chooses (`store/peer/detours.rs`). This module
+//! also checks that all replicas apply the same committed entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
 use crate::store::part::{PartAnswer, PartReply, PartRequest};
+use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::{PeerMessage, unknown_there, unsent};
 use crate::store::starts::Start;
 use crate::types::cluster::Placement;
@@ -50,6 +52,8 @@ pub(super) struct Peers {
     prng: Prng,
     /// Directions in which nothing arrives.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// The paths of each store's connections.
+    detours: BTreeMap<StoreLocation, Detours>,
     /// Of a hundred messages.
     lost: u64,
     repeated: u64,
@@ -73,6 +77,7 @@ impl Peers {
             old: Vec::new(),
             prng: Prng::new(prng.bits()),
             cut: BTreeSet::new(),
+            detours: BTreeMap::new(),
             lost,
             repeated,
             leaders: BTreeMap::new(),
@@ -83,8 +88,7 @@ impl Peers {
     }
 
     fn send(&mut self, from: StoreLocation, to: StoreLocation, content: Content) {
-        let is_cut = self.cut.contains(&(from.node, to.node));
-        if matches!(content, Content::Peer(..)) && (is_cut || self.packets.len() >= PACKETS_MAX) {
+        if matches!(content, Content::Peer(..)) && self.packets.len() >= PACKETS_MAX {
             return;
         }
         if matches!(&content, Content::Peer(PeerMessage::Raft(_), _)) && self.prng.chance(1, 16) {
@@ -111,6 +115,17 @@ impl Peers {
     /// The number of messages under way.
     pub(super) fn under_way(&self) -> usize {
         self.packets.len()
+    }
+
+    /// The path of one store's connection to another.
+    fn path(&self, from: StoreLocation, to: StoreLocation) -> Path {
+        self.detours.get(&from).map_or(Path::Direct, |detours| detours.path(to))
+    }
+
+    /// Nothing gets from one node to another any more, nor back unless `one_way`.
+    pub(super) fn cut_link(&mut self, from: NodeId, to: NodeId, one_way: bool) {
+        self.cut.insert((from, to));
+        self.cut.extend((!one_way).then_some((to, from)));
     }
 
     /// From now on the network loses and repeats nothing.
@@ -140,7 +155,55 @@ impl World {
         }
         let progress = if matches!(message, PeerMessage::Heartbeats { .. }) { self.progress(site) } else { None };
         let content = if self.is_kept_apart(from, to) { Content::Hello } else { Content::Peer(message, progress) };
-        self.peers.send(from, to, content);
+        self.choose_path(from, to);
+        if matches!(content, Content::Hello) || !self.is_cut(from, to, self.peers.path(from, to)) {
+            self.peers.send(from, to, content);
+        }
+    }
+
+    fn runs(&self, store: StoreLocation) -> bool {
+        self.nodes[self.site(store) / self.stores].process.is_some()
+    }
+
+    /// Whether nothing gets from one store to another on a path.
+    fn is_cut(&self, from: StoreLocation, to: StoreLocation, path: Path) -> bool {
+        match path {
+            Path::Direct => self.peers.cut.contains(&(from.node, to.node)),
+            Path::Via(relay) => {
+                !self.runs(relay) || self.is_cut(from, relay, Path::Direct) || self.is_cut(relay, to, Path::Direct)
+            }
+        }
+    }
+
+    /// Whether a connection can be made on a path. That needs both directions.
+    fn can_connect(&self, from: StoreLocation, to: StoreLocation, path: Path) -> bool {
+        self.runs(to) && !self.is_cut(from, to, path) && !self.is_cut(to, from, path)
+    }
+
+    /// A store has something to send, and may notice that its path has failed, or that it needs its detour no more.
+    /// Returns whether it knows that it has no connection.
+    fn choose_path(&mut self, from: StoreLocation, to: StoreLocation) -> bool {
+        let path = self.peers.path(from, to);
+        let works = self.can_connect(from, to, path);
+        if (works && path == Path::Direct) || !(self.is_healed || self.peers.prng.chance(1, 8)) {
+            return false;
+        }
+        let is_direct_back = works && self.can_connect(from, to, Path::Direct);
+        let Some(process) = &self.nodes[self.site(from) / self.stores].process else { return false };
+        let was_connected = process.connected.contains(&(from.store, to));
+        let detours = self.peers.detours.entry(from).or_insert_with(|| Detours::new(from));
+        match is_direct_back {
+            true => detours.note_direct(to),
+            false => detours.note_failure(self.now, to, if works { Path::Direct } else { path }, &process.nodes),
+        }
+        let next = detours.path(to);
+        if works {
+            return false;
+        }
+        if was_connected && next != path {
+            self.connection_breaks(from.node, to.node);
+        }
+        !self.can_connect(from, to, next)
     }
 
     /// Whether one of two stores has the wrong disk. They get no further than the handshake.
@@ -198,7 +261,8 @@ impl World {
         }
         let is_there = self.nodes[to_site / self.stores].process.is_some()
             && self.has_address(site, to)
-            && !self.is_kept_apart(from, to);
+            && !self.is_kept_apart(from, to)
+            && !self.choose_path(from, to);
         let is_known = part.body.level() <= self.nodes[to_site / self.stores].levels.program;
         let Some(process) = self.process_of(site) else { return };
         if !is_there || !is_known {
@@ -235,7 +299,10 @@ impl World {
         let place =
             if self.prng.chance(1, 8) { self.prng.below(count) } else { self.prng.below(count.min(4)) } as usize;
         let Packet { from, to, .. } = self.peers.packets[place];
-        let is_cut = self.peers.cut.contains(&(from.node, to.node));
+        // A reply returns on the connection of its part.
+        let is_reply = matches!(self.peers.packets[place].content, Content::Reply(_));
+        let is_cut =
+            self.is_cut(from, to, if is_reply { self.peers.path(to, from) } else { self.peers.path(from, to) });
         if !is_cut && self.refuses(to.node, from.node) {
             self.connection_breaks(from.node, to.node);
             self.peers.packets.retain(|packet| (packet.from.node, packet.to.node) != (from.node, to.node));
@@ -314,6 +381,7 @@ impl World {
     /// A node has crashed: its connections break, and new ones may be refused.
     pub(super) fn node_crashed(&mut self, dead: NodeId) {
         self.peers.ended.retain(|(place, _), _| place.node != dead);
+        self.peers.detours.retain(|store, _| store.node != dead);
         let others: Vec<NodeId> = self.nodes.iter().map(|node| node.id).filter(|id| *id != dead).collect();
         for other in others {
             self.connection_breaks(dead, other);
@@ -335,6 +403,13 @@ impl World {
             return self.note("the network is whole");
         }
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        if self.prng.chance(1, 3) {
+            let one = self.prng.below(ids.len() as u64) as usize;
+            let other = (one + 1 + self.prng.below(ids.len() as u64 - 1) as usize) % ids.len();
+            let one_way = self.prng.chance(1, 2);
+            self.peers.cut_link(ids[one], ids[other], one_way);
+            return self.note(&format!("the link from node {one} to node {other} is down, one way: {one_way}"));
+        }
         let side: Vec<bool> = match self.prng.below(2) {
             // A single node is isolated, or the nodes are divided at random.
             0 => {
@@ -439,7 +514,7 @@ impl World {
                 let gives_up = self.prng.chance(1, 4);
                 let Some(process) = self.process_of(site) else { return Ok(()) };
                 let given_up = process.forwarded.sent_to_others(shard, leader);
-                let given_up = if gives_up { process.forwarded.give_up(&given_up) } else { Vec::new() };
+                let given_up = if gives_up { process.forwarded.give_up(&given_up, leader) } else { Vec::new() };
                 for reply in given_up {
                     process.stores[usize::from(reply.ticket.origin.store.0)].inbox.push_back(Event::Reply(reply));
                 }

@@ -35,6 +35,9 @@ pub fn peer_frame(input: &[u8], fault: Fault) {
     let mut encoder = Encoder::default();
     match &frame {
         PeerFrame::Hello(hello) => encoder.hello(&mut bytes, hello),
+        PeerFrame::Relay(hello) => encoder.relay(&mut bytes, hello),
+        PeerFrame::Ping => encoder.ping(&mut bytes),
+        PeerFrame::Pong => encoder.pong(&mut bytes),
         PeerFrame::Welcome(welcome) => encoder.welcome(&mut bytes, welcome),
         // It is encoded like the refusal of a client.
         PeerFrame::Refused(..) => return,

@@ -1,0 +1,97 @@
+//! Connections that go through a relay, as their origin sees them. `store/peer/detours.rs` chooses the paths.
+//!
+//! - The connection for messages decides the path, and the one for checkpoints follows it.
+//! - A relay that hangs keeps its connections open. So the destination is pinged, and missing replies end the connection.
+//! - With each ping a direct connection is tried, in a lane of its own. Once one opens, the detour takes no new parts,
+//!   and is closed when those under way are answered. So the way back loses no request.
+
+use std::io::ErrorKind;
+
+use super::outgoing::Outgoing;
+use super::{Links, link_to};
+use crate::runtime::source::{Lane, Route};
+use crate::store::peer::detours::Path;
+use crate::types::ids::Micros;
+use crate::types::location::StoreLocation;
+
+/// How long a detour that is no longer needed waits for the replies to its parts.
+const DETOUR_DRAIN_MICROS_MAX: u64 = 1_000_000;
+
+impl Links {
+    /// The number of stores that this store reaches only through a relay.
+    #[must_use]
+    pub fn detours(&self) -> usize {
+        let for_messages = self.outgoing.iter().filter(|(route, _)| route.lane == Lane::Messages);
+        for_messages.filter(|(_, link)| link.is_open() && link.path() != Path::Direct).count()
+    }
+
+    /// A connection did not reach its destination, or no longer does.
+    pub(super) fn path_failed(&mut self, now: Micros, route: Route) {
+        let Some(link) = self.outgoing.get_mut(&route) else { return };
+        let path = link.path();
+        // Not when the detour opens: a node that has just started is often reached through a relay first.
+        if route.lane == Lane::DirectTrial && link.note_failure(&ErrorKind::TimedOut.into()) {
+            let (node, store, address) = (route.to.node.0, route.to.store.0, self.addresses.address(route.to));
+            tracing::warn!(node, store, address, "another store is reachable only through a relay; check the network");
+        }
+        if route.lane != Lane::Checkpoints {
+            self.detours.note_failure(now, route.to, path, &self.nodes);
+        }
+        if route.lane == Lane::Messages && path != Path::Direct {
+            self.outgoing.remove(&Route { lane: Lane::DirectTrial, ..route });
+            self.close_checkpoint_lane(route.to, |lane_path| lane_path == path);
+        }
+    }
+
+    /// The destination has welcomed a connection.
+    pub(super) fn path_opened(&mut self, now: Micros, route: Route) {
+        let Some(path) = self.outgoing.get(&route).map(Outgoing::path) else { return };
+        let (node, store) = (route.to.node.0, route.to.store.0);
+        match (route.lane, path) {
+            (Lane::Checkpoints, _) => {}
+            (Lane::Messages, Path::Direct) => self.detours.note_direct(route.to),
+            (Lane::Messages, Path::Via(_)) => self.watch(route),
+            (Lane::DirectTrial, _) => {
+                tracing::info!(node, store, "another store is directly reachable again");
+                self.outgoing.remove(&route);
+                self.detours.note_direct(route.to);
+                let until = *self.draining.entry(route.to).or_insert(now.plus(DETOUR_DRAIN_MICROS_MAX));
+                self.schedule_tick(until);
+            }
+        }
+    }
+
+    /// It is time to ping through a detour, and to try the direct path.
+    pub(super) fn check_detour(&mut self, now: Micros, route: Route) {
+        let Some(link) = self.outgoing.get_mut(&route) else { return };
+        let Some(queue) = link.queue_for_ping(now) else { return self.reconnect(now, route) };
+        self.encoder.ping(queue);
+        self.dirty_outgoing.insert(route);
+        if !self.draining.contains_key(&route.to) {
+            let trial = Route { lane: Lane::DirectTrial, ..route };
+            link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, (trial, Path::Direct));
+        }
+    }
+
+    /// Replaces detours that are no longer needed by direct connections, once their parts are answered.
+    pub(super) fn end_drained_detours(&mut self, now: Micros) {
+        let is_drained = |to: &StoreLocation, until: &mut Micros| *until <= now || !self.forwarded.waits_for(*to);
+        let drained: Vec<StoreLocation> = self.draining.extract_if(.., is_drained).map(|(to, _)| to).collect();
+        for to in drained {
+            self.close_checkpoint_lane(to, |path| path != Path::Direct);
+            let route = Route { to, lane: Lane::Messages };
+            if self.outgoing.get(&route).is_some_and(|link| link.path() != Path::Direct) {
+                self.outgoing.remove(&route);
+                self.lose_parts(|location| location == to);
+                link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, (route, Path::Direct));
+            }
+        }
+    }
+
+    fn close_checkpoint_lane(&mut self, to: StoreLocation, if_path: impl Fn(Path) -> bool) {
+        let route = Route { to, lane: Lane::Checkpoints };
+        if self.outgoing.get(&route).is_some_and(|link| if_path(link.path())) {
+            self.outgoing.remove(&route);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The relay: connects two stores of other nodes that cannot reach each other (`store/peer/detours.rs`).
+//!
+//! ```text
+//! origin ── PeerRelay ──► relay ── PeerHello ──► destination       the same content
+//!        ◄──────────── all further bytes, unchanged ───────────►
+//! ```
+//!
+//! The two stores shake hands with each other, so identities and old data directories are checked as on a direct
+//! connection. If either half of a tunnel ends, the other one is closed, so both see an ordinary broken connection. The
+//! relay never replies by itself: the origin would take that for the destination's reply. It always connects directly,
+//! so there are no loops.
+
+use std::io;
+
+use super::Links;
+use super::dialler::Dialler;
+use super::handshake::Handshake;
+use super::peer_identities::IdentityCheck;
+use super::transport::set_options;
+use crate::peer_wire::PeerHello;
+use crate::runtime::inbox::Inbox;
+use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
+use crate::runtime::source::{LinkId, Source};
+use crate::types::ids::Micros;
+use crate::types::limits::CONNECTION_SEND_BYTES_MAX;
+use crate::wire::frame::Decoder;
+
+/// Maximum number of connections that a store relays. Further ones are closed, and try another relay.
+const TUNNELS_MAX: usize = 512;
+/// How many bytes a tunnel reads at once. It reads no more until the other side has taken them (backpressure).
+const TUNNEL_READ_BYTES: usize = 64 << 10;
+
+/// A relayed connection. Both of its sockets belong to one source.
+pub(super) struct Tunnel {
+    origin: BufferedSocket,
+    destination: Destination,
+}
+
+enum Destination {
+    /// With the bytes to send first.
+    Dialling(Box<Dialler>, Vec<u8>),
+    Connected(Box<BufferedSocket>),
+}
+
+impl Tunnel {
+    /// When connecting to the destination times out.
+    pub(super) fn deadline(&self) -> Option<Micros> {
+        match &self.destination {
+            Destination::Dialling(dialler, _) => dialler.deadline(),
+            Destination::Connected(_) => None,
+        }
+    }
+
+    /// Goes on connecting, and then copies bytes. Returns whether there is more than the allowance permits.
+    fn visit(
+        &mut self,
+        now: Micros,
+        (inbox, source): (&Inbox, Source),
+        buffer: &mut Decoder,
+        allowance: &mut TurnBudget,
+    ) -> io::Result<bool> {
+        if let Destination::Dialling(dialler, greeting) = &mut self.destination
+            && let Some(mut socket) = dialler.poll(now, inbox, source).transpose()?
+        {
+            set_options(&socket)?;
+            socket.queue().append(greeting);
+            self.destination = Destination::Connected(Box::new(socket));
+        }
+        let Destination::Connected(destination) = &mut self.destination else { return Ok(false) };
+        loop {
+            // Replies first: a destination that refuses the origin says why, and closes the connection at once.
+            let replies = copy(destination, &mut self.origin, buffer)?;
+            let requests = copy(&mut self.origin, destination, buffer)?;
+            if replies.is_none() && requests.is_none() {
+                return Ok(false);
+            }
+            allowance.spend(replies.unwrap_or(0) + requests.unwrap_or(0));
+            if !allowance.is_left() {
+                return Ok(true);
+            }
+        }
+    }
+}
+
+/// Once everything queued is sent: reads once, and sends that. Returns the number of bytes read; `None` if a socket has
+/// to become ready first.
+fn copy(from: &mut BufferedSocket, to: &mut BufferedSocket, buffer: &mut Decoder) -> io::Result<Option<usize>> {
+    while !to.send(CONNECTION_SEND_BYTES_MAX)? {}
+    if to.waiting_bytes() > 0 {
+        return Ok(None);
+    }
+    buffer.clear();
+    match from.receive_some(buffer, TUNNEL_READ_BYTES) {
+        Received::Some => to.queue().extend_from_slice(buffer.pending()),
+        Received::Nothing => return Ok(None),
+        Received::End => return Err(io::ErrorKind::UnexpectedEof.into()),
+        Received::Broken => return Err(io::ErrorKind::ConnectionReset.into()),
+    }
+    while !to.send(CONNECTION_SEND_BYTES_MAX)? {}
+    Ok(Some(buffer.pending().len()))
+}
+
+impl Handshake {
+    /// Checks that a store which asks to be relayed belongs to the cluster. The destination checks everything else.
+    pub(super) fn admit_to_relay(&self, hello: &PeerHello) -> Result<(), String> {
+        if hello.cluster != self.here.cluster {
+            return Err("it asks for a relay, and belongs to another cluster".into());
+        }
+        if [self.here.from.node, hello.from.node].contains(&hello.to.node) {
+            return Err("it asks for a relay to a store that needs none".into());
+        }
+        match self.peer_identities.check_identity(hello.from.node, hello.incarnation, &self.events) {
+            IdentityCheck::Known => Ok(()),
+            other => Err(format!("it asks for a relay, and its identity is {other:?}")),
+        }
+    }
+}
+
+impl Links {
+    /// An incoming connection has asked to be relayed: it becomes a tunnel with the same id.
+    pub(super) fn begin_tunnel(&mut self, now: Micros, id: LinkId, hello: &PeerHello) {
+        let Some((origin, received)) = self.incoming.remove(&id).map(super::Incoming::into_parts) else { return };
+        if self.tunnels.len() >= TUNNELS_MAX {
+            return tracing::debug!(link = id.0, limit = TUNNELS_MAX, "cannot relay more connections");
+        }
+        let Some(found) = self.addresses.find(now, hello.to, false) else { return };
+        let mut greeting = Vec::new();
+        self.encoder.hello(&mut greeting, hello);
+        greeting.extend(received);
+        let destination = Destination::Dialling(Box::new(Dialler::new(found, None, false)), greeting);
+        self.tunnels.insert(id, Tunnel { origin, destination });
+        self.inbox.wake(Source::LinkFrom(id));
+    }
+
+    /// Handles a tunnel of which a socket is ready, or whose deadline has passed.
+    pub(super) fn visit_tunnel(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
+        let Some(tunnel) = self.tunnels.get_mut(&id) else { return };
+        let source = Source::LinkFrom(id);
+        match tunnel.visit(now, (&self.inbox, source), &mut self.tunnel_buffer, allowance) {
+            Ok(true) => self.inbox.wake(source),
+            Ok(false) => tunnel.deadline().into_iter().for_each(|until| self.schedule_tick(until)),
+            Err(error) => {
+                tracing::debug!(link = id.0, %error, "relayed connection closed");
+                self.tunnels.remove(&id);
+            }
+        }
+    }
+}
