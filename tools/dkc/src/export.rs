@@ -14,6 +14,7 @@ mod spool;
 use crate::args::{ExportArgs, Format};
 use crate::keys::escape;
 use crate::output::{Row, write_line};
+use crate::spreadsheet::tsv_key;
 use crate::{backup, namespace, scan, warn};
 use anyhow::{Context, anyhow};
 use atomic_file::AtomicFile;
@@ -39,6 +40,31 @@ const CHUNK_BYTES: usize = 64 << 10;
 const SCANS_PER_SHARD_MAX: u32 = 10;
 /// With it, Excel reads a file as UTF-8.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// Extensions of files that spreadsheets open.
+const TABLE_EXTENSIONS: [&str; 3] = ["csv", "tab", "tsv"];
+
+/// How rows are written.
+#[derive(Clone, Copy)]
+enum RowFormat {
+    Standard(Format),
+    /// Text in a file that spreadsheets open: keys that look like formulas are escaped.
+    Tsv,
+}
+
+impl RowFormat {
+    fn new(format: Format, file: Option<&Path>) -> RowFormat {
+        let extension = file.and_then(Path::extension).unwrap_or_default();
+        let is_table = TABLE_EXTENSIONS.iter().any(|table| extension.eq_ignore_ascii_case(table));
+        if format == Format::Text && is_table { RowFormat::Tsv } else { RowFormat::Standard(format) }
+    }
+
+    fn write(self, out: &mut impl Write, key: &[u8], count: i64) -> io::Result<()> {
+        match self {
+            RowFormat::Standard(format) => write_line(out, format, &Row { key, count: Some(count) }),
+            RowFormat::Tsv => writeln!(out, "{}\t{count}", tsv_key(key)),
+        }
+    }
+}
 
 /// Exports all counters. Returns the exit code.
 ///
@@ -65,7 +91,7 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> any
 /// As for [`run`].
 pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<()> {
     let started = Instant::now();
-    let format = args.format(format)?;
+    let format = RowFormat::new(args.format(format)?, args.file.as_deref());
     let shards = scan::shards(client)?;
     let (mark, prefix) = (if args.bom { BYTE_ORDER_MARK } else { b"" }, Vec::new());
     let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };
@@ -89,6 +115,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
 /// As for [`run`].
 pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sorted: bool) -> anyhow::Result<u8> {
     let (shards, progress) = (scan::shards(client)?, ProgressBar::hidden());
+    let format = RowFormat::Standard(format);
     let mut export = Export { client, format, mark: b"", prefix, is_sorted, shards, progress };
     export.write_open(File::from(io::stdout().as_fd().try_clone_to_owned()?))?;
     Ok(0)
@@ -104,7 +131,7 @@ fn progress() -> ProgressBar {
 
 struct Export<'a> {
     client: &'a mut Client,
-    format: Format,
+    format: RowFormat,
     /// Bytes before the first row.
     mark: &'static [u8],
     /// Only keys that begin with these bytes.
@@ -165,7 +192,7 @@ impl Export<'_> {
         if self.is_sorted {
             let mut sorter = Sorter::new();
             let exported = self.scan(&mut sorter)?;
-            sorter.finish(|key, count| write_line(&mut out, format, &Row { key, count: Some(count) }))?;
+            sorter.finish(|key, count| format.write(&mut out, key, count))?;
             out.flush()?;
             return Ok(exported);
         }
@@ -244,7 +271,7 @@ impl RowSink for Sorter {
 /// Writes rows as they come.
 struct RowWriter<'a, W: Write> {
     out: BufWriter<W>,
-    format: Format,
+    format: RowFormat,
     /// The file that `out` writes to, if nothing else does.
     own_file: Option<&'a File>,
     /// Where the rows of the current shard begin in that file.
@@ -265,7 +292,7 @@ impl<W: Write> RowSink for RowWriter<'_, W> {
 
     fn add(&mut self, key: &[u8], count: i64) -> io::Result<()> {
         self.has_rows = true;
-        write_line(&mut self.out, self.format, &Row { key, count: Some(count) })
+        self.format.write(&mut self.out, key, count)
     }
 
     fn take_back_shard(&mut self) -> io::Result<bool> {

@@ -1,45 +1,37 @@
 //! The escaped form of keys, in which people see and type them.
 //!
 //! A key may have any bytes, and some would disturb a terminal. The escaped form is reversible: printable UTF-8 stands
-//! for itself, a backslash is `\\`, and every other byte (not UTF-8, or part of a control character or a byte order
-//! mark) is `\xNN`.
+//! for itself, a backslash is `\\`, and every other byte (not UTF-8, or part of a control character, a
+//! bidirectional control or a byte order mark) is `\xNN`.
 //!
 //! **In files**, other programs write a backslash as it is, and a file does not tell which program wrote it. So a field
 //! is taken as escaped only if `dkc` could have written all its backslashes ([`is_escaped`]), and keys that would be
 //! misread are written escaped.
 
 use crate::args::UsageError;
+use crate::terminal::{is_control, push_hex};
 use dkc::types::limits::KEY_BYTES_MAX;
 use memchr::memchr;
-use std::borrow::Cow;
 use std::ffi::OsStr;
-use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 
-/// It is invisible, and at the start of a file it is not part of the text.
-const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Spreadsheets run a field that begins with one of these as a formula.
-const FORMULA_STARTS: [u8; 4] = [b'=', b'+', b'-', b'@'];
+pub(crate) const FORMULA_STARTS: [u8; 4] = [b'=', b'+', b'-', b'@'];
 
 /// The escaped form of a key.
 pub(crate) fn escape(key: &[u8]) -> String {
     let mut escaped = String::with_capacity(key.len());
-    let hex = |escaped: &mut String, bytes: &[u8]| {
-        for byte in bytes {
-            write!(escaped, "\\x{byte:02x}").expect("a String takes everything");
-        }
-    };
     for chunk in key.utf8_chunks() {
         for character in chunk.valid().chars() {
             if character == '\\' {
                 escaped.push_str("\\\\");
-            } else if character.is_control() || character == BYTE_ORDER_MARK {
-                hex(&mut escaped, character.encode_utf8(&mut [0; 4]).as_bytes());
+            } else if is_control(character) {
+                push_hex(&mut escaped, character.encode_utf8(&mut [0; 4]).as_bytes());
             } else {
                 escaped.push(character);
             }
         }
-        hex(&mut escaped, chunk.invalid());
+        push_hex(&mut escaped, chunk.invalid());
     }
     escaped
 }
@@ -75,8 +67,8 @@ fn hex(high: u8, low: u8) -> Option<u8> {
     u8::try_from(digit(high)? << 4 | digit(low)?).ok()
 }
 
-/// Whether a field is in escaped form: it has backslashes, and [`escape`] or [`csv_key`] could have written all of
-/// them.
+/// Whether a field is in escaped form: it has backslashes, and [`escape`] or [`crate::spreadsheet`] could have
+/// written all of them.
 pub(crate) fn is_escaped(field: &[u8]) -> bool {
     let mut rest = field;
     let mut has_escapes = false;
@@ -107,23 +99,6 @@ pub(crate) fn has_hex_escapes(field: &[u8]) -> bool {
     false
 }
 
-/// A key as a CSV field, without the quotes that it may need. It is escaped only if it is not text, or would be read as
-/// another key or run as a formula.
-pub(crate) fn csv_key(key: &[u8]) -> Cow<'_, str> {
-    let is_odd = |character: char| {
-        character == BYTE_ORDER_MARK || (character.is_control() && !matches!(character, '\t' | '\n' | '\r'))
-    };
-    let start = key.first().copied().unwrap_or_default();
-    let is_formula = FORMULA_STARTS.contains(&start);
-    match str::from_utf8(key) {
-        Ok(text) if !is_formula && !start.is_ascii_control() && !text.contains(is_odd) && !is_escaped(key) => {
-            Cow::Borrowed(text)
-        }
-        _ if is_formula => Cow::Owned(format!("\\x{start:02x}{}", escape(&key[1..]))),
-        _ => Cow::Owned(escape(key)),
-    }
-}
-
 /// A quoted excerpt of the input, for messages.
 pub(crate) fn excerpt(text: &[u8]) -> String {
     const BYTES_SHOWN: usize = 60;
@@ -152,6 +127,7 @@ mod tests {
         assert_eq!(escape(b"C:\\x41"), "C:\\\\x41");
         assert_eq!(escape(b"\x1b[31m\n\t\0\x7f"), "\\x1b[31m\\x0a\\x09\\x00\\x7f");
         assert_eq!(escape("\u{9b}".as_bytes()), "\\xc2\\x9b");
+        assert_eq!(escape("a\u{202e}b".as_bytes()), "a\\xe2\\x80\\xaeb");
         assert_eq!(escape(b"a\xff\xc3"), "a\\xff\\xc3");
     }
 
@@ -163,12 +139,6 @@ mod tests {
         for escaped in ["C:\\\\temp", "\\xff", "a\\x0a\\\\", "\\x3d1+1", "\\x2dx\\x7f"] {
             assert!(is_escaped(escaped.as_bytes()), "{escaped}");
         }
-        assert_eq!(csv_key(b"C:\\temp"), "C:\\temp");
-        assert_eq!(csv_key(b"\\\\server"), "\\\\\\\\server");
-        assert_eq!(csv_key(b"a\nb"), "a\nb");
-        assert_eq!(csv_key(b"\ta"), "\\x09a");
-        assert_eq!(csv_key(b"=1+1\\"), "\\x3d1+1\\\\");
-        assert_eq!(csv_key("\u{feff}a".as_bytes()), "\\xef\\xbb\\xbfa");
     }
 
     #[test]
@@ -190,9 +160,6 @@ mod tests {
             prop_assert!(!escaped.chars().any(char::is_control));
             prop_assert_eq!(unescape(escaped.as_bytes()).expect("just escaped"), key.clone());
             prop_assert_eq!(is_escaped(escaped.as_bytes()), escaped.as_bytes() != key);
-            let field = csv_key(&key);
-            let read = if is_escaped(field.as_bytes()) { unescape(field.as_bytes()).expect("escaped") } else { field.as_bytes().to_vec() };
-            prop_assert_eq!(read, key);
         }
     }
 }

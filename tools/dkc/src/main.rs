@@ -32,7 +32,9 @@ mod scan;
 mod session;
 mod source;
 mod split;
+mod spreadsheet;
 mod status;
+mod terminal;
 mod time_left;
 mod unnamed;
 mod usage;
@@ -53,6 +55,7 @@ use output::Row;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
+use terminal::JsonEscaper;
 
 /// Timeout for a node's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,7 +134,7 @@ fn report_result(result: anyhow::Result<u8>) -> u8 {
 }
 
 fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result<u8> {
-    let mut out = io::BufWriter::new(io::stdout().lock());
+    let mut out = JsonEscaper::new(io::BufWriter::new(io::stdout().lock()), format);
     let parse = |keys: &[std::ffi::OsString], escaped: bool| -> Result<Vec<Vec<u8>>, UsageError> {
         keys.iter().map(|key| keys::from_argument(key, escaped)).collect()
     };
@@ -293,5 +296,5 @@ fn print_age(micros: u64) {
 
 /// Prints a message to standard error. If that is closed, the message is lost.
 fn warn(text: &str) {
-    let _ = writeln!(io::stderr(), "dkc: {text}");
+    let _ = writeln!(io::stderr(), "dkc: {}", terminal::message(text));
 }

@@ -1,14 +1,16 @@
 //! Prints keys and counts.
 
 use crate::args::Format;
-use crate::keys::{csv_key, escape};
+use crate::keys::escape;
+pub(crate) use crate::spreadsheet::csv_field;
+use crate::spreadsheet::csv_key;
+use crate::terminal::JsonEscaper;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
 use dkc::wire::client::{Resolution, ResolvedPart};
 use serde_json::{Value, json};
-use std::borrow::Cow;
 use std::io::{self, Write};
 
 /// A key and its count; `None` if it does not exist.
@@ -47,7 +49,7 @@ pub(crate) fn write_one_or_many(out: &mut impl Write, format: Format, rows: &[Ro
 pub(crate) fn write_line(out: &mut impl Write, format: Format, row: &Row<'_>) -> io::Result<()> {
     match format {
         Format::Text => write_text(out, row),
-        Format::Json => writeln!(out, "{}", json_of(row)),
+        Format::Json => writeln!(JsonEscaper::new(out, format), "{}", json_of(row)),
         Format::Csv => write_csv(out, row),
     }
 }
@@ -57,7 +59,7 @@ fn write_text(out: &mut impl Write, row: &Row<'_>) -> io::Result<()> {
 }
 
 fn write_csv(out: &mut impl Write, row: &Row<'_>) -> io::Result<()> {
-    writeln!(out, "{},{}", csv_field(&csv_key(row.key)), row.count.unwrap_or(0))
+    writeln!(out, "{},{}", csv_key(row.key), row.count.unwrap_or(0))
 }
 
 fn json_of(row: &Row<'_>) -> Value {
@@ -133,15 +135,6 @@ pub(crate) fn write_resolved(
     }
 }
 
-/// A CSV field, with quotes where RFC 4180 requires them.
-pub(crate) fn csv_field(field: &str) -> Cow<'_, str> {
-    if field.contains([',', '"', '\r', '\n']) {
-        Cow::Owned(format!("\"{}\"", field.replace('"', "\"\"")))
-    } else {
-        Cow::Borrowed(field)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,13 +170,5 @@ mod tests {
         assert_eq!(printed(Format::Csv, &[]), "");
         let rows = [Row { key: b"C:\\temp\nx", count: Some(1) }, Row { key: b"=1+1", count: Some(2) }];
         assert_eq!(printed(Format::Csv, &rows), "\"C:\\temp\nx\",1\n\\x3d1+1,2\n");
-    }
-
-    #[test]
-    fn csv_fields_are_quoted_where_needed() {
-        assert_eq!(csv_field("plain key"), "plain key");
-        assert_eq!(csv_field("a,b"), "\"a,b\"");
-        assert_eq!(csv_field("say \"hi\""), "\"say \"\"hi\"\"\"");
-        assert_eq!(csv_field("two\nlines"), "\"two\nlines\"");
     }
 }

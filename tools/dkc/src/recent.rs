@@ -10,8 +10,9 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::args::Format;
-use crate::keys::{csv_key, escape};
-use crate::output::{add_bytes, csv_field};
+use crate::keys::escape;
+use crate::output::add_bytes;
+use crate::spreadsheet::csv_key;
 use crate::warn;
 
 /// Reads and prints which keys rose most.
@@ -38,9 +39,7 @@ fn write(out: &mut impl Write, format: Format, top: &TopKReply) -> io::Result<()
     let mut rows = top.keys.iter().zip(&top.counts).zip(errors).map(|((key, rise), error)| (key, rise, error));
     match format {
         Format::Text => rows.try_for_each(|(key, rise, error)| writeln!(out, "{}\t{rise}\t{error}", escape(key))),
-        Format::Csv => {
-            rows.try_for_each(|(key, rise, error)| writeln!(out, "{},{rise},{error}", csv_field(&csv_key(key))))
-        }
+        Format::Csv => rows.try_for_each(|(key, rise, error)| writeln!(out, "{},{rise},{error}", csv_key(key))),
         Format::Json => {
             let row = |(key, rise, error): (&[u8], &i64, &u64)| {
                 let mut object = json!({"count": rise, "error": error});

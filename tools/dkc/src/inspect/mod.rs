@@ -16,11 +16,12 @@ mod log;
 mod node_file;
 
 use crate::args::{Format, Inspect};
+use crate::terminal::JsonEscaper;
 use std::io::{self, Write};
 
 /// Runs the command. Returns the exit code.
 pub(crate) fn run(format: Format, what: &Inspect) -> anyhow::Result<u8> {
-    let mut out = io::BufWriter::new(io::stdout().lock());
+    let mut out = JsonEscaper::new(io::BufWriter::new(io::stdout().lock()), format);
     let whole = match what {
         Inspect::Wal(args) => log::print(&mut out, format, args)?,
         Inspect::Checkpoint(args) => checkpoint::print(&mut out, format, args)?,
