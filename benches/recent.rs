@@ -206,7 +206,8 @@ impl Server {
 
     /// Merges the lists of all shards as a gateway does. Also returns the sum of all increments of the window.
     fn top(&self, k: usize, from: UnixSeconds) -> (Answer, i128) {
-        let tops: Vec<_> = self.shards.iter().map(|counters| counters.top_recent(k, from)).collect();
+        let tops: Vec<_> =
+            self.shards.iter().map(|counters| counters.top_recent(k, from..=UnixSeconds(u64::MAX))).collect();
         assert!(tops.iter().all(|top| top.since == from), "the whole window");
         let mut all: Vec<_> = tops.iter().flat_map(|top| top.keys.iter().zip(&top.rises).zip(&top.errors)).collect();
         all.sort_by_key(|&((key, rise), _)| (Reverse(rise), key));

@@ -22,6 +22,7 @@ const COMMITS_NEED_ALL_VOTERS: Mutant = Mutant {
 
 /// Bugs that the simulator must find with a single node.
 pub const NODE: &[Mutant] = &[
+    Mutant { name: "new-time-deletes", what: "periods are deleted by a time that has not held yet" },
     Mutant { name: "retry-applied-again", what: "a request that was already applied is applied again" },
     Mutant {
         name: "retry-answered-from-now",
@@ -114,6 +115,11 @@ pub const CLUSTER: &[Mutant] = &[
         what: "increments are reported as refused when the connection to the node that may have applied them breaks",
     },
     Mutant { name: "every-read-is-local", what: "any replica answers linearizable reads from its own state" },
+    Mutant { name: "every-node-has-its-own-time", what: "leaders write the time of their own clock into the log" },
+    Mutant { name: "own-clock-used-after-a-start", what: "a store trusts its node's clock until it is told the time" },
+    Mutant { name: "delay-of-the-time-ignored", what: "a late reply about the time is taken for the present" },
+    Mutant { name: "median-of-those-that-answer", what: "a minority of the nodes sets the time while others are down" },
+    Mutant { name: "suspension-not-noticed", what: "a store keeps its time although its machine was suspended" },
     Mutant { name: "full-disks-lead", what: "a store with a full disk keeps leading although others have space" },
     COMMITS_NEED_ALL_VOTERS,
 ];
@@ -313,7 +319,6 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "a slice says that no unlisted key rose by more, although it has dropped one that did",
     },
     Mutant { name: "dropped-namespaces-come-back", what: "a late increment creates a dropped namespace anew" },
-    Mutant { name: "every-node-has-its-own-time", what: "leaders write the time of their own clock into the log" },
     Mutant { name: "scan-lacks-deleted-keys", what: "a scan lacks a key that was deleted since it began" },
     Mutant {
         name: "deletes-refused-when-memory-is-full",

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::codec::{DecodeError, Encode, Reader};
+use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
 use crate::types::ids::{FormatLevel, ShardId, Term};
@@ -29,6 +29,39 @@ pub enum ControlMessage {
     Clock(u64),
     /// The controller tells a store what the clocks of most nodes show.
     Time(u64),
+    /// A store asks another one what its clocks show. From [`FormatLevel::RETENTION`] on, it replaces `Clock` and `Time`.
+    ClockRequest(ClockProbe),
+    /// The reply to `ClockRequest`.
+    ClockReply(ClockReading),
+}
+
+/// Identifies a request for the time. The reply repeats it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockProbe {
+    /// Differs between the processes of a node, and after a step of its clock.
+    pub epoch: u64,
+    /// When the request was sent, by the sender's monotonic clock.
+    pub sent: u64,
+}
+
+/// What the clocks of a store showed, in microseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockReading {
+    /// The request.
+    pub probe: ClockProbe,
+    /// The clock of its node.
+    pub own: u64,
+    /// Whether it knows the cluster's time.
+    pub is_synchronized: bool,
+    /// The cluster's time, if it is known.
+    pub cluster: u64,
+    /// For how long the cluster's clock has run without a step.
+    pub held_micros: u64,
+}
+
+encode_structs! {
+    ClockProbe { epoch sent }
+    ClockReading { probe own is_synchronized cluster held_micros }
 }
 
 impl ControlMessage {
@@ -37,6 +70,7 @@ impl ControlMessage {
     pub fn level(&self) -> FormatLevel {
         match self {
             ControlMessage::Clock(_) | ControlMessage::Time(_) => FormatLevel::TIMES,
+            ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) => FormatLevel::RETENTION,
             _ => FormatLevel::CLUSTERS,
         }
     }
@@ -49,6 +83,8 @@ const PLACE: u8 = 3;
 const DESCRIBE: u8 = 4;
 const CLOCK: u8 = 5;
 const TIME: u8 = 6;
+const CLOCK_REQUEST: u8 = 7;
+const CLOCK_REPLY: u8 = 8;
 
 impl Encode for ControlMessage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -82,6 +118,14 @@ impl Encode for ControlMessage {
                 out.push(TIME);
                 unix_micros.put(out);
             }
+            ControlMessage::ClockRequest(probe) => {
+                out.push(CLOCK_REQUEST);
+                probe.put(out);
+            }
+            ControlMessage::ClockReply(reading) => {
+                out.push(CLOCK_REPLY);
+                reading.put(out);
+            }
         }
     }
 
@@ -94,6 +138,8 @@ impl Encode for ControlMessage {
             DESCRIBE => ControlMessage::Describe(Encode::take(rest)?),
             CLOCK => ControlMessage::Clock(Encode::take(rest)?),
             TIME => ControlMessage::Time(Encode::take(rest)?),
+            CLOCK_REQUEST => ControlMessage::ClockRequest(Encode::take(rest)?),
+            CLOCK_REPLY => ControlMessage::ClockReply(Encode::take(rest)?),
             _ => return Err(DecodeError("unknown message of the controller")),
         })
     }

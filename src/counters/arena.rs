@@ -12,7 +12,7 @@
 //!             bits 6–5   n: the count has 1 << n bytes, in two's complement, little-endian
 //!             bits 4–0   1 to 30: the length of the key
 //!                        31: the next byte is the length. If it is 255, the key is stored out of line,
-//!                            and the two key bytes are its index in `out_of_line_keys`
+//!                            and the two key bytes are its number in `long_keys`
 //!                        0: a gap, not an entry; the next byte is the length of the gap,
 //!                           or the gap reaches to the end of the block if that byte is 0 or missing
 //! ```
@@ -27,9 +27,10 @@
 //! **Order.** Table entries are returned in the order in which they are stored. It depends only on the history of the
 //! page.
 
+use super::long_keys::LongKeys;
 use super::pool::{Block, Pool};
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
-use crate::types::limits::{BLOCK_BYTES, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
+use crate::types::limits::{BLOCK_BYTES, KEY_BYTES_MAX, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
 
 const MEMBER: u8 = 0x80;
 const WIDTH_SHIFT: u32 = 5;
@@ -46,6 +47,7 @@ const NUMBER_BYTES: usize = 2;
 const POSITION_BITS: u32 = BLOCK_BYTES.ilog2();
 const _: () = {
     assert!(BLOCK_BYTES.is_power_of_two() && PAGE_BLOCKS_MAX << POSITION_BITS <= 1 << u16::BITS);
+    assert!(KEY_BYTES_MAX <= BLOCK_BYTES);
     // The length of a gap fits into one byte, and so does that of a key.
     assert!(2 + 8 + KEY_INLINE_BYTES_MAX <= u8::MAX as usize && KEY_INLINE_BYTES_MAX < OUT_OF_LINE as usize);
 };
@@ -157,17 +159,17 @@ pub(super) struct Arena {
     blocks: Vec<Block>,
     /// Bytes used in the last block.
     fill: u16,
-    /// Bytes in gaps, which moved and deleted table entries have left.
+    /// Bytes in gaps, which moved and deleted table entries have left, and in deleted long keys.
     gaps: u32,
-    /// The keys that are stored out of line. Those that were deleted are empty.
-    out_of_line_keys: Vec<Box<[u8]>>,
-    out_of_line_bytes: usize,
+    /// The keys that are stored out of line. Most pages have none.
+    long_keys: Option<Box<LongKeys>>,
 }
 
 impl Arena {
     /// Returns all blocks to the pool and leaves the arena empty.
     pub(super) fn release(&mut self, pool: &Pool) {
         pool.give_back(self.blocks.drain(..));
+        self.long_keys.iter_mut().for_each(|keys| keys.release(pool));
         *self = Arena::default();
     }
 
@@ -175,13 +177,18 @@ impl Arena {
     pub(super) fn heap_bytes(&self) -> usize {
         self.blocks.len() * BLOCK_BYTES
             + self.blocks.capacity() * size_of::<Block>()
-            + self.out_of_line_keys.capacity() * size_of::<Box<[u8]>>()
-            + self.out_of_line_bytes
+            + self.long_keys.as_ref().map_or(0, |keys| size_of::<LongKeys>() + keys.heap_bytes())
     }
 
     /// Whether the arena is so fragmented that it should be repacked.
     pub(super) fn is_fragmented(&self) -> bool {
-        self.gaps as usize * 8 > self.blocks.len() * BLOCK_BYTES
+        self.gaps as usize * 8
+            > self.blocks.len() * BLOCK_BYTES + self.long_keys.as_ref().map_or(0, |keys| keys.slab_bytes())
+    }
+
+    /// The key that is stored out of line under the number in these bytes.
+    fn long_key(&self, bytes: &[u8]) -> &[u8] {
+        self.long_keys.as_ref().expect("an entry names a long key").key(number(bytes))
     }
 
     /// The table entry at an offset that [`Arena::push`], [`Arena::widen`] or [`Arena::offsets`] returned.
@@ -191,7 +198,7 @@ impl Arena {
         let layout = EntryLayout::at(block, position);
         let mut key = &block[layout.key..layout.end()];
         if layout.out_of_line {
-            key = &self.out_of_line_keys[usize::from(number(key))];
+            key = self.long_key(key);
         }
         let count = read_count(&block[layout.count..layout.key]);
         TableEntry { count, member: block[position] & MEMBER != 0, key }
@@ -271,10 +278,10 @@ impl Arena {
         if (1..=KEY_INLINE_BYTES_MAX).contains(&entry.key.len()) {
             return self.append(pool, &StoredKey::Inline(entry.key), entry.count, entry.member);
         }
-        let number = u16::try_from(self.out_of_line_keys.len()).expect("a page has fewer entries than offsets");
+        let number = self.long_keys.as_ref().map_or(0, |keys| keys.len());
+        let number = u16::try_from(number).expect("a page has fewer entries than offsets");
         let offset = self.append(pool, &StoredKey::OutOfLine(number), entry.count, entry.member)?;
-        self.out_of_line_bytes += entry.key.len();
-        self.out_of_line_keys.push(entry.key.into());
+        self.long_keys.get_or_insert_default().push(pool, entry.key);
         Some(offset)
     }
 
@@ -299,8 +306,7 @@ impl Arena {
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
         if layout.out_of_line {
-            let number = usize::from(number(&block[layout.key..layout.end()]));
-            self.out_of_line_bytes -= std::mem::take(&mut self.out_of_line_keys[number]).len();
+            self.gaps += self.long_key(&block[layout.key..layout.end()]).len() as u32;
         }
         self.leave_gap(offset, layout.end() - position);
     }
@@ -410,8 +416,8 @@ impl Arena {
             let (block, position) = self.at(offset);
             EntryLayout::at(block, position).out_of_line
         });
-        assert!(out_of_line_keys.count() <= self.out_of_line_keys.len(), "a key out of line belongs to one entry");
-        assert_eq!(self.out_of_line_keys.iter().map(|key| key.len()).sum::<usize>(), self.out_of_line_bytes);
+        let long_keys = self.long_keys.as_ref().map_or(0, |keys| keys.len());
+        assert!(out_of_line_keys.count() <= long_keys, "a key out of line belongs to one entry");
         assert!(self.blocks.len() <= PAGE_BLOCKS_MAX, "offsets reach every block");
     }
 }

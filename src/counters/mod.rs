@@ -31,8 +31,8 @@
 //! counts were lowered, or for a k larger than the set: it may scan the whole table. [`Counters::try_top`] leaves
 //! that scan to [`Counters::run_maintenance_slice`], which does one page at a time.
 //!
-//! **Memory.** Only keys longer than [`KEY_INLINE_BYTES_MAX`] bytes have an allocation of their own. The memory of
-//! deleted keys is used for new ones of any shard of the store. For 16-byte keys, a counter takes this many bytes:
+//! **Memory.** Keys longer than [`KEY_INLINE_BYTES_MAX`] bytes are stored apart from their counts. The memory of deleted
+//! keys is used for new ones of any length and any shard of the store. For 16-byte keys, a counter takes this many bytes:
 //!
 //! ```text
 //!   18     header, count, key
@@ -50,6 +50,7 @@ mod hashing;
 #[cfg(test)]
 mod hostile_tests;
 mod index_memory;
+mod long_keys;
 mod page;
 mod pool;
 mod prefetch;
@@ -455,11 +456,11 @@ impl Counters {
         self.candidates.try_top(&self.table, k)
     }
 
-    /// The keys whose counts rose most since a time, at most `k`. The time is the beginning of a minute, or, if more than an
-    /// hour ago, of an hour, or, if more than a day ago, of a day.
+    /// The keys whose counts rose most in a window that ends now, at most `k`. It begins with a minute, or, if more than an
+    /// hour ago, with an hour, or, if more than a day ago, with a day.
     #[must_use]
-    pub fn top_recent(&self, k: usize, from: UnixSeconds) -> RecentTop {
-        self.recent.top(&self.table, k, from)
+    pub fn top_recent(&self, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
+        self.recent.top(&self.table, k, window)
     }
 
     /// Does one slice of background work, about one page of it, if a table scan is under way: a read or a restored

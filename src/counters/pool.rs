@@ -16,6 +16,9 @@
 //! **Pieces** hold the indexes of pages ([`super::index_memory`]), in pools that support this. An index doubles when it
 //! grows, so a piece has one, two or four units. A free piece is halved for smaller indexes, which pages need after
 //! deletes, and is cut into blocks before the pool grows. So new keys can use all free pieces.
+//!
+//! **Slabs** hold long keys ([`super::long_keys`]). A slab is a piece, because less of it is left over. But blocks never become
+//! pieces again, so a slab is a block while many blocks are free.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -36,6 +39,12 @@ const INDEX_BYTES_MIN: usize = 2 << 10;
 /// Minimum size of a region in a pool that also holds indexes.
 pub const REGION_BYTES_MIN: usize = 64 << 10;
 
+/// Many blocks are free if they make up more than this fraction of the pool.
+const MANY_FREE_DIVISOR: usize = 32;
+
+/// Pages that split or are repacked leave fewer free pieces than this.
+const FEW_PIECES: usize = 4;
+
 const _: () = assert!(piece_bytes(PIECE_SIZES - 1) <= REGION_BYTES_MIN / 4);
 
 /// A block. Its holder owns it. A block from the pool has arbitrary content.
@@ -43,6 +52,9 @@ pub(super) type Block = &'static mut BlockBytes;
 
 /// The memory of an index. Its holder owns it.
 pub(super) type Piece = &'static mut [u8];
+
+/// Memory for long keys: a block or a piece. Its holder owns it.
+pub(super) type Slab = &'static mut [u8];
 
 const fn piece_bytes(size_class: usize) -> usize {
     PIECE_UNIT_BYTES << size_class
@@ -62,6 +74,8 @@ struct PoolState {
     fresh: std::slice::IterMut<'static, BlockBytes>,
     /// The unused rest of the last region for pieces.
     piece_region: &'static mut [u8],
+    /// The size class of the last piece for which no free one was found.
+    last_cut: Option<usize>,
     /// Bytes lost at the ends of regions and of pieces that became blocks, because they were too few to use.
     wasted_bytes: usize,
     /// Free pieces that were used before, by size class.
@@ -94,6 +108,7 @@ impl Pool {
             in_pieces,
             fresh: [].iter_mut(),
             piece_region: &mut [],
+            last_cut: None,
             wasted_bytes: 0,
             pieces: Default::default(),
             returned: Vec::new(),
@@ -170,6 +185,34 @@ impl Pool {
         blocks.pieces[size_class].push(piece);
     }
 
+    /// Allocates a slab of at most `bytes_max`, but at least a block.
+    pub(super) fn take_slab(&self, bytes_max: usize) -> Slab {
+        let mut blocks = self.blocks.borrow_mut();
+        let are_many_free = blocks.returned.len() * BLOCK_BYTES > blocks.regions_bytes / MANY_FREE_DIVISOR;
+        let size_class = (0..PIECE_SIZES).rfind(|size_class| piece_bytes(*size_class) <= bytes_max);
+        let Some(size_class) = size_class.filter(|_| blocks.in_pieces) else { return blocks.take() };
+        match blocks.take_free_piece(size_class).or_else(|| blocks.pieces.iter_mut().rev().find_map(Vec::pop)) {
+            Some(piece) => piece,
+            None if are_many_free => blocks.take(),
+            None => blocks.take_piece(size_class),
+        }
+    }
+
+    /// Takes a slab back.
+    pub(super) fn give_back_slab(&self, slab: Slab) {
+        match slab.len() {
+            BLOCK_BYTES => self.blocks.borrow_mut().cut_into_blocks(slab),
+            _ => self.give_back_piece(slab),
+        }
+    }
+
+    /// Whether the next pieces would probably make the pool grow, however many blocks are free.
+    #[must_use]
+    pub fn lacks_pieces(&self) -> bool {
+        let blocks = self.blocks.borrow();
+        blocks.last_cut.is_some_and(|class| blocks.pieces[class..].iter().map(Vec::len).sum::<usize>() < FEW_PIECES)
+    }
+
     pub(super) fn take(&self) -> Block {
         self.blocks.borrow_mut().take()
     }
@@ -215,6 +258,7 @@ impl PoolState {
             return piece;
         }
         let bytes = piece_bytes(size_class);
+        self.last_cut = Some(size_class);
         if self.piece_region.len() < bytes {
             let rest = std::mem::take(&mut self.piece_region);
             self.cut_into_blocks(rest);

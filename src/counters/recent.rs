@@ -31,6 +31,9 @@
 //! in none of the slices rose by at most their sum. Because slices keep counts and not rises, it hardly matters if some of
 //! them lack a key.
 //!
+//! **A clock that was behind** for a short while leaves slices that seem to be older than the window, behind slices that are in
+//! it. Such a *dip* belongs to the window. It is found when a window is read, and changes nothing that is stored.
+//!
 //! **Replicas** have the same slices, because everything here depends on log entries alone, and never on the order of a
 //! hash table: keys with equal rises stay or leave together.
 
@@ -40,6 +43,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use hashbrown::HashTable;
@@ -49,6 +53,7 @@ use super::table::{EntryRef, MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::keys::PackedKeys;
+use crate::types::limits::CLOCK_HOLD_MICROS;
 
 /// Seconds of a minute, an hour and a day, and how many of each are kept.
 const SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
@@ -290,26 +295,33 @@ impl Recent {
         self.closed_bytes = self.rings.iter().map(Ring::heap_bytes).sum();
     }
 
-    /// The keys whose counts rose most since a time, which has to be the beginning of a minute; if the minutes do not go
-    /// back so far, of an hour or a day. At most `k`, in the order of what is certain: a key that begins to rise late was
+    /// The keys whose counts rose most in a window that ends now. It begins with a minute; if the minutes do not go
+    /// back so far, with an hour or a day. At most `k`, in the order of what is certain: a key that begins to rise late was
     /// rarely near the floor of the slices before.
-    pub(super) fn top(&self, table: &Table, k: usize, from: UnixSeconds) -> RecentTop {
+    pub(super) fn top(&self, table: &Table, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
+        let from = *window.start();
         let Some(open) = &self.open else {
             let since = if table.len() == 0 { from } else { UnixSeconds(u64::MAX) };
             return RecentTop { since, ..RecentTop::default() };
         };
         let mut merge = Merge::default();
         let (mut since, mut sum_before) = (from, table.totals().sum);
-        if minute_of(open.start) >= from {
+        let dips = self.dips(open, &window);
+        let is_in_dip = |start: UnixSeconds| {
+            dips.iter()
+                .any(|dip| start.0.checked_sub(dip.0).is_some_and(|later| later <= CLOCK_HOLD_MICROS / 1_000_000))
+        };
+        let is_before = |start: UnixSeconds| start < from && !is_in_dip(start);
+        if !is_before(minute_of(open.start)) {
             merge.add(open.floor(self.step_bits), open.members.iter());
             sum_before = open.sum_before;
-            let (closed, is_whole) = self.closed_since(from);
+            let (closed, is_whole) = self.closed_since(from, is_before);
             for slice in &closed {
                 merge.add(slice.floor, slice.members.iter());
                 sum_before = slice.sum_before;
             }
             if !is_whole {
-                since = closed.last().map_or(open.start, |oldest| oldest.start);
+                since = closed.last().map_or(open.start, |oldest| oldest.start).max(from);
             }
         }
         let total = table.totals().sum - sum_before;
@@ -335,13 +347,29 @@ impl Recent {
         top
     }
 
+    /// The times to which the clock went back from within a window to before it.
+    fn dips(&self, open: &OpenSlice, window: &RangeInclusive<UnixSeconds>) -> Vec<UnixSeconds> {
+        let mut dips = Vec::new();
+        for (length, ring) in self.rings.iter().enumerate() {
+            let starts = ring.slices.iter().map(|slice| slice.start);
+            let next = starts.clone().skip(1).chain((length == 0).then_some(minute_of(open.start)));
+            let is_dip = |(before, next): &(UnixSeconds, UnixSeconds)| window.contains(before) && next < window.start();
+            dips.extend(starts.zip(next).filter(is_dip).map(|(_, next)| next));
+        }
+        dips
+    }
+
     /// The closed slices since a time, the newest first. Also whether nothing is missing before the oldest of them.
-    fn closed_since(&self, from: UnixSeconds) -> (Vec<&Arc<ClosedSlice>>, bool) {
+    fn closed_since(
+        &self,
+        from: UnixSeconds,
+        is_before: impl Fn(UnixSeconds) -> bool,
+    ) -> (Vec<&Arc<ClosedSlice>>, bool) {
         let mut newer: Vec<&Arc<ClosedSlice>> = Vec::new();
         for (length, ring) in self.rings.iter().enumerate() {
             let mut found = newer.clone();
             for slice in ring.slices.iter().rev() {
-                if slice.start < from {
+                if is_before(slice.start) {
                     return (found, true);
                 }
                 found.push(slice);

@@ -13,6 +13,7 @@
 //! are retried. After [`LEADER_WAIT_MICROS_MAX`] they are refused: nothing of them was applied.
 
 mod ask;
+mod clock;
 mod connection_state;
 mod finalize;
 mod finish;
@@ -53,6 +54,7 @@ use crate::wire::client::{
 };
 use crate::wire::frame::{Frame, FrameKind};
 use crate::wire::payload::PayloadError;
+use clock::AwaitsClock;
 use connection_state::ConnectionState;
 use namespaces::KnownNamespaces;
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo};
@@ -109,6 +111,8 @@ pub struct Gateway {
     now: Micros,
     /// What the stores of the cluster go by.
     clock: Option<WallClock>,
+    /// Requests that wait for that clock, the oldest first.
+    awaiting_clock: VecDeque<AwaitsClock>,
     encoder: Encoder,
     /// Connections that have sent `Hello`.
     connections: BTreeMap<ConnectionId, ConnectionState>,
@@ -235,6 +239,7 @@ impl Gateway {
             started: now,
             now,
             clock: None,
+            awaiting_clock: VecDeque::new(),
             encoder: Encoder::new(),
             connections: BTreeMap::new(),
             slots: Vec::new(),
@@ -249,16 +254,11 @@ impl Gateway {
         }
     }
 
-    /// Sets the clock that the stores of the cluster go by.
-    pub fn set_clock(&mut self, clock: Option<WallClock>) {
-        self.clock = clock;
-    }
-
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
         let (id, kind, bytes) = (frame.request_id, frame.kind, frame.payload.len());
         let arrival = Arrival { connection, id, kind, bytes, is_framed: true };
-        self.admit(now, arrival, decode_request(kind, frame.payload))
+        self.admit(now, (arrival, frame.payload), decode_request(kind, frame.payload))
     }
 
     /// Handles increments that were translated from another protocol. Unless they are refused as a whole, their reply is
@@ -272,14 +272,19 @@ impl Gateway {
     ) -> Admission {
         let bytes = request.as_ref().map_or(0, IncrementRequest::bytes);
         let arrival = Arrival { connection, id, kind: FrameKind::Increment as u8, bytes, is_framed: false };
-        self.admit(now, arrival, request.map(Request::Increment))
+        self.admit(now, (arrival, &[]), request.map(Request::Increment))
     }
 
-    fn admit(&mut self, now: Micros, arrival: Arrival, request: Result<Request<'_>, PayloadError>) -> Admission {
+    fn admit(
+        &mut self,
+        now: Micros,
+        (arrival, payload): (Arrival, &[u8]),
+        request: Result<Request<'_>, PayloadError>,
+    ) -> Admission {
         self.now = self.now.max(now);
         let (frames, in_flight_bytes) = (self.output.frames.len(), self.in_flight_bytes);
         let answer_bytes = match request {
-            Ok(request) => self.accept(now, arrival, request),
+            Ok(request) => self.accept(now, (arrival, payload), request),
             Err(PayloadError { code, text }) => {
                 self.reply_error(arrival.connection, arrival.id, code, &text, code == ErrorCode::Malformed);
                 0
@@ -298,8 +303,8 @@ impl Gateway {
 
     /// Returns the size of the largest answer that this loop iteration may have to produce. TopK and scans are answered
     /// in iterations of their own: of a TopK only the questions count here, of a scan nothing.
-    fn accept(&mut self, now: Micros, arrival: Arrival, request: Request<'_>) -> usize {
-        let Arrival { connection, id, kind, is_framed, .. } = arrival;
+    fn accept(&mut self, now: Micros, (arrival, payload): (Arrival, &[u8]), request: Request<'_>) -> usize {
+        let Arrival { connection, id, kind, .. } = arrival;
         if let Request::Hello(hello) = request {
             let before = self.output.bytes.len();
             self.hello(connection, id, &hello);
@@ -330,13 +335,6 @@ impl Gateway {
             self.reply_error(connection, id, ErrorCode::Unsupported, LEVEL_TOO_LOW, false);
             return 0;
         }
-        let counters = match self.counters_of(&request) {
-            Ok(counters) => counters,
-            Err((code, text)) => {
-                self.reply_error(connection, id, code, text, false);
-                return 0;
-            }
-        };
         let opens_session = matches!(request, Request::OpenSession { .. });
         let mut opener = if opens_session { self.connections.get_mut(&connection) } else { None };
         if opener.as_mut().is_some_and(|state| !state.may_open_session(now)) {
@@ -362,15 +360,38 @@ impl Gateway {
         if let Some(state) = opener {
             state.opening += 1;
         }
-        let ticket = self.open_slot(now);
         let asked = RequestInfo { kind, keys: keys_of(&request), since: now };
+        if self.must_await_clock(&request) {
+            self.await_clock((arrival, payload), &request, asked, bytes);
+            return 0;
+        }
+        if self.start(now, arrival, request, (asked, bytes)) { this_turn } else { 0 }
+    }
+
+    /// Sends the parts of an admitted request, which holds `bytes` of the limit. Returns false if it is refused instead.
+    fn start(
+        &mut self,
+        now: Micros,
+        arrival: Arrival,
+        request: Request<'_>,
+        (asked, bytes): (RequestInfo, usize),
+    ) -> bool {
+        let Arrival { connection, id, is_framed, .. } = arrival;
+        let counters = match self.counters_of(&request) {
+            Ok(counters) => counters,
+            Err((code, text)) => {
+                self.reply_error(connection, id, code, text, false);
+                return false;
+            }
+        };
+        let ticket = self.open_slot(now);
         let (answer, missing) = self.send_parts(ticket, request, counters);
         self.in_flight += 1;
         self.in_flight_bytes += bytes;
         let redirects = BTreeMap::new();
         self.slots[ticket.slot as usize].pending =
             Some(Pending { connection, request_id: id, is_framed, bytes, missing, asked, redirects, answer });
-        this_turn
+        true
     }
 
     /// Answers bytes that are not a valid frame.
@@ -507,6 +528,7 @@ impl Gateway {
     /// Answers requests that have timed out, and retries parts that wait for a leader.
     pub fn tick(&mut self, now: Micros) {
         self.now = self.now.max(now);
+        self.resume_with_clock();
         while let Some(first) = self.retries.first_entry().filter(|first| first.key().0 <= now) {
             let part = first.remove();
             if self.pending(part.ticket).is_some() {
@@ -563,7 +585,7 @@ impl Gateway {
         }
         let retries = self.retries.first_key_value().map(|((at, _), _)| *at);
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
-        self.output.deadline = oldest.into_iter().chain(retries).min();
+        self.output.deadline = oldest.into_iter().chain(retries).chain(self.clock_deadline()).min();
         std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))
     }
 

@@ -13,7 +13,7 @@ use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::ids::NamespaceId;
 use crate::types::namespace::{NamespaceList, PartScope, Scope};
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{NamespacesRequest, Request};
@@ -122,9 +122,9 @@ impl Gateway {
         if update == Update::Add && bounds != Bounds::NONE { Update::AddWithin(bounds) } else { update }
     }
 
-    /// The time that the cluster goes by.
-    pub(super) fn unix_time(&self) -> UnixSeconds {
-        self.clock.map_or(UnixSeconds(0), |clock| clock.seconds(self.now))
+    /// Whether a namespace has periods, as far as this node knows.
+    pub(super) fn has_periods(&self, id: NamespaceId) -> bool {
+        self.namespaces.all.find(id).is_some_and(|namespace| namespace.periods.is_some())
     }
 
     /// The counters that a request is about in each shard, and the bounds of their counts.

@@ -5,6 +5,11 @@ use std::time::{Instant, SystemTime};
 use crate::types::clock::WallClock;
 use crate::types::ids::Micros;
 
+/// The two clocks count as read at the same moment if reading them took no longer than this.
+const READING_MICROS_MAX: u64 = 1_000;
+/// How often the clocks are read at most, if the thread is preempted between them.
+const READINGS_MAX: usize = 3;
+
 /// A monotonic clock. All copies show the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
@@ -27,7 +32,14 @@ impl Clock {
     /// What the machine's clock shows now. It may jump.
     #[must_use]
     pub fn wall_clock(&self) -> WallClock {
-        let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        WallClock::showing(self.now(), since_1970.as_micros() as u64)
+        let mut readings = 1;
+        loop {
+            let before = self.now();
+            let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            if self.now() <= before.plus(READING_MICROS_MAX) || readings == READINGS_MAX {
+                return WallClock::showing(before, since_1970.as_micros() as u64);
+            }
+            readings += 1;
+        }
     }
 }

@@ -80,8 +80,8 @@ pub struct Driver {
     pub peer_listener: Option<TcpListener>,
 }
 
-/// How often the machine's clock is read, at most.
-const WALL_CLOCK_MICROS: u64 = 1_000_000;
+/// How often the machine's clock is read, at most. After a suspension of the machine, the store has a wrong time until then.
+const WALL_CLOCK_MICROS: u64 = 1_000;
 
 /// State of the event loop.
 #[derive(Default)]
@@ -598,8 +598,13 @@ impl Driver {
     /// Answers all status requests.
     fn report_status(&self, askers: &[Sender<StoreReport>], state: &LoopState) {
         let (status, namespaces) = (self.store.status(), self.store.namespace_sizes());
-        let mut report =
-            StoreReport { status, metrics: state.metrics.clone(), namespaces, node_numbers: self.store.node_numbers() };
+        let mut report = StoreReport {
+            status,
+            metrics: state.metrics.clone(),
+            namespaces,
+            node_numbers: self.store.node_numbers(),
+            clock_offset_micros: self.store.clock_offset_micros(),
+        };
         self.add_runtime_status(&mut report.status);
         report.metrics.log_writes = self.disk.append_times().clone();
         let calls = self.inbox.epoll().calls();

@@ -85,6 +85,8 @@ pub struct StoreReport {
     pub namespaces: Vec<NamespaceSize>,
     /// The number of each node of the cluster.
     pub node_numbers: BTreeMap<NodeId, NodeNumber>,
+    /// How far the node's clock is ahead of the cluster's. `None` while the store does not know the cluster's time.
+    pub clock_offset_micros: Option<i64>,
 }
 
 /// What a store has counted since the server was started.

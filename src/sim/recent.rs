@@ -96,6 +96,12 @@ impl<'a> History<'a> {
         self.slices.iter().rposition(|slice| slice.start < from).map_or(0, |before| before + 1)
     }
 
+    /// Whether the clock has gone back across a time. The log alone does not say which side was wrong, so a window from this
+    /// time on may begin with any slice.
+    fn has_dip(&self, from: u64) -> bool {
+        self.slices.iter().skip_while(|slice| slice.start < from).any(|slice| slice.start < from)
+    }
+
     /// The changes from a slice on.
     fn changes_from(&self, slice: usize) -> &[Change<'a>] {
         self.slices.get(slice).map_or(&[], |slice| &self.changes[slice.first..])
@@ -121,6 +127,9 @@ impl<'a> History<'a> {
             may_have_forgotten && kept[0].start == since && kept.len() > least && has_days()
         };
         let whole = (since == known_since).then_some(first);
+        if self.has_dip(from) {
+            return (0..=self.slices.len()).collect();
+        }
         whole.into_iter().chain((first..self.slices.len()).filter(may_be_oldest)).collect()
     }
 
@@ -157,7 +166,7 @@ impl<'a> History<'a> {
         let beginnings: Vec<usize> = if answers.is_empty() {
             // Of real servers only the merged answer is known. If another shard knows less, this one may begin earlier.
             let first = self.first_slice(since.0 / 60 * 60);
-            (if was_upgraded { 0 } else { first }..=first).rev().collect()
+            (if was_upgraded || self.has_dip(since.0 / 60 * 60) { 0 } else { first }..=first).rev().collect()
         } else {
             let fits = |one: &&&ShardWindow| one.reply.window.as_ref().is_some_and(|window| window.since <= since);
             answers.iter().filter(fits).flat_map(|one| self.beginnings(one, state)).collect()
@@ -243,12 +252,12 @@ mod tests {
     use crate::types::totals::Totals;
     use crate::wire::client::Part;
 
-    /// Checks an answer about the time from second 600 on. The clock was set back twice; `a` rose by 5,
+    /// Checks an answer about the time from second 600 on. The clock was set back once; `a` rose by 5,
     /// and `b` was deleted.
     fn check(listed: &[(&[u8], i64)], since: u64, unlisted_max: u64) -> Result<(), String> {
         let mut history = History::default();
         for (second, key, old, new) in
-            [(9_000, b"a", 0, 1), (60, b"a", 1, 2), (661, b"b", 0, 3), (659, b"a", 2, 7), (720, b"b", 3, 0)]
+            [(30, b"a", 0, 1), (60, b"a", 1, 2), (661, b"b", 0, 3), (659, b"a", 2, 7), (720, b"b", 3, 0)]
         {
             history.begin_entry(Some(UnixSeconds(second)), &Counts::new());
             history.changed(key, old, new);

@@ -103,6 +103,7 @@ report! {
     windows_with_errors: "answers of shards about a window with an error above 0",
     windows_shortened: "answers of shards about a shorter window than was asked for",
     newest_worlds: "worlds that reached the newest format level",
+    times_checked: "times of stores that were compared with the true time while a clock was faulty",
     jumping_worlds: "worlds of the newest level in which a clock jumped by years",
     clock_jumps: "jumps of the server's clock",
     suspensions: "processes suspended",

@@ -30,7 +30,6 @@ use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_SILENT_MICROS_MAX, Observe
 use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
 use crate::mutant::mutant;
 use crate::raft::PeerView;
-use crate::types::clock::WallClock;
 use crate::types::cluster::{
     ClusterChange, ClusterStatus, LoadReport, MemberLoad, NodeDescription, NodeState, NodeStatus, ShardLoad, since,
 };
@@ -122,8 +121,6 @@ pub(super) struct Controller {
     /// What nodes have said about themselves, and was proposed.
     described: BTreeMap<NodeId, NodeDescription>,
     problems: Vec<String>,
-    /// What the clocks of nodes show.
-    pub(super) clocks: BTreeMap<NodeId, WallClock>,
 }
 
 impl Controller {
@@ -290,7 +287,7 @@ impl Store {
                     self.cluster.controller = Some((term, from));
                     self.cluster.polled_at = self.now;
                     self.report_load();
-                    self.report_clock(from);
+                    self.synchronize_with(from);
                 }
             }
             ControlMessage::Nodes(nodes) => self.learn_nodes(nodes),
@@ -298,8 +295,10 @@ impl Store {
             ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}
-            ControlMessage::Clock(unix_micros) => self.controller.note_clock(self.now, from.node, unix_micros),
+            ControlMessage::Clock(unix_micros) => self.note_clock(from.node, unix_micros),
             ControlMessage::Time(unix_micros) => self.set_time(from, unix_micros),
+            ControlMessage::ClockRequest(probe) => self.answer_clock_request(from, probe),
+            ControlMessage::ClockReply(reading) => self.take_clock_reply(from, reading),
         }
     }
 
@@ -434,7 +433,7 @@ impl Store {
     }
 
     /// Whether the meta shard is led here, in a cluster with a state.
-    fn leads_meta(&self) -> bool {
+    pub(super) fn leads_meta(&self) -> bool {
         let meta = self.replicas.first().filter(|replica| replica.shard == ShardId::META);
         meta.is_some_and(|meta| meta.group.has_applied_own_term() && meta.machine.level() > FormatLevel::FIRST)
     }
@@ -467,9 +466,7 @@ impl Store {
                 self.send_control(store, ControlMessage::Poll(term));
             }
         }
-        if is_due {
-            self.announce_time(position);
-        }
+        self.sample_clocks(is_due);
         self.run_planner(position);
         self.send_placements(position);
     }

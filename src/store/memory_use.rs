@@ -75,10 +75,14 @@ impl MemoryUse {
     }
 
     /// Whether there is no memory for new keys. They may use what removed replicas and replaced states have left in the
-    /// pool, unless that is no more than the pool always has free.
+    /// pool, unless that is no more than the pool always has free. Short keys need larger indexes than the deleted ones may
+    /// have left, so the pool can grow although blocks are free. That ends a little above the limit.
     pub(super) fn is_full(&self, bytes_max: u64) -> bool {
         let pool_is_used_up = (self.pool.reusable_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
-        self.replicas.bytes >= bytes_max || (self.bytes() >= bytes_max && pool_is_used_up)
+        let is_overgrown = self.bytes() >= bytes_max.saturating_add(bytes_max / MEMORY_FREE_DIVISOR)
+            && self.replicas.bytes >= bytes_max / 2
+            && self.pool.lacks_pieces();
+        self.replicas.bytes >= bytes_max || (self.bytes() >= bytes_max && pool_is_used_up) || is_overgrown
     }
 
     /// Another store says whether it has memory for new keys.

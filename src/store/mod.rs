@@ -308,6 +308,7 @@ impl Store {
         match input {
             Input::Tick => {
                 self.run_timers();
+                self.run_clock();
                 self.run_controller();
                 self.end_idle_scans();
             }
@@ -353,7 +354,7 @@ impl Store {
         let own = self.schedule.deadline();
         let (commit_updates, checkpoints) =
             (self.outbox.deadline(), self.checkpoints.deadline(self.now, self.draining));
-        let controller = self.controller_deadline();
+        let controller = self.controller_deadline().into_iter().chain(self.clock_deadline()).min();
         let deadlines = [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller];
         let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
         output.deadline = deadlines.into_iter().flatten().chain(scans).min();

@@ -85,6 +85,10 @@ impl Store {
         let time = self.entry_time();
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
+            if time.is_none() && self.replicas[position].has_waiting() && self.entry_waits_for_clock(shard) {
+                blocked.push_back(shard);
+                continue;
+            }
             let replica = &self.replicas[position];
             // No follower waits for the entry, so it takes all parts that come until the next write can begin.
             if self.wal.is_writing() && !replica.has_peers() {

@@ -171,6 +171,7 @@ impl Store {
         while keys_left > 0 {
             let Some(LongRead { shard, scope, ticket, what }) = self.reads.long.pop_front() else { return };
             let Some(position) = self.position_of(shard) else { continue };
+            let until = self.entry_time();
             let replica = &mut self.replicas[position];
             if !replica.is_readable() {
                 // A checkpoint has replaced its state since, and is not consistent yet.
@@ -184,7 +185,8 @@ impl Store {
                 }
                 LongReadKind::TopRecent { k, from, reading } => {
                     let age_micros = replica.age_micros(self.now, reading);
-                    (Some(replica.top_recent(scope, k, from, age_micros)), TURN_LONG_READ_KEYS_MAX)
+                    let window = from..=until.unwrap_or(from);
+                    (Some(replica.top_recent(scope, k, window, age_micros)), TURN_LONG_READ_KEYS_MAX)
                 }
                 LongReadKind::Scan(scan) => {
                     let answer = replica.scan(self.now, scope, &scan);

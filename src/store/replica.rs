@@ -14,6 +14,7 @@ mod sessions;
 pub use sessions::SessionLimits;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 use super::command::{self, Batch, CommandPart};
 use super::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine, overflowed, values};
@@ -591,8 +592,14 @@ impl Replica {
         None
     }
 
-    /// The keys whose counts rose most since a time, from the applied state.
-    pub(super) fn top_recent(&self, scope: PartScope, k: u32, from: UnixSeconds, age_micros: u64) -> PartAnswer {
+    /// The keys whose counts rose most in a window that ends now, from the applied state.
+    pub(super) fn top_recent(
+        &self,
+        scope: PartScope,
+        k: u32,
+        window: RangeInclusive<UnixSeconds>,
+        age_micros: u64,
+    ) -> PartAnswer {
         let StateMachine::Counters(shard) = &self.machine else {
             return PartAnswer::Refused { code: ErrorCode::WrongShard };
         };
@@ -600,8 +607,8 @@ impl Replica {
             return PartAnswer::Refused { code: ErrorCode::NoNamespace };
         }
         let (top, totals) = match shard.counters_of(scope) {
-            Some(counters) => (counters.top_recent(k as usize, from), counters.totals()),
-            None => (RecentTop { since: from, ..RecentTop::default() }, Totals::default()),
+            Some(counters) => (counters.top_recent(k as usize, window), counters.totals()),
+            None => (RecentTop { since: *window.start(), ..RecentTop::default() }, Totals::default()),
         };
         let RecentTop { keys, rises, errors, unlisted_max, since, total } = top;
         PartAnswer::Top {

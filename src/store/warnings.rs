@@ -15,6 +15,7 @@ impl Store {
             let text = "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys";
             warnings.push(Warning { kind: WarningKind::MemoryFull, text: text.into() });
         }
+        warnings.extend(self.clock_warning().map(|text| Warning { kind: WarningKind::ClockSkew, text }));
         warnings
     }
 

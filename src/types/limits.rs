@@ -168,6 +168,11 @@ pub const REQUEST_WAIT_MICROS_MAX: u64 = 10_000_000;
 /// How long a request waits in a gateway while its shard has no leader, before it is refused. An election takes a
 /// fraction of that.
 pub const LEADER_WAIT_MICROS_MAX: u64 = 2_000_000;
+/// A node's clock that differs from the cluster's by more than this gets a warning. A store takes a first time only if it is known
+/// this exactly.
+pub const CLOCK_SKEW_MICROS_MAX: u64 = 1_000_000;
+/// After a start or a step of the clock, no period is deleted until the new time has held for this long.
+pub const CLOCK_HOLD_MICROS: u64 = 15 * 60 * 1_000_000;
 /// When a leader has answered none of a gateway's parts for so long, the gateway asks another replica who leads.
 pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 /// Fairness: for how long after a light request a store limits heavy clients.
@@ -409,7 +414,7 @@ pub const CHECKPOINT_RETRY_MICROS_MAX: u64 = 64_000_000;
 pub const BLOCK_BYTES: usize = 1_024;
 /// Maximum number of blocks of a table page: offsets into them have 16 bits.
 pub const PAGE_BLOCKS_MAX: usize = 64;
-/// Maximum size of a key that is stored in its page's blocks, bytes. A longer one has an allocation of its own.
+/// Maximum size of a key that is stored in its page's blocks, bytes. A longer one is stored out of line.
 pub const KEY_INLINE_BYTES_MAX: usize = 126;
 /// Maximum number of counters in a table page; a full page splits in two. It is what an index of 4,096 buckets holds at
 /// hashbrown's load limit of 7/8. One more would double the index.

@@ -117,7 +117,7 @@ fn rises_are_within_their_bounds() {
             world.entry();
             if world.prng.chance(1, 20) {
                 let (k, from) = (1 + world.prng.below(10) as usize, world.some_window());
-                let top = world.counters.top_recent(k, from);
+                let top = world.counters.top_recent(k, from..=UnixSeconds(u64::MAX));
                 assert!(top.since == from && top.rises.len() <= k);
                 world.check(&top);
             }
@@ -144,7 +144,7 @@ fn few_keys_are_exact() {
             counters.apply_batch(&[increment], &mut Vec::new());
         }
     }
-    let top = counters.top_recent(200, UnixSeconds(60 * 30));
+    let top = counters.top_recent(200, UnixSeconds(60 * 30)..=UnixSeconds(u64::MAX));
     assert_eq!((top.unlisted_max, top.errors.iter().sum::<u64>()), (0, 0));
     let rise = |number: u64| (30..50).map(|minute| (number * minute % 7) as i64).sum::<i64>();
     assert_eq!(top.rises.iter().sum::<i64>(), (0..200).map(rise).sum::<i64>());
@@ -169,11 +169,15 @@ fn a_checkpoint_keeps_the_slices() {
         let (mut restored, _) = restoring.finish().expect("complete");
         restored.end_replay();
         let (before, from) = (std::mem::replace(&mut world.counters, restored), world.some_window());
-        assert_eq!(before.top_recent(9, from), world.counters.top_recent(9, from), "seed {seed}");
+        assert_eq!(
+            before.top_recent(9, from..=UnixSeconds(u64::MAX)),
+            world.counters.top_recent(9, from..=UnixSeconds(u64::MAX)),
+            "seed {seed}"
+        );
         for _ in 0..50 {
             world.entry();
             let from = world.some_window();
-            let top = world.counters.top_recent(9, from);
+            let top = world.counters.top_recent(9, from..=UnixSeconds(u64::MAX));
             world.check(&top);
         }
     }
@@ -191,11 +195,11 @@ fn without_slices_a_window_begins_with_the_next_entry() {
     add(&mut counters, 70);
     counters.begin_entry(Index(2), Some(UnixSeconds(6_025)));
     add(&mut counters, 5);
-    let top = counters.top_recent(1, UnixSeconds(5_400));
+    let top = counters.top_recent(1, UnixSeconds(5_400)..=UnixSeconds(u64::MAX));
     assert_eq!((top.since, top.rises, top.total), (UnixSeconds(6_025), vec![5], 5));
     counters.begin_entry(Index(3), Some(UnixSeconds(6_090)));
     add(&mut counters, 2);
-    let top = counters.top_recent(1, UnixSeconds(6_060));
+    let top = counters.top_recent(1, UnixSeconds(6_060)..=UnixSeconds(u64::MAX));
     assert_eq!((top.since, top.rises, top.total), (UnixSeconds(6_060), vec![2], 2));
 }
 
@@ -217,8 +221,41 @@ fn a_thousand_keys_are_exact_with_the_sizes_of_a_server() {
         }
         for mut counters in all {
             counters.begin_entry(Index(2), Some(UnixSeconds(120)));
-            let top = counters.top_recent(1_000, UnixSeconds(60));
+            let top = counters.top_recent(1_000, UnixSeconds(60)..=UnixSeconds(u64::MAX));
             assert_eq!((top.rises.len() as u64, top.unlisted_max), (counters.len(), 0), "{shards} shards");
         }
     }
+}
+
+/// Counts 1, 2, 4 and so on at these minutes, and returns what a window of the last `last` minutes has at the minute `now`.
+fn total_of_window(minutes: &[u64], now: u64, last: u64) -> i128 {
+    let mut counters = Counters::new(setup(16));
+    for (number, minute) in (0..).zip(minutes) {
+        counters.begin_entry(Index(number + 1), Some(UnixSeconds(minute * 60)));
+        let increment = Increment { hash: KeyHash::of(0, b"a"), key: b"a", delta: 1 << number.min(8) };
+        counters.apply_batch(&[increment], &mut Vec::new());
+    }
+    let top = counters.top_recent(1, UnixSeconds((now - last) * 60)..=UnixSeconds(now * 60));
+    assert_eq!(top.rises.iter().map(|rise| i128::from(*rise)).sum::<i128>(), top.total);
+    top.total
+}
+
+#[test]
+fn a_short_time_with_a_wrong_clock_hides_no_increase() {
+    const DAY: u64 = 24 * 60;
+    const NOW: u64 = 20_000 * DAY;
+    for behind in [120, 8 * DAY, 365 * DAY] {
+        let (before, wrong) = (NOW - 9, NOW - 8 - behind);
+        assert_eq!(total_of_window(&[before, wrong], NOW, 10), 3, "nothing was counted since");
+        assert_eq!(total_of_window(&[before, wrong, wrong + 1, NOW], NOW, 10), 15);
+        assert_eq!(total_of_window(&[before, wrong, wrong + 1, NOW], NOW, 5), 8);
+        assert_eq!(total_of_window(&[NOW - 30, before, wrong, NOW], NOW, 10), 14);
+        // Only slices of hours and days remember it.
+        let minutes: Vec<u64> = [before, wrong].into_iter().chain((0..200).map(|nth| NOW + 10 * nth)).collect();
+        let all = total_of_window(&minutes, NOW + 2 * DAY, 7 * DAY);
+        assert_eq!(all, 255 + 194 * 256);
+    }
+    let ahead = NOW + 5 * 365 * DAY;
+    assert_eq!(total_of_window(&[NOW - 30, ahead, NOW - 20, NOW], NOW, 10), 8, "the future is in no later window");
+    assert_eq!(total_of_window(&[NOW - 5, NOW - 120, NOW - 60, NOW], NOW, 10), 8, "the earlier time has held");
 }

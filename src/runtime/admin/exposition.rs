@@ -88,6 +88,12 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         "Disk operations that failed because too many files were open. Until that passes, dkc_disk_full may be 1.",
         |report| report.metrics.file_limit_errors as f64,
     ),
+    ("dkc_clock_synchronized", "1 if the store knows the cluster's time.", |report| {
+        report.clock_offset_micros.is_some().into()
+    }),
+    ("dkc_clock_offset_seconds", "Clock skew: how far the node's clock is ahead of the cluster's.", |report| {
+        report.clock_offset_micros.unwrap_or(0) as f64 / 1e6
+    }),
     ("dkc_elections_won_total", "Times that a replica on this node became leader.", |report| {
         report.metrics.leaderships as f64
     }),

@@ -12,6 +12,7 @@
 //! | `full_disk` | the last phase of some runs: one disk is full, and the others have room |
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
 //! | `windows` | what shards answer about windows of time; a phase that fills their sketches |
+//! | `clocks` | the true time, wrong clocks, and checks of the time that each store uses |
 //! | `levels` | format levels: older programs, and upgrades node by node |
 //! | `old_disks` | nodes that are started from wiped disks or old images |
 //! | `lost_disks` | a node that is lost for ever during other faults |
@@ -31,6 +32,7 @@
 
 mod applications;
 mod at_rest;
+mod clocks;
 mod fast_forward;
 mod full_disk;
 mod levels;
@@ -75,6 +77,7 @@ use crate::types::prng::{Prng, mix};
 use crate::wal::WalConfig;
 use crate::wire::client::Encoder;
 use applications::Application;
+use clocks::Clocks;
 use levels::{Levels, NodeLevels};
 use network::Network;
 use node::{Core, Process, SimNode};
@@ -123,10 +126,7 @@ pub struct World {
     ledger: Ledger,
     encoder: Encoder,
     is_healed: bool,
-    /// How many times faster than in the world the time of day passes.
-    wall_pace: u64,
-    /// Whether the clocks of machines are set to other times, sometimes by years.
-    clocks_jump: bool,
+    clocks: Clocks,
     /// Nodes that are not started.
     away: BTreeSet<usize>,
     disk_pace: u64,
@@ -247,8 +247,7 @@ impl World {
             ledger: Ledger::default(),
             encoder: Encoder::new(),
             is_healed: false,
-            wall_pace: 1,
-            clocks_jump: false,
+            clocks: Clocks::default(),
             away: BTreeSet::new(),
             disk_pace: 1,
             partition_odds: 10,
@@ -268,8 +267,7 @@ impl World {
         if levels.last > FormatLevel::FIRST {
             world.config.founders = (0..founders).map(|node| world.description(node)).collect();
         }
-        world.wall_pace = [1, 60, 3_000, 100_000][world.prng.below(4) as usize];
-        world.clocks_jump = world.prng.chance(3, 4);
+        world.clocks = Clocks::new(&mut world.prng, copies, copies + spare, levels.last);
         world.mistakes_disks = copies > 1 && world.prng.chance(1, 4);
         world.applications_first = world.prng.chance(1, 2);
         world.disk_pace = 1 + world.prng.below(3);
@@ -340,7 +338,9 @@ impl World {
             }
         }
         self.settle()?;
+        self.await_true_time()?;
         self.fill_windows()?;
+        self.repair_clocks();
         if let Some(lost) = self.lost {
             self.replace_lost(lost)?;
             return self.check_at_end();
@@ -416,6 +416,7 @@ impl World {
             return self.crash(0, false);
         }
         self.choose_nodes_that_stay_away();
+        self.heal_clocks();
         for node in 0..self.nodes.len() {
             if was_short || self.away.contains(&node) || self.prng.chance(1, 2) {
                 self.crash(node, false)?;
@@ -643,8 +644,7 @@ impl World {
         self.model.set_time(self.now);
         if !self.is_healed && self.prng.chance(1, 60) {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
-            self.jump_clock(node);
-            self.set_wall_clock(node);
+            self.disturb_clocks(node);
         }
         if !self.is_healed && self.prng.chance(1, 12) {
             let node = self.prng.below(self.nodes.len() as u64) as usize;

@@ -85,7 +85,8 @@ impl World {
 
     /// What the wall clock of some machine shows.
     fn wall_seconds(&self) -> u64 {
-        let origin = self.nodes.iter().find_map(|node| node.process.as_ref()).map_or(0, |process| process.wall_origin);
-        (origin + self.wall_pace * self.now.0) / 1_000_000
+        let shown =
+            |node| Some(self.wall_clock(node)?.seconds(self.nodes[node].process.as_ref()?.clocks.monotonic(self.now)));
+        (0..self.nodes.len()).find_map(shown).map_or(0, |seconds| seconds.0)
     }
 }

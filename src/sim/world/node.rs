@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::clocks::ProcessClocks;
 use super::levels::NodeLevels;
 use super::old_disks::{PeerMemory, StartFiles};
 use super::operators::OPERATOR_SLOT;
@@ -19,8 +20,7 @@ use crate::store::input::Input;
 use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::{ForwardedParts, PeerMessage};
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
-use crate::types::clock::WallClock;
-use crate::types::ids::{FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
+use crate::types::ids::{Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
@@ -57,10 +57,7 @@ pub(super) struct Process {
     pub(super) to_client: VecDeque<(ConnectionId, Vec<u8>)>,
     /// Until then it is suspended, and its input waits.
     suspended_until: Micros,
-    /// What its clock shows at time 0 of the world.
-    pub(super) clock_origin: u64,
-    /// The time since 1970 at time 0 of the world, by the clock of this machine.
-    pub(super) wall_origin: u64,
+    pub(super) clocks: ProcessClocks,
     /// Connections of raw clients.
     pub(super) raw_connections: BTreeSet<ConnectionId>,
     /// The session and sequence number of each request under way that has them.
@@ -145,9 +142,6 @@ impl OwnedFrame {
     }
 }
 
-/// When simulated worlds begin, in microseconds since 1970.
-const WORLD_BEGINS: u64 = 1_700_000_000_000_000;
-
 impl World {
     /// Returns whether an operation was under way.
     pub(super) fn complete_disk_op(&mut self, site: usize) -> bool {
@@ -158,42 +152,6 @@ impl World {
         let Some(done) = (if early { disk.report_early() } else { disk.complete_one() }) else { return false };
         process.stores[store].inbox.push_back(Event::Input(done));
         true
-    }
-
-    /// The time that a server's clock shows.
-    fn server_time(&mut self, site: usize) -> Micros {
-        let now = self.now.0;
-        Micros(now + self.process_of(site).map_or(0, |process| process.clock_origin))
-    }
-
-    /// A server's clock jumps forward, as after the machine was suspended.
-    pub(super) fn jump_clock(&mut self, node: usize) {
-        let micros = 1 << self.prng.below(38);
-        let Some(process) = &mut self.nodes[node].process else { return };
-        process.clock_origin += micros;
-        self.report.clock_jumps += 1;
-        self.note(&format!("the clock of node {node} jumps by {micros} us"));
-    }
-
-    /// The wall clock of a machine is set to another time.
-    pub(super) fn set_wall_clock(&mut self, node: usize) {
-        let micros = self.wall_origin();
-        let Some(process) = &mut self.nodes[node].process else { return };
-        process.wall_origin = micros;
-        self.note(&format!("the wall clock of node {node} is {micros} at the beginning"));
-    }
-
-    /// Mostly a tenth of a second from those of the others; where clocks jump, sometimes years.
-    fn wall_origin(&mut self) -> u64 {
-        let jump = match self.prng.below(6) {
-            0..=1 if self.clocks_jump => {
-                self.report.jumping_worlds = u64::from(self.levels.last == FormatLevel::NEWEST);
-                (1 << 46) + self.prng.below(1 << 50)
-            }
-            2 if self.clocks_jump => self.prng.below(1 << 34),
-            _ => self.prng.below(100_000),
-        };
-        WORLD_BEGINS + jump
     }
 
     /// A process gets no processor time for a while, as if it, or its machine, were suspended.
@@ -217,11 +175,11 @@ impl World {
         if !self.is_healed && self.process_of(site).is_some_and(|process| now < process.suspended_until) {
             return Ok(());
         }
-        let now = self.server_time(site);
-        let store = site % self.stores;
-        let (world_now, wall_pace) = (self.now.0, self.wall_pace);
+        let (store, Some(wall_clock)) = (site % self.stores, self.wall_clock(site / self.stores)) else {
+            return Ok(());
+        };
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
-        let wall_clock = WallClock::showing(now, process.wall_origin + wall_pace * world_now);
+        let now = process.clocks.monotonic(now);
         let core = &mut process.stores[store];
         core.store.set_wall_clock(wall_clock);
         core.gateway.set_clock(core.store.clock());
@@ -249,6 +207,7 @@ impl World {
         core.store.step(now, Input::RunLongReads);
         core.gateway.tick(now);
         let front = core.gateway.take_output();
+        self.check_time(site)?;
         about_levels.iter().for_each(|request| self.answer_about_level(site, request));
         for (place, request) in front.parts {
             self.send_part(site, place, request);
@@ -522,9 +481,8 @@ impl World {
     }
 
     fn try_open(&mut self, node: usize) -> Result<Option<Process>, String> {
-        let clock_origin = 1 << self.prng.below(40);
-        let wall_origin = self.wall_origin();
-        let now = Micros(self.now.0 + clock_origin);
+        let clocks = self.boot_clocks(node);
+        let now = clocks.monotonic(self.now);
         let is_alone = !self.is_cluster();
         let mut records = Vec::new();
         // Entries that a start may remove from the log, because both checkpoints contain them.
@@ -561,7 +519,7 @@ impl World {
                 }
                 return Ok(None);
             }
-            let (store, found) = match opened {
+            let (mut store, found) = match opened {
                 Ok(opened) => opened,
                 Err(error) if disk.has_flipped_bit() => {
                     self.report.flips_refused += 1;
@@ -584,6 +542,7 @@ impl World {
                 records.len() - before,
                 "the copy and the disk hold the same records"
             );
+            store.set_clock_hold(self.clocks.hold_micros);
             let flipped = disk.has_flipped_bit();
             disk.restore_flipped_bit();
             check_restored(place, &found, flipped)?;
@@ -613,8 +572,7 @@ impl World {
             stores,
             to_server: VecDeque::new(),
             to_client: VecDeque::new(),
-            clock_origin,
-            wall_origin,
+            clocks,
             suspended_until: Micros(0),
             raw_connections: BTreeSet::new(),
             numbers: BTreeMap::new(),

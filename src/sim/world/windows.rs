@@ -71,7 +71,7 @@ impl World {
             }
             self.fast_forward("a request is not answered", |world| world.raw_clients[0].waiting.is_empty())?;
             if self.prng.chance(1, jump_odds) {
-                (0..self.nodes.len()).for_each(|node| self.set_wall_clock(node));
+                self.step_all_clocks();
             }
             if !self.is_cluster() && self.prng.chance(1, 2 * jump_odds) {
                 self.crash(0, false)?;

@@ -690,7 +690,8 @@ fn written_to_on_a_full_disk() {
     assert_ne!(last(&follower), before);
 }
 
-fn the_cluster_has_one_time() {
+#[test]
+fn before_level_4_a_store_uses_the_time_that_the_controller_announces() {
     let mut follower = Follower::new(quiet());
     let shows = |follower: &Follower| follower.store.clock().map(|clock| clock.unix_micros(follower.now));
     let control = |from, message| Input::Peer(from, PeerMessage::Control(message));
@@ -704,10 +705,4 @@ fn the_cluster_has_one_time() {
     follower.step(control(LEADER, ControlMessage::Time(7_000_000)));
     follower.store.set_wall_clock(WallClock::showing(now, 0));
     assert_eq!(shows(&follower), Some(7_000_000), "the own clock does not matter any more");
-}
-
-#[test]
-fn a_store_goes_by_the_time_of_the_cluster() {
-    the_cluster_has_one_time();
-    mutant::assert_caught("every-node-has-its-own-time", the_cluster_has_one_time);
 }

@@ -1,0 +1,224 @@
+//! Clocks. Each machine has a wall clock of its own, and each process a monotonic one. The world has the true time.
+//!
+//! Some machines have *faulty* clocks, which show another time after each start and each step: seconds to years from the true
+//! time, ahead or behind. The others are within a tenth of a second. The laws, from [`FormatLevel::RETENTION`] on:
+//!
+//! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
+//! - A single server deletes nothing by a time that has not held yet.
+//! - In a healed world every store gets the true time.
+
+use super::World;
+use crate::types::clock::WallClock;
+use crate::types::ids::{FormatLevel, Micros};
+use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
+use crate::types::namespace::Periods;
+use crate::types::prng::Prng;
+
+/// When simulated worlds begin, in microseconds since 1970.
+const WORLD_BEGINS: u64 = 1_700_000_000_000_000;
+/// How far right clocks are from the true time, at most.
+const RIGHT_MICROS_MAX: u64 = 100_000;
+/// How far a store's time may be from the true time. Each store that passes a time on may add half of the largest skew.
+const ERROR_MICROS_MAX: u64 = 3 * CLOCK_SKEW_MICROS_MAX;
+/// The shortest leap of the true time.
+const LEAP_MICROS_MIN: u64 = 2_000_000;
+/// Periods that are kept for longer than any hold.
+const DAILY: Periods = Periods { seconds: 86_400, kept: 1 };
+
+/// The true time, and which clocks are faulty.
+#[derive(Default)]
+pub(super) struct Clocks {
+    /// How many times faster than in the world the time of day passes.
+    pace: u64,
+    /// Sometimes the time of day leaps ahead by this much at most, as if all machines were suspended. 0 if it never does.
+    leap_micros_max: u64,
+    /// The sum of these leaps.
+    leaped_micros: u64,
+    /// The nodes with faulty clocks.
+    faulty: Vec<usize>,
+    /// Whether so many clocks were faulty at some time that stores may have a wrong time.
+    may_be_wrong: bool,
+    /// For how long a new time must hold before periods are deleted by it.
+    pub(super) hold_micros: u64,
+}
+
+/// The clocks of a running process.
+pub(super) struct ProcessClocks {
+    /// What its monotonic clock shows at time 0 of the world.
+    origin: u64,
+    /// How far the wall clock is ahead of the true time.
+    error_micros: i64,
+    /// The time of the world at which the process started, or its wall clock last stepped by more than the largest skew.
+    stepped_at: Micros,
+}
+
+impl Clocks {
+    /// The clocks of a world whose shards have `replicas` replicas each, on `nodes` nodes.
+    pub(super) fn new(prng: &mut Prng, replicas: usize, nodes: usize, last: FormatLevel) -> Clocks {
+        let pace = [1, 60, 3_000, 100_000][prng.below(4) as usize];
+        let faulty = match prng.below(8) {
+            0..=1 => 0,
+            2 => nodes,
+            _ => ((replicas - 1) / 2).max(1),
+        };
+        let first = prng.below(nodes as u64) as usize;
+        // Stores that synchronize would take a faster time of day for a step in each loop iteration.
+        let leaps = nodes > 1 && last >= FormatLevel::RETENTION;
+        Clocks {
+            pace: if leaps { 1 } else { pace },
+            leap_micros_max: if leaps { (pace - 1) * 1_000_000 } else { 0 },
+            leaped_micros: 0,
+            faulty: (first..first + faulty).map(|node| node % nodes).collect(),
+            may_be_wrong: false,
+            hold_micros: if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) },
+        }
+    }
+
+    /// The true time, in microseconds since 1970.
+    fn true_micros(&self, now: Micros) -> u64 {
+        WORLD_BEGINS + self.pace * now.0 + self.leaped_micros
+    }
+}
+
+impl ProcessClocks {
+    /// What the monotonic clock shows at a time of the world.
+    pub(super) fn monotonic(&self, now: Micros) -> Micros {
+        Micros(now.0 + self.origin)
+    }
+}
+
+impl World {
+    /// The clocks with which a node starts.
+    pub(super) fn boot_clocks(&mut self, node: usize) -> ProcessClocks {
+        ProcessClocks { origin: 1 << self.prng.below(40), error_micros: self.clock_error(node), stepped_at: self.now }
+    }
+
+    fn clock_error(&mut self, node: usize) -> i64 {
+        let micros = match self.prng.below(4) {
+            _ if !self.clocks.faulty.contains(&node) => return self.prng.below(RIGHT_MICROS_MAX) as i64,
+            0 => return 0,
+            1 => self.prng.below(1 << 34),
+            _ => {
+                self.report.jumping_worlds = u64::from(self.levels.last == FormatLevel::NEWEST);
+                (1 << 46) + self.prng.below(1 << 49)
+            }
+        };
+        if self.prng.chance(1, 2) { micros as i64 } else { -(micros as i64) }
+    }
+
+    /// What the wall clock of a running node shows.
+    pub(super) fn wall_clock(&self, node: usize) -> Option<WallClock> {
+        let clocks = &self.nodes[node].process.as_ref()?.clocks;
+        let shown = self.clocks.true_micros(self.now).saturating_add_signed(clocks.error_micros);
+        Some(WallClock::showing(clocks.monotonic(self.now), shown))
+    }
+
+    /// The wall clock of a machine steps to another time.
+    fn step_wall_clock(&mut self, node: usize) {
+        let (error_micros, now) = (self.clock_error(node), self.now);
+        let Some(process) = &mut self.nodes[node].process else { return };
+        if std::mem::replace(&mut process.clocks.error_micros, error_micros).abs_diff(error_micros) > ERROR_MICROS_MAX {
+            process.clocks.stepped_at = now;
+        }
+        self.note(&format!("the wall clock of node {node} is {error_micros} us ahead"));
+    }
+
+    /// The time of day leaps ahead, and no monotonic clock does.
+    fn leap(&mut self) {
+        if self.clocks.leap_micros_max > 0 {
+            let micros = LEAP_MICROS_MIN + self.prng.below(self.clocks.leap_micros_max);
+            self.clocks.leaped_micros += micros;
+            self.note(&format!("the true time leaps by {micros} us"));
+        }
+    }
+
+    /// A fault of one node's clocks: the monotonic clock jumps ahead, and the wall clock steps.
+    pub(super) fn disturb_clocks(&mut self, node: usize) {
+        let micros = 1 << self.prng.below(38);
+        if let Some(process) = &mut self.nodes[node].process {
+            // For all that the process can tell, this time has passed.
+            process.clocks.origin += micros;
+            process.clocks.stepped_at = Micros(0);
+            self.report.clock_jumps += 1;
+            self.note(&format!("the monotonic clock of node {node} jumps by {micros} us"));
+        }
+        self.step_wall_clock(node);
+        if self.prng.chance(1, 4) {
+            self.leap();
+        }
+    }
+
+    /// All faulty clocks step, and the true time leaps.
+    pub(super) fn step_all_clocks(&mut self) {
+        self.clocks.faulty.clone().into_iter().for_each(|node| self.step_wall_clock(node));
+        self.leap();
+    }
+
+    /// The world heals. Faulty clocks stay only if the right ones are still a majority when some nodes stay away.
+    pub(super) fn heal_clocks(&mut self) {
+        self.note_clock_majority();
+        if self.is_cluster() && (self.clocks.may_be_wrong || !self.away.is_empty()) {
+            self.repair_clocks();
+        }
+    }
+
+    /// No clock is faulty any more.
+    pub(super) fn repair_clocks(&mut self) {
+        std::mem::take(&mut self.clocks.faulty).into_iter().for_each(|node| self.step_wall_clock(node));
+    }
+
+    /// Nodes with replicas always vote on the time. Others may not.
+    fn note_clock_majority(&mut self) {
+        let voters_min = self.config.map.meta.len().min(self.copies_least);
+        self.clocks.may_be_wrong |= 2 * self.clocks.faulty.len() >= voters_min;
+    }
+
+    /// How far the time of a running store is from the true time. `None` if it has none.
+    fn time_error_micros(&self, site: usize) -> Option<u64> {
+        let process = self.nodes[site / self.stores].process.as_ref()?;
+        let shown = process.stores[site % self.stores].store.clock()?.unix_micros(process.clocks.monotonic(self.now));
+        Some(shown.abs_diff(self.clocks.true_micros(self.now)))
+    }
+
+    /// Checks the time of a store that has just read its wall clock.
+    pub(super) fn check_time(&mut self, site: usize) -> Result<(), String> {
+        self.note_clock_majority();
+        let (node, is_cluster) = (&self.nodes[site / self.stores], self.is_cluster());
+        let Some(process) = &node.process else { return Ok(()) };
+        let store = &process.stores[site % self.stores].store;
+        if !is_cluster && self.now < process.clocks.stepped_at.plus(self.clocks.hold_micros) {
+            let is_trusted = process.clocks.stepped_at > Micros(0) && store.retention_time(DAILY).is_some();
+            return if is_trusted {
+                Err(format!("store {site} would delete by a time that has not held"))
+            } else {
+                Ok(())
+            };
+        }
+        let level = self.config.level.max(store.known_nodes().level());
+        if !is_cluster || level < FormatLevel::RETENTION || self.clocks.may_be_wrong {
+            return Ok(());
+        }
+        let error = self.time_error_micros(site);
+        self.report.times_checked += u64::from(error.is_some() && !self.clocks.faulty.is_empty());
+        match error {
+            Some(micros) if micros > ERROR_MICROS_MAX => Err(format!("the time of store {site} is {micros} us off")),
+            _ => Ok(()),
+        }
+    }
+
+    /// In a healed world with right clocks, every running store gets the true time.
+    pub(super) fn await_true_time(&mut self) -> Result<(), String> {
+        if !self.is_cluster() || self.levels.last < FormatLevel::RETENTION {
+            return Ok(());
+        }
+        let is_right = |world: &World, site: usize| {
+            world.nodes[site / world.stores].process.is_none()
+                || world.time_error_micros(site).is_some_and(|micros| micros <= ERROR_MICROS_MAX)
+        };
+        // Each store reads its wall clock first.
+        (0..self.sites()).try_for_each(|site| self.turn(site))?;
+        self.fast_forward("a store does not get the true time", |world| {
+            (0..world.sites()).all(|at| is_right(world, at))
+        })
+    }
+}
