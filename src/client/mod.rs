@@ -20,6 +20,8 @@
 //! | [`ClientError::Unreachable`] | were not sent |
 //! | [`ClientError::Unknown`] | were counted once or not at all; `resolve` finds out which, by the request's id |
 //!
+//! Changes of nodes, namespaces and session names end with [`ClientError::InDoubt`] instead of `Unknown`.
+//!
 //! A timeout does not mean that an increment failed: if it was sent and not answered in time, its outcome is unknown.
 //! To resolve a request also cancels it: what was not counted by then never will be. Servers keep the outcome for as
 //! long as the session may live.
@@ -73,9 +75,6 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 /// Why a request failed that got no answer.
 const TOO_LATE: &str = "no answer in time";
 
-/// Part of the reason if a change that is no increment was sent, and has no definite answer.
-const MAY_BE_DONE: &str = "; it may have been done";
-
 /// Why an operation ended in a forked process that had inherited it.
 const BELONGS_TO_PARENT: &str = "the process was forked while this was in flight: only the parent gets the answer";
 
@@ -112,6 +111,15 @@ pub enum ClientError {
         /// sent without a session, or by the parent of a forked process.
         id: Option<request_id::RequestId>,
     },
+    /// A change of the cluster, a namespace or a session name has no definite result, or a deletion has succeeded for
+    /// only some of its keys. It may have been applied, wholly or in part, or may still be.
+    #[error("it may have been applied: {reason}")]
+    InDoubt {
+        /// What happened to the connection, or what the server said.
+        reason: String,
+        /// The last error code that a server replied, if any. It speaks of one attempt or one shard.
+        last: Option<ErrorCode>,
+    },
     /// The server violated the protocol. No increment was in flight.
     #[error("the server does not follow the protocol: {reason}")]
     Protocol {
@@ -137,11 +145,7 @@ impl ClientError {
     /// Whether something was sent that may have been done, though there is no definite answer.
     #[must_use]
     pub fn may_be_done(&self) -> bool {
-        match self {
-            ClientError::Unknown { .. } => true,
-            ClientError::Unreachable { reason } => reason.contains(MAY_BE_DONE),
-            _ => false,
-        }
+        matches!(self, ClientError::Unknown { .. } | ClientError::InDoubt { .. })
     }
 
     /// The last error code that a server answered, if any.
@@ -149,7 +153,7 @@ impl ClientError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             ClientError::Refused { code, .. } => Some(*code),
-            ClientError::Unknown { last, .. } => *last,
+            ClientError::Unknown { last, .. } | ClientError::InDoubt { last, .. } => *last,
             _ => None,
         }
     }
@@ -216,9 +220,15 @@ fn saturated_count(reply: &IncrementReply, delta: i64, bounds: Bounds) -> Result
 
 /// What each deleted key had counted; `None` if it did not exist.
 fn deleted_counts(reply: &IncrementReply) -> Result<Vec<Option<i64>>, ClientError> {
+    let deleted = || (0..reply.values.len()).filter(|position| reply.outcome(*position) == ErrorCode::Ok).count();
     let count = |(position, count): (usize, &i64)| match reply.outcome(position) {
         ErrorCode::Ok => Ok(Some(*count)),
         ErrorCode::NoKey => Ok(None),
+        code if deleted() > 0 => {
+            let reason =
+                format!("{} of {} keys were deleted; for others {}", deleted(), reply.values.len(), code.cause());
+            Err(ClientError::InDoubt { reason, last: Some(code) })
+        }
         code => Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
     };
     reply.values.iter().enumerate().map(count).collect()
@@ -275,4 +285,19 @@ fn pack<K: AsRef<[u8]>>(keys: &[K]) -> Result<PackedKeys, ClientError> {
 /// Never happens: the pipeline checks that each reply fits its request, but the types do not show that.
 fn unexpected_reply() -> ClientError {
     ClientError::Protocol { reason: "the answer does not fit the request".to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::client::*;
+
+    #[test]
+    fn a_deletion_is_called_refused_only_if_it_deleted_no_key() {
+        let error = |first: ErrorCode| {
+            let outcomes = vec![first as u8, ErrorCode::Unavailable as u8];
+            deleted_counts(&IncrementReply { outcomes, values: vec![1, 0], ..IncrementReply::default() }).unwrap_err()
+        };
+        assert!(error(ErrorCode::Ok).may_be_done());
+        assert!(matches!(error(ErrorCode::NoKey), ClientError::Refused { code: ErrorCode::Unavailable, .. }));
+    }
 }

@@ -299,7 +299,7 @@ impl Client {
     /// none. For a new node see [`Client::join_cluster`].
     ///
     /// # Errors
-    /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::Unreachable`]: it may have
+    /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::InDoubt`]: it may have
     /// been made. It can be repeated, because asking twice leads to the same state.
     pub async fn change_cluster(&self, key: OperatorKey, change: ClusterChange) -> Result<NodeNumber, ClientError> {
         self.call(Op::Cluster(Box::new(ClusterOp::Change { key, change }))).await?.into_changed()

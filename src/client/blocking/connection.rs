@@ -7,6 +7,7 @@
 //! Each call is bounded by the connection's timeout. After a failure the connection stays failed, but replies that
 //! arrived before can still be received.
 
+use super::lookup::{resolve, resolve_within};
 use crate::client::batch::Batch;
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::process::Process;
@@ -22,7 +23,7 @@ use crate::types::limits::TOP_KEYS_MAX;
 use crate::wire::client::{FinalizeReply, Hello, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 /// When its queued requests have so many bytes, a client sends them without being told to.
@@ -44,7 +45,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects to the first of `endpoints` (`host:port`) that accepts the client. All attempts together take at most
-    /// `timeout`, not counting DNS lookups. `timeout` also bounds each later call.
+    /// `timeout`, DNS lookups included. `timeout` also bounds each later call.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] names each endpoint with its error. [`ClientError::Refused`] and
@@ -201,9 +202,13 @@ impl Connection {
     pub fn finalize_without(&mut self, lost: &[NodeId]) -> Result<FinalizeReply, ClientError> {
         self.ready_to_send()?;
         let request_id = self.pipeline.finalize(lost);
-        match self.receive_until(Some(request_id), self.deadline())?.1 {
+        let in_doubt = |error| match error {
+            ClientError::Unreachable { reason } => ClientError::InDoubt { reason, last: None },
+            error => error,
+        };
+        match self.receive_until(Some(request_id), self.deadline()).map_err(in_doubt)?.1 {
             Reply::Finalize(reply) => Ok(reply),
-            Reply::Error { code, text } => Err(ClientError::from_code(code, text, 0)),
+            Reply::Error { code, text } => Err(in_doubt(ClientError::from_code(code, text, 0))),
             _ => Err(unexpected_reply()),
         }
     }
@@ -388,7 +393,8 @@ impl Connection {
 
 /// A connected, non-blocking socket with `TCP_NODELAY`, so that small writes are not delayed.
 fn dial(endpoint: &str, deadline: Instant) -> Result<TcpStream, String> {
-    let addresses: Vec<_> = endpoint.to_socket_addrs().map_err(|error| error.to_string())?.collect();
+    let left = deadline.saturating_duration_since(Instant::now());
+    let addresses = resolve_within(endpoint, left, resolve).map_err(|error| error.to_string())?;
     let mut reason = "the name has no address".to_owned();
     for (attempt, address) in addresses.iter().enumerate() {
         // An equal share of the time that is left, so that one silent address leaves time for the others.

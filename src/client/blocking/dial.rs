@@ -1,14 +1,20 @@
 //! Non-blocking connects, which try the addresses of a host name one after another.
 
+use rustix::event::{PollFd, PollFlags};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with, sockopt};
 use std::collections::VecDeque;
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
+use super::lookup::{Lookup, Resolver};
 use crate::client::first_address;
 
 /// A connection that is being established.
 #[derive(Debug)]
 pub(super) struct Dialling {
+    lookup: Option<Lookup>,
+    /// Determines which address is tried first.
+    attempt: u64,
     stream: Option<TcpStream>,
     rest: VecDeque<SocketAddr>,
     reason: String,
@@ -16,23 +22,42 @@ pub(super) struct Dialling {
 }
 
 impl Dialling {
-    /// Starts to connect. Blocks only for the DNS lookup, if there is one. `attempt` determines which address is tried
-    /// first.
-    pub(super) fn new(address: &str, attempt: u64) -> Dialling {
+    /// Starts to look up the host name, or to connect if there is none. Never blocks.
+    pub(super) fn new(address: &str, attempt: u64, resolver: Resolver) -> Dialling {
         let (reason, is_misdirected) = ("the name has no address".to_owned(), false);
-        let mut dialling = Dialling { stream: None, rest: VecDeque::new(), reason, is_misdirected };
-        match address.to_socket_addrs() {
-            Ok(addresses) => {
-                dialling.rest = addresses.collect();
-                dialling.rest.rotate_left(first_address(attempt, dialling.rest.len()));
-            }
+        let mut dialling =
+            Dialling { lookup: None, attempt, stream: None, rest: VecDeque::new(), reason, is_misdirected };
+        match address.parse() {
+            Ok(address) => dialling.connect_to(vec![address]),
+            Err(_) => match Lookup::start(address, resolver) {
+                Ok(lookup) => dialling.lookup = Some(lookup),
+                Err(error) => dialling.reason = format!("cannot start to look up the host name: {error}"),
+            },
+        }
+        dialling
+    }
+
+    /// Whether it waits for the addresses of a host name.
+    pub(super) fn is_looking_up(&self) -> bool {
+        self.lookup.is_some()
+    }
+
+    /// The lookup has ended: starts to connect.
+    pub(super) fn end_lookup(&mut self) {
+        let Some(lookup) = self.lookup.take() else { return };
+        match lookup.wait(Duration::ZERO) {
+            Ok(addresses) => self.connect_to(addresses),
             Err(error) => {
-                dialling.reason = error.to_string();
-                dialling.is_misdirected = is_lasting(&dialling.reason);
+                self.reason = error.to_string();
+                self.is_misdirected = is_lasting(&self.reason);
             }
         }
-        dialling.go_on();
-        dialling
+    }
+
+    fn connect_to(&mut self, addresses: Vec<SocketAddr>) {
+        self.rest = addresses.into();
+        self.rest.rotate_left(first_address(self.attempt, self.rest.len()));
+        self.go_on();
     }
 
     /// Whether the host name does not exist.
@@ -40,10 +65,13 @@ impl Dialling {
         self.is_misdirected
     }
 
-    /// The socket to wait for: it becomes writable when the attempt has succeeded or failed. `None` if no address is
+    /// What to wait for: it is ready when the lookup or the attempt has succeeded or failed. `None` if no address is
     /// left.
-    pub(super) fn stream(&self) -> Option<&TcpStream> {
-        self.stream.as_ref()
+    pub(super) fn event(&self) -> Option<PollFd<'_>> {
+        match &self.lookup {
+            Some(lookup) => Some(PollFd::from_borrowed_fd(lookup.file(), PollFlags::IN)),
+            None => self.stream.as_ref().map(|stream| PollFd::new(stream, PollFlags::OUT)),
+        }
     }
 
     /// Why the last address failed.

@@ -44,6 +44,7 @@
 mod connection;
 mod dial;
 mod interactive;
+mod lookup;
 mod producer;
 mod survey;
 
@@ -92,6 +93,7 @@ pub struct Client {
     /// When the last call ended its last loop iteration. Since then the sockets have not been read.
     called: Instant,
     timeout: Duration,
+    resolver: lookup::Resolver,
     dialling: BTreeMap<LinkId, Dialling>,
     sockets: BTreeMap<LinkId, Socket>,
     /// Results that were not taken yet.
@@ -118,6 +120,7 @@ impl Client {
             origin: Instant::now(),
             called: Instant::now(),
             timeout: timeout.min(TIMEOUT_MAX),
+            resolver: lookup::resolve,
             dialling: BTreeMap::new(),
             sockets: BTreeMap::new(),
             done: VecDeque::new(),
@@ -360,7 +363,7 @@ impl Client {
     /// none. For a new node see [`Client::join_cluster`].
     ///
     /// # Errors
-    /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::Unreachable`]: it may have
+    /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::InDoubt`]: it may have
     /// been made. It can be repeated, because asking twice leads to the same state.
     pub fn change_cluster(&mut self, key: OperatorKey, change: ClusterChange) -> Result<NodeNumber, ClientError> {
         self.call(Op::Cluster(Box::new(ClusterOp::Change { key, change })))?.into_changed()
@@ -573,13 +576,13 @@ impl Client {
     fn take_output(&mut self) {
         let output = self.core.take_output();
         self.deadline = output.deadline;
-        let dialled: Vec<LinkId> = output.dials.iter().map(|(link, _)| *link).collect();
         for (link, address) in output.dials {
-            self.dialling.insert(link, Dialling::new(&address, link.0 - 1));
+            let dialling = Dialling::new(&address, link.0 - 1, self.resolver);
+            if dialling.is_looking_up() {
+                self.core.lookup_started(self.now(), link);
+            }
+            self.dialling.insert(link, dialling);
         }
-        // Looking up the host names may have taken longer than a client has for connecting.
-        let now = self.now();
-        dialled.into_iter().for_each(|link| self.core.lookup_ended(now, link));
         for link in output.closes {
             self.dialling.remove(&link);
             self.sockets.remove(&link);
@@ -625,10 +628,10 @@ impl Client {
         }
         let mut failed = Vec::new();
         for (link, dialling) in &self.dialling {
-            match dialling.stream() {
-                Some(stream) => {
+            match dialling.event() {
+                Some(event) => {
                     links.push(*link);
-                    fds.push(PollFd::new(stream, PollFlags::OUT));
+                    fds.push(event);
                 }
                 None => failed.push((*link, dialling.reason(), dialling.is_misdirected())),
             }
@@ -657,7 +660,10 @@ impl Client {
 
     fn dialled(&mut self, link: LinkId) {
         let Some(dialling) = self.dialling.get_mut(&link) else { return };
-        if let Some(stream) = dialling.take() {
+        if dialling.is_looking_up() {
+            dialling.end_lookup();
+            self.core.lookup_ended(self.now(), link);
+        } else if let Some(stream) = dialling.take() {
             self.dialling.remove(&link);
             self.sockets.insert(link, Socket { stream, full: false });
             let now = self.now();

@@ -140,6 +140,10 @@ impl Client {
                 pending.note_refusal(code, text);
                 self.back_off(now, id);
             }
+            _ if pending.is_operators_change() && pending.has_attempt_in_doubt() => {
+                let reason = format!("one attempt has no definite result, and another one was refused: {text}");
+                self.end(id, Err(ClientError::InDoubt { reason, last: Some(code) }));
+            }
             _ => self.end(id, Err(ClientError::from_code(code, text, 0))),
         }
     }
@@ -297,8 +301,7 @@ impl Client {
     /// The operation takes another request.
     fn continue_with(&mut self, now: Micros, id: OpId, request: Request) {
         let Some(pending) = self.operations.get_mut(&id) else { return };
-        pending.request = request;
-        pending.attempts = 0;
+        pending.continue_with(request);
         self.ignore_answers(id);
         self.retry_unless_in_flight(now, id);
     }

@@ -4,7 +4,7 @@ use super::operation::{Attempt, Pending, Request, Stage};
 use super::verdict::Verdict;
 use super::{Answer, Client, Delivery, LinkId, OpId, SessionKey};
 use crate::client::pipeline::Expected;
-use crate::client::{ClientError, MAY_BE_DONE, TOO_LATE};
+use crate::client::{ClientError, TOO_LATE};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, Sequence};
@@ -368,13 +368,18 @@ impl Client {
             return self.end_increment(id, verdict);
         }
         let (sent, in_doubt) = (pending.attempts > 0, pending.may_be_done());
-        let doubt = if in_doubt && pending.is_operators_change() { MAY_BE_DONE } else { "" };
+        // What a client does with its own session changes no count, so only an operator's change is reported as in doubt.
+        let is_reported = in_doubt && pending.is_operators_change();
+        let unanswered = |reason, last| match is_reported {
+            true => ClientError::InDoubt { reason, last },
+            false => ClientError::Unreachable { reason },
+        };
         let result = match pending.refusal.take() {
-            Some((code, _)) if in_doubt => Err(ClientError::Unreachable {
-                reason: format!("no definite answer in time{doubt}; last error: {}", code.cause()),
-            }),
+            Some((code, _)) if in_doubt => {
+                Err(unanswered(format!("no definite answer in time; last error: {}", code.cause()), Some(code)))
+            }
             Some((code, text)) => Err(ClientError::from_code(code, text, 0)),
-            None if sent => Err(ClientError::Unreachable { reason: self.no_answer() + doubt }),
+            None if sent => Err(unanswered(self.no_answer(), None)),
             None => Err(self.unreachable()),
         };
         self.end(id, result);

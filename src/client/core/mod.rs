@@ -535,7 +535,14 @@ impl Client {
         for (id, cancellation) in all {
             self.give_up(id);
             match self.output.done.last_mut().filter(|(done, _)| *done == id) {
-                Some((_, Err(ClientError::Unreachable { reason } | ClientError::Unknown { reason, .. }))) => {
+                Some((
+                    _,
+                    Err(
+                        ClientError::Unreachable { reason }
+                        | ClientError::Unknown { reason, .. }
+                        | ClientError::InDoubt { reason, .. },
+                    ),
+                )) => {
                     cancellation.clone_into(reason);
                 }
                 Some((_, Err(ClientError::Refused { text, .. }))) => {

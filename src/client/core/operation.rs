@@ -122,6 +122,8 @@ pub(super) struct Pending {
     pub(super) attempts: u32,
     /// The last refusal. Increments do not use this.
     pub(super) refusal: Option<(ErrorCode, String)>,
+    /// Whether an attempt that has ended may have been applied. Increments use `history` instead.
+    was_in_doubt: bool,
     /// An epoch of the shard map, and the position in it of the shard that the operation is for.
     pub(super) route: Option<(u64, usize)>,
     pub(super) bytes: usize,
@@ -141,6 +143,7 @@ impl Pending {
             unanswered: Vec::new(),
             attempts: 0,
             refusal: None,
+            was_in_doubt: false,
             route: None,
             bytes,
         }
@@ -175,7 +178,12 @@ impl Pending {
 
     /// For operations that change sessions or the cluster: whether it may have been done, although no answer says so.
     pub(super) fn may_be_done(&self) -> bool {
-        self.changes_state() && (!self.unanswered.is_empty() || self.was_given_up())
+        self.changes_state() && (self.has_attempt_in_doubt() || self.was_given_up())
+    }
+
+    /// Whether some attempt may have been applied, or may still be. Then a refusal of another one settles nothing.
+    pub(super) fn has_attempt_in_doubt(&self) -> bool {
+        self.was_in_doubt || !self.unanswered.is_empty()
     }
 
     /// What it means for the operation if the caller cancels it now.
@@ -183,9 +191,6 @@ impl Pending {
         match self.request {
             Request::Increment { .. } if self.history.may_be_applied() => "cancelled before the answer came",
             Request::Increment { .. } => "cancelled before it was sent; nothing was applied",
-            _ if self.may_be_done() && self.is_operators_change() => {
-                "cancelled before the answer came; it may have been done"
-            }
             _ if self.may_be_done() => "cancelled before the answer came",
             _ => "cancelled",
         }
@@ -202,7 +207,8 @@ impl Pending {
     /// Whether it changes something that people look after: nodes, namespaces or names of sessions.
     pub(super) fn is_operators_change(&self) -> bool {
         match &self.request {
-            Request::ForgetSession { .. } => true,
+            // Without a version it only asks for one.
+            Request::ForgetSession { version, .. } => *version != NameVersion(0),
             Request::Cluster(op) => op.is_change(),
             Request::Namespaces(request) => *request != NamespacesRequest::List,
             _ => false,
@@ -220,8 +226,18 @@ impl Pending {
         matches!(self.refusal, Some((ErrorCode::Unavailable | ErrorCode::Unknown, _)))
     }
 
+    /// The operation goes on with another request, of which no attempt was sent yet.
+    pub(super) fn continue_with(&mut self, request: Request) {
+        (self.request, self.attempts, self.was_in_doubt) = (request, 0, false);
+    }
+
     /// Records a temporary refusal. One that leaves the outcome in doubt is not replaced.
     pub(super) fn note_refusal(&mut self, code: ErrorCode, text: String) {
+        // The meta shard decides these, and then all shards are told. A server of version 0.0.1 passes on one
+        // shard's refusal of the second step as a refusal of the request.
+        let has_two_steps =
+            matches!(self.request, Request::Namespaces(NamespacesRequest::Clear { .. } | NamespacesRequest::Drop(_)));
+        self.was_in_doubt |= !code.is_definite() || has_two_steps;
         if !self.was_given_up() {
             self.refusal = Some((code, text));
         }

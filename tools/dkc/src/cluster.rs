@@ -59,14 +59,18 @@ fn find(nodes: &[NodeReport], name: &str) -> Result<NodeId, UsageError> {
 /// Asks until all nodes are ready, or until it is clear that one cannot be.
 fn finalize(client: &Client, out: &mut impl Write, format: Format, lost: &[NodeId]) -> anyhow::Result<()> {
     let deadline = Instant::now() + client.timeout();
-    let mut was_reached = false;
+    let (mut was_reached, mut is_in_doubt) = (false, false);
     loop {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let (reply, addresses) = match request_finalize(client.endpoints(), lost, timeout, &mut was_reached) {
             // For example, an election was under way. The request may be repeated at any time.
             Err(error) if was_reached && is_transient(&error) && Instant::now() + POLL_INTERVAL < deadline => {
+                is_in_doubt |= error.may_be_done();
                 sleep(POLL_INTERVAL);
                 continue;
+            }
+            Err(error) if is_in_doubt && !error.may_be_done() => {
+                return Err(ClientError::InDoubt { reason: error.to_string(), last: error.code() }.into());
             }
             result => result?,
         };
@@ -94,7 +98,7 @@ fn finalize(client: &Client, out: &mut impl Write, format: Format, lost: &[NodeI
 /// Whether a request may succeed a little later.
 fn is_transient(error: &ClientError) -> bool {
     match error {
-        ClientError::Unreachable { .. } | ClientError::Unknown { .. } => true,
+        ClientError::Unreachable { .. } | ClientError::InDoubt { .. } => true,
         ClientError::Refused { code, .. } => code.is_transient(),
         _ => false,
     }

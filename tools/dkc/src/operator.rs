@@ -215,7 +215,7 @@ fn is_transient(error: &ClientError) -> bool {
 fn change(client: &mut Client, key: OperatorKey, change: ClusterChange) -> anyhow::Result<()> {
     match client.change_cluster(key, change) {
         Ok(_) => Ok(()),
-        Err(error @ ClientError::Unreachable { .. }) => {
+        Err(error) if error.may_be_done() => {
             let text = "the cluster may have been changed or not; run the command again, which does no harm";
             Err(anyhow::Error::from(error).context(text))
         }

@@ -83,7 +83,54 @@ fn a_change_that_was_never_answered_is_not_called_refused() {
     let id = only(&script.read(link));
     script.write(link, |encoder, out| encoder.error(out, id, ErrorCode::Overloaded, "busy"));
     script.wait(AGE);
-    assert!(matches!(script.done.pop(), Some((_, Err(ClientError::Unreachable { .. })))));
+    assert!(matches!(script.done.pop(), Some((_, Err(ClientError::InDoubt { .. })))));
+}
+
+/// The error of an operation whose first attempt ends with `first`, or is lost, and whose second one is refused.
+fn refused_after(op: Op, first: Option<ErrorCode>) -> ClientError {
+    let mut script = Script::new(&["s0"]);
+    script.client.submit(script.now, op, script.now.plus(AGE)).expect("room");
+    script.drain();
+    let mut link = script.connect(&welcome(1));
+    let id = only(&script.read(link));
+    if let Some(code) = first {
+        script.write(link, |encoder, out| encoder.error(out, id, code, "first"));
+        script.wait(CLIENT_BACK_OFF_MICROS_MAX);
+    } else {
+        script.step(Event::Disconnected(link, "gone".to_owned()));
+        script.wait(CLIENT_DIAL_BACK_OFF_MICROS_MIN);
+        link = script.connect(&welcome(1));
+    }
+    let id = only(&script.read(link));
+    script.write(link, |encoder, out| encoder.error(out, id, ErrorCode::Refused, "second"));
+    script.done.pop().expect("it has ended").1.expect_err("it was refused")
+}
+
+#[test]
+fn a_refused_retry_does_not_hide_an_attempt_that_may_have_been_applied() {
+    use crate::wire::client::NamespacesRequest;
+    let cancel = || {
+        let change = ClusterChange::Recommission(NODE);
+        Op::Cluster(Box::new(ClusterOp::Change { key: OperatorKey(7), change }))
+    };
+    let drop = || Op::Namespaces(NamespacesRequest::Drop(crate::types::ids::NamespaceId(1)));
+    for first in [None, Some(ErrorCode::Unknown)] {
+        assert!(refused_after(cancel(), first).may_be_done());
+        assert!(refused_after(drop(), first).may_be_done());
+        assert!(!refused_after(Op::Namespaces(NamespacesRequest::List), first).may_be_done());
+    }
+    for first in [Some(ErrorCode::Unavailable), Some(ErrorCode::Overloaded)] {
+        assert!(!refused_after(cancel(), first).may_be_done(), "both attempts were refused");
+        assert!(refused_after(drop(), first).may_be_done(), "older servers say this of the second step");
+    }
+}
+
+#[test]
+fn a_change_that_is_cancelled_on_its_way_is_in_doubt() {
+    let (mut script, ..) = asked(decommission());
+    script.client.cancel_all();
+    script.drain();
+    assert!(script.done.pop().expect("it has ended").1.is_err_and(|error| error.may_be_done()));
 }
 
 #[test]

@@ -1,0 +1,113 @@
+//! Resolves a host name on a thread of its own.
+//!
+//! `getaddrinfo` has no timeout, and a name server may not reply for many seconds. Meanwhile a client has to keep its
+//! own timeout, and to try its other endpoints. A lookup that nobody waits for any more ends by itself.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+/// Finds the addresses of `host:port`. It may block for any time.
+pub(super) type Resolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
+
+/// The system's resolver.
+pub(super) fn resolve(endpoint: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(endpoint.to_socket_addrs()?.collect())
+}
+
+/// A lookup that is under way.
+#[derive(Debug)]
+pub(super) struct Lookup {
+    result: Receiver<io::Result<Vec<SocketAddr>>>,
+    /// The thread shuts down the other end when it has sent the result.
+    ended: UnixStream,
+}
+
+impl Lookup {
+    /// # Errors
+    /// The process has too many threads or open files.
+    pub(super) fn start(endpoint: &str, resolver: Resolver) -> io::Result<Lookup> {
+        let ((sender, result), (ended, signal)) = (channel(), UnixStream::pair()?);
+        let endpoint = endpoint.to_owned();
+        std::thread::Builder::new().name("dkc-resolver".into()).spawn(move || {
+            // The receiver is gone if the client has given up.
+            let _ = sender.send(resolver(&endpoint));
+            // To close it would not be enough if a forked process has a duplicate.
+            let _ = signal.shutdown(std::net::Shutdown::Both);
+        })?;
+        Ok(Lookup { result, ended })
+    }
+
+    /// Becomes readable when there is a result.
+    pub(super) fn file(&self) -> BorrowedFd<'_> {
+        self.ended.as_fd()
+    }
+
+    /// Waits for the result.
+    pub(super) fn wait(&self, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
+        self.result.recv_timeout(timeout).unwrap_or_else(|error| match error {
+            RecvTimeoutError::Timeout => Err(io::Error::other("the name server did not reply in time")),
+            RecvTimeoutError::Disconnected => {
+                Err(io::Error::other("the lookup of the host name ended without a result"))
+            }
+        })
+    }
+}
+
+/// The addresses of an endpoint, or an error after `timeout`. An IP address needs no thread.
+pub(super) fn resolve_within(endpoint: &str, timeout: Duration, resolver: Resolver) -> io::Result<Vec<SocketAddr>> {
+    match endpoint.parse() {
+        Ok(address) => Ok(vec![address]),
+        Err(_) => Lookup::start(endpoint, resolver)?.wait(timeout),
+    }
+}
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use crate::client::ClientError;
+    use crate::client::blocking::Client;
+    use crate::client::blocking::lookup::*;
+    use crate::client::core::Config;
+    use crate::client::mock_server::Server;
+
+    /// Never returns for the host `unanswered`. Every other host is the loopback address.
+    fn resolver(endpoint: &str) -> io::Result<Vec<SocketAddr>> {
+        let (host, port) = endpoint.split_once(':').expect("there is a port");
+        if host == "unanswered" {
+            loop {
+                std::thread::park();
+            }
+        }
+        Ok(vec![SocketAddr::from(([127, 0, 0, 1], port.parse().expect("a port")))])
+    }
+
+    fn client(endpoints: &[String], timeout: Duration) -> Client {
+        let mut client = Client::new(Config::new(endpoints), timeout);
+        client.resolver = resolver;
+        client
+    }
+
+    #[test]
+    fn a_name_server_that_does_not_reply_does_not_hold_up_other_endpoints() {
+        let server = Server::start();
+        let endpoints = ["unanswered:1".to_owned(), server.endpoint().replace("127.0.0.1", "db")];
+        // Several clients, in case the first endpoint is chosen at random.
+        for count in 1..=4 {
+            assert_eq!(client(&endpoints, Duration::from_secs(60)).increment("a", 1), Ok(count));
+        }
+    }
+
+    #[test]
+    fn a_name_server_that_does_not_reply_does_not_extend_the_timeout() {
+        let timeout = Duration::from_millis(20);
+        let result = client(&["unanswered:1".to_owned()], timeout).get(&["a"]);
+        assert!(
+            matches!(&result, Err(ClientError::Unreachable { reason }) if reason.contains("looked up")),
+            "{result:?}"
+        );
+        assert!(resolve_within("unanswered:1", timeout, resolver).is_err());
+    }
+}
