@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::model::Model;
-use super::workload::reply_of;
 pub use super::workload::{ClientRequest, Workload};
+use super::workload::{CountersAsked, reply_of};
 use crate::client::ClientError;
 use crate::client::core::Answer;
 use crate::types::ids::{Index, Micros, ShardId, Term};
+use crate::types::namespace::Namespace;
 use crate::wal::Record;
 
 /// The requests and answers of all clients.
@@ -40,6 +41,12 @@ impl Audit {
         self.model.ask(ask)
     }
 
+    /// As [`Audit::ask`], for a request about the present period of a namespace.
+    pub fn ask_in(&mut self, now: Micros, namespace: &Namespace, ask: ClientRequest) -> usize {
+        self.model.set_time(now);
+        self.model.ask_within(CountersAsked { namespace: namespace.id, period: None, scope: namespace.scope() }, ask)
+    }
+
     /// A request has ended. One whose outcome is unknown may have been applied or not.
     ///
     /// # Errors
@@ -47,7 +54,7 @@ impl Audit {
     pub fn answer(&mut self, now: Micros, number: usize, result: Result<Answer, ClientError>) -> Result<(), String> {
         self.model.set_time(now);
         match result {
-            Err(ClientError::Unknown { .. }) => Ok(()),
+            Err(error) if error.may_be_done() => Ok(()),
             Err(ClientError::Protocol { reason }) => Err(format!("a server broke the protocol: {reason}")),
             result => self.model.answer(number, reply_of(result)),
         }
@@ -61,8 +68,8 @@ impl Audit {
     pub fn check(&mut self, stores: &[Vec<Record>]) -> Result<usize, String> {
         let mut logs: BTreeMap<ShardId, Vec<AuditedLog>> = BTreeMap::new();
         for records in stores {
-            for (shard, log) in read(records) {
-                logs.entry(shard).or_default().push(log);
+            for (shard, replicas) in read(records) {
+                logs.entry(shard).or_default().extend(replicas);
             }
         }
         let mut committed = Vec::new();
@@ -74,10 +81,13 @@ impl Audit {
     }
 }
 
-fn read(records: &[Record]) -> BTreeMap<ShardId, AuditedLog> {
-    let mut logs: BTreeMap<ShardId, AuditedLog> = BTreeMap::new();
+/// The logs of a store: one for each replica that it has had. A replica that is added starts with an empty log, and its
+/// predecessor may have committed entries that nobody else still has.
+fn read(records: &[Record]) -> BTreeMap<ShardId, Vec<AuditedLog>> {
+    let mut logs: BTreeMap<ShardId, Vec<AuditedLog>> = BTreeMap::new();
     for record in records {
-        let log = logs.entry(record.shard()).or_default();
+        let replicas = logs.entry(record.shard()).or_insert_with(|| vec![AuditedLog::default()]);
+        let log = replicas.last_mut().expect("there is at least one");
         match record {
             Record::Entry { term, index, commit, payload, .. } => {
                 log.entries.split_off(index);
@@ -90,7 +100,8 @@ fn read(records: &[Record]) -> BTreeMap<ShardId, AuditedLog> {
             Record::ReceivedCheckpoint { .. } => drop(log.entries.split_off(&log.commit.next())),
             Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {
                 log.entries.split_off(&log.commit.next());
-                log.is_removed = matches!(record, Record::ReplicaRemoved { .. });
+                log.is_removed = true;
+                replicas.extend(matches!(record, Record::ReplicaAdded { .. }).then(AuditedLog::default));
             }
             Record::Checkpoint { .. } => {}
         }
@@ -165,6 +176,17 @@ mod tests {
         let other = vec![entry(1, 5, 0), entry(2, 1, 1), entry(3, 2, 2)];
         assert!(check(&[whole.clone(), whole, other]).is_err_and(|why| why.contains("different")));
     }
+
+    #[test]
+    fn a_replica_that_is_added_again_does_not_erase_the_entries_of_its_predecessor() {
+        let (shard, replica) = (ShardId(1), ReplicaId(4));
+        let first = vec![entry(1, 1, 0), entry(2, 1, 1), entry(3, 1, 3)];
+        let removed = Record::ReplicaRemoved { shard, replica: ReplicaId(1) };
+        // The second replica starts at index 1, and then gets a checkpoint instead of entries 2 and 3.
+        let second = vec![removed, Record::ReplicaAdded { shard, replica }, entry(1, 1, 1), entry(4, 2, 4)];
+        assert_eq!(Audit::default().check(&[[first, second].concat()]), Ok(4));
+    }
+
     #[test]
     fn replicas_that_were_removed_have_no_say_about_the_end_of_the_log() {
         let removed = Record::ReplicaRemoved { shard: ShardId(1), replica: ReplicaId(3) };
