@@ -83,6 +83,10 @@ struct State {
     counts: BTreeMap<Vec<u8>, i64>,
     /// The other counters, by namespace and period.
     tables: BTreeMap<(NamespaceId, u64), BTreeMap<Vec<u8>, i64>>,
+    /// The time of its clock, if a test has set one.
+    time: Option<UnixSeconds>,
+    /// The start of the period that the present request is about.
+    period: Option<UnixSeconds>,
     /// The counts when the last scan began.
     snapshot: Vec<(Vec<u8>, i64)>,
     windows: DedupTable,
@@ -147,6 +151,11 @@ impl Server {
     /// the memory.
     pub fn fill_memory_after(&self, requests: Option<u64>) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).full_after = requests;
+    }
+
+    /// Stops its clock at this time. Until then it has the time of the system.
+    pub fn set_time(&self, time: UnixSeconds) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).time = Some(time);
     }
 
     /// Its address (`host:port`).
@@ -257,6 +266,7 @@ impl State {
     /// Answers a request. `None` breaks the connection.
     fn answer(&mut self, encoder: &mut Encoder, out: &mut Vec<u8>, id: u64, request: &Request<'_>) -> Option<()> {
         let scope = request.scope();
+        self.period = None;
         if scope.namespace == NamespaceId::DEFAULT {
             return self.answer_about_counts(encoder, out, id, request, Update::Add);
         }
@@ -264,7 +274,8 @@ impl State {
             refuse(encoder, out, id, ErrorCode::NoNamespace);
             return Some(());
         };
-        let period = namespace.periods.map_or(0, |periods| periods.number(scope.at.unwrap_or_else(unix_time)));
+        let period = namespace.periods.map_or(0, |periods| periods.number(scope.at.unwrap_or_else(|| self.now())));
+        self.period = namespace.periods.map(|periods| periods.start(period));
         let is_unbounded = matches!(request, Request::Increment(request) if request.unbounded);
         let plain = match namespace.bounds {
             bounds if bounds == Bounds::NONE || is_unbounded => Update::Add,
@@ -276,6 +287,10 @@ impl State {
         let answered = self.answer_about_counts(encoder, out, id, request, plain);
         self.tables.insert(key, std::mem::replace(&mut self.counts, default));
         answered
+    }
+
+    fn now(&self) -> UnixSeconds {
+        self.time.unwrap_or_else(unix_time)
     }
 
     /// Answers a request about `counts`. `plain` is what an increment without bounds does.
@@ -317,7 +332,11 @@ impl State {
             }
             Request::Get(request) => {
                 let counts = request.keys.iter().map(|key| self.counts.get(key).copied());
-                encoder.get_reply(out, id, &found(&counts.collect::<Vec<_>>(), part));
+                encoder.get_reply(
+                    out,
+                    id,
+                    &GetReply { period: self.period, ..found(&counts.collect::<Vec<_>>(), part) },
+                );
             }
             Request::TopK { k, .. } => encoder.top_k_reply(out, id, &self.top(*k as usize, part)),
             // As if all counts had risen from 0 within the window.
@@ -451,7 +470,7 @@ impl State {
         let sum = self.counts.values().map(|count| i128::from(*count)).sum();
         let totals = Some(Totals { keys: self.counts.len() as u64, sum });
         let counts = all.iter().map(|(_, count)| *count).collect();
-        TopKReply { parts, keys, counts, age_micros: 0, totals, window: None, period: None }
+        TopKReply { parts, keys, counts, age_micros: 0, totals, window: None, period: self.period }
     }
 
     /// A piece of a scan. There is one scan at a time.

@@ -397,7 +397,7 @@ pub struct CountArgs {
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct ExportArgs {
-    /// Write all namespaces with their periods to the folder FILE, as CSV, for `dkc import --all`
+    /// Write all namespaces with their periods to the folder FILE, as CSV with checksums, for `dkc import --all`
     #[arg(long, conflicts_with = "bom", requires = "file")]
     pub all: bool,
     /// Start with a byte order mark; without it, Excel shows "café" in CSV as "cafÃ©"
@@ -449,8 +449,9 @@ fn extension(path: &Path) -> Option<String> {
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// Import the folder FILE that `dkc export --all` has written, and create its namespaces
-    #[arg(long, conflicts_with_all = ["session", "format", "dry_run"])]
+    /// Import the folder FILE that `dkc export --all` has written, and create its namespaces. All files are checked
+    /// before anything is added; --dry-run only checks and lists them
+    #[arg(long, conflicts_with_all = ["session", "format", "plain"])]
     pub all: bool,
     /// Print what would be added, without adding it
     #[arg(long)]

@@ -1,141 +1,136 @@
-//! `dkc export --all` and `dkc import --all`: all namespaces with their periods, each in a file of its own, and a list of them.
+//! Backups: `dkc export --all` writes each namespace and period to a file of its own, and then a [`manifest`].
+//! `dkc import --all` reads such a folder ([`restore`]).
 
-use crate::args::{ExportArgs, Format, ImportArgs};
+mod manifest;
+mod restore;
+
+pub(crate) use restore::import_all;
+
+use crate::args::{ExportArgs, Format};
+use crate::export::AtomicFile;
+use crate::import::Content;
 use crate::keys::escape;
-use crate::namespace::{self, settings_of, unix_time};
-use crate::recent::utc;
-use crate::{EXIT_OTHER, export, import, warn};
+use crate::periods::{Retention, in_scope, unless_expired};
+use crate::{export, warn};
 use anyhow::{Context, bail};
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Periods, Scope};
+use dkc::client::{ClientError, Namespace, Scope};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::UnixSeconds;
-use serde_json::{Value, json};
-use std::fs;
+use manifest::{Summary, Table};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write};
 use std::path::Path;
 
-/// The list of files. It is written last, so a folder that has one is complete.
-const LIST: &str = "namespaces.json";
-
-/// Writes everything to a folder. Returns the exit code.
+/// Writes all namespaces to a folder. Returns the exit code.
 ///
 /// # Errors
-/// Those of the cluster and of the folder.
+/// Those of the cluster and of the folder. Then the folder has no manifest.
 pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Result<u8> {
-    let folder = folder(args.file.as_deref())?;
-    let list = folder.join(LIST);
-    if list.exists() {
+    let folder = args.file.as_deref().filter(|path| *path != Path::new("-"));
+    let folder = folder.context("--all needs a folder to write to")?;
+    note_unused_scope(client);
+    create_durably(folder).with_context(|| folder.display().to_string())?;
+    let _lock = lock(folder)?;
+    let list = folder.join(manifest::FILE);
+    // Release 2b067a5 left an empty manifest if the disk was full.
+    if fs::metadata(&list).is_ok_and(|existing| existing.len() > 0) {
         bail!("{} has an export already; choose a new folder", folder.display());
     }
-    fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
-    let mut written = Vec::new();
-    let mut write = |client: &mut Client, scope: Scope, mut entry: Value| {
-        client.select(scope);
-        let file = format!("{}.csv", written.len());
-        let one = ExportArgs { file: Some(folder.join(&file)), output: Some(Format::Csv), ..args.clone() };
-        warn(&format!("{file}: {}", description(&entry)));
-        match export::write(client, Format::Csv, &one) {
-            // Another one began meanwhile.
-            Err(error) if is_period_over(&error) => return Ok(()),
+    let namespaces = client.namespaces()?;
+    let mut backup = Backup { folder, args, files: Vec::new() };
+    in_scope(client, Scope::default(), |client| backup.add(client, Table::default()))?;
+    for namespace in &namespaces {
+        let files_before = backup.files.len();
+        match backup.add_namespace(client, namespace) {
+            Err(error) if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::NoNamespace) => {
+                warn(&format!(
+                    "namespace {} was dropped meanwhile, and is left out",
+                    escape(namespace.name.as_bytes())
+                ));
+                backup.files.truncate(files_before);
+            }
             result => result?,
         }
-        entry["file"] = json!(file);
-        written.push(entry);
-        anyhow::Ok(())
-    };
-    let all = client.namespaces()?;
-    write(client, Scope::default(), json!({}))?;
-    for namespace in &all {
-        let Some(periods) = namespace.periods else {
-            write(client, namespace.scope(), settings_of(namespace))?;
-            continue;
-        };
-        let present = periods.number(UnixSeconds(unix_time()));
-        for number in present.saturating_sub(periods.kept.into())..=present {
-            let start = periods.start(number).0;
-            client.select(namespace.at(start));
-            // A period without keys needs no file, but the namespace needs its settings.
-            let has_keys = match client.top_k(1) {
-                Err(ClientError::Refused { code: ErrorCode::NoPeriod, .. }) => continue,
-                top => !top?.keys.is_empty(),
-            };
-            if number == present || has_keys {
-                let mut entry = settings_of(namespace);
-                entry["at"] = json!(start);
-                write(client, namespace.at(start), entry)?;
-            }
-        }
     }
-    client.select(Scope::default());
-    let lines: String = written.iter().map(|entry| format!("{entry}\n")).collect();
-    fs::write(&list, lines).with_context(|| list.display().to_string())?;
+    let written = write_atomically(&list, &manifest::encode(&backup.files));
+    written.with_context(|| format!("the export is incomplete: {} was not written", list.display()))?;
     Ok(0)
 }
 
-/// Imports a folder that [`export_all`] has written. Returns the highest exit code.
-///
-/// # Errors
-/// Those of the cluster and of the folder. It can be repeated: what was imported is not added again.
-pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
-    let list = args.file.join(LIST);
-    let lines = fs::read_to_string(&list).with_context(|| format!("{}: no whole export", args.file.display()))?;
-    let entries: Result<Vec<Value>, _> = lines.lines().map(serde_json::from_str).collect();
-    let entries = entries.with_context(|| list.display().to_string())?;
-    // First all of them: one may be there already with other settings.
-    for wanted in entries.iter().filter_map(namespace::of_settings) {
-        client.create_namespace(wanted)?;
-    }
-    let mut code = 0;
-    for entry in entries {
-        let Some(file) = entry["file"].as_str().filter(|name| Path::new(name).file_name() == Some(name.as_ref()))
-        else {
-            bail!("{}: a line names no file", list.display());
-        };
-        let scope = match namespace::of_settings(&entry) {
-            None => Scope::default(),
-            Some(wanted) => {
-                let namespace = client.create_namespace(wanted)?;
-                match (namespace.periods, entry["at"].as_u64()) {
-                    (Some(periods), Some(start)) if is_over(periods, start) => {
-                        warn(&format!("{file} was skipped: its period of {} is not kept any more", namespace.name));
-                        code = code.max(EXIT_OTHER);
-                        continue;
-                    }
-                    (Some(_), Some(start)) => namespace.at(start),
-                    _ => namespace.scope(),
-                }
-            }
-        };
-        client.select(scope);
-        warn(&format!("{file}: {}", description(&entry)));
-        let one = ImportArgs { file: args.file.join(file), ..args.clone() };
-        let imported = import::run(client, format, &one);
-        client.select(Scope::default());
-        code = code.max(imported?);
-    }
-    Ok(code)
+/// A backup that is being written.
+struct Backup<'a> {
+    folder: &'a Path,
+    args: &'a ExportArgs,
+    files: Vec<(Table, Summary)>,
 }
 
-/// Which counters a file has, for people.
-fn description(entry: &Value) -> String {
-    match (entry["name"].as_str(), entry["at"].as_u64()) {
-        (None, _) => "the default namespace".to_owned(),
-        (Some(name), None) => format!("namespace {}", escape(name.as_bytes())),
-        (Some(name), Some(start)) => {
-            format!("namespace {}, period since {}", escape(name.as_bytes()), utc(UnixSeconds(start)))
+impl Backup<'_> {
+    /// Writes the present period of a namespace, and its kept periods that have keys.
+    fn add_namespace(&mut self, client: &mut Client, namespace: &Namespace) -> anyhow::Result<()> {
+        let table = |period| Table { namespace: Some(namespace.clone()), period };
+        let Some(retention) = Retention::of(client, namespace)? else {
+            return in_scope(client, namespace.scope(), |client| self.add(client, table(None)));
+        };
+        let files_before = self.files.len();
+        for number in retention.numbers() {
+            let start = retention.periods.start(number);
+            unless_expired(client, namespace, start, |client| {
+                let is_needed = number == retention.present || !client.top_k(1)?.keys.is_empty();
+                if is_needed { self.add(client, table(Some(start))) } else { Ok(()) }
+            })?;
         }
+        if self.files.len() == files_before {
+            // All periods have expired meanwhile. An empty file carries the settings of the namespace.
+            let path = self.folder.join(manifest::file_name(files_before));
+            write_atomically(&path, "").with_context(|| format!("{} was not written", path.display()))?;
+            self.record(table(Some(retention.periods.start(retention.present))), &path, 0)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the selected counters to the next file.
+    fn add(&mut self, client: &mut Client, table: Table) -> anyhow::Result<()> {
+        let name = manifest::file_name(self.files.len());
+        warn(&format!("{name}: {}", table.description()));
+        let path = self.folder.join(name);
+        let args = ExportArgs { file: Some(path.clone()), output: Some(Format::Csv), ..self.args.clone() };
+        let rows = export::write(client, Format::Csv, &args)?;
+        self.record(table, &path, rows)
+    }
+
+    fn record(&mut self, table: Table, path: &Path, rows: u64) -> anyhow::Result<()> {
+        let content = Content::of_file(path).with_context(|| path.display().to_string())?;
+        self.files.push((table, Summary { rows, content }));
+        Ok(())
     }
 }
 
-fn is_period_over(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(ClientError::Refused { code: ErrorCode::NoPeriod, .. }))
+fn note_unused_scope(client: &Client) {
+    if client.scope() != Scope::default() {
+        warn("--all means all namespaces and periods; --namespace and --at have no effect");
+    }
 }
 
-fn is_over(periods: Periods, start: u64) -> bool {
-    let present = periods.number(UnixSeconds(unix_time()));
-    periods.number(UnixSeconds(start)) + u64::from(periods.kept) < present
+fn write_atomically(path: &Path, text: &str) -> anyhow::Result<()> {
+    let file = AtomicFile::create(path)?;
+    file.file().write_all(text.as_bytes())?;
+    Ok(file.finish()?)
 }
 
-fn folder(file: Option<&Path>) -> anyhow::Result<&Path> {
-    file.filter(|path| *path != Path::new("-")).context("--all needs a folder to write to")
+/// Creates a folder and its missing parents, so that they survive a power failure.
+fn create_durably(folder: &Path) -> io::Result<()> {
+    let folder = std::path::absolute(folder)?;
+    let missing = folder.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    fs::create_dir_all(&folder)?;
+    folder.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+/// Keeps other exports out of a folder until the result is dropped.
+fn lock(folder: &Path) -> anyhow::Result<File> {
+    let handle = File::open(folder).with_context(|| folder.display().to_string())?;
+    match handle.try_lock() {
+        Err(TryLockError::WouldBlock) => bail!("another export is writing to {}", folder.display()),
+        // Some network file systems cannot lock a folder.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(handle),
+    }
 }

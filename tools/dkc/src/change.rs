@@ -1,7 +1,8 @@
 //! Commands that change counts in other ways than by adding: bounds, `set` and `delete`.
 
 use crate::output::Row;
-use crate::{namespace, scan, warn};
+use crate::periods::{at_option, in_each_period, in_one_period};
+use crate::{requests, scan, warn};
 use anyhow::Context;
 use dkc::client::blocking::Client;
 use dkc::client::{BoundedCount, ClientError};
@@ -12,8 +13,6 @@ use indicatif::HumanCount;
 
 /// How often `set` reads the count again because somebody else has changed it meanwhile.
 const ATTEMPTS_MAX: u32 = 1_000;
-/// Keys that `delete --prefix` deletes in one request.
-const BATCH_KEYS: usize = 10_000;
 /// How often the deletion of a shard's keys begins again because the server has forgotten the scan.
 const SCANS_PER_SHARD_MAX: u32 = 10;
 
@@ -67,16 +66,27 @@ pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, bounds: Bounds) -
 /// Deletes keys. Returns what each had counted; a sum over periods stops at the limits of 64 bits.
 ///
 /// # Errors
-/// Those of the cluster.
+/// Those of the cluster. The keys of earlier requests stay deleted.
 pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: bool) -> anyhow::Result<Vec<Row<'a>>> {
     let mut rows: Vec<Row<'a>> = keys.iter().map(|key| Row { key, count: None }).collect();
     let mut delete = |client: &mut Client| {
-        for (row, count) in rows.iter_mut().zip(client.delete(keys)?) {
-            row.count = row.count.into_iter().chain(count).reduce(i64::saturating_add);
+        let mut done = 0;
+        for request in requests::split(keys) {
+            let counts = match client.delete(request) {
+                Err(error) if done > 0 => {
+                    return Err(error)
+                        .context(format!("only the first {done} of {} keys are known to be deleted", keys.len()));
+                }
+                counts => counts?,
+            };
+            for (row, count) in rows[done..].iter_mut().zip(counts) {
+                row.count = row.count.into_iter().chain(count).reduce(i64::saturating_add);
+            }
+            done += request.len();
         }
         Ok(())
     };
-    if all_periods { namespace::in_each_period(client, delete) } else { delete(client) }?;
+    if all_periods { in_each_period(client, delete) } else { requests::in_same_period(client, keys, &mut delete) }?;
     Ok(rows)
 }
 
@@ -88,9 +98,12 @@ pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: boo
     let (shards, mut deleted) = (scan::shards(client)?, 0);
     let mut delete = |client: &mut Client| delete_from_shards(client, &shards, prefix, &mut deleted);
     let result = if all_periods {
-        namespace::in_each_period(client, delete)
+        in_each_period(client, delete)
     } else {
-        delete(client).context("not all keys were deleted; run it again to delete the others")
+        in_one_period(client, |client| {
+            let with = client.scope().at.map_or_else(String::new, |time| format!(" with {}", at_option(time)));
+            delete(client).context(format!("not all keys were deleted; run it again{with} to delete the others"))
+        })
     };
     warn(&format!("{} keys deleted", HumanCount(deleted)));
     result
@@ -102,9 +115,9 @@ fn delete_from_shards(client: &mut Client, shards: &[ShardId], prefix: &[u8], de
         loop {
             scans += 1;
             let read = scan::read(client, shard, prefix, |client, found| {
-                for some in found.chunks(BATCH_KEYS) {
-                    let keys: Vec<&[u8]> = some.iter().map(|(key, _)| *key).collect();
-                    *deleted += client.delete(&keys)?.into_iter().flatten().count() as u64;
+                let keys: Vec<&[u8]> = found.iter().map(|(key, _)| *key).collect();
+                for request in requests::split(&keys) {
+                    *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
                 }
                 Ok(())
             });

@@ -11,13 +11,15 @@ mod atomic_file;
 mod sort;
 mod spool;
 
+pub(crate) use atomic_file::AtomicFile;
+
 use crate::args::{ExportArgs, Format};
 use crate::keys::escape;
 use crate::output::{Row, write_line};
+use crate::periods::in_one_period;
 use crate::spreadsheet::tsv_key;
 use crate::{backup, namespace, scan, warn};
 use anyhow::{Context, anyhow};
-use atomic_file::AtomicFile;
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
 use dkc::types::ids::{Index, ShardId};
@@ -74,7 +76,7 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> any
     if args.all {
         return backup::export_all(client, args);
     }
-    write(client, format, args)?;
+    in_one_period(client, |client| write(client, format, args))?;
     if client.scope() == Scope::default() {
         let others = namespace::names(client);
         if !others.is_empty() {
@@ -85,11 +87,11 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> any
     Ok(0)
 }
 
-/// Exports the selected counters.
+/// Exports the selected counters. Returns the number of keys.
 ///
 /// # Errors
 /// As for [`run`].
-pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<()> {
+pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<u64> {
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
     let shards = scan::shards(client)?;
@@ -106,7 +108,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let time = HumanDuration(started.elapsed());
     let unit = if exported.keys == 1 { "key" } else { "keys" };
     warn(&format!("{} {unit} exported in {time}: {}", HumanCount(exported.keys), at.join(", ")));
-    Ok(())
+    Ok(exported.keys)
 }
 
 /// Prints the keys that begin with `prefix`. Returns the exit code.
@@ -116,8 +118,10 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
 pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sorted: bool) -> anyhow::Result<u8> {
     let (shards, progress) = (scan::shards(client)?, ProgressBar::hidden());
     let format = RowFormat::Standard(format);
-    let mut export = Export { client, format, mark: b"", prefix, is_sorted, shards, progress };
-    export.write_open(File::from(io::stdout().as_fd().try_clone_to_owned()?))?;
+    let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    in_one_period(client, |client| {
+        Export { client, format, mark: b"", prefix, is_sorted, shards, progress }.write_open(out)
+    })?;
     Ok(0)
 }
 

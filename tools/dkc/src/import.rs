@@ -3,17 +3,19 @@
 //! It always uses a named session, so that an interrupted import can resume and counts nothing twice. By default, the
 //! name is made from the file's content.
 
+mod target;
+
 use crate::args::{Format, ImportArgs};
 use crate::count::{ClusterSink, EndReason, Input, InputPosition, SessionKind, Sink, Stopped, call, progress};
 use crate::interrupt::Interrupt;
 use crate::named::{Tracked, Untracked, successor};
-use crate::namespace::{session_name, stay_in_period};
 use crate::output::{Row, write_line};
+use crate::periods::{at_option, in_scope};
 use crate::records::{Findings, ReadError, ReadOptions, read};
 use crate::report::{Outcome, Report};
 use crate::source::{PausableReader, Source};
 use crate::{EXIT_OTHER, backup, warn};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
@@ -22,9 +24,10 @@ use dkc::types::ids::Sequence;
 use indicatif::HumanCount;
 use std::cell::RefCell;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
 use std::path::Path;
 use std::time::Instant;
+use target::{Naming, PeriodChoice};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Bytes per read.
@@ -36,20 +39,42 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The file cannot be read. Errors of the cluster are printed here.
 pub(crate) fn run(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
     if args.all {
-        return backup::import_all(client, format, &ImportArgs { all: false, ..args.clone() });
+        return backup::import_all(client, format, args);
     }
-    let reading = ReadOptions { format: args.format(), plain: args.plain, legacy: false };
     if args.dry_run {
-        return show(reading, format, &args.file);
+        return show(reading_of(args), format, &args.file);
     }
-    let selected = client.scope();
-    let target = stay_in_period(client)?;
-    let code = import(client, &target, reading, args);
-    client.select(selected);
-    code
+    // The import selects its period.
+    in_scope(client, client.scope(), |client| import(client, args, None))
 }
 
-fn import(client: &mut Client, target: &str, reading: ReadOptions, args: &ImportArgs) -> anyhow::Result<u8> {
+/// Adds the counts of a file of a backup to the selected namespace and period. Returns the exit code.
+///
+/// # Errors
+/// As for [`run`]. Also if the file no longer has the content that was `checked`.
+pub(crate) fn restore(client: &mut Client, args: &ImportArgs, checked: Content) -> anyhow::Result<u8> {
+    import(client, args, Some(checked))
+}
+
+/// Reads a file as an import would, and returns the number of its rows.
+///
+/// # Errors
+/// It cannot be imported.
+pub(crate) fn count_rows(file: File, args: &ImportArgs) -> anyhow::Result<u64> {
+    let mut rows = RowCount(0);
+    match read(BufReader::with_capacity(CHUNK_BYTES, file), reading_of(args), &mut rows) {
+        Err(ReadError::Input(error)) => Err(error),
+        Ok(_) | Err(ReadError::Stopped) => Ok(rows.0),
+    }
+}
+
+fn reading_of(args: &ImportArgs) -> ReadOptions {
+    ReadOptions { format: args.format(), plain: args.plain, legacy: false }
+}
+
+/// Imports a file. `checked` is its content, if it belongs to a backup.
+fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> anyhow::Result<u8> {
+    let reading = reading_of(args);
     let (started, interrupt) = (Instant::now(), Interrupt::listen()?);
     let path = args.file.as_path();
     let source = Source::open(path).with_context(|| path.display().to_string())?;
@@ -58,18 +83,23 @@ fn import(client: &mut Client, target: &str, reading: ReadOptions, args: &Import
     // The file is checked first. If a mistake was found after half of it was counted, the corrected file would have
     // another name, and would be counted again from its start.
     let scanned = if is_file { scan(path, &source.file, reading, &interrupt)? } else { None };
-    if scanned.as_ref().is_some_and(|scanned| !scanned.findings.notes.is_empty()) && !args.yes && !confirm()? {
+    if interrupt.signal().is_some() {
+        return Ok(Report { unit: "row", session: None, files: &[], interrupt: &interrupt }.write_stopped());
+    }
+    let content = scanned.as_ref().map(|scanned| scanned.content);
+    if checked.is_some() {
+        ensure!(content == checked, "{} was changed after it was checked, and was not imported", path.display());
+    } else if let Some(scanned) = &scanned
+        && !accept_notes(args, &scanned.findings.notes)?
+    {
         warn("nothing was counted");
         return Ok(EXIT_OTHER);
     }
-    let content = scanned.as_ref().map(|scanned| scanned.content);
-    let named = args.session.clone().or_else(|| content.map(|content| content.session() + target));
-    let Some(name) = named.map(|name| session_name(client, &name)) else {
-        if interrupt.signal().is_some() {
-            return Ok(Report { unit: "row", session: None, files: &[], interrupt: &interrupt }.write_stopped());
-        }
+    let Some(naming) = args.session.as_deref().map(Naming::Given).or(content.map(Naming::Content)) else {
         bail!("input from a pipe needs a session name: give it one with --session, and use the same name to resume");
     };
+    let choice = if checked.is_some() { PeriodChoice::Absolute } else { PeriodChoice::of_options(client) };
+    let name = target::select(client, naming, choice)?;
     let files = std::slice::from_ref(&args.file);
     let report = Report { unit: "row", session: Some(&name), files, interrupt: &interrupt };
     let mut input = Input::new(progress(files), &interrupt);
@@ -91,13 +121,17 @@ fn import(client: &mut Client, target: &str, reading: ReadOptions, args: &Import
         None => return Ok(report.write_stopped()),
     };
     input.finish();
-    Ok(report.write(&input.stats, &outcome, started.elapsed()))
+    let code = report.write(&input.stats, &outcome, started.elapsed());
+    if let Some(period) = client.scope().at.filter(|_| code != 0 && choice != PeriodChoice::Absolute) {
+        warn(&format!("to name the period of this import at a later time, use {}", at_option(period)));
+    }
+    Ok(code)
 }
 
-/// Asks whether to go on although something in the file may be read otherwise than it was meant: afterwards it would be
-/// too late. Scripts are not asked.
-fn confirm() -> io::Result<bool> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+/// Prints the notes about a file whose format is ambiguous, and asks whether to go on. Scripts are not asked.
+fn accept_notes(args: &ImportArgs, notes: &[String]) -> io::Result<bool> {
+    notes.iter().for_each(|note| warn(&format!("{}: {note}", args.file.display())));
+    if notes.is_empty() || args.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
     eprint!("Import it like this? `--dry-run` shows the keys. [y/N]: ");
@@ -192,7 +226,7 @@ fn add_all(
     let mut source = Counted { source: Hashed::new(source, interrupt), input: &mut *input };
     let result = read(BufReader::with_capacity(CHUNK_BYTES, &mut source), reading, &mut Shared(&sink));
     let content = source.source.content();
-    // For files, they were printed by `scan`.
+    // For files, they were printed after `scan`.
     if let Ok(findings) = &result
         && may_pause
     {
@@ -215,12 +249,26 @@ fn add_all(
 
 /// Identifies what was read from a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Content {
-    bytes: u64,
-    hash: u128,
+pub(crate) struct Content {
+    pub(crate) bytes: u64,
+    /// XXH3 with 128 bits.
+    pub(crate) hash: u128,
 }
 
 impl Content {
+    /// Reads a whole file.
+    pub(crate) fn of_file(path: &Path) -> io::Result<Content> {
+        let mut file = BufReader::with_capacity(CHUNK_BYTES, File::open(path)?);
+        let (mut hasher, mut bytes) = (Xxh3::new(), 0);
+        while let chunk @ [_, ..] = file.fill_buf()? {
+            let length = chunk.len();
+            hasher.update(chunk);
+            bytes += length as u64;
+            file.consume(length);
+        }
+        Ok(Content { bytes, hash: hasher.digest128() })
+    }
+
     /// The name of the session for this content. It does not depend on the file's path.
     fn session(self) -> String {
         format!("import-{:032x}", self.hash)
@@ -239,9 +287,8 @@ struct Scanned {
 /// this one.
 fn scan(path: &Path, mut file: &File, reading: ReadOptions, interrupt: &Interrupt) -> anyhow::Result<Option<Scanned>> {
     let mut hashed = Hashed::new(file, interrupt);
-    match read(BufReader::with_capacity(CHUNK_BYTES, &mut hashed), reading, &mut Checked) {
+    match read(BufReader::with_capacity(CHUNK_BYTES, &mut hashed), reading, &mut RowCount(0)) {
         Ok(findings) => {
-            findings.notes.iter().for_each(|note| warn(&format!("{}: {note}", path.display())));
             let content = hashed.content();
             file.rewind().with_context(|| path.display().to_string())?;
             Ok(Some(Scanned { content, findings }))
@@ -287,11 +334,12 @@ impl<R: Read> Read for Hashed<'_, R> {
     }
 }
 
-/// Accepts all rows, and ignores them.
-struct Checked;
+/// Accepts all rows, and counts them.
+struct RowCount(u64);
 
-impl Sink for Checked {
+impl Sink for RowCount {
     fn add(&mut self, _: &[u8], _: i64) -> Result<(), Stopped> {
+        self.0 += 1;
         Ok(())
     }
 }

@@ -23,10 +23,12 @@ mod namespace;
 mod nodes;
 mod operator;
 mod output;
+mod periods;
 mod prompt;
 mod recent;
 mod records;
 mod report;
+mod requests;
 mod resolve;
 mod scan;
 mod session;
@@ -176,7 +178,7 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
         }
         Command::Get { keys, escaped, local } => {
             let keys = parse(keys, *escaped)?;
-            let counts = if *local { read_local(client, &keys)? } else { client.get(&keys)? };
+            let counts = requests::in_same_period(client, &keys, |client| get(client, &keys, *local))?;
             let rows: Vec<_> = keys.iter().zip(counts).map(|(key, count)| Row { key, count }).collect();
             output::write_one_or_many(&mut out, format, &rows)?;
         }
@@ -279,11 +281,22 @@ fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
-/// Reads counts from any replicas, and prints how old they may be.
-fn read_local(client: &mut Client, keys: &[Vec<u8>]) -> Result<Vec<Option<i64>>, ClientError> {
-    let reply = client.get_local(keys)?;
-    print_age(reply.age_micros);
-    Ok(reply.to_vec())
+/// Reads counts. A local read asks any replicas, and prints how old the counts may be.
+fn get(client: &mut Client, keys: &[Vec<u8>], is_local: bool) -> anyhow::Result<Vec<Option<i64>>> {
+    let (mut counts, mut age_micros) = (Vec::with_capacity(keys.len()), 0);
+    for request in requests::split(keys) {
+        if is_local {
+            let reply = client.get_local(request)?;
+            age_micros = reply.age_micros.max(age_micros);
+            counts.extend(reply.to_vec());
+        } else {
+            counts.extend(client.get(request)?);
+        }
+    }
+    if is_local {
+        print_age(age_micros);
+    }
+    Ok(counts)
 }
 
 /// Prints the maximum age of a local read.

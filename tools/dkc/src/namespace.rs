@@ -1,19 +1,18 @@
 //! `dkc namespace`, and the options that say which counters the other commands are about.
 
-use crate::args::{Command, Format, NamespaceCommand, ScopeArgs, UsageError};
+use crate::args::{At, Command, Format, NamespaceCommand, ScopeArgs, UsageError};
 use crate::keys::escape;
 use crate::output::csv_field;
+use crate::periods::{at_option, time_of};
 use crate::report::quoted;
-use anyhow::{Context, bail};
+use anyhow::bail;
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::UnixSeconds;
 use dkc::types::update::Bounds;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::sync::OnceLock;
-use std::time::SystemTime;
 
 /// The lowest and the highest count of keys in the namespace that this run has selected.
 static BOUNDS: OnceLock<Bounds> = OnceLock::new();
@@ -30,6 +29,13 @@ static OPTIONS: OnceLock<String> = OnceLock::new();
 /// The options that a printed command needs in order to be about the same counters, with a space before them.
 pub(crate) fn options() -> &'static str {
     OPTIONS.get().map_or("", String::as_str)
+}
+
+static IS_AT_RELATIVE: OnceLock<bool> = OnceLock::new();
+
+/// Whether `--at` was a length of time before now, so that the same command means another period later.
+pub(crate) fn is_at_relative() -> bool {
+    IS_AT_RELATIVE.get() == Some(&true)
 }
 
 /// Makes all later calls of the client about the counters that the command line names.
@@ -50,13 +56,17 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs, command: Option<&Com
         };
     }
     let namespace = find(client, name)?;
-    if args.at.is_some() && namespace.periods.is_none() {
-        bail!("namespace {} has no periods, so --at does not fit", escape(name.as_bytes()));
-    }
-    let at = args.at.map_or(String::new(), |at| format!(" --at {}", at.text()));
+    let scope = match (args.at, namespace.periods) {
+        (None, _) => namespace.scope(),
+        (Some(at), Some(periods)) => namespace.at(time_of(client, namespace.id, periods, at)?),
+        (Some(_), None) => bail!("namespace {} has no periods, so --at does not fit", escape(name.as_bytes())),
+    };
+    // A printed command may be run much later, when `--at 1d` would mean another period.
+    let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
     let _ = BOUNDS.set(namespace.bounds);
     let _ = OPTIONS.set(format!(" -n {}{at}", quoted(name)));
-    client.select(args.at.map_or(namespace.scope(), |at| namespace.at(at.seconds(unix_time()))));
+    let _ = IS_AT_RELATIVE.set(matches!(args.at, Some(At::Ago(_))));
+    client.select(scope);
     Ok(())
 }
 
@@ -70,10 +80,6 @@ fn find(client: &mut Client, name: &str) -> anyhow::Result<Namespace> {
     })
 }
 
-pub(crate) fn unix_time() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
-}
-
 /// The name of a session that counts in the selected namespace. A session belongs to one namespace: the same input can be
 /// counted in several, and again if the namespace was dropped.
 pub(crate) fn session_name(client: &Client, name: &str) -> String {
@@ -81,62 +87,6 @@ pub(crate) fn session_name(client: &Client, name: &str) -> String {
         Scope { namespace, .. } if namespace == Scope::default().namespace => name.to_owned(),
         Scope { namespace, .. } => format!("{name} in namespace {namespace}"),
     }
-}
-
-/// Selects the present period for good, so that what follows counts there even if it takes longer. Returns what tells this
-/// target from others: the same file can be imported into several periods, and again after they were cleared.
-///
-/// # Errors
-/// Those of the cluster.
-pub(crate) fn stay_in_period(client: &mut Client) -> Result<String, ClientError> {
-    let scope = client.scope();
-    let all = if scope == Scope::default() { Vec::new() } else { client.namespaces()? };
-    let Some(namespace) = all.into_iter().find(|namespace| namespace.id == scope.namespace) else {
-        return Ok(String::new());
-    };
-    let mut target = String::new();
-    if let Some(periods) = namespace.periods {
-        let start = periods.start(periods.number(scope.at.unwrap_or(UnixSeconds(unix_time()))));
-        client.select(namespace.at(start.0));
-        target = format!(" at {start}");
-    }
-    if namespace.cleared.0 > 0 {
-        target += &format!(" after {}", namespace.cleared);
-    }
-    Ok(target)
-}
-
-/// Calls `each` with each kept period of the namespace selected, the oldest first; once if it has no periods.
-///
-/// # Errors
-/// No namespace is selected, or a single period is. Also those of the cluster and of `each`.
-pub(crate) fn in_each_period(
-    client: &mut Client,
-    mut each: impl FnMut(&mut Client) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let scope = client.scope();
-    if scope == Scope::default() || scope.at.is_some() {
-        return Err(UsageError("--all-periods needs --namespace, and no --at".to_owned()).into());
-    }
-    let namespace = client.namespaces()?.into_iter().find(|namespace| namespace.id == scope.namespace);
-    let Some(periods) = namespace.and_then(|namespace| namespace.periods) else { return each(client) };
-    let kept = |client: &mut Client| {
-        // The cluster's clock decides. Only an older server does not name the period.
-        let present = periods.number(client.top_k(1)?.period.unwrap_or(UnixSeconds(unix_time())));
-        anyhow::Ok(present.saturating_sub(periods.kept.into())..=present)
-    };
-    for number in kept(client)? {
-        // The time 0 would mean the present.
-        client.select(Scope { at: Some(periods.start(number).max(UnixSeconds(1))), ..scope });
-        let result = each(client);
-        client.select(scope);
-        let code = result.as_ref().err().and_then(|error| error.downcast_ref::<ClientError>()?.code());
-        let has_expired = code == Some(ErrorCode::NoPeriod) && number < *kept(client)?.start();
-        if !has_expired {
-            result.context("not all periods are done; run it again for the others")?;
-        }
-    }
-    Ok(())
 }
 
 /// The names of all namespaces. None if the cluster does not have any yet, or cannot say.

@@ -56,6 +56,25 @@ pub(crate) fn list(
     }
 }
 
+/// The sessions whose names begin with `prefix` and are longer.
+///
+/// # Errors
+/// Those of the cluster.
+pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<Vec<NamedSession>> {
+    let (mut found, mut after) = (Vec::new(), prefix.to_vec());
+    loop {
+        let op = Op::ListSessions { after: after.clone(), limit: SESSIONS_LISTED_MAX as u32 };
+        let Answer::Sessions(list) = client.call(op)? else { bail!("unexpected reply from the server") };
+        found.extend(list.names.iter().filter(|session| session.name.starts_with(prefix)).cloned());
+        match list.names.last() {
+            Some(last) if !list.last && last.name > after && last.name.starts_with(prefix) => {
+                after.clone_from(&last.name)
+            }
+            _ => return Ok(found),
+        }
+    }
+}
+
 fn write_session(out: &mut impl Write, format: Format, session: &NamedSession) -> io::Result<()> {
     let NamedSession { name, progress, state, age_micros } = session;
     let age = Duration::from_micros(*age_micros);

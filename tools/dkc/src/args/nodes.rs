@@ -119,7 +119,7 @@ fn parse_dead_after(text: &str) -> Result<Duration, String> {
 
 /// A whole number with a unit, such as `30m`.
 pub(super) fn whole_time(text: &str) -> Option<Duration> {
-    const UNITS: [(&str, u64); 4] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
+    const UNITS: [(&str, u64); 5] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("w", 7 * 86_400)];
     let seconds = UNITS.iter().find_map(|(name, seconds)| {
         let number: u64 = text.strip_suffix(name)?.parse().ok()?;
         number.checked_mul(*seconds)

@@ -3,9 +3,11 @@
 use super::nodes::whole_time;
 use super::{Command, SessionCommand};
 use clap::Subcommand;
+use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX};
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
+use jiff::civil::date;
+use jiff::fmt::temporal::{DateTimeParser, Pieces};
+use jiff::tz::{Disambiguation, Offset};
 use std::time::Duration;
 
 /// The counters, unless they are those of the default namespace.
@@ -14,8 +16,8 @@ pub struct ScopeArgs {
     /// Count and read in this namespace; see `dkc namespace`
     #[arg(short = 'n', long, global = true, value_name = "NAME", value_parser = parse_name)]
     pub namespace: Option<String>,
-    /// A past period of the namespace: a time in it, in UTC, such as 2026-12-24 or 2026-12-24T18:30, or how long ago that
-    /// was, such as 1d
+    /// A past period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in UTC) or
+    /// 2026-12-24T18:30:00-08:00; or how long ago that was by the cluster's clock, such as 90m, 1d or yesterday
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<At>,
 }
@@ -23,32 +25,10 @@ pub struct ScopeArgs {
 /// A time in a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum At {
-    /// In UTC.
-    Date(DateTime),
-    /// So long before now.
+    /// A point in time.
+    Time(UnixSeconds),
+    /// A length of time before now.
     Ago(Duration),
-}
-
-impl At {
-    /// In seconds since 1970.
-    #[must_use]
-    pub fn seconds(self, now: u64) -> u64 {
-        match self {
-            At::Date(date) => {
-                date.to_zoned(TimeZone::UTC).map_or(u64::MAX, |time| time.timestamp().as_second().max(0) as u64)
-            }
-            At::Ago(ago) => now.saturating_sub(ago.as_secs()),
-        }
-    }
-
-    /// As it can be given again.
-    #[must_use]
-    pub fn text(self) -> String {
-        match self {
-            At::Date(date) => date.to_string(),
-            At::Ago(ago) => format!("{}s", ago.as_secs()),
-        }
-    }
 }
 
 /// Commands for namespaces.
@@ -62,8 +42,8 @@ pub enum NamespaceCommand {
         /// Its name
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Begin anew after each period, such as 10s, 1m, 1h, 1d or 7d. Periods begin at whole multiples of that time
-        /// since 1970, in UTC: days at midnight, 7d on Thursdays
+        /// Begin anew after each period, such as 10s, 1m, 1h, 1d or 1w. Periods begin at whole multiples of that time
+        /// since 1970, in UTC: days at midnight, weeks on Thursdays
         #[arg(long, value_name = "TIME", value_parser = parse_every)]
         every: Option<Duration>,
         /// How many finished periods can be read; the others are deleted
@@ -126,11 +106,33 @@ fn parse_every(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_at(text: &str) -> Result<At, String> {
-    let date = text.parse().map(At::Date).ok();
-    let at = date.or_else(|| whole_time(text).map(At::Ago));
-    at.ok_or_else(|| {
-        "expected a date such as 2026-12-24, a time such as 2026-12-24T18:30, or how long ago, such as 1d".into()
-    })
+    let ago = match text {
+        "now" | "today" => Some(Duration::ZERO),
+        "yesterday" => whole_time("1d"),
+        // A plus sign would suggest the future.
+        _ => whole_time(text).filter(|_| !text.starts_with('+')),
+    };
+    ago.map_or_else(|| parse_time(text).map(At::Time), |ago| Ok(At::Ago(ago)))
+}
+
+/// Parses a date or a time of RFC 3339 or RFC 9557. Without an offset or a time zone it is in UTC.
+fn parse_time(text: &str) -> Result<UnixSeconds, String> {
+    const EXPECTED: &str = "expected a date such as 2026-12-24, a time such as 2026-12-24T18:30 or \
+        2026-12-24T18:30:00-08:00, or how long ago, such as 1d";
+    // The parser would skip annotations such as [u-ca=hebrew].
+    let pieces = Pieces::parse(text).ok().filter(|_| !text.contains('=')).ok_or(EXPECTED)?;
+    let seconds = if pieces.time_zone_annotation().is_some() {
+        let zoned = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned(text);
+        zoned
+            .map_err(|error| format!("{error}; give only an offset, as in 2026-12-24T18:30:00-08:00"))?
+            .timestamp()
+            .as_second()
+    } else {
+        let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+        let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+        local.duration_since(date(1970, 1, 1).into()).as_secs() - i64::from(offset.seconds())
+    };
+    Ok(UnixSeconds(seconds.try_into().unwrap_or(0)))
 }
 
 #[cfg(test)]
@@ -139,18 +141,40 @@ mod tests {
     use crate::args::scope::*;
     use clap::Parser;
 
+    fn at(text: &str) -> At {
+        Args::parse_from(["dkc", "top", "-n", "a", "--at", text]).scope.at.expect("given")
+    }
+
     #[test]
-    fn a_period_is_named_by_any_time_in_it() {
-        let at = |text: &str| {
-            Args::parse_from(["dkc", "top", "-n", "a", "--at", text]).scope.at.expect("given").seconds(100_000)
-        };
-        assert_eq!(at("1970-01-02"), 86_400);
-        assert_eq!(at("1970-01-02T01:30"), 86_400 + 5_400);
-        assert_eq!(at("1h"), 96_400);
-        assert_eq!(parse_at("365d"), Ok(At::Ago(Duration::from_secs(365 * 86_400))));
-        assert!(parse_every("0s").is_err() && parse_every("367d").is_err() && parse_every("366d").is_ok());
-        for bad in ["", "yesterday", "2026-13-01", "1", "-1d"] {
+    fn a_time_means_what_its_offset_says() {
+        for (text, seconds) in [
+            ("1970-01-02", 86_400),
+            ("1970-01-02T01:30", 86_400 + 5_400),
+            ("1970-01-02 01:30:00.9Z", 86_400 + 5_400),
+            ("1970-01-01T23:30:00-08:00", 86_400 + 27_000),
+            ("1970-01-02T08:00:00+09:00", 86_400 - 3_600),
+            ("1970-01-02T01:00[+01:00]", 86_400),
+            ("1970-01-02T00:00[UTC]", 86_400),
+            ("1960-05-05", 0),
+        ] {
+            assert_eq!(at(text), At::Time(UnixSeconds(seconds)), "{text}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_parsed_and_ignored() {
+        let annotated = ["2026-12-24T10:00[u-ca=hebrew]", "2026-12-24T10:00[No/Where]", "2026-12-24T10:00+02:00[UTC]"];
+        for bad in ["", "2026-13-01", "1", "-1d", "+1d", "tomorrow", "2026-12-24 junk"].into_iter().chain(annotated) {
             assert!(parse_at(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn lengths_of_time_have_units_up_to_weeks() {
+        for (text, seconds) in [("1h", 3_600), ("365d", 365 * 86_400), ("yesterday", 86_400), ("2w", 14 * 86_400)] {
+            assert_eq!(at(text), At::Ago(Duration::from_secs(seconds)), "{text}");
+        }
+        assert_eq!(parse_every("1w"), parse_every("7d"));
+        assert!(parse_every("0s").is_err() && parse_every("367d").is_err() && parse_every("366d").is_ok());
     }
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// Maximum number of symbolic links to follow, as in the kernel.
 const LINKS_MAX: usize = 40;
 
-pub(super) struct AtomicFile {
+pub(crate) struct AtomicFile {
     file: File,
     path: PathBuf,
     partial: PathBuf,
@@ -29,7 +29,7 @@ impl AtomicFile {
     ///
     /// # Errors
     /// The folder does not exist or is not writable.
-    pub(super) fn create(path: &Path) -> anyhow::Result<AtomicFile> {
+    pub(crate) fn create(path: &Path) -> anyhow::Result<AtomicFile> {
         let path = resolve(path)?;
         let partial = |end: &str| {
             let mut name = path.as_os_str().to_owned();
@@ -48,7 +48,7 @@ impl AtomicFile {
         Ok(new)
     }
 
-    pub(super) fn file(&self) -> &File {
+    pub(crate) fn file(&self) -> &File {
         &self.file
     }
 
@@ -57,7 +57,7 @@ impl AtomicFile {
     /// # Errors
     /// The disk is full or has failed; then the path is unchanged. Only if the last step fails, which syncs the folder,
     /// the new file is there, and a power failure may undo that.
-    pub(super) fn finish(mut self) -> io::Result<()> {
+    pub(crate) fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;
         if !self.is_named {
             // `linkat` cannot replace an existing file, but `rename` can.

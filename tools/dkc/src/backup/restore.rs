@@ -1,0 +1,175 @@
+//! `dkc import --all`: checks a whole backup, and then adds its counts.
+
+use super::manifest::{self, Summary, Table};
+use super::note_unused_scope;
+use crate::args::{Format, ImportArgs};
+use crate::import::{self, Content};
+use crate::keys::escape;
+use crate::namespace::settings_of;
+use crate::output::csv_field;
+use crate::periods::{Retention, in_scope};
+use crate::terminal::JsonEscaper;
+use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
+use anyhow::{Context, bail, ensure};
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, Namespace, Scope};
+use dkc::types::error::ErrorCode;
+use indicatif::HumanCount;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+/// Maximum size of a manifest. A cluster at its limits of namespaces and periods needs a fifth of it.
+const MANIFEST_BYTES_MAX: u64 = 16 << 20;
+
+/// A file that has passed all checks.
+struct CheckedFile {
+    table: Table,
+    summary: Summary,
+    /// The arguments that import it.
+    args: ImportArgs,
+}
+
+/// Imports a folder that `dkc export --all` has written. Returns the highest exit code.
+///
+/// # Errors
+/// Those of the cluster and of the folder. It can be repeated: what was imported is not added again.
+pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
+    note_unused_scope(client);
+    let files = check_backup(args);
+    let files = files.with_context(|| format!("nothing was imported: {} has no whole export", args.file.display()))?;
+    if args.dry_run {
+        print_files(format, &files)?;
+        warn("the export has passed all checks; nothing was counted");
+        return Ok(0);
+    }
+    let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
+    let mut code = 0;
+    for (number, file) in files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0) {
+        let name = manifest::file_name(number);
+        let mut scope = Scope::default();
+        if let Some(namespace) = file.table.namespace.as_ref().map(|exported| &namespaces[&exported.name]) {
+            scope = Scope { namespace: namespace.id, at: file.table.period };
+            if Retention::of(client, namespace)?.zip(scope.at).is_some_and(|(kept, start)| kept.has_expired(start)) {
+                warn(&format!("{name} was skipped: {}, is not kept any more", file.table.description()));
+                code = code.max(EXIT_OTHER);
+                continue;
+            }
+        }
+        warn(&format!("{name}: {}", file.table.description()));
+        let result = in_scope(client, scope, |client| import::restore(client, &file.args, file.summary.content))?;
+        code = code.max(result);
+        // Refused rows do not concern other files. A signal or an outage does.
+        if ![0, EXIT_REFUSED].contains(&result) {
+            warn(&format!("stopped at {name}: run it again to resume; nothing is counted twice"));
+            break;
+        }
+    }
+    Ok(code)
+}
+
+/// Reads the manifest and all files.
+fn check_backup(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
+    let folder = args.file.as_path();
+    let entries = read_manifest(&folder.join(manifest::FILE)).context(manifest::FILE)?;
+    if entries.iter().any(|(_, summary)| summary.is_none()) {
+        let next = manifest::file_name(entries.len());
+        ensure!(
+            !folder.join(&next).exists(),
+            "{} does not list {next}, so it seems truncated; if {next} is left from another export, remove it",
+            manifest::FILE
+        );
+        warn("this export of an older version has no checksums, so some kinds of damage cannot be noticed");
+    }
+    let check = |(number, (table, listed)): (usize, (Table, Option<Summary>))| {
+        let name = manifest::file_name(number);
+        let args = ImportArgs { all: false, file: folder.join(&name), ..args.clone() };
+        let summary = check_file(&args, listed).context(name)?;
+        Ok(CheckedFile { table, summary, args })
+    };
+    entries.into_iter().enumerate().map(check).collect()
+}
+
+fn read_manifest(path: &Path) -> anyhow::Result<Vec<(Table, Option<Summary>)>> {
+    let text = io::read_to_string(open_regular(path)?.take(MANIFEST_BYTES_MAX + 1))?;
+    ensure!(text.len() as u64 <= MANIFEST_BYTES_MAX, "it has more than {MANIFEST_BYTES_MAX} bytes");
+    manifest::decode(&text)
+}
+
+/// Opening a FIFO would block, and a device may never end.
+fn open_regular(path: &Path) -> anyhow::Result<File> {
+    ensure!(path.metadata()?.is_file(), "it is not a regular file");
+    Ok(File::open(path)?)
+}
+
+/// Reads a file, and compares it with what the manifest has `listed`.
+fn check_file(args: &ImportArgs, listed: Option<Summary>) -> anyhow::Result<Summary> {
+    let file = open_regular(&args.file)?;
+    let content = Content::of_file(&args.file)?;
+    if let Some(Summary { content: listed, .. }) = listed {
+        ensure!(content.bytes == listed.bytes, "it has {} bytes, but {} were exported", content.bytes, listed.bytes);
+        ensure!(content == listed, "its checksum does not match");
+    }
+    if let Some(last) = content.bytes.checked_sub(1) {
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, last)?;
+        ensure!(byte == *b"\n", "it is truncated within a row");
+    }
+    let rows = import::count_rows(file, args)?;
+    if let Some(listed) = listed {
+        ensure!(rows == listed.rows, "{rows} rows were read, but {} were exported", listed.rows);
+    }
+    Ok(Summary { rows, content })
+}
+
+/// Prints a line for each file: its name, its counters, and the number of its rows.
+fn print_files(format: Format, files: &[CheckedFile]) -> io::Result<()> {
+    let mut out = JsonEscaper::new(io::BufWriter::new(io::stdout().lock()), format);
+    for (number, CheckedFile { table, summary: Summary { rows, .. }, .. }) in files.iter().enumerate() {
+        let name = manifest::file_name(number);
+        match format {
+            Format::Text => writeln!(out, "{name}\t{}\t{} keys", table.description(), HumanCount(*rows))?,
+            Format::Csv => {
+                let namespace = csv_field(table.namespace.as_ref().map_or("", |namespace| &namespace.name));
+                let period = table.period.map(|start| start.to_string()).unwrap_or_default();
+                writeln!(out, "{name},{namespace},{period},{rows}")?;
+            }
+            Format::Json => {
+                let mut object = table.to_json(number);
+                object["rows"] = (*rows).into();
+                writeln!(out, "{object}")?;
+            }
+        }
+    }
+    out.flush()
+}
+
+/// Creates the namespaces of a backup, and checks that the cluster can take their periods. Returns them by name.
+fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<BTreeMap<String, Namespace>> {
+    let tables = || files.iter().filter_map(|file| Some((file.table.namespace.as_ref()?, &file.table)));
+    let mut created = BTreeMap::new();
+    if tables().next().is_none() {
+        return Ok(created);
+    }
+    let existing = client.namespaces()?;
+    for (exported, _) in tables() {
+        let same_name = existing.iter().find(|namespace| namespace.name == exported.name);
+        if same_name.is_some_and(|namespace| settings_of(namespace) != settings_of(exported)) {
+            let (name, settings) = (escape(exported.name.as_bytes()), settings_of(exported));
+            let text = format!("namespace {name} exists with other settings; the export has {settings}");
+            return Err(ClientError::Refused { code: ErrorCode::Refused, text }.into());
+        }
+    }
+    for (exported, table) in tables() {
+        if !created.contains_key(&exported.name) {
+            created.insert(exported.name.clone(), client.create_namespace(exported.clone())?);
+        }
+        let retention = Retention::of(client, &created[&exported.name])?;
+        if retention.zip(table.period).is_some_and(|(kept, start)| kept.periods.number(start) > kept.present) {
+            bail!("{}, has not begun by the cluster's clock; check the clocks of its nodes", table.description());
+        }
+    }
+    Ok(created)
+}

@@ -1,0 +1,123 @@
+//! Chooses the period and the session of an import.
+//!
+//! An import stays in the period in which it began. The default name of its session has that period, so the same file
+//! can be imported into several periods, and again after the namespace was cleared:
+//!
+//! ```text
+//! import-HASH at START after REVISION in namespace ID
+//! ```
+//!
+//! A command without `--at`, or with a time such as `1d`, means another period later. So before it begins a new
+//! session, it looks for an unfinished one of the same file.
+
+use super::Content;
+use crate::namespace::{is_at_relative, session_name};
+use crate::periods::{Retention, at_option, selected_namespace};
+use crate::recent::utc;
+use crate::{session, warn};
+use anyhow::bail;
+use dkc::client::Namespace;
+use dkc::client::blocking::Client;
+use dkc::types::ids::UnixSeconds;
+use dkc::wire::client::NamedState;
+
+/// Where the name of a session comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Naming<'a> {
+    /// From `--session`.
+    Given(&'a str),
+    Content(Content),
+}
+
+/// How the period of an import was chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PeriodChoice {
+    Present,
+    /// A length of time before now.
+    Relative,
+    Absolute,
+}
+
+impl PeriodChoice {
+    /// The choice of the command line.
+    pub(super) fn of_options(client: &Client) -> PeriodChoice {
+        match client.scope().at {
+            None => PeriodChoice::Present,
+            Some(_) if is_at_relative() => PeriodChoice::Relative,
+            Some(_) => PeriodChoice::Absolute,
+        }
+    }
+}
+
+/// Selects the period of an import, and returns the name of its session.
+///
+/// # Errors
+/// Those of the cluster. Also if it is not clear whether the command should resume an import in another period.
+pub(super) fn select(client: &mut Client, naming: Naming<'_>, choice: PeriodChoice) -> anyhow::Result<String> {
+    let namespace = selected_namespace(client)?.unwrap_or_default();
+    let mut period = None;
+    if let Some(retention) = Retention::of(client, &namespace)? {
+        let number = client.scope().at.map_or(retention.present, |at| retention.periods.number(at));
+        let mut start = retention.periods.start(number);
+        if let (Naming::Content(content), false) = (naming, choice == PeriodChoice::Absolute) {
+            let mut earlier = earlier_imports(client, &namespace, content)?;
+            earlier.retain(|import| !retention.has_expired(import.period));
+            start = period_to_use(start, choice, &earlier)?;
+        }
+        client.select(namespace.at(start.0));
+        period = Some(start);
+    }
+    Ok(match naming {
+        Naming::Given(name) => session_name(client, name),
+        Naming::Content(content) => default_name(client, &namespace, content, period),
+    })
+}
+
+/// Released versions made the same names. With other ones, their imports would count again.
+fn default_name(client: &Client, namespace: &Namespace, content: Content, period: Option<UnixSeconds>) -> String {
+    let at = period.map_or_else(String::new, |start| format!(" at {start}"));
+    let after = if namespace.cleared.0 > 0 { format!(" after {}", namespace.cleared) } else { String::new() };
+    session_name(client, &format!("{}{at}{after}", content.session()))
+}
+
+struct EarlierImport {
+    period: UnixSeconds,
+    is_complete: bool,
+}
+
+/// The imports of the same content into the namespace, since it was last cleared.
+fn earlier_imports(client: &mut Client, namespace: &Namespace, content: Content) -> anyhow::Result<Vec<EarlierImport>> {
+    let prefix = format!("{} at ", content.session());
+    let sessions = session::with_prefix(client, prefix.as_bytes())?;
+    let imports = sessions.iter().filter_map(|session| {
+        let name = str::from_utf8(&session.name).ok()?;
+        let period = UnixSeconds(name.strip_prefix(&prefix)?.split(' ').next()?.parse().ok()?);
+        let is_complete = session.state == NamedState::Complete;
+        (name == default_name(client, namespace, content, Some(period)))
+            .then_some(EarlierImport { period, is_complete })
+    });
+    Ok(imports.collect())
+}
+
+/// The period of an unfinished import that the command resumes, or else the one that it has `selected`.
+fn period_to_use(
+    selected: UnixSeconds,
+    choice: PeriodChoice,
+    earlier: &[EarlierImport],
+) -> anyhow::Result<UnixSeconds> {
+    if earlier.iter().any(|import| import.period == selected) {
+        return Ok(selected);
+    }
+    // Without --at, only the last import can be the one that this command began.
+    let candidates = earlier.iter().filter(|import| choice == PeriodChoice::Present || !import.is_complete);
+    let Some(&EarlierImport { period, is_complete: false }) = candidates.max_by_key(|import| import.period) else {
+        return Ok(selected);
+    };
+    let unfinished = format!("an import of this file into the period since {} is unfinished", utc(period));
+    let instead = format!("to import it into the period since {}, use {}", utc(selected), at_option(selected));
+    if choice == PeriodChoice::Relative {
+        bail!("nothing was counted: {unfinished}; to resume it, use {}; {instead}", at_option(period));
+    }
+    warn(&format!("{unfinished}, and is resumed there; {instead}"));
+    Ok(period)
+}

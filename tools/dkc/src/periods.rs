@@ -1,0 +1,138 @@
+//! Chooses the periods of a namespace. Only the cluster's clock decides: replies to reads name the present period.
+
+use crate::args::{At, UsageError};
+use anyhow::Context;
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, Namespace, Periods, Scope};
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::{NamespaceId, UnixSeconds};
+use dkc::wire::client::GetReply;
+use jiff::Timestamp;
+use std::ops::RangeInclusive;
+use std::time::SystemTime;
+
+/// The key that is read to learn the present period. It need not exist.
+const PROBE_KEY: &str = "period";
+
+/// The periods of a namespace that can be read now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retention {
+    pub(crate) periods: Periods,
+    /// The number of the present period.
+    pub(crate) present: u64,
+}
+
+impl Retention {
+    /// Asks the cluster for the present period. `None` if the namespace has no periods.
+    pub(crate) fn of(client: &mut Client, namespace: &Namespace) -> Result<Option<Retention>, ClientError> {
+        let Some(periods) = namespace.periods else { return Ok(None) };
+        let start = named_period(&probe(client, namespace.id)?)?;
+        Ok(Some(Retention { periods, present: periods.number(start) }))
+    }
+
+    /// The numbers of the periods, from the oldest to the present one.
+    pub(crate) fn numbers(self) -> RangeInclusive<u64> {
+        self.present.saturating_sub(self.periods.kept.into())..=self.present
+    }
+
+    /// Whether the period of this time is not kept any more.
+    pub(crate) fn has_expired(self, time: UnixSeconds) -> bool {
+        self.periods.number(time) < *self.numbers().start()
+    }
+}
+
+/// Reads from the present period. The server that gets the request chooses the period, so a local read is enough.
+fn probe(client: &mut Client, namespace: NamespaceId) -> Result<GetReply, ClientError> {
+    in_scope(client, Scope { namespace, at: None }, |client| client.get_local(&[PROBE_KEY]))
+}
+
+fn named_period(reply: &GetReply) -> Result<UnixSeconds, ClientError> {
+    reply.period.ok_or_else(|| ClientError::Protocol { reason: "the reply does not name its period".to_owned() })
+}
+
+/// The time that `--at` means in a namespace with periods.
+pub(crate) fn time_of(client: &mut Client, id: NamespaceId, periods: Periods, at: At) -> Result<u64, ClientError> {
+    match at {
+        At::Time(time) => Ok(time.0),
+        At::Ago(ago) => Ok(cluster_time(&probe(client, id)?, periods)?.saturating_sub(ago.as_secs())),
+    }
+}
+
+/// The cluster's time, in seconds since 1970.
+fn cluster_time(reply: &GetReply, periods: Periods) -> Result<u64, ClientError> {
+    let start = named_period(reply)?.0;
+    let local = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    Ok(local.clamp(start, start.saturating_add(periods.seconds.saturating_sub(1).into())))
+}
+
+/// Runs `call` with a scope selected, and then selects the previous one again.
+pub(crate) fn in_scope<T>(client: &mut Client, scope: Scope, call: impl FnOnce(&mut Client) -> T) -> T {
+    let previous = client.scope();
+    client.select(scope);
+    let result = call(client);
+    client.select(previous);
+    result
+}
+
+/// Runs a command of several requests in one period, even if that period ends meanwhile.
+pub(crate) fn in_one_period<T>(
+    client: &mut Client,
+    command: impl FnOnce(&mut Client) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut scope = client.scope();
+    if scope != Scope::default() && scope.at.is_none() {
+        scope.at = probe(client, scope.namespace)?.period;
+    }
+    in_scope(client, scope, command)
+}
+
+/// The selected namespace. `None` for the default one.
+pub(crate) fn selected_namespace(client: &mut Client) -> Result<Option<Namespace>, ClientError> {
+    let id = client.scope().namespace;
+    if id == NamespaceId::DEFAULT {
+        return Ok(None);
+    }
+    Ok(client.namespaces()?.into_iter().find(|namespace| namespace.id == id))
+}
+
+/// Calls `each` with each kept period of the selected namespace, the oldest first; once if it has no periods.
+///
+/// # Errors
+/// No namespace is selected, or a single period is. Also those of the cluster and of `each`.
+pub(crate) fn in_each_period(
+    client: &mut Client,
+    mut each: impl FnMut(&mut Client) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let scope = client.scope();
+    if scope == Scope::default() || scope.at.is_some() {
+        return Err(UsageError("--all-periods needs --namespace, and no --at".to_owned()).into());
+    }
+    let Some(namespace) = selected_namespace(client)? else { return each(client) };
+    let Some(retention) = Retention::of(client, &namespace)? else { return each(client) };
+    for start in retention.numbers().map(|number| retention.periods.start(number)) {
+        let result = unless_expired(client, &namespace, start, &mut each);
+        result.context("not all periods are done; run it again for the others")?;
+    }
+    Ok(())
+}
+
+/// Calls `each` with one period selected. It is no error if the period expires meanwhile.
+pub(crate) fn unless_expired(
+    client: &mut Client,
+    namespace: &Namespace,
+    start: UnixSeconds,
+    each: impl FnOnce(&mut Client) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let Err(error) = in_scope(client, namespace.at(start.0), each) else { return Ok(()) };
+    let is_missing = error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::NoPeriod);
+    if is_missing && Retention::of(client, namespace)?.is_some_and(|retention| retention.has_expired(start)) {
+        return Ok(());
+    }
+    Err(error)
+}
+
+/// The option that selects the period of this time, on any day.
+pub(crate) fn at_option(UnixSeconds(second): UnixSeconds) -> String {
+    let time = i64::try_from(second).ok().and_then(|second| Timestamp::from_second(second).ok());
+    format!("--at {}", time.unwrap_or(Timestamp::MAX).strftime("%Y-%m-%dT%H:%M:%SZ"))
+}

@@ -1,0 +1,39 @@
+//! Splits any number of keys into requests. A request has a limit of keys and a limit of bytes.
+
+use crate::periods::in_one_period;
+use dkc::client::batch::{Batch, BatchError};
+use dkc::client::blocking::Client;
+
+/// The keys of each request, in order. An invalid key stays among them, so that the client reports it.
+pub(crate) fn split<K: AsRef<[u8]>>(mut keys: &[K]) -> impl Iterator<Item = &[K]> {
+    let mut batch = Batch::new();
+    std::iter::from_fn(move || {
+        batch.clear();
+        let full_at = keys.iter().position(|key| batch.push(key.as_ref(), 0) == Err(BatchError::Full));
+        keys.split_off(..full_at.unwrap_or(keys.len())).filter(|request| !request.is_empty())
+    })
+}
+
+/// Runs a command about `keys`. If they need several requests, all of these go to the same period.
+pub(crate) fn in_same_period<T>(
+    client: &mut Client,
+    keys: &[Vec<u8>],
+    command: impl FnOnce(&mut Client) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    if split(keys).count() > 1 { in_one_period(client, command) } else { command(client) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
+
+    #[test]
+    fn requests_end_at_either_limit() {
+        let lengths = |keys: &[Vec<u8>]| split(keys).map(<[_]>::len).collect::<Vec<_>>();
+        assert!(lengths(&[]).is_empty());
+        assert_eq!(lengths(&vec![vec![b'k']; BATCH_KEYS_MAX + 1]), [BATCH_KEYS_MAX, 1]);
+        let long = lengths(&vec![vec![b'k'; KEY_BYTES_MAX]; 2_500]);
+        assert_eq!((long.len(), long.iter().sum()), (3, 2_500));
+    }
+}
