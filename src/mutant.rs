@@ -499,6 +499,15 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "removed-without-reports",
         what: "a node is removed before every shard has reported that it is not there any more",
     },
+    Mutant {
+        name: "full-disks-awaited",
+        what: "a move waits for a node without disk space although another node has some",
+    },
+    Mutant { name: "drained-by-old-reports", what: "a node is drained although another one has died a moment ago" },
+    Mutant {
+        name: "drained-nodes-counted",
+        what: "a drained node counts for the majority when another node is drained",
+    },
     Mutant { name: "placed-where-it-does-not-fit", what: "a store gets a replica for which it has no memory" },
     Mutant { name: "stores-receive-all-at-once", what: "a plan adds several replicas to one store" },
     Mutant {

@@ -33,6 +33,8 @@ pub enum ControlMessage {
     ClockRequest(ClockProbe),
     /// The reply to `ClockRequest`.
     ClockReply(ClockReading),
+    /// A store tells the controller that it has no disk space for replicas. Needs [`FormatLevel::RETENTION`].
+    DiskFull,
 }
 
 /// Identifies a request for the time. The reply repeats it.
@@ -70,7 +72,9 @@ impl ControlMessage {
     pub fn level(&self) -> FormatLevel {
         match self {
             ControlMessage::Clock(_) | ControlMessage::Time(_) => FormatLevel::TIMES,
-            ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) => FormatLevel::RETENTION,
+            ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) | ControlMessage::DiskFull => {
+                FormatLevel::RETENTION
+            }
             _ => FormatLevel::CLUSTERS,
         }
     }
@@ -85,6 +89,7 @@ const CLOCK: u8 = 5;
 const TIME: u8 = 6;
 const CLOCK_REQUEST: u8 = 7;
 const CLOCK_REPLY: u8 = 8;
+const DISK_FULL: u8 = 9;
 
 impl Encode for ControlMessage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -126,6 +131,7 @@ impl Encode for ControlMessage {
                 out.push(CLOCK_REPLY);
                 reading.put(out);
             }
+            ControlMessage::DiskFull => out.push(DISK_FULL),
         }
     }
 
@@ -140,6 +146,7 @@ impl Encode for ControlMessage {
             TIME => ControlMessage::Time(Encode::take(rest)?),
             CLOCK_REQUEST => ControlMessage::ClockRequest(Encode::take(rest)?),
             CLOCK_REPLY => ControlMessage::ClockReply(Encode::take(rest)?),
+            DISK_FULL => ControlMessage::DiskFull,
             _ => return Err(DecodeError("unknown message of the controller")),
         })
     }

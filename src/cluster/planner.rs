@@ -5,7 +5,7 @@
 //! shard then follows its placement by itself.
 //!
 //! In this order:
-//! 1. replicas that do not answer any more; first for the shards that have the fewest left
+//! 1. moves to nodes that are unreachable or have no disk space, and lost replicas, first of the shards with the fewest left
 //! 2. leaders on drained nodes, and replicas on leaving nodes
 //! 3. the number of replicas
 //! 4. two replicas in one zone, although another zone has room
@@ -32,8 +32,9 @@ use super::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::cluster::{NodeState, ShardLoad};
 use crate::types::ids::{NodeId, NodeNumber, ShardId};
-use crate::types::limits::DEAD_AFTER_MICROS_MIN;
+use crate::types::limits::{CHECKPOINT_RATE_MIN, DEAD_AFTER_MICROS_MIN};
 use crate::types::location::StoreLocation;
+use crate::types::warning::Warning;
 use layout::Layout;
 
 /// A node gets replicas and leaders only if it was heard so recently, and is not dead. It reports more often.
@@ -42,6 +43,8 @@ pub(crate) const NODE_SILENT_MICROS_MAX: u64 = 8_000_000;
 pub(crate) const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
 /// A store that should get a replica and is silent for so long is given up for another one.
 const TARGET_SILENT_MICROS_MAX: u64 = 60_000_000;
+/// A move is reported as slow if it takes this much longer than its bytes need at the lowest rate of transfers.
+const SLOW_MOVE_MICROS: u64 = 120_000_000;
 /// A store is full when it uses so much of its memory limit.
 const FULL_PERCENT: u64 = 85;
 /// Smaller replicas count like this one for balancing: then their number matters, and not their size.
@@ -71,6 +74,10 @@ pub struct Observed {
     pub silent_micros: BTreeMap<NodeId, u64>,
     /// The nodes that have not reported to this controller. They may have been silent for much longer than it knows.
     pub unheard: BTreeSet<NodeId>,
+    /// The nodes that have no disk space for replicas.
+    pub disk_full: BTreeSet<NodeId>,
+    /// For how long each shard that is moving has had its placement, microseconds.
+    pub moving_micros: BTreeMap<ShardId, u64>,
 }
 
 /// What should be done now.
@@ -84,7 +91,7 @@ pub struct Plan {
     /// that follows its newest placement.
     pub removable: Vec<NodeNumber>,
     /// What cannot be done now and why, with the remedy: one line for people each.
-    pub problems: Vec<String>,
+    pub problems: Vec<Warning>,
 }
 
 /// What would be done until nothing is left to do.
@@ -108,6 +115,7 @@ pub fn plan(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Plan
     }
     let mut layout = Layout::new(state, map, observed, false);
     layout.give_up_targets();
+    layout.avoid_full_disks();
     layout.replace_dead();
     layout.free_drained_nodes();
     layout.move_replicas(state.settings().balance);
@@ -119,7 +127,7 @@ pub fn plan(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Plan
     Plan {
         removable: removable.map(|node| node.number).collect(),
         placements: layout.placements(),
-        problems: layout.problems.lines(),
+        problems: layout.problems.warnings(),
     }
 }
 
@@ -144,7 +152,7 @@ pub fn forecast(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> 
         replicas: layout.added.len() as u32,
         bytes: received.values().sum(),
         store_bytes_max: received.values().copied().max().unwrap_or(0),
-        problems: layout.problems.lines(),
+        problems: layout.problems.warnings().into_iter().map(|problem| problem.text).collect(),
     }
 }
 
@@ -168,7 +176,21 @@ impl Layout {
     }
 }
 
-/// How many replicas the meta shard should have, if other shards have `copies`, on so many nodes.
+/// The time after which the move of a replica is reported as slow.
+fn slow_move_micros(bytes: u64) -> u64 {
+    SLOW_MOVE_MICROS + bytes / CHECKPOINT_RATE_MIN * 1_000_000
+}
+
+/// How many nodes count for the size of the meta shard. `zones` has the zone of each node. Three replicas in three zones
+/// survive the loss of a zone; five do so only if no zone has a majority of them.
+fn meta_nodes(mut zones: Vec<impl Ord>) -> usize {
+    zones.sort_unstable();
+    let by_zone = || zones.chunk_by(|one, other| one == other);
+    let per_zone_max = if by_zone().count() >= 3 { META_COPIES / 2 } else { usize::MAX };
+    by_zone().map(|zone| zone.len().min(per_zone_max)).sum()
+}
+
+/// How many replicas the meta shard should have, if other shards have `copies`, on this number of nodes.
 #[must_use]
 pub(super) fn meta_copies(copies: usize, nodes: usize) -> usize {
     if copies >= 3 && nodes >= META_COPIES && !mutant!("meta-shard-stays-small") {

@@ -121,7 +121,7 @@ pub enum ChangeError {
     BadDescription(String),
     /// Too few nodes for the number of replicas.
     #[error(
-        "each shard has {copies} replicas on nodes of their own, and only {left} nodes would be left; add a node first, or reduce the replicas with `dkc cluster set --copies`"
+        "each shard has {copies} replicas on nodes of their own, and only {left} nodes would be left; add a node first, or lower `dkc cluster set --replication-factor`"
     )]
     TooFewNodes {
         /// Replicas of each shard.

@@ -3,6 +3,7 @@
 //! ```text
 //! controller ── Poll ────► every store               every few seconds
 //!            ◄─ Report ─── every store               its memory, and the shards that are led there
+//!            ◄─ DiskFull ─ a store                   with each report, while it has no disk space for replicas
 //!            ── Nodes ───► store 0 of each node      if it does not know the latest nodes and settings
 //!            planner ────► meta shard's log          new placements, nodes to remove
 //!            ── Place ───► the leader of the shard   until it reports that the placement is reached
@@ -13,9 +14,11 @@
 //! stood still for minutes would take all others for dead. Nodes that it has never heard are silent for as long as the
 //! leaders of shards say.
 
+mod drain;
 mod progress;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +39,10 @@ use crate::types::cluster::{
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, Micros, NodeId, NodeNumber, Revision, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
+use crate::types::warning::Warning;
+use drain::DrainCheck;
 use progress::count_replicas;
+use warnings::Problems;
 
 /// How often the controller asks for reports, except in simulations.
 pub const CONTROLLER_POLL_MICROS: u64 = 2_000_000;
@@ -47,7 +53,7 @@ const REPORT_POLLS_MAX: u64 = 5;
 /// A new controller waits for reports of all stores before it plans, for so many intervals at most. Nodes that it has not
 /// heard by then get no replicas and no leaders.
 const FIRST_PLAN_POLLS_MAX: u64 = 1;
-/// If the controller did nothing for so many intervals, its process stood still, and it counts the silence of nodes anew.
+/// After a process pause of this number of intervals, the controller restarts its failure timers.
 const STOOD_STILL_POLLS: u64 = 2;
 /// A node that was heard within so many intervals cannot be replaced, unless it counts as dead already.
 const HEARD_POLLS: u64 = 5;
@@ -55,7 +61,9 @@ const HEARD_POLLS: u64 = 5;
 const UNPOLLED_POLLS_MAX: u64 = 10;
 /// It asks again after so many intervals, until the controller polls it.
 const ASK_AGAIN_POLLS: u64 = 2;
-/// So many nodes are asked at once.
+/// A node's disk counts as full for this number of intervals after it has said so.
+const DISK_FULL_POLLS: u64 = 2;
+/// Number of nodes that are asked at once.
 const ASKED_AT_ONCE: usize = 8;
 /// Shortest time between two plans, for each shard of the cluster, microseconds. So planning takes little of a core.
 const PLAN_MICROS_PER_SHARD: u64 = 100;
@@ -120,11 +128,17 @@ pub(super) struct Controller {
     drains: BTreeMap<(NodeNumber, Revision), Micros>,
     /// What nodes have said about themselves, and was proposed.
     described: BTreeMap<NodeId, NodeDescription>,
-    problems: Vec<String>,
+    /// When nodes last said that they have no disk space for replicas.
+    disk_full: BTreeMap<NodeId, Micros>,
+    /// The placement of each shard that is moving, and when it was first sent.
+    moves: BTreeMap<ShardId, (Revision, Micros)>,
+    /// When the checks of requests to drain nodes began.
+    drain_checks: BTreeMap<NodeNumber, Micros>,
+    problems: Problems,
 }
 
 impl Controller {
-    /// Begins anew in another term, and after its process stood still.
+    /// Forgets everything in another term, and after a process pause.
     fn begin_run(&mut self, now: Micros, term: Term, poll_micros: u64) {
         let stood_still = since(now, self.ran_at) > STOOD_STILL_POLLS * poll_micros;
         if self.term != term || (stood_still && !mutant!("own-pause-taken-for-silence")) {
@@ -172,6 +186,9 @@ impl Controller {
             observed.silent_micros.insert(node, self.silent_micros(now, node));
             observed.unheard.extend(self.heard(node).is_none().then_some(node));
         }
+        let full = self.disk_full.iter().filter(|(_, at)| since(now, **at) <= DISK_FULL_POLLS * self.poll_micros);
+        observed.disk_full.extend(full.map(|(node, _)| *node));
+        observed.moving_micros.extend(self.moves.iter().map(|(shard, (_, began))| (*shard, since(now, *began))));
         for (&shard, (heard, leader, load)) in &self.shards {
             if since(now, *heard) > REPORT_POLLS_MAX * self.poll_micros {
                 continue;
@@ -224,7 +241,7 @@ impl Controller {
             let voters = self.possible_voters(now, state, map, shard).into_iter().find(needs_it)?;
             let why = match voters.len() {
                 1 => format!("it has the only replica of shard {shard}; start it from its data directory"),
-                _ => format!("shard {shard} has no majority without it; first start the nodes that are silent"),
+                _ => format!("shard {shard} has no majority without it; first start the unreachable nodes"),
             };
             Some(format!(
                 "node {number} cannot be replaced, because {why}. If that is impossible, the counts of this shard are lost: \
@@ -252,7 +269,7 @@ impl Controller {
     }
 
     /// Why a node that answers has to stay: the others that answer are too few for the replicas. Its own ones could not
-    /// leave, and those of silent nodes could not be created anew on it.
+    /// leave, and those of silent nodes could not be re-replicated to it.
     fn why_needed(&self, now: Micros, state: &ClusterState, number: NodeNumber) -> Option<String> {
         let answers = |node: &NodeRecord| node.state == NodeState::Active && self.answers(now, node.description.node);
         // If none is silent, the cluster state decides, and has the better advice.
@@ -262,8 +279,8 @@ impl Controller {
         let copies = state.settings().copies;
         (left < usize::from(copies)).then(|| {
             format!(
-                "each shard has {copies} replicas on nodes of their own, and only {left} nodes that answer would be left; start \
-                 those that are silent, or add a node first"
+                "each shard has {copies} replicas on nodes of their own, and only {left} reachable nodes would be left; start \
+                 the unreachable ones, or add a node first"
             )
         })
     }
@@ -293,6 +310,7 @@ impl Store {
             ControlMessage::Nodes(nodes) => self.learn_nodes(nodes),
             ControlMessage::Report(report) => self.take_report(from, &report),
             ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
+            ControlMessage::DiskFull => _ = self.controller.disk_full.insert(from.node, self.now),
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}
             ControlMessage::Clock(unix_micros) => self.note_clock(from.node, unix_micros),
@@ -325,6 +343,9 @@ impl Store {
     /// Reports to the controller, if one has asked.
     pub(super) fn report_load(&mut self) {
         let Some((_, controller)) = self.cluster.controller else { return };
+        if self.lacks_disk_for_replicas() && self.level() >= ControlMessage::DiskFull.level() {
+            self.send_control(controller, ControlMessage::DiskFull);
+        }
         let report = self.load_report();
         self.send_control(controller, ControlMessage::Report(Arc::new(report)));
     }
@@ -397,8 +418,14 @@ impl Store {
     /// What the controller cannot do, and why.
     #[cfg(any(test, feature = "sim"))]
     #[must_use]
-    pub fn planning_problems(&self) -> &[String] {
-        &self.controller.problems
+    pub fn planning_problems(&self) -> Vec<String> {
+        self.controller.problems.lines()
+    }
+
+    /// The warnings about the whole cluster, if this store is the controller.
+    pub(super) fn cluster_warnings(&self) -> impl Iterator<Item = Warning> {
+        let is_controller = self.controlled().is_some();
+        self.controller.problems.warnings(self.now, self.controller.poll_micros).filter(move |_| is_controller).cloned()
     }
 
     /// When the controller has to run again, or this store has to ask whether its node was removed.
@@ -537,8 +564,9 @@ impl Store {
             return;
         }
         self.controller.planned_at = self.now;
-        let planned = plan(state, &self.config.map, &self.controller.observed(self.now, state));
-        self.controller.problems = planned.problems;
+        let observed = self.controller.observed(self.now, state);
+        let planned = plan(state, &self.config.map, &observed);
+        self.controller.problems.note(self.now, planned.problems, state, &observed);
         let revision = |shard| state.placement(shard).map_or(Revision(0), |placement| placement.revision);
         let placements = planned.placements.into_iter().take(PLACEMENTS_AT_ONCE);
         let mut commands: Vec<ClusterCommand> = placements
@@ -556,13 +584,17 @@ impl Store {
         let state = self.replicas[position].machine.cluster().expect("the meta shard has a cluster state");
         let observed = self.controller.observed(self.now, state);
         self.controller.sent = state.revision();
-        let mut open = Vec::new();
+        let (mut open, moves) = (Vec::new(), std::mem::take(&mut self.controller.moves));
         for (shard, placement) in state.placements() {
             let Some((leader, load)) = observed.shards.get(&shard) else { continue };
             let is_there = load.revision == placement.revision
                 && load.is_stable
                 && load.members.len() == placement.locations.len()
                 && load.members.iter().all(|member| member.is_voter && placement.locations.contains(&member.location));
+            if !is_there {
+                let known = moves.get(&shard).filter(|(revision, _)| *revision == placement.revision);
+                self.controller.moves.insert(shard, known.copied().unwrap_or((placement.revision, self.now)));
+            }
             if !is_there || placement.locations.first() != Some(leader) {
                 open.push((*leader, ControlMessage::Place(shard, placement.clone())));
             }
@@ -589,7 +621,7 @@ impl Store {
     }
 
     /// Answers what operators ask the controller, if this replica can. `None`: it has to be proposed.
-    pub(super) fn ask_controller(&self, position: usize, body: &PartBody) -> Option<PartAnswer> {
+    pub(super) fn ask_controller(&mut self, position: usize, body: &PartBody) -> Option<PartAnswer> {
         let is_for_controller =
             matches!(body, PartBody::DescribeCluster | PartBody::PlanCluster { .. } | PartBody::ChangeCluster(_));
         let machine = &self.replicas[position].machine;
@@ -604,24 +636,7 @@ impl Store {
         }
         match body {
             PartBody::DescribeCluster => Some(PartAnswer::Cluster(Box::new(self.cluster_status(state)))),
-            PartBody::PlanCluster { without, with } => {
-                let mut imagined = state.clone();
-                let mut problems = imagine(&mut imagined, without, with);
-                let mut observed = self.controller.observed(self.now, state);
-                // Nodes that a new controller has not heard yet may answer in a moment. Imagined nodes answer.
-                observed.unheard.clear();
-                for (_, node) in imagined.nodes() {
-                    observed.silent_micros.entry(node.description.node).or_insert(0);
-                }
-                let forecast = forecast(&imagined, &self.config.map, &observed);
-                problems.extend(forecast.problems);
-                Some(PartAnswer::ClusterPlan {
-                    replicas: forecast.replicas,
-                    bytes: forecast.bytes,
-                    busiest_bytes: forecast.store_bytes_max,
-                    problems,
-                })
-            }
+            PartBody::PlanCluster { without, with } => Some(self.plan_cluster(state, without, with)),
             PartBody::ChangeCluster(ClusterChange::Join { replaces: Some(replaced), description, .. }) => {
                 // It was admitted, and the answer was lost.
                 if state.find(description.node).is_some() {
@@ -642,14 +657,49 @@ impl Store {
                 }
                 let seconds = heard_max.div_ceil(1_000_000);
                 Some(PartAnswer::ChangeRefused(format!(
-                    "node {replaced} has answered in the last {seconds} seconds; if it still runs, stop it. Then \
+                    "node {replaced} was seen in the last {seconds} seconds; if it still runs, stop it. Then \
                      wait for {seconds} seconds, and run this command again"
                 )))
+            }
+            PartBody::ChangeCluster(ClusterChange::Drain { node, micros: 1.. }) => {
+                // Another drain, or a placement, may be on its way into the state.
+                let meta = &self.replicas[position];
+                let is_changing =
+                    meta.has_cluster_change_under_way() || meta.group.applied() < self.controller.proposed;
+                let check = match is_changing {
+                    true => DrainCheck::Pending,
+                    false => self.controller.check_drain(self.now, state, &self.config.map, *node),
+                };
+                match check {
+                    DrainCheck::Safe => None,
+                    DrainCheck::Pending => Some(PartAnswer::Refused { code: ErrorCode::Unavailable }),
+                    DrainCheck::Unsafe(why) => Some(PartAnswer::ChangeRefused(why)),
+                }
             }
             PartBody::ChangeCluster(ClusterChange::Decommission(number)) => {
                 self.controller.why_needed(self.now, state, *number).map(PartAnswer::ChangeRefused)
             }
             _ => None,
+        }
+    }
+
+    /// What would move if nodes left and joined.
+    fn plan_cluster(&self, state: &ClusterState, without: &[NodeNumber], with: &[NodeDescription]) -> PartAnswer {
+        let mut imagined = state.clone();
+        let mut problems = imagine(&mut imagined, without, with);
+        let mut observed = self.controller.observed(self.now, state);
+        // Nodes that a new controller has not heard yet may answer in a moment. Imagined nodes answer.
+        observed.unheard.clear();
+        for (_, node) in imagined.nodes() {
+            observed.silent_micros.entry(node.description.node).or_insert(0);
+        }
+        let forecast = forecast(&imagined, &self.config.map, &observed);
+        problems.extend(forecast.problems);
+        PartAnswer::ClusterPlan {
+            replicas: forecast.replicas,
+            bytes: forecast.bytes,
+            busiest_bytes: forecast.store_bytes_max,
+            problems,
         }
     }
 
@@ -667,7 +717,7 @@ impl Store {
             shards: shards as u32,
             shards_lacking_copies: observed.shards.values().filter(|(_, load)| live(load) < copies).count() as u32,
             shards_without_leader: shards.saturating_sub(observed.shards.len()) as u32,
-            problems: self.controller.problems.clone(),
+            problems: self.controller.problems.lines(),
         };
         self.controller.count_leaderless(self.now, state, &self.config.map, &observed, &mut status);
         status

@@ -16,7 +16,17 @@ impl Store {
             warnings.push(Warning { kind: WarningKind::MemoryFull, text: text.into() });
         }
         warnings.extend(self.clock_warning().map(|text| Warning { kind: WarningKind::ClockSkew, text }));
+        if self.checkpoints.transfers.lacks_disk_space(self.now) {
+            let text = "no disk space to receive replicas: free or add space";
+            warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
+        }
+        warnings.extend(self.cluster_warnings());
         warnings
+    }
+
+    /// Whether the planner should send this store no replicas.
+    pub(super) fn lacks_disk_for_replicas(&self) -> bool {
+        self.is_disk_full() || self.checkpoints.transfers.lacks_disk_space(self.now)
     }
 
     /// The number of each node, by which operators know it. Empty at format level 0.

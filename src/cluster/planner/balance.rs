@@ -29,7 +29,7 @@ impl Layout {
         // any new node would stop some of them.
         if let Some(node) = self.single_server_among_others() {
             let problem = Problem::SingleServer(self.nodes[node].number);
-            self.shards.iter().for_each(|shard| self.problems.add(problem, shard.id));
+            self.shards.iter().for_each(|shard| self.problems.add(problem.clone(), shard.id));
             return;
         }
         let mut is_done = vec![false; self.nodes.len()];
@@ -104,8 +104,9 @@ impl Layout {
         let others = self.others(shard, replica);
         let node = self.stores[to].node;
         let is_free = others.clone().all(|other| self.stores[other].node != node);
-        let keeps_zones = !self.shares_zone(node, others.clone()) || self.shares_zone(self.stores[from].node, others);
-        let may = is_free && keeps_zones && self.may_receive(to, shard) && self.fits(to, self.shards[shard].bytes);
+        let keeps_zones = self.in_zone(node, others.clone()) <= self.in_zone(self.stores[from].node, others);
+        let has_room = !self.nodes[node].is_disk_full && self.fits(to, self.shards[shard].bytes);
+        let may = is_free && keeps_zones && has_room && self.may_receive(to, shard);
         may.then_some(replica)
     }
 

@@ -6,7 +6,8 @@ use std::ops::Range;
 use super::problems::{Obstacle, Problem, Problems};
 use super::{
     ANSWER_MICROS_MAX, FULL_PERCENT, NODE_SILENT_MICROS_MAX, Observed, PLACEMENTS_MAX, RECEIVED_BYTES_MAX,
-    RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, SHARD_BYTES_MAX, TARGET_SILENT_MICROS_MAX, meta_copies,
+    RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, SHARD_BYTES_MAX, TARGET_SILENT_MICROS_MAX, meta_copies, meta_nodes,
+    slow_move_micros,
 };
 use crate::cluster::ClusterMap;
 use crate::cluster::state::ClusterState;
@@ -22,13 +23,16 @@ pub(super) struct NodeEntry {
     pub(super) state: NodeState,
     /// Nodes of one zone have the same number. A node without a zone has a number of its own.
     pub(super) zone: usize,
+    pub(super) zone_name: String,
     pub(super) stores: Range<usize>,
     pub(super) is_drained: bool,
     pub(super) silent_micros: u64,
     /// Whether it may get replicas and leaders: it is active and not drained, and answers.
     pub(super) is_usable: bool,
-    /// Whether it has an address for other nodes. Replicas need it also to move between the node's own stores.
-    has_peer_address: bool,
+    /// Whether it has no disk space for replicas. It then gets only replicas that must move and have no other place.
+    pub(super) is_disk_full: bool,
+    /// Its address for other nodes, or nothing. Replicas need one also to move between the node's own stores.
+    peer_address: String,
     /// Number of shards that should be led here.
     pub(super) leaders: u64,
     /// Whether a shard has, had or should have a replica here.
@@ -112,6 +116,15 @@ pub(super) struct Stuck {
     pub(super) lost: Vec<usize>,
 }
 
+/// A shard whose new replica cannot arrive, because the node has no disk space.
+pub(super) struct Blocked {
+    pub(super) shard: usize,
+    /// Its replicas that vote.
+    pub(super) voters: Vec<ReplicaEntry>,
+    /// The store that should get the replica.
+    pub(super) store: usize,
+}
+
 /// All tables, and the placements that were decided.
 pub(super) struct Layout {
     /// Ascending by id.
@@ -121,6 +134,7 @@ pub(super) struct Layout {
     /// The meta shard is first.
     pub(super) shards: Vec<ShardEntry>,
     pub(super) stuck: Vec<Stuck>,
+    pub(super) blocked: Vec<Blocked>,
     /// Number of replicas of the meta shard, and of each other shard.
     pub(super) copies: [usize; 2],
     pub(super) dead_after_micros: u64,
@@ -142,8 +156,9 @@ pub(super) struct Layout {
 /// One of the stores that could get a replica. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    /// Whether another replica is in its zone.
-    shares_zone: bool,
+    is_disk_full: bool,
+    /// Number of other replicas in its zone.
+    in_zone: usize,
     /// Its share of memory in use, rounded.
     level: u64,
     /// Nodes of other replicas with which its node has no shard in common yet.
@@ -162,6 +177,7 @@ impl Layout {
             stores: Vec::new(),
             shards: Vec::with_capacity(map.shards.len() + 1),
             stuck: Vec::new(),
+            blocked: Vec::new(),
             copies: [usize::from(settings.copies.max(1)); 2],
             dead_after_micros: settings.dead_after_micros,
             share_mean: 0.0,
@@ -176,14 +192,16 @@ impl Layout {
         let is_present = |node: &&NodeEntry| {
             node.state == NodeState::Active && (node.is_drained || node.silent_micros <= settings.dead_after_micros)
         };
-        layout.copies[0] = meta_copies(layout.copies[1], layout.nodes.iter().filter(is_present).count());
+        layout.copies[0] = meta_copies(
+            layout.copies[1],
+            meta_nodes(layout.nodes.iter().filter(is_present).map(|node| node.zone).collect()),
+        );
         let homes = map.shards.iter().map(|home| (home.shard, &home.locations));
         for (shard, created) in std::iter::once((ShardId::META, &map.meta)).chain(homes) {
             let placement = state.placement(shard);
             let revision = placement.map_or(Revision(0), |placement| placement.revision);
             let locations = placement.map_or(created, |placement| &placement.locations);
-            let report = observed.shards.get(&shard);
-            layout.add_shard(shard, locations, revision, report);
+            layout.add_shard(shard, locations, revision, observed);
         }
         layout.share_mean = layout.mean_share();
         layout
@@ -229,11 +247,13 @@ impl Layout {
                     "" => at,
                     zone => *zones.entry(zone).or_insert(at),
                 },
+                zone_name: described.zone.clone(),
                 stores: first..self.stores.len(),
                 is_drained,
                 silent_micros,
                 is_usable: record.state == NodeState::Active && !is_drained && is_heard,
-                has_peer_address: !described.peers.is_empty(),
+                is_disk_full: observed.disk_full.contains(&described.node),
+                peer_address: described.peers.clone(),
                 leaders: 0,
                 has_replicas: false,
             });
@@ -248,13 +268,8 @@ impl Layout {
     }
 
     /// `revision` is that of its newest placement, and `locations` are the stores there.
-    fn add_shard(
-        &mut self,
-        id: ShardId,
-        locations: &[StoreLocation],
-        revision: Revision,
-        report: Option<&(StoreLocation, ShardLoad)>,
-    ) {
+    fn add_shard(&mut self, id: ShardId, locations: &[StoreLocation], revision: Revision, observed: &Observed) {
+        let report = observed.shards.get(&id);
         let at = self.shards.len();
         let wanted: Vec<usize> = locations.iter().filter_map(|location| self.position_of(*location)).collect();
         let bytes = report.map_or(0, |(_, load)| load.bytes.min(SHARD_BYTES_MAX));
@@ -294,24 +309,83 @@ impl Layout {
             return;
         }
         missing.iter().for_each(|store| self.receive(*store, bytes));
-        let silent_micros = |store: usize| match members.iter().find(|(at, _)| *at == store) {
-            Some((_, member)) => member.silent_micros,
-            None => self.node_of(store).silent_micros,
-        };
-        let is_lost = |store| silent_micros(store) >= TARGET_SILENT_MICROS_MAX.min(self.dead_after_of(store));
-        let lost = awaited(&wanted, &voters, is_lost);
-        let silent = awaited(&wanted, &voters, |store| silent_micros(store) > NODE_SILENT_MICROS_MAX);
-        if is_stable && !lost.is_empty() && !voters.is_empty() {
-            self.stuck.push(Stuck { shard: at, voters, lost });
-        } else if !self.is_forecast {
-            for store in silent {
-                let number = self.node_of(store).number;
-                self.problems.add(Problem::Waiting(number), id);
-            }
+        let moving_micros = observed.moving_micros.get(&id).copied().unwrap_or(0);
+        self.explain_delays(at, &members, &missing, moving_micros);
+        self.find_stuck(at, &members, voters, is_stable);
+    }
+
+    /// How long a store has not replied to the leader of a shard with these members.
+    fn silent_micros(&self, members: &[(usize, &MemberLoad)], store: usize) -> u64 {
+        let member = members.iter().find(|(at, _)| *at == store);
+        member.map_or(self.node_of(store).silent_micros, |(_, member)| member.silent_micros)
+    }
+
+    /// Notes why replicas on running nodes make no progress. `missing` are the stores that still have to get one.
+    fn explain_delays(
+        &mut self,
+        shard: usize,
+        members: &[(usize, &MemberLoad)],
+        missing: &[usize],
+        moving_micros: u64,
+    ) {
+        let ShardEntry { id, bytes, .. } = self.shards[shard];
+        for at in 0..self.shards[shard].replicas.len() {
+            let store = self.shards[shard].replicas[at].store;
+            let node = self.node_of(store);
+            let problem = match self.silent_micros(members, store) {
+                // A replica that has lost its log has an alarm of its own.
+                u64::MAX => continue,
+                _ if node.silent_micros > NODE_SILENT_MICROS_MAX => continue,
+                silent if silent > NODE_SILENT_MICROS_MAX => {
+                    Problem::PortClosed(node.number, node.peer_address.clone())
+                }
+                _ if !missing.contains(&store) => continue,
+                _ if node.is_disk_full => Problem::DiskFull(node.number),
+                _ if moving_micros > slow_move_micros(bytes) => Problem::Slow(node.number),
+                _ => continue,
+            };
+            self.problems.add(problem, id);
         }
     }
 
-    /// After how much silence a replica in this store counts as dead. Nobody waits for a node that is leaving.
+    /// Notes a shard that cannot reach its placement.
+    fn find_stuck(
+        &mut self,
+        shard: usize,
+        members: &[(usize, &MemberLoad)],
+        voters: Vec<ReplicaEntry>,
+        is_stable: bool,
+    ) {
+        let wanted: Vec<usize> = self.shards[shard].replicas.iter().map(|replica| replica.store).collect();
+        let votes = |store: &usize| voters.iter().any(|voter| voter.store == *store);
+        // If a shard only drops replicas, nothing was copied for it, so another choice costs nothing.
+        let shrinks = wanted.len() < voters.len() && wanted.iter().all(votes);
+        let patience = if shrinks { ANSWER_MICROS_MAX } else { TARGET_SILENT_MICROS_MAX };
+        let is_lost = |store| self.silent_micros(members, store) >= patience.min(self.dead_after_of(store));
+        let lost = awaited(&wanted, &voters, is_lost);
+        let can_change = is_stable && !voters.is_empty();
+        if can_change && !lost.is_empty() {
+            return self.stuck.push(Stuck { shard, voters, lost });
+        }
+        let silent = awaited(&wanted, &voters, |store| self.silent_micros(members, store) > NODE_SILENT_MICROS_MAX);
+        if !self.is_forecast {
+            silent.into_iter().for_each(|store| self.note_waiting(shard, store, Problem::Waiting));
+        }
+        let full = wanted.iter().find(|store| !votes(store) && self.node_of(**store).is_disk_full);
+        if let Some(&store) = full.filter(|_| can_change) {
+            self.blocked.push(Blocked { shard, voters, store });
+        }
+    }
+
+    /// Notes that a shard waits for a store's node, unless that node runs: then the advice to start it would mislead.
+    pub(super) fn note_waiting(&mut self, shard: usize, store: usize, problem: impl FnOnce(NodeNumber) -> Problem) {
+        let node = self.node_of(store);
+        if node.silent_micros > NODE_SILENT_MICROS_MAX {
+            self.problems.add(problem(node.number), self.shards[shard].id);
+        }
+    }
+
+    /// After how much silence a replica in this store counts as dead. A leaving node gets the short timeout.
     fn dead_after_of(&self, store: usize) -> u64 {
         let is_leaving = self.node_of(store).state == NodeState::Leaving && !mutant!("leaving-nodes-awaited");
         if is_leaving { ANSWER_MICROS_MAX } else { self.dead_after_micros }
@@ -457,14 +531,14 @@ impl Layout {
         let StoreEntry { node, is_suspect, .. } = self.stores[store];
         let node = &self.nodes[node];
         // The nodes that a dry run imagines have no addresses.
-        let has_links = node.has_peer_address || self.nodes.len() > 1;
+        let has_links = !node.peer_address.is_empty() || self.nodes.len() > 1;
         // The meta shard is in the first store of each node.
         node.is_usable && has_links && !is_suspect && (shard != 0 || store == node.stores.start)
     }
 
-    /// Whether one of these stores is in the same zone as the node.
-    pub(super) fn shares_zone(&self, node: usize, mut others: impl Iterator<Item = usize>) -> bool {
-        others.any(|other| self.node_of(other).zone == self.nodes[node].zone)
+    /// How many of these stores are in the same zone as the node.
+    pub(super) fn in_zone(&self, node: usize, others: impl Iterator<Item = usize>) -> usize {
+        others.filter(|other| self.node_of(*other).zone == self.nodes[node].zone).count()
     }
 
     /// How many of these stores are on nodes that have no shard in common with the node.
@@ -489,11 +563,11 @@ impl Layout {
         let bytes = self.shards[shard].bytes;
         let step = self.step();
         let (mut best, mut best_free): (Option<Candidate>, Option<Candidate>) = (None, None);
-        let mut obstacle = Obstacle::Nodes;
         let is_other = |node: usize| others.iter().any(|other| self.stores[*other].node == node);
+        let mut obstacle = self.drained_without(shard).map_or(Obstacle::Nodes, Obstacle::Drained);
         for (at, node) in self.nodes.iter().enumerate().filter(|(at, node)| node.is_usable && !is_other(*at)) {
             let others = others.iter().copied();
-            let (shares_zone, strangers) = (self.shares_zone(at, others.clone()), self.strangers(at, others));
+            let (in_zone, strangers) = (self.in_zone(at, others.clone()), self.strangers(at, others));
             for store in node.stores.clone().filter(|store| self.may_receive(*store, shard)) {
                 if self.shards[shard].replicas.iter().any(|replica| replica.store == store) {
                     continue;
@@ -505,7 +579,8 @@ impl Layout {
                 }
                 let share = self.share(store) + self.share_of(shard, store);
                 let level = (share / step) as u64;
-                let candidate = Candidate { shares_zone, level, strangers, share: share.to_bits(), store };
+                let (is_disk_full, share) = (node.is_disk_full, share.to_bits());
+                let candidate = Candidate { is_disk_full, in_zone, level, strangers, share, store };
                 if best.is_none_or(|best| candidate < best) {
                     best = Some(candidate);
                 }
@@ -515,11 +590,18 @@ impl Layout {
             }
         }
         let best = best.ok_or(obstacle)?;
-        let free = best_free.ok_or(Obstacle::Busy)?;
+        let free = best_free.filter(|free| free.is_disk_full == best.is_disk_full).ok_or(Obstacle::Busy)?;
         let slack = self.slack().max(self.share_of(shard, free.store));
-        let is_worse =
-            free.shares_zone != best.shares_zone || f64::from_bits(free.share) > f64::from_bits(best.share) + slack;
+        let is_worse = free.in_zone != best.in_zone || f64::from_bits(free.share) > f64::from_bits(best.share) + slack;
         if is_worse && !is_urgent { Err(Obstacle::Busy) } else { Ok(free.store) }
+    }
+
+    /// A drained node that has no replica of the shard.
+    fn drained_without(&self, shard: usize) -> Option<NodeNumber> {
+        let has_replica =
+            |node: &NodeEntry| self.shards[shard].replicas.iter().any(|one| node.stores.contains(&one.store));
+        let is_held_back = |node: &&NodeEntry| node.state == NodeState::Active && node.is_drained && !has_replica(node);
+        self.nodes.iter().find(is_held_back).map(|node| node.number)
     }
 
     /// By how much the shares of two stores may differ before something moves: a tenth of the mean.
@@ -571,6 +653,9 @@ impl Layout {
                 self.receive(store, self.shards[shard].bytes);
                 self.stores[store].receives_next = true;
                 self.added.push((store, self.shards[shard].bytes));
+                if self.node_of(store).is_disk_full {
+                    self.problems.add(Problem::DiskFull(self.node_of(store).number), self.shards[shard].id);
+                }
             }
         }
         if let Some(first) = before.first() {

@@ -1,46 +1,74 @@
-//! What the planner cannot do, as lines for people.
+//! What the planner cannot do, as warnings for operators.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use crate::types::ids::{NodeNumber, ShardId};
+use crate::types::warning::{Warning, WarningKind};
 
-/// At most so many problems are listed.
-const PROBLEMS_MAX: usize = 16;
+/// Maximum number of problems of one kind that are listed.
+const PROBLEMS_PER_KIND_MAX: usize = 8;
 
 /// Why a replica cannot be placed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Obstacle {
     /// The stores that it could go to are receiving others. This ends by itself.
     Busy,
-    /// Each node that answers has a replica of the shard, is drained or is leaving.
+    /// Each reachable node has a replica of the shard or is leaving.
     Nodes,
-    /// No store has room.
+    /// Only drained nodes could take it, such as this node.
+    Drained(NodeNumber),
+    /// No store has enough memory.
     Memory,
-    /// Too few of its other replicas answer.
+    /// Too few of its other replicas are reachable.
     Members,
 }
 
 /// What cannot be done. Equal problems of several shards are one line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Problem {
     /// No leader reports the shard.
     Leaderless,
-    /// So many nodes are silent that the network may have failed.
+    /// This number of nodes is unreachable, so the network may have failed.
     Paused(usize),
-    /// The node's replica does not answer, and cannot be replaced.
+    /// The node's replica is unreachable, and cannot be replaced.
     Dead(NodeNumber, Obstacle),
     /// A replica cannot leave the node.
     Leaving(NodeNumber, Obstacle),
-    /// The node should get a replica, and does not answer. No other one can take it.
+    /// The node should get a replica, and is unreachable. No other node can take it.
     Awaited(NodeNumber, Obstacle),
-    /// A move cannot go on without the node, which does not answer and is not given up yet.
+    /// A move cannot go on without the node, which is unreachable and is not given up yet.
     Waiting(NodeNumber),
-    /// The shard has so many replicas, and should have more.
+    /// The node reports to the controller, but a leader cannot reach it at this address.
+    PortClosed(NodeNumber, String),
+    /// The node should get a replica, and has no disk space.
+    DiskFull(NodeNumber),
+    /// The node should get a replica, and that takes too long for no known reason.
+    Slow(NodeNumber),
+    /// The shard has this number of replicas, and should have more.
     Copies(usize, Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
     Full(NodeNumber),
     /// The node has the only replica of every shard, and the other nodes get none.
     SingleServer(NodeNumber),
+    /// The shard has no majority without this zone.
+    Zone(String),
+}
+
+impl Problem {
+    fn kind(&self) -> WarningKind {
+        use Problem::{
+            Awaited, Copies, Dead, DiskFull, Full, Leaderless, Leaving, Paused, PortClosed, SingleServer, Slow,
+            Waiting, Zone,
+        };
+        match self {
+            Leaderless => WarningKind::Leaderless,
+            Paused(_) | Dead(..) | Copies(..) | SingleServer(_) => WarningKind::UnderReplicated,
+            Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Slow(_) => WarningKind::MoveBlocked,
+            Full(_) => WarningKind::MemoryLow,
+            Zone(_) => WarningKind::Zones,
+        }
+    }
 }
 
 /// All problems, each with the first shard that has it, and the number of shards.
@@ -57,67 +85,90 @@ impl Problems {
         }
     }
 
-    /// Drops what another look at the same reports finds again.
+    /// Drops the problems that the next round of a forecast finds again, if they remain.
     pub(super) fn begin_again(&mut self) {
-        self.0.retain(|problem, _| *problem == Problem::Leaderless);
+        use Problem::{DiskFull, Leaderless, PortClosed, Slow};
+        self.0.retain(|problem, _| matches!(problem, Leaderless | PortClosed(..) | DiskFull(_) | Slow(_)));
     }
 
-    /// A line for each.
-    pub(super) fn lines(&self) -> Vec<String> {
-        let shards = |(first, count): (ShardId, usize)| match count {
-            1 => format!("shard {first}"),
-            2 => format!("shard {first} and another one"),
-            _ => format!("shard {first} and {} others", count - 1),
-        };
-        let line = |(problem, concerned): (&Problem, &(ShardId, usize))| format!("{problem} ({})", shards(*concerned));
-        let mut lines: Vec<String> = self.0.iter().take(PROBLEMS_MAX).map(line).collect();
-        if self.0.len() > PROBLEMS_MAX {
-            lines.push(format!("and {} other problems", self.0.len() - PROBLEMS_MAX));
+    /// A warning for each. The limit is for each kind, so that many problems of one kind hide no other.
+    pub(super) fn warnings(&self) -> Vec<Warning> {
+        let (mut warnings, mut counts) = (Vec::new(), BTreeMap::<WarningKind, usize>::new());
+        for (problem, (first, shards)) in &self.0 {
+            let count = counts.entry(problem.kind()).or_default();
+            *count += 1;
+            if *count <= PROBLEMS_PER_KIND_MAX {
+                let more = if *shards > 1 { format!(" and {} more", shards - 1) } else { String::new() };
+                warnings.push(Warning { kind: problem.kind(), text: format!("{problem} (shard {first}{more})") });
+            }
         }
-        lines
+        for (kind, count) in counts.into_iter().filter(|(_, count)| *count > PROBLEMS_PER_KIND_MAX) {
+            warnings.push(Warning { kind, text: format!("and {} similar problems", count - PROBLEMS_PER_KIND_MAX) });
+        }
+        warnings
     }
 }
 
-impl std::fmt::Display for Problem {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Problem::Leaderless => {
-                f.write_str("there is no leader: start the nodes that are silent, and keep their data directories")
+                f.write_str("there is no leader: start the unreachable nodes, and keep their data directories")
             }
             Problem::Paused(nodes) => write!(
                 f,
-                "{nodes} nodes do not answer, which may be a failure of the network, so their replicas are not created \
-                 anew: start these nodes again, or decommission those that are lost"
+                "automatic repair is paused, because {nodes} nodes are unreachable: fix the network, start the nodes, or \
+                 decommission lost ones"
             ),
-            Problem::Dead(node, why) => write!(f, "node {node} has a replica that does not answer, and {why}"),
-            Problem::Leaving(node, why) => write!(f, "node {node} cannot be left, because {why}"),
-            Problem::Awaited(node, why) => write!(f, "node {node} should get a replica and does not answer, and {why}"),
+            Problem::Dead(node, why) => write!(f, "cannot re-replicate the unreachable replicas of node {node}: {why}"),
+            Problem::Leaving(node, why) => write!(f, "cannot move replicas off node {node}: {why}"),
+            Problem::Awaited(node, why) => write!(f, "node {node} should get replicas and is unreachable: {why}"),
             Problem::Waiting(node) => write!(
                 f,
-                "a move waits for node {node}, which does not answer: start it, or decommission or replace it if it is lost"
+                "a move waits for node {node}, which is unreachable: start it, or decommission or replace it if it is lost"
             ),
-            Problem::Copies(1, why) => write!(f, "there is only 1 replica, because {why}"),
-            Problem::Copies(count, why) => write!(f, "there are only {count} replicas, because {why}"),
+            Problem::PortClosed(node, address) => write!(
+                f,
+                "node {node} runs, but other nodes cannot reach it at {address}: check this address and the firewall"
+            ),
+            Problem::DiskFull(node) => {
+                write!(f, "node {node} has no disk space for replicas: free or add space there, or add a node")
+            }
+            Problem::Slow(node) => {
+                write!(f, "a move to node {node} has not finished for minutes: check its log, its disk and the network")
+            }
+            Problem::Copies(1, why) => write!(f, "under-replicated with 1 replica: {why}"),
+            Problem::Copies(count, why) => write!(f, "under-replicated with {count} replicas: {why}"),
             Problem::SingleServer(node) => write!(
                 f,
-                "node {node} keeps the only replica of each shard: when there are three nodes, run `dkc cluster set --copies 3`"
+                "node {node} keeps the only replica of each shard: when there are three nodes, run `dkc cluster set \
+                 --replication-factor 3`"
             ),
             Problem::Full(node) => write!(
                 f,
-                "a store of node {node} uses more than {} % of its memory, and no other store has room: add a node",
+                "a store of node {node} uses more than {} % of its memory, and no other store has room: add a node, or raise \
+                 --memory-max",
                 super::FULL_PERCENT
+            ),
+            Problem::Zone(zone) => write!(
+                f,
+                "the loss of zone {zone:?} would stop shards, because it has a majority of their replicas: add a node in \
+                 another zone; three zones are needed"
             ),
         }
     }
 }
 
-impl std::fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Obstacle::Busy => "other replicas are being moved: wait",
-            Obstacle::Nodes => "no other node is free for one: add a node, or start those that are silent",
-            Obstacle::Memory => "no other store has room for one: add a node",
-            Obstacle::Members => "too few of the other replicas answer: start the nodes that are silent",
-        })
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::Busy => f.write_str("other replicas are being moved; wait"),
+            Obstacle::Nodes => f.write_str("no other node can take replicas; add a node, or start an unreachable one"),
+            Obstacle::Drained(node) => {
+                write!(f, "only drained nodes can take replicas; wait, or run `dkc node drain {node} --end`")
+            }
+            Obstacle::Memory => f.write_str("no other store has enough memory; add a node, or raise --memory-max"),
+            Obstacle::Members => f.write_str("too few of the other replicas are reachable; start their nodes"),
+        }
     }
 }

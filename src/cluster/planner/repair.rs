@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::layout::{Health, Layout, NodeEntry, ReplicaEntry, Stuck};
+use super::layout::{Blocked, Health, Layout, NodeEntry, ReplicaEntry, Stuck};
 use super::problems::{Obstacle, Problem};
 use crate::mutant::mutant;
 use crate::types::cluster::NodeState;
 
 impl Layout {
     /// Finds other stores for replicas that were to go to stores that do not answer. A shard that has enough replicas
-    /// without them stays where it is, and the next plan decides anew. So does one that cannot go on because a voter is
+    /// without them stays where it is, and the next plan decides again. So does one that cannot go on because a voter is
     /// down.
     pub(super) fn give_up_targets(&mut self) {
         if mutant!("targets-never-given-up") {
@@ -36,8 +36,7 @@ impl Layout {
                 let Some(at) = replicas.iter().position(|replica| replica.store == store) else { continue };
                 // A target is given up soon, but a voter only when it counts as dead.
                 if voters.iter().any(|voter| voter.store == store) && !self.may_replace(&replicas[at]) {
-                    let number = self.node_of(store).number;
-                    self.problems.add(Problem::Waiting(number), self.shards[shard].id);
+                    self.note_waiting(shard, store, Problem::Waiting);
                     continue;
                 }
                 let others = replicas.iter().map(|replica| replica.store).filter(|other| *other != store);
@@ -45,10 +44,7 @@ impl Layout {
                     Ok(found) => replicas[at].store = found,
                     // A shard that was to have more replicas than before needs no other one.
                     Err(_) if replicas.len() > self.copies_of(shard) => _ = replicas.remove(at),
-                    Err(why) => {
-                        let number = self.node_of(store).number;
-                        self.problems.add(Problem::Awaited(number, why), self.shards[shard].id);
-                    }
+                    Err(why) => self.note_waiting(shard, store, |node| Problem::Awaited(node, why)),
                 }
             }
             let is_coming = |replica: &ReplicaEntry| voters.iter().all(|voter| voter.store != replica.store);
@@ -58,6 +54,21 @@ impl Layout {
                 replicas.remove(last);
             }
             if replicas != self.shards[shard].replicas && is_safe(&voters, &replicas) {
+                self.place(shard, replicas);
+            }
+        }
+    }
+
+    /// Finds other stores for replicas whose target has no disk space. That may be the store that a replica was to leave.
+    /// If there is none, the transfer is retried, so it succeeds as soon as there is space.
+    pub(super) fn avoid_full_disks(&mut self) {
+        for Blocked { shard, voters, store } in std::mem::take(&mut self.blocked) {
+            let mut replicas = self.shards[shard].replicas.clone();
+            let Some(at) = replicas.iter().position(|replica| replica.store == store) else { continue };
+            let Ok(found) = self.target(shard, &self.others(shard, at).collect::<Vec<_>>(), true) else { continue };
+            replicas[at].store = found;
+            let is_better = !self.node_of(found).is_disk_full && !mutant!("full-disks-awaited");
+            if is_better && is_safe(&voters, &replicas) && !self.is_complete() {
                 self.place(shard, replicas);
             }
         }
@@ -78,7 +89,7 @@ impl Layout {
         for (_, shard) in lacking {
             let replicas = self.shards[shard].replicas.iter().enumerate().filter(|(_, replica)| is_dead(replica));
             let replicas = replicas.map(|(at, replica)| (at, self.node_of(replica.store)));
-            // What operators have decided needs no second thought.
+            // Replace a leaving node's replica first, even if the node is drained.
             let is_leaving = |node: &NodeEntry| node.state == NodeState::Leaving;
             let replaceable = replicas.filter(|(_, node)| is_leaving(node) || !node.is_drained);
             let Some((at, node)) = replaceable.max_by_key(|(_, node)| is_leaving(node)) else { continue };
@@ -173,7 +184,7 @@ impl Layout {
         Ok(())
     }
 
-    /// The replicas stay that do best, on nodes that stay, in different zones, and in the emptiest stores.
+    /// The replicas stay that do best, on nodes that stay and are not drained, in different zones, and in the emptiest stores.
     fn remove_copies(&mut self, shard: usize) {
         let before = &self.shards[shard].replicas;
         let mut replicas = before.clone();
@@ -184,7 +195,8 @@ impl Layout {
                 let entry = &self.stores[store];
                 let is_staying = self.nodes[entry.node].state == NodeState::Active;
                 let share = Reverse(self.share(store).to_bits());
-                (health, is_staying, !self.shares_zone(entry.node, others), share, Reverse(*at))
+                let is_drained = self.nodes[entry.node].is_drained;
+                (health, is_staying, !is_drained, Reverse(self.in_zone(entry.node, others)), share, Reverse(*at))
             };
             let Some(worst) = (0..replicas.len()).min_by_key(value) else { return };
             replicas.remove(worst);
@@ -194,27 +206,36 @@ impl Layout {
         }
     }
 
-    /// Moves one of two replicas in the same zone, if another zone has room.
+    /// Moves a replica out of the zone that has the most, if a zone with fewer has room. Reports shards that one zone can
+    /// stop, unless the whole cluster is in one zone.
     pub(super) fn spread_zones(&mut self) {
-        let mut zones: Vec<usize> = self.nodes.iter().filter(|node| node.is_usable).map(|node| node.zone).collect();
-        zones.sort_unstable();
-        zones.dedup();
+        let has_zones = self.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone);
+        // One node stands for each zone.
+        let mut zones: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_usable).collect();
+        zones.sort_unstable_by_key(|node| self.nodes[*node].zone);
+        zones.dedup_by_key(|node| self.nodes[*node].zone);
         for shard in 0..self.shards.len() {
-            if !self.is_open(shard) || !self.is_healthy(shard) {
-                continue;
-            }
             let replicas = &self.shards[shard].replicas;
-            let is_free = |zone: &usize| replicas.iter().all(|replica| self.node_of(replica.store).zone != *zone);
-            let is_double =
-                |at: &usize| self.shares_zone(self.stores[replicas[*at].store].node, self.others(shard, *at));
-            let double = (0..replicas.len()).filter(is_double);
+            let neighbours = |at: usize| self.in_zone(self.stores[replicas[at].store].node, self.others(shard, at));
             // The fuller store gives its replica away.
-            let share = |at: &usize| self.share(replicas[*at].store).to_bits();
-            let Some(at) = double.max_by_key(share).filter(|_| zones.iter().any(is_free)) else { continue };
+            let crowded =
+                (0..replicas.len()).map(|at| (neighbours(at), self.share(replicas[at].store).to_bits(), at)).max();
+            let Some((neighbours @ 1.., _, at)) = crowded.filter(|_| self.is_open(shard)) else { continue };
             let others: Vec<usize> = self.others(shard, at).collect();
-            let is_better = |store: &usize| !self.shares_zone(self.stores[*store].node, others.iter().copied());
-            if let Some(store) = self.target(shard, &others, false).ok().filter(is_better) {
-                self.move_replica(shard, at, store);
+            let is_better = |node: usize| self.in_zone(node, others.iter().copied()) < neighbours;
+            if self.is_healthy(shard) && zones.iter().copied().any(is_better) {
+                match self.target(shard, &others, false) {
+                    Ok(store) if is_better(self.stores[store].node) && !self.node_of(store).is_disk_full => {
+                        self.move_replica(shard, at, store);
+                        continue;
+                    }
+                    Err(Obstacle::Busy) => continue,
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            if has_zones && replicas.len() >= 3 && 2 * (neighbours + 1) >= replicas.len() {
+                let zone = self.node_of(replicas[at].store).zone_name.clone();
+                self.problems.add(Problem::Zone(zone), self.shards[shard].id);
             }
         }
     }
@@ -240,10 +261,7 @@ impl Layout {
             let mut found = self.elsewhere(smallest, store);
             if found != Err(Obstacle::Memory) {
                 let places = shards.iter().map(|shard| self.elsewhere(*shard, store));
-                found = places
-                    .into_iter()
-                    .find(|found| !matches!(found, Err(Obstacle::Memory | Obstacle::Nodes)))
-                    .unwrap_or(found);
+                found = places.into_iter().find(|found| matches!(found, Ok(_) | Err(Obstacle::Busy))).unwrap_or(found);
             }
             match found {
                 Ok((shard, at, target)) => self.move_replica(shard, at, target),
@@ -258,7 +276,8 @@ impl Layout {
         let at = self.shards[shard].replicas.iter().position(|replica| replica.store == store);
         let at = at.ok_or(Obstacle::Nodes)?;
         let others: Vec<usize> = self.others(shard, at).collect();
-        Ok((shard, at, self.target(shard, &others, false)?))
+        let target = self.target(shard, &others, false)?;
+        if self.node_of(target).is_disk_full { Err(Obstacle::Nodes) } else { Ok((shard, at, target)) }
     }
 
     /// Moves a replica to the best store. Nothing is done while too few others answer.

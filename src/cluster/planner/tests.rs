@@ -10,6 +10,7 @@ use crate::raft::configuration::{Change, Configuration};
 use crate::types::cluster::{ClusterChange, ClusterSettings, MemberLoad, NodeDescription, Placement};
 use crate::types::ids::{FormatLevel, Revision};
 use crate::types::prng::Prng;
+use crate::types::warning::WarningKind;
 
 /// Time between two plans.
 const STEP_MICROS: u64 = 20_000_000;
@@ -49,7 +50,11 @@ struct World {
     prng: Prng,
     /// Replicas that were copied, with their stores.
     copied: Vec<(ShardId, StoreLocation)>,
+    /// Nodes on which no new replica catches up.
+    disk_full: BTreeSet<NodeId>,
+    /// The problems of the last plan. The second list has those about zones, which excuse no unfinished work.
     problems: Vec<String>,
+    zone_problems: Vec<String>,
 }
 
 /// What a node of the model is like.
@@ -94,7 +99,9 @@ impl World {
             groups,
             prng: Prng::new(seed),
             copied: Vec::new(),
+            disk_full: BTreeSet::new(),
             problems: Vec::new(),
+            zone_problems: Vec::new(),
         };
         let settings = ClusterSettings { dead_after_micros: DEAD_AFTER_MICROS, ..*world.state.settings() };
         world.change(ClusterChange::Configure(settings));
@@ -129,6 +136,7 @@ impl World {
 
     fn observe(&self) -> Observed {
         let mut observed = Observed { silent_micros: self.silent_micros.clone(), ..Observed::default() };
+        observed.disk_full.clone_from(&self.disk_full);
         for (shard, group) in &self.groups {
             for at in group.voters.iter().chain(&group.learners) {
                 *observed.stores.entry(*at).or_default() += group.bytes;
@@ -165,7 +173,11 @@ impl World {
         for node in plan.removable {
             self.state.apply(&ClusterCommand::Remove(node, self.state.revision())).expect("nothing is left there");
         }
-        self.problems = plan.problems;
+        let texts = |of_zones| {
+            let problems = plan.problems.iter().filter(|problem| (problem.kind == WarningKind::Zones) == of_zones);
+            problems.map(|problem| problem.text.clone()).collect()
+        };
+        (self.problems, self.zone_problems) = (texts(false), texts(true));
         for shard in self.groups.keys().copied().collect::<Vec<_>>() {
             if !is_slow || self.prng.chance(1, 2) {
                 happens |= self.follow(shard);
@@ -185,7 +197,9 @@ impl World {
         if 2 * group.voters.iter().filter(|at| is_up(at)).count() <= group.voters.len() {
             return false;
         }
-        let keeps_up = |replica| group.configuration.member(replica).is_some_and(|member| is_up(&member.location));
+        let has_log =
+            |at: &StoreLocation| is_up(at) && (group.voters.contains(at) || !self.disk_full.contains(&at.node));
+        let keeps_up = |replica| group.configuration.member(replica).is_some_and(|member| has_log(&member.location));
         let placement = Placement { revision, locations };
         let Some(change) = next_membership_change(&group.configuration, &placement, keeps_up) else { return false };
         if let Change::Add(location) = &change {
@@ -224,13 +238,16 @@ impl World {
             let context = format!("{shard}: {:?} {:?} to {stores:?}", group.voters, group.learners);
             assert!(placed.insert(*shard), "one placement a shard: {context}");
             let (revision, wanted) = self.wanted(*shard);
-            let silent_max = TARGET_SILENT_MICROS_MAX.min(self.state.settings().dead_after_micros);
+            let shrinks = wanted.len() < group.voters.len() && wanted.iter().all(|at| group.voters.contains(at));
+            let silent_max = if shrinks { ANSWER_MICROS_MAX } else { TARGET_SILENT_MICROS_MAX };
+            let silent_max = silent_max.min(self.state.settings().dead_after_micros);
             let is_lost = |at: &StoreLocation| {
                 self.silent_micros[&at.node] >= silent_max || !(self.is_up(at) || self.is_active(at))
             };
             let is_reached = wanted.len() == group.voters.len() && wanted.iter().all(|at| group.voters.contains(at));
             let is_there = group.revision == revision && is_reached && group.learners.is_empty();
-            assert!(is_there || wanted.iter().any(is_lost), "it is still moving: {context}");
+            let is_blocked = wanted.iter().any(|at| self.disk_full.contains(&at.node) && !group.voters.contains(at));
+            assert!(is_there || is_blocked || wanted.iter().any(is_lost), "it is still moving: {context}");
             let added: Vec<_> = stores.iter().filter(|at| !group.voters.contains(at)).collect();
             let removed: Vec<_> = group.voters.iter().filter(|at| !stores.contains(at)).collect();
             let staying = group.voters.len() - removed.len();
@@ -310,9 +327,13 @@ impl World {
     /// What must hold when nothing is left to do and all nodes run.
     fn check_end(&self, is_even: bool) {
         let copies = usize::from(self.state.settings().copies);
-        let nodes = self.leaders().len();
+        let zone = |node: NodeId| match &self.state.find(node).expect("known").1.description.zone[..] {
+            "" => node.to_string(),
+            zone => zone.to_owned(),
+        };
+        let meta = meta_copies(copies, meta_nodes(self.leaders().into_keys().map(zone).collect()));
         for (shard, group) in &self.groups {
-            let wanted = if *shard == ShardId::META { meta_copies(copies, nodes) } else { copies };
+            let wanted = if *shard == ShardId::META { meta } else { copies };
             assert!(group.voters.len() == wanted || !self.problems.is_empty(), "{shard}: {:?}", group.voters);
             assert!(group.voters.iter().all(|at| self.is_active(at)) || !self.problems.is_empty(), "{shard} stays");
         }
@@ -399,9 +420,10 @@ fn random_clusters_keep_all_rules_and_come_to_rest() {
 #[test]
 fn each_rule_is_checked() {
     assert_caught("targets-never-given-up", a_target_that_dies_is_given_up);
+    assert_caught("full-disks-awaited", problems::a_replica_goes_elsewhere_if_its_target_has_no_disk_space);
     assert_caught("meta-shard-stays-small", copies_change_in_steps_that_never_need_two_of_two);
     assert_caught("removed-without-reports", a_node_is_not_removed_before_all_shards_have_reported);
-    assert_caught("replaced-whatever-is-silent", replicas_are_not_created_anew_when_the_network_may_have_failed);
+    assert_caught("replaced-whatever-is-silent", nothing_is_re_replicated_when_the_network_may_have_failed);
     for name in [
         "placed-where-it-does-not-fit",
         "stores-receive-all-at-once",
@@ -521,7 +543,7 @@ fn a_drained_node_leads_nothing_and_keeps_its_replicas() {
 }
 
 #[test]
-fn replicas_are_not_created_anew_when_the_network_may_have_failed() {
+fn nothing_is_re_replicated_when_the_network_may_have_failed() {
     let mut world = World::new(1, 7, PLAIN, 56, 5, 1 << 20);
     world.settle(false);
     world.copied.clear();
@@ -530,7 +552,7 @@ fn replicas_are_not_created_anew_when_the_network_may_have_failed() {
     }
     world.settle(false);
     assert_eq!(world.copied.len(), 0);
-    assert!(world.problems[0].starts_with("2 nodes do not answer, which may be a failure"), "{:?}", world.problems);
+    assert!(world.problems[0].starts_with("automatic repair is paused, because 2 nodes"), "{:?}", world.problems);
     // An operator knows better.
     assert!(world.change(ClusterChange::Decommission(NodeNumber(2))));
     world.settle(false);
@@ -581,7 +603,7 @@ fn a_single_server_without_a_peer_address_moves_nothing_between_its_stores() {
     world.state.apply(&ClusterCommand::Describe(alone)).expect("the same node");
     let plan = plan(&world.state, &world.map, &world.observe());
     assert!(plan.placements.is_empty(), "{plan:?}");
-    assert!(plan.problems[0].starts_with("a store of node 1 uses more than 85 %"), "{plan:?}");
+    assert!(plan.problems[0].text.starts_with("a store of node 1 uses more than 85 %"), "{plan:?}");
 }
 
 /// The leader of a shard reports a new replica before the store of that replica reports its memory.
@@ -594,7 +616,7 @@ fn a_store_gets_no_more_than_it_has_room_for_although_its_report_is_old() {
     observed.stores.values_mut().for_each(|bytes| *bytes = 0);
     let plan = plan(&world.state, &world.map, &observed);
     assert!(plan.placements.iter().all(|(shard, _)| *shard == ShardId::META), "{plan:?}");
-    assert!(plan.problems[0].contains("no other store has room"), "{plan:?}");
+    assert!(plan.problems[0].text.contains("no other store has enough memory"), "{plan:?}");
 }
 
 #[test]
@@ -723,7 +745,7 @@ fn a_single_server_becomes_three_and_never_depends_on_one_new_node() {
             world.join(node, PLAIN);
             world.settle(false);
             assert_eq!(world.copied, []);
-            assert!(world.problems[0].contains("--copies 3"), "{:?}", world.problems);
+            assert!(world.problems[0].contains("--replication-factor 3"), "{:?}", world.problems);
         }
         assert!(world.set_copies(3));
         (0..steps).for_each(|_| _ = world.step(false));
@@ -779,3 +801,5 @@ fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
     world.settle(false);
     assert!(world.groups.values().all(|group| group.voters.len() == 1 && world.is_up(&group.voters[0])));
 }
+
+mod problems;

@@ -26,13 +26,16 @@ use crate::types::ids::{CheckpointNumber, EntryId, Micros, ReplicaId, ShardId};
 use crate::types::limits::{
     CHECKPOINT_CHUNK_BYTES_MAX, TRANSFER_IDLE_MICROS_MAX, TRANSFER_PIN_MICROS_MAX, WAL_BLOCK_BYTES,
 };
-use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, WalIdentity};
+use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError, WalIdentity};
 
 /// After a snapshot transfer has failed, how long a store accepts none for the same shard, so that other shards get
 /// their turn. It doubles with each failure.
 const TRANSFER_RETRY_MICROS_MIN: u64 = 500_000;
 /// How often the pause after a failed snapshot transfer doubles.
 const TRANSFER_RETRY_DOUBLINGS_MAX: u32 = 4;
+/// After a checkpoint has not fitted on the disk, how long the store counts as short of space, unless a retry succeeds. The
+/// planner avoids the node meanwhile, and then tries again.
+const DISK_FULL_MICROS: u64 = 120_000_000;
 
 /// File operations of transfers have this bit set in their ids; those of the store's own checkpoints do not.
 const TRANSFER_OP: u64 = 1 << 63;
@@ -113,6 +116,8 @@ pub(crate) struct Transfers {
     /// For shards whose checkpoint could not be stored: the number of failures, and the time until which other shards
     /// go first.
     failures: BTreeMap<ShardId, (u32, Micros)>,
+    /// The shards whose last received checkpoint did not fit on the disk, and when that was.
+    unfitting: BTreeMap<ShardId, Micros>,
     /// When chunks of a shard's checkpoint were first and last requested. First chunks do not count, because waiting
     /// followers request them again and again.
     requested: BTreeMap<ShardId, (Micros, Micros)>,
@@ -133,6 +138,7 @@ impl Transfers {
             arrived: None,
             to_remove: VecDeque::new(),
             failures: BTreeMap::new(),
+            unfitting: BTreeMap::new(),
             requested: BTreeMap::new(),
             op: None,
             next_op: TRANSFER_OP,
@@ -188,6 +194,11 @@ impl Transfers {
     /// A shard's checkpoint could not be read, so a new one may replace it at once.
     pub(crate) fn unpin(&mut self, shard: ShardId) {
         self.requested.remove(&shard);
+    }
+
+    /// Whether a received checkpoint has lately not fitted on the disk.
+    pub(crate) fn lacks_disk_space(&self, now: Micros) -> bool {
+        self.unfitting.values().any(|at| now < at.plus(DISK_FULL_MICROS))
     }
 
     /// Whether a chunk for a replica of this shard can be accepted now.
@@ -325,6 +336,9 @@ impl Transfers {
             TransferTask::IncomingCheckpoint(file) => {
                 // The transfer may have been given up meanwhile, and another one begun.
                 let incoming = self.incoming.as_mut().filter(|incoming| incoming.file == file)?;
+                if done.result == Err(DiskError::Full) {
+                    self.unfitting.insert(incoming.shard, self.rate_limit.at());
+                }
                 // Either the disk failed, or the received bytes are invalid.
                 let progress = match done.result {
                     Ok(()) => incoming.advance().map_err(|_| Stored::Bad),
@@ -358,6 +372,7 @@ impl Transfers {
             Ok(StoredPart::Piece) => Stored::Piece,
             Ok(StoredPart::Whole(reference, loaded)) => {
                 self.failures.remove(&shard);
+                self.unfitting.remove(&shard);
                 self.incoming = None;
                 self.arrived = Some((checkpoint, reference, *loaded));
                 Stored::Whole(reference)

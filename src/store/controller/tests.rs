@@ -1,6 +1,7 @@
 //! Tests of what the controller makes of reports.
 
 use crate::store::controller::*;
+use crate::types::warning::WarningKind;
 
 const NOW: Micros = Micros(30_000_000);
 const SECOND: u64 = 1_000_000;
@@ -118,7 +119,7 @@ fn nobody_is_told_to_start_silent_nodes_if_there_are_none() {
     let decommission = |node| ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(node)));
     state.apply(&decommission(4)).expect("three are left");
     assert_eq!(controller.why_needed(NOW, &state, NodeNumber(2)), None);
-    assert!(state.apply(&decommission(2)).expect_err("too few").to_string().contains("--copies"));
+    assert!(state.apply(&decommission(2)).expect_err("too few").to_string().contains("--replication-factor"));
 }
 
 /// One shard on the first nodes.
@@ -177,4 +178,86 @@ fn moves_that_are_not_planned_yet_count_as_pending() {
     assert_eq!(pending(2, NodeState::Active), (0, 0));
     assert_eq!(pending(2, NodeState::Leaving), (800, 8));
     assert_eq!(pending(1, NodeState::Active), (600, 1), "a quarter of all replicas");
+}
+
+/// Nodes report at this time. Node 1 leads the meta shard and shard 1, which have voters on the first `factor` nodes.
+fn reports(controller: &mut Controller, now: Micros, nodes: &[u64], factor: usize, behind: u64) {
+    let mut report = report([0; 4]);
+    let load = &mut report.shards[0];
+    load.members.truncate(factor);
+    load.members.iter_mut().for_each(|member| member.is_caught_up = member.location != at(behind));
+    report.shards.push(ShardLoad { shard: ShardId::META, ..report.shards[0].clone() });
+    controller.note_shards(now, at(1), &report);
+    controller.reports.extend(nodes.iter().map(|node| (at(*node), (now, Arc::default()))));
+}
+
+/// Asks to drain node 2 of a healthy cluster. Then only these nodes report. Returns the refusal, if there is one.
+fn drain(change: Option<ClusterChange>, nodes: &[u64], factor: usize, behind: u64) -> Option<String> {
+    let (mut state, mut controller) = begin(LoadReport::default());
+    change.into_iter().for_each(|change| _ = state.apply(&ClusterCommand::Change(change)).expect("possible"));
+    reports(&mut controller, NOW, &[1, 2, 3, 4], factor, 0);
+    for seconds in 1..=5 {
+        let now = NOW.plus(seconds * SECOND);
+        match controller.check_drain(now, &state, &map(factor as u64), NodeNumber(2)) {
+            DrainCheck::Pending => reports(&mut controller, now.plus(1), nodes, factor, behind),
+            DrainCheck::Safe => return None,
+            DrainCheck::Unsafe(why) => return Some(why),
+        }
+    }
+    panic!("the check does not end");
+}
+
+#[test]
+fn a_node_is_drained_only_if_every_shard_keeps_a_majority() {
+    let refusal =
+        |why: Option<String>, text: &str| assert!(why.as_ref().is_some_and(|why| why.contains(text)), "{why:?}");
+    let drained = |node| Some(ClusterChange::Drain { node: NodeNumber(node), micros: SECOND });
+    assert_eq!(drain(None, &[1, 2, 3], 3, 0), None, "node 4 has no replica");
+    assert_eq!(drain(drained(4), &[1, 2, 3, 4], 3, 0), None);
+    assert_eq!(drain(drained(2), &[1, 3], 3, 2), None, "it is down and drained already");
+    assert_eq!(drain(None, &[1], 1, 0), None, "it has no replica");
+    refusal(drain(None, &[1, 2, 4], 3, 0), "node 3 is unreachable");
+    refusal(drain(None, &[1, 2, 3], 3, 3), "the replica on node 3 has not caught up");
+    refusal(drain(drained(3), &[1, 2, 3], 3, 0), "`dkc node drain 3 --end`");
+    refusal(drain(None, &[1, 2, 3], 2, 0), "fewer than 3 replicas");
+}
+
+#[test]
+fn unsafe_drains_are_noticed() {
+    for name in ["drained-by-old-reports", "drained-nodes-counted"] {
+        crate::mutant::assert_caught(name, a_node_is_drained_only_if_every_shard_keeps_a_majority);
+    }
+}
+
+#[test]
+fn a_drain_is_refused_if_a_move_will_need_the_node() {
+    let (mut state, mut controller) = begin(LoadReport::default());
+    let place = ClusterCommand::Place { shard: ShardId(1), locations: vec![at(2)], after: Revision(0) };
+    state.apply(&place).expect("a placement");
+    reports(&mut controller, NOW, &[1, 2, 3], 3, 0);
+    assert!(matches!(controller.check_drain(NOW, &state, &map(3), NodeNumber(2)), DrainCheck::Unsafe(_)));
+}
+
+#[test]
+fn a_problem_becomes_a_warning_when_it_has_lasted() {
+    let (state, mut controller) = begin(LoadReport::default());
+    let mut kinds = |seconds, factor| {
+        let now = NOW.plus(seconds * SECOND);
+        reports(&mut controller, now, &[1, 2, 3], factor, 0);
+        let observed = controller.observed(now, &state);
+        controller.problems.note(now, Vec::new(), &state, &observed);
+        controller.problems.warnings(now, CONTROLLER_POLL_MICROS).map(|warning| warning.kind).collect::<Vec<_>>()
+    };
+    assert_eq!([kinds(0, 1), kinds(3, 3), kinds(4, 1), kinds(7, 1)].concat(), []);
+    assert_eq!(kinds(8, 1), [WarningKind::UnderReplicated]);
+    assert_eq!(kinds(9, 3), []);
+}
+
+#[test]
+fn a_disk_is_full_while_its_node_says_so() {
+    let (state, mut controller) = begin(report([0; 4]));
+    controller.disk_full.insert(NodeId(4), NOW);
+    let is_full =
+        |polls| controller.observed(NOW.plus(polls * CONTROLLER_POLL_MICROS), &state).disk_full.contains(&NodeId(4));
+    assert_eq!([is_full(1), is_full(DISK_FULL_POLLS + 1)], [true, false]);
 }

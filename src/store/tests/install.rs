@@ -22,6 +22,7 @@ use crate::types::keys::PackedKeys;
 use crate::types::limits::{REQUEST_WAIT_MICROS_MAX, STORE_CACHE_PINNED_FACTOR, TRANSFER_IDLE_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
+use crate::types::warning::WarningKind;
 use crate::wal::{CheckpointFile, CheckpointRef};
 
 /// Bytes of a chunk after the first.
@@ -182,6 +183,20 @@ fn one_file_is_synced_for_one_checkpoint() {
     let mut follower = Follower::new(quiet());
     follower.send_rest(&source, 2, 9, 0);
     assert_eq!(follower.dir.checkpoints_synced, 1);
+}
+
+#[test]
+fn a_checkpoint_that_does_not_fit_is_a_warning_until_it_has_arrived() {
+    let source = Source::new(0, false);
+    let mut follower = Follower::new(quiet());
+    follower.dir.full = true;
+    follower.piece(&source, 2, 9, 0);
+    follower.answers();
+    assert!(follower.store.warnings().iter().any(|warning| warning.kind == WarningKind::DiskSpace));
+    assert!(follower.store.lacks_disk_for_replicas());
+    follower.dir.full = false;
+    follower.send_rest(&source, 2, 9, 0);
+    assert!(follower.store.warnings().iter().all(|warning| warning.kind != WarningKind::DiskSpace));
 }
 
 /// A chunk has tens of thousands of keys. Requests must not wait for all of them.
