@@ -46,6 +46,8 @@ impl AskedNamespaces {
             PartAnswer::Namespaces(namespaces) => self.all = Some(*namespaces),
             PartAnswer::ClusterChanged { state, .. } => self.all = Namespaces::decode(&state).ok(),
             PartAnswer::ChangeRefused(why) => self.why_not = Some(why),
+            // The meta shard has made the change, and other shards may have deleted their keys.
+            PartAnswer::Refused { .. } if self.is_telling => self.refused.note(ErrorCode::Unknown),
             PartAnswer::Refused { code } => self.refused.note(code),
             _ => {}
         }

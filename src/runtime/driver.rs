@@ -510,7 +510,7 @@ impl Driver {
         }
         notices.iter().for_each(|notice| log_checkpoint_notice(self.id, notice));
         for event in events {
-            if let ReplicaEvent::Follows { shard, leader } = event {
+            if let ReplicaEvent::Follows { shard, leader } | ReplicaEvent::LeaderAnnounced { shard, leader } = event {
                 self.mesh.leader(shard, leader);
                 self.leader_changed(now, shard, leader);
             }
@@ -612,6 +612,7 @@ impl Driver {
         report.metrics.receives = calls.receives.get();
         report.metrics.sends = calls.sends.get();
         report.metrics.submissions = self.disk.submissions();
+        report.metrics.detours = self.links.detours() as u64;
         report.metrics.wakeups = self.mailbox.wakeups();
         for tell in askers {
             // The thread that asked may have stopped waiting.

@@ -125,6 +125,8 @@ pub struct Metrics {
     leaders: BTreeMap<ShardId, StoreLocation>,
     /// How often a replica here was restored from another one's checkpoint (in Raft, InstallSnapshot).
     pub snapshot_transfers: u64,
+    /// How many stores are reached only through a relay now.
+    pub detours: u64,
 }
 
 impl Metrics {
@@ -167,7 +169,8 @@ impl Metrics {
                 self.leader_changes += u64::from(before.is_some_and(|before| before != *leader));
             }
             ReplicaEvent::CaughtUpByCheckpoint { .. } => self.snapshot_transfers += 1,
-            ReplicaEvent::Begins { .. }
+            ReplicaEvent::LeaderAnnounced { .. }
+            | ReplicaEvent::Begins { .. }
             | ReplicaEvent::Ends { .. }
             | ReplicaEvent::Lost { .. }
             | ReplicaEvent::DamagedCheckpoints { .. } => {}

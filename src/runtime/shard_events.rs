@@ -27,7 +27,7 @@ pub(super) fn log_checkpoint_notice(store: StoreId, notice: &CheckpointNotice) {
 pub(super) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
     let store = store.0;
     match *event {
-        ReplicaEvent::Follows { .. } => {}
+        ReplicaEvent::Follows { .. } | ReplicaEvent::LeaderAnnounced { .. } => {}
         ReplicaEvent::Leads { shard, term } => {
             tracing::debug!(store, shard = shard.0, term = term.0, "replica became leader");
         }

@@ -7,6 +7,22 @@ use crate::sessions::ended::SessionRange;
 use crate::types::ids::{FormatLevel, SessionId};
 
 impl Store {
+    /// The location of this store.
+    #[must_use]
+    pub fn location(&self) -> crate::types::location::StoreLocation {
+        self.here
+    }
+
+    /// What `dkc node list` would show, if this store is the controller.
+    #[must_use]
+    pub fn controller_status(&self) -> Option<crate::types::cluster::ClusterStatus> {
+        self.controlled_state()?;
+        match self.ask_controller(0, &super::part::PartBody::DescribeCluster)? {
+            super::part::PartAnswer::Cluster(status) => Some(*status),
+            _ => None,
+        }
+    }
+
     /// The nodes and settings that this store knows.
     #[must_use]
     pub fn known_nodes(&self) -> &ClusterState {

@@ -33,9 +33,16 @@ pub enum ReplicaEvent {
         /// The term in which it leads.
         term: Term,
     },
-    /// A replica here has learned who leads its group, or the leader of another shard has announced itself.
+    /// A replica here has learned who leads its group.
     Follows {
         /// The group's shard.
+        shard: ShardId,
+        /// Where the leader is.
+        leader: StoreLocation,
+    },
+    /// The leader of a shard without a replica on this node has announced itself.
+    LeaderAnnounced {
+        /// The shard.
         shard: ShardId,
         /// Where the leader is.
         leader: StoreLocation,

@@ -117,3 +117,19 @@ fn a_change_without_an_answer_may_have_been_made() {
     let (_, reply) = ask(change, PartAnswer::Cluster(Box::default()));
     assert!(matches!(reply, Reply::Error { code: ErrorCode::Unknown, .. }), "{reply:?}");
 }
+
+#[test]
+fn a_clear_that_one_shard_refuses_is_not_called_refused() {
+    let mut subject = Subject::greeted(2);
+    let clear = crate::wire::client::NamespacesRequest::Clear { id: NamespaceId(1), after: Revision(0) };
+    subject.send(|encoder, out| encoder.namespaces(out, 1, &clear));
+    let state = crate::cluster::namespaces::Namespaces::default().encode();
+    let of_meta = vec![PartAnswer::ClusterChanged { node: NodeNumber(0), state }];
+    let of_shards = vec![PartAnswer::NamespacesLearned, PartAnswer::Refused { code: ErrorCode::Unavailable }];
+    for answers in [of_meta, of_shards] {
+        for (PartRequest { ticket, shard, .. }, body) in subject.output().1.into_iter().zip(answers) {
+            subject.gateway.answer(PartReply { ticket, shard, body });
+        }
+    }
+    assert!(matches!(subject.output().0[..], [(1, Reply::Error { code: ErrorCode::Unknown, .. })]));
+}

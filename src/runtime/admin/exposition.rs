@@ -94,6 +94,9 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_clock_offset_seconds", "Clock skew: how far the node's clock is ahead of the cluster's.", |report| {
         report.clock_offset_micros.unwrap_or(0) as f64 / 1e6
     }),
+    ("dkc_relayed_peers", "Stores of other nodes that the store reaches only through a third node.", |report| {
+        report.metrics.detours as f64
+    }),
     ("dkc_elections_won_total", "Times that a replica on this node became leader.", |report| {
         report.metrics.leaderships as f64
     }),

@@ -36,7 +36,7 @@ impl World {
         })
     }
 
-    fn leader_of(&self, shard: ShardId) -> Option<(&Store, &Group)> {
+    pub(super) fn leader_of(&self, shard: ShardId) -> Option<(&Store, &Group)> {
         let groups = self.present_stores().filter_map(|(_, store)| Some((store, store.group(shard)?)));
         groups.filter(|(_, group)| group.has_applied_own_term()).max_by_key(|(_, group)| group.term())
     }

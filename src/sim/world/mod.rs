@@ -10,6 +10,7 @@
 //! | `raw_clients` | clients that speak the wire protocol, never retry, and see every answer |
 //! | `network` | client connections, which delay, split and lose bytes; duplicates of requests that arrive much later |
 //! | `full_disk` | the last phase of some runs: one disk is full, and the others have room |
+//! | `broken_links` | a phase of some runs: one link is down for long, and every node must serve |
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
 //! | `windows` | what shards answer about windows of time; a phase that fills their sketches |
 //! | `clocks` | the true time, wrong clocks, and checks of the time that each store uses |
@@ -32,6 +33,7 @@
 
 mod applications;
 mod at_rest;
+mod broken_links;
 mod clocks;
 mod fast_forward;
 mod full_disk;
@@ -352,6 +354,7 @@ impl World {
             self.settle()?;
         }
         if self.has_controller() {
+            self.break_links()?;
             self.resize()?;
         }
         if self.has_disk_to_fill() {

@@ -203,7 +203,9 @@ impl World {
         if was_connected && next != path {
             self.connection_breaks(from.node, to.node);
         }
-        !self.can_connect(from, to, next)
+        let connects = self.can_connect(from, to, next);
+        self.report.detours += u64::from(connects);
+        !connects
     }
 
     /// Whether one of two stores has the wrong disk. They get no further than the handshake.
@@ -510,7 +512,7 @@ impl World {
                     return Err(format!("shard {shard} has two leaders in term {term}: {known:?} and {place:?}"));
                 }
             }
-            StoreEvent::Follows { shard, leader } => {
+            StoreEvent::Follows { shard, leader } | StoreEvent::LeaderAnnounced { shard, leader } => {
                 let gives_up = self.prng.chance(1, 4);
                 let Some(process) = self.process_of(site) else { return Ok(()) };
                 let given_up = process.forwarded.sent_to_others(shard, leader);

@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Asks for this change, or for any. Returns when there is an answer.
-    fn ask_and_wait(&mut self, change: Option<ClusterChange>) -> Result<(), String> {
+    pub(super) fn ask_and_wait(&mut self, change: Option<ClusterChange>) -> Result<(), String> {
         self.await_controller()?;
         match change {
             Some(change) => self.ask_for(change),
@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Returns when every node that was removed knows it, and has ended.
-    fn await_ends(&mut self) -> Result<(), String> {
+    pub(super) fn await_ends(&mut self) -> Result<(), String> {
         for _ in 0..ANSWER_EVENTS_MAX {
             let state = self.cluster_state().cloned().unwrap_or_default();
             let has_ended = |node: &SimNode| node.is_removed || !self.can_ask(node);

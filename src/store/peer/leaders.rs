@@ -58,7 +58,7 @@ impl Store {
         let known = self.membership.announcements.terms.entry(shard).or_default();
         if term >= *known {
             *known = term;
-            self.output.events.push(ReplicaEvent::Follows { shard, leader });
+            self.output.events.push(ReplicaEvent::LeaderAnnounced { shard, leader });
         }
     }
 }
