@@ -2,6 +2,10 @@
 //! wiped disks and old images, while clients send requests. In every second round nodes also join and leave the cluster,
 //! and lose their disks for ever. No acknowledged increment may be lost, none may count twice, and no read may be stale.
 //!
+//! Single links are cut, too, and then every node must go on serving. If the variable `DKC_FAKETIME` is the path of
+//! `libfaketimeMT.so.1`, a minority of the nodes is restarted with clocks that are hours to years off. Counts in periods
+//! must not suffer from that (`periods`).
+//!
 //! With the variable `DKC_OLDER_PROGRAMS`, the first release begins every third round. Nodes change their program between
 //! the faults, and halfway through the round the upgrade is finalized.
 //!
@@ -9,13 +13,15 @@
 //! `cargo xtask chaos --minutes 60` runs for long (variables `DKC_CHAOS_SECONDS`, `DKC_CHAOS_NODES` and
 //! `DKC_CHAOS_SEED`).
 
+mod periods;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery};
+use dkc::client::{ClientError, Namespace};
 use dkc::sim::audit::{Audit, ClientRequest, Workload};
 use dkc::types::cluster::{ClusterChange, ClusterSettings, ClusterStatus, NodeState};
 use dkc::types::ids::{FormatLevel, Micros, NodeNumber, ShardId};
@@ -45,6 +51,9 @@ const DEAD_AFTER_MICROS: u64 = 5_000_000;
 /// A node can be replaced after it was silent for so long.
 const REPLACED_AFTER_MICROS: u64 = 10_000_000;
 
+/// The path of libfaketime.
+static FAKETIME: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("DKC_FAKETIME").ok());
+
 /// What happened in all rounds.
 #[derive(Debug, Default)]
 struct Report {
@@ -53,6 +62,8 @@ struct Report {
     pauses: u64,
     stops: u64,
     partitions: u64,
+    links_cut: u64,
+    wrong_clocks: u64,
     hung_disks: u64,
     full_disks: u64,
     failed_disks: u64,
@@ -71,6 +82,8 @@ struct Report {
     updates: u64,
     /// Answered reads of a window of time.
     windows: u64,
+    /// Increments that were found in their true period.
+    in_periods: u64,
     unknown: u64,
     entries: usize,
 }
@@ -85,6 +98,11 @@ impl TimedAudit {
     fn ask(&mut self, ask: ClientRequest) -> usize {
         let now = self.now();
         self.audit.ask(now, ask)
+    }
+
+    fn ask_in(&mut self, namespace: &Namespace, ask: ClientRequest) -> usize {
+        let now = self.now();
+        self.audit.ask_in(now, namespace, ask)
     }
 
     fn answer(&mut self, number: usize, result: Result<Answer, ClientError>) {
@@ -178,9 +196,7 @@ impl Operator {
         let chosen = present[prng.below(present.len() as u64) as usize];
         match (self.leaving, self.lost) {
             (Some(leaving), _) => {
-                if prng.chance(1, 3)
-                    && self.client.change_cluster(self.key, ClusterChange::Recommission(number_of(leaving))).is_ok()
-                {
+                if prng.chance(1, 3) && self.cancel(leaving) {
                     report.cancelled += 1;
                     self.leaving = None;
                 }
@@ -206,11 +222,20 @@ impl Operator {
         }
     }
 
+    /// Cancels a decommission. Returns whether the node stays.
+    fn cancel(&mut self, node: usize) -> bool {
+        match self.client.change_cluster(self.key, ClusterChange::Recommission(number_of(node))) {
+            Err(error) if error.may_be_done() => self.status().nodes[node].state == NodeState::Active,
+            result => result.is_ok(),
+        }
+    }
+
     /// Returns false if it is refused because too few other nodes answer: one has been down until a moment ago.
     fn decommission(&mut self, node: usize, report: &mut Report) -> bool {
         match self.client.change_cluster(self.key, ClusterChange::Decommission(number_of(node))) {
             Ok(_) => report.decommissioned += 1,
             Err(ClientError::Refused { text, .. }) if text.contains("nodes that answer") => return false,
+            Err(error) if error.may_be_done() => return self.status().nodes[node].state != NodeState::Active,
             Err(error) => panic!("there are enough nodes: {error}"),
         }
         true
@@ -346,9 +371,66 @@ fn inject_fault(cluster: &mut Cluster, leaving: Option<usize>, prng: &mut Prng, 
     for_a_while(prng, 600);
 }
 
+/// The nodes that are present and do not leave the cluster.
+fn staying(cluster: &Cluster, leaving: Option<usize>) -> Vec<usize> {
+    cluster.present().into_iter().filter(|node| Some(*node) != leaving).collect()
+}
+
+/// Cuts the link between two nodes. Each node must reach the controller all the same, and that one every leader.
+fn cut_link(cluster: &Cluster, leaving: Option<usize>, prng: &mut Prng, report: &mut Report) {
+    let nodes = staying(cluster, leaving);
+    let mut ends = nodes.clone();
+    let [one, other] = [(); 2].map(|()| cluster.id(ends.swap_remove(prng.below(ends.len() as u64) as usize)));
+    report.links_cut += 1;
+    cluster.network.set(one, other, LinkFault::Cut);
+    std::thread::sleep(Duration::from_millis(prng.below(2_500)));
+    for node in nodes {
+        await_that("every node is served while one link is down", || {
+            cluster.connect(node).cluster_status().is_ok_and(|status| status.shards_without_leader == 0)
+        });
+    }
+    cluster.network.heal();
+}
+
+/// Restarts a node with a clock that is wrong by an hour to 15 years, or with the right one again. Only a minority of
+/// `nodes` is wrong at a time.
+fn restart_with_other_clock(cluster: &mut Cluster, nodes: usize, victim: usize, prng: &mut Prng, report: &mut Report) {
+    let Some(library) = FAKETIME.as_deref() else { return };
+    let is_minority_full = cluster.wrong_clocks.len() >= (nodes - 1) / 2;
+    let victim = cluster.wrong_clocks.keys().next().copied().filter(|_| is_minority_full).unwrap_or(victim);
+    if cluster.wrong_clocks.remove(&victim).is_none() || prng.chance(2, 3) {
+        let seconds = (3_600 << prng.below(18)) + prng.below(3_600);
+        let sign = if prng.chance(1, 2) { 1.0 } else { -1.0 };
+        cluster.wrong_clocks.insert(victim, (library, sign * seconds as f64));
+        report.wrong_clocks += 1;
+    }
+    cluster.kill(victim);
+    cluster.start_node(victim);
+}
+
+/// Injects one fault of any kind into a cluster of the newest format level, which had `nodes` at first.
+fn disturb(cluster: &mut Cluster, nodes: usize, operator: Option<&Operator>, prng: &mut Prng, report: &mut Report) {
+    let leaving = operator.and_then(|operator| operator.leaving);
+    let staying = staying(cluster, leaving);
+    match prng.below(12) {
+        // Beside a lost node there may be no majority that could refuse an invitation.
+        0..=1 if operator.is_none_or(|operator| operator.lost.is_none()) => {
+            start_from_wrong_disk(cluster, leaving, prng, report);
+        }
+        2..=3 if cluster.is_proxied() => cut_link(cluster, leaving, prng, report),
+        // A node that leaves or is lost keeps its wrong clock, and its place in the minority, until it is removed.
+        4..=5 if operator.is_none_or(|operator| operator.leaving.or(operator.lost).is_none()) => {
+            cluster.wrong_clocks.retain(|node, _| staying.contains(node));
+            let victim = staying[prng.below(staying.len() as u64) as usize];
+            restart_with_other_clock(cluster, nodes, victim, prng, report);
+        }
+        _ => inject_fault(cluster, leaving, prng, report),
+    }
+}
+
 /// Starts a node from a wiped disk or from an old image, which must be refused, and then from the right disk.
 fn start_from_wrong_disk(cluster: &mut Cluster, leaving: Option<usize>, prng: &mut Prng, report: &mut Report) {
-    let staying: Vec<usize> = cluster.present().into_iter().filter(|node| Some(*node) != leaving).collect();
+    let staying = staying(cluster, leaving);
     let victim = staying[prng.below(staying.len() as u64) as usize];
     let was_refused = match prng.below(4) {
         // Such a node knows only the nodes that the cluster was created with.
@@ -426,25 +508,28 @@ fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: 
         upgrade(&mut cluster, lasts, &mut prng, report);
     }
     load.is_finalized.store(true, Ordering::SeqCst);
+    let namespace = periods::create_namespace(&mut cluster.client(TEST_TIMEOUT));
+    let in_periods = {
+        let (client, watch, load) = (cluster.client(TIMEOUT), Arc::clone(&watch), Arc::clone(&load));
+        let namespace = namespace.clone();
+        std::thread::spawn(move || periods::count(client, &namespace, &watch, &load))
+    };
     let mut operator = changes_nodes.then(|| Operator::new(&cluster));
     let began = Instant::now();
     while began.elapsed() < lasts && clients.iter().all(|client| !client.is_finished()) {
         if let Some(operator) = &mut operator {
             operator.change_nodes(&mut cluster, &mut prng, report);
         }
-        let leaving = operator.as_ref().and_then(|operator| operator.leaving);
-        // Beside a lost node there may be no majority that could refuse an invitation.
-        if prng.chance(1, 6) && operator.as_ref().is_none_or(|operator| operator.lost.is_none()) {
-            start_from_wrong_disk(&mut cluster, leaving, &mut prng, report);
-        } else {
-            inject_fault(&mut cluster, leaving, &mut prng, report);
-        }
+        disturb(&mut cluster, nodes, operator.as_ref(), &mut prng, report);
     }
     if let Some(operator) = operator {
         operator.settle(&mut cluster);
     }
     load.stop.store(true, Ordering::SeqCst);
     clients.into_iter().for_each(|client| client.join().expect("a client"));
+    let counts = in_periods.join().expect("a client");
+    let checked = periods::check(&mut cluster.client(TIMEOUT), &namespace, &counts);
+    report.in_periods += checked.unwrap_or_else(|why| panic!("seed {seed}, {nodes} nodes: {why}"));
     let mut watch = Arc::into_inner(watch).expect("the clients have ended").into_inner().unwrap();
     // A last read, after all faults.
     let all = ClientRequest::TopK { k: 1_000, local: false };
@@ -480,6 +565,9 @@ fn nothing_is_lost_or_doubled_whatever_happens_to_the_nodes() {
             println!("{} s, after seed {seed}: {report:?}", began.elapsed().as_secs());
         }
     }
-    assert!(report.answered > 0 && report.entries > 0, "{report:?}");
+    assert!(report.answered > 0 && report.entries > 0 && report.in_periods > 0, "{report:?}");
+    if FAKETIME.is_none() {
+        println!("wrong clocks were NOT tested: DKC_FAKETIME is not set");
+    }
     println!("{nodes} nodes, {} s, 0 violations: {report:?}", began.elapsed().as_secs());
 }

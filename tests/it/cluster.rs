@@ -83,6 +83,8 @@ pub(crate) struct Cluster {
     invitations: BTreeMap<usize, PathBuf>,
     /// The nodes that have left the cluster for ever, or lost their disks.
     former: BTreeSet<usize>,
+    /// The nodes that are started with a wrong clock: the path of libfaketime, and the offset in seconds.
+    pub(crate) wrong_clocks: BTreeMap<usize, (&'static str, f64)>,
     pub(crate) network: Network,
 }
 
@@ -132,6 +134,7 @@ impl Cluster {
             single: None,
             invitations: BTreeMap::new(),
             former: BTreeSet::new(),
+            wrong_clocks: BTreeMap::new(),
             network,
         };
         for number in 0..nodes {
@@ -173,6 +176,7 @@ impl Cluster {
             single: Some(false),
             invitations: BTreeMap::new(),
             former: BTreeSet::new(),
+            wrong_clocks: BTreeMap::new(),
             network: Network::default(),
         };
         cluster.start_node(0);
@@ -260,9 +264,10 @@ impl Cluster {
             // A node that joins asks for checkpoints, whatever the other setting.
             command.env("DKC_KEEP_LOG", "true");
         }
-        if let Some(library) = self.faketime {
+        let skew = self.faketime.map(|library| (library, 0.1 * (number as f64 - 1.0)));
+        if let Some((library, seconds)) = self.wrong_clocks.get(&number).copied().or(skew) {
             assert!(Path::new(library).is_file(), "there is no {library}");
-            command.env("LD_PRELOAD", library).env("FAKETIME", format!("{:+.1}", 0.1 * (number as f64 - 1.0)));
+            command.env("LD_PRELOAD", library).env("FAKETIME", format!("{seconds:+.1}"));
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
         let checkpoint_log = if self.checkpoints { "64MiB" } else { "64GiB" };

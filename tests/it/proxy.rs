@@ -1,5 +1,9 @@
 //! A proxy for the traffic between nodes. It can delay, stall or cut the traffic from one node to another, each
 //! direction by itself.
+//!
+//! A relayed connection passes two proxies, and names only its origin at both. But its second half belongs to the link
+//! of the relay. So the first proxy marks the hello: it raises `protocol_max`, which servers allow, by a number that
+//! stands for the relay.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -8,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkc::peer_wire::{PeerFrame, decode};
+use dkc::peer_wire::{Encoder, PEER_VERSION, PeerFrame, PeerHello, decode};
 use dkc::types::ids::NodeId;
 use dkc::types::location::StoreLocation;
 use dkc::wire::frame::Decoder;
@@ -28,6 +32,8 @@ pub(crate) enum LinkFault {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
     faults: Arc<Mutex<BTreeMap<(NodeId, NodeId), LinkFault>>>,
+    /// The nodes that were asked to relay. The mark of each is its position here, plus one.
+    relays: Arc<Mutex<Vec<NodeId>>>,
 }
 
 /// How often a stalled link is checked, and a connection without traffic.
@@ -61,6 +67,22 @@ impl Network {
         address
     }
 
+    /// Marks a hello that this node is asked to pass on.
+    fn mark(&self, hello: PeerHello, relay: NodeId) -> PeerHello {
+        let mut relays = self.relays.lock().unwrap();
+        let position = relays.iter().position(|node| *node == relay).unwrap_or_else(|| {
+            relays.push(relay);
+            relays.len() - 1
+        });
+        PeerHello { protocol_max: PEER_VERSION + 1 + position as u16, ..hello }
+    }
+
+    /// The node that has sent a hello: its relay if it is marked, else its origin.
+    fn sender(&self, hello: &PeerHello) -> NodeId {
+        let position = hello.protocol_max.checked_sub(PEER_VERSION + 1);
+        position.map_or(hello.from.node, |position| self.relays.lock().unwrap()[usize::from(position)])
+    }
+
     /// Learns from the first frame which node has connected, and forwards its traffic.
     fn connect(&self, mut client: TcpStream, to: NodeId, behind: SocketAddr) -> Option<()> {
         client.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
@@ -72,10 +94,16 @@ impl Network {
             decoder.space(count)[..count].copy_from_slice(&bytes[..count]);
             decoder.filled(count);
             if let Some(frame) = decoder.next_frame().ok()? {
-                let PeerFrame::Hello(hello) = decode(frame.kind, frame.payload, StoreLocation::default()).ok()? else {
-                    return None;
-                };
-                break hello.from.node;
+                match decode(frame.kind, frame.payload, StoreLocation::default()).ok()? {
+                    PeerFrame::Hello(hello) => break self.sender(&hello),
+                    PeerFrame::Relay(hello) => {
+                        first.clear();
+                        Encoder::default().relay(&mut first, &self.mark(hello, to));
+                        first.extend_from_slice(decoder.pending());
+                        break hello.from.node;
+                    }
+                    _ => return None,
+                }
             }
         };
         if self.fault(from, to) == Some(LinkFault::Cut) || self.fault(to, from) == Some(LinkFault::Cut) {

@@ -4,10 +4,19 @@
 use crate::{process, upgrade};
 use anyhow::Result;
 use clap::Args;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-/// Kills, suspends, partitions, adds and removes nodes of clusters under load, and checks every answer against their
-/// logs.
+/// Where distributions install libfaketime.
+const FAKETIME_FOLDERS: [&str; 5] = [
+    "/usr/lib/x86_64-linux-gnu/faketime",
+    "/usr/lib/aarch64-linux-gnu/faketime",
+    "/usr/lib64/faketime",
+    "/usr/lib/faketime",
+    "/usr/local/lib/faketime",
+];
+
+/// Kills, suspends, partitions, adds and removes nodes of clusters under load, cuts single links, sets clocks wrong, and
+/// checks every answer against the logs. Wrong clocks need libfaketime.
 #[derive(Args)]
 pub(crate) struct Chaos {
     /// Duration in minutes.
@@ -41,7 +50,21 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     let mut variables =
         vec![("DKC_CHAOS_SECONDS", &seconds[..]), ("DKC_CHAOS_NODES", &nodes), ("DKC_CHAOS_SEED", &seed)];
     variables.extend(older.as_deref().map(|folder| ("DKC_OLDER_PROGRAMS", folder)));
+    let faketime = faketime();
+    match &faketime {
+        Some(library) => variables.push(("DKC_FAKETIME", library)),
+        None => eprintln!(
+            "libfaketime is not installed, so wrong clocks are NOT tested; install it (Debian: apt install libfaketime), \
+             or set DKC_FAKETIME to the path of libfaketimeMT.so.1"
+        ),
+    }
     test("chaos::nothing_is_lost", &variables)
+}
+
+/// The path of libfaketime, if it is installed.
+fn faketime() -> Option<String> {
+    let mut paths = FAKETIME_FOLDERS.iter().map(|folder| format!("{folder}/libfaketimeMT.so.1"));
+    std::env::var("DKC_FAKETIME").ok().or_else(|| paths.find(|path| Path::new(path).is_file()))
 }
 
 /// Keeps a node down under load, and measures its catch-up and the latency of clients meanwhile.
