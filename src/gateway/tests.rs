@@ -1,5 +1,6 @@
 //! Tests of a gateway alone: splitting requests, merging answers, limits and timeouts.
 
+mod clock;
 mod operators;
 mod periods;
 mod unframed;

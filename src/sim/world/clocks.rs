@@ -9,6 +9,7 @@
 
 use super::World;
 use crate::types::clock::WallClock;
+use crate::types::cluster::NodeState;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
 use crate::types::namespace::Periods;
@@ -206,13 +207,16 @@ impl World {
         }
     }
 
-    /// In a healed world with right clocks, every running store gets the true time.
+    /// In a healed world with right clocks, every running store of the cluster gets the true time.
     pub(super) fn await_true_time(&mut self) -> Result<(), String> {
         if !self.is_cluster() || self.levels.last < FormatLevel::RETENTION {
             return Ok(());
         }
         let is_right = |world: &World, site: usize| {
-            world.nodes[site / world.stores].process.is_none()
+            let node = &world.nodes[site / world.stores];
+            let is_member = world.roster.find(node.id).is_some_and(|(_, node)| node.state != NodeState::Removed);
+            node.process.is_none()
+                || !is_member
                 || world.time_error_micros(site).is_some_and(|micros| micros <= ERROR_MICROS_MAX)
         };
         // Each store reads its wall clock first.
