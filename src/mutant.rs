@@ -114,6 +114,8 @@ pub const CLUSTER: &[Mutant] = &[
         name: "lost-parts-taken-for-refused",
         what: "increments are reported as refused when the connection to the node that may have applied them breaks",
     },
+    Mutant { name: "no-detours", what: "a store that cannot reach another one does not try a relay" },
+    Mutant { name: "leaders-not-announced", what: "nodes without a replica do not learn of a shard's new leader" },
     Mutant { name: "every-read-is-local", what: "any replica answers linearizable reads from its own state" },
     Mutant { name: "every-node-has-its-own-time", what: "leaders write the time of their own clock into the log" },
     Mutant { name: "own-clock-used-after-a-start", what: "a store trusts its node's clock until it is told the time" },

@@ -59,6 +59,8 @@ const STOOD_STILL_POLLS: u64 = 2;
 const HEARD_POLLS: u64 = 5;
 /// A node that was not polled for so many intervals asks another one whether it was removed from the cluster.
 const UNPOLLED_POLLS_MAX: u64 = 10;
+/// The same for a node that was not polled since its start.
+const FIRST_POLL_POLLS_MAX: u64 = 1;
 /// It asks again after so many intervals, until the controller polls it.
 const ASK_AGAIN_POLLS: u64 = 2;
 /// A node's disk counts as full for this number of intervals after it has said so.
@@ -440,7 +442,9 @@ impl Store {
         let asks = self.here.store == StoreId(0) && !self.cluster.nodes.is_empty();
         let ClusterView { polled_at, asked_at, .. } = self.cluster;
         asks.then(|| {
-            let first = polled_at.plus(UNPOLLED_POLLS_MAX * poll_micros);
+            // A node that has just started may have a new address, at which the controller cannot find it.
+            let polls = if self.cluster.controller.is_none() { FIRST_POLL_POLLS_MAX } else { UNPOLLED_POLLS_MAX };
+            let first = polled_at.plus(polls * poll_micros);
             first.max(asked_at.plus(ASK_AGAIN_POLLS * poll_micros))
         })
     }
@@ -453,8 +457,14 @@ impl Store {
         let others = self.cluster.stores.iter().filter(|at| at.store == StoreId(0) && at.node != self.here.node);
         let (before, after): (Vec<_>, Vec<_>) = others.copied().partition(|at| at.node <= self.cluster.asked);
         let report = Arc::new(self.load_report());
-        for to in after.into_iter().chain(before).take(ASKED_AT_ONCE) {
-            self.cluster.asked = to.node;
+        let mut asked: Vec<StoreLocation> = after.into_iter().chain(before).take(ASKED_AT_ONCE).collect();
+        self.cluster.asked = asked.last().map_or(self.cluster.asked, |to| to.node);
+        // The controller is mostly where the meta shard was created.
+        let is_other = |at: &&StoreLocation| at.node != self.here.node && self.cluster.stores.contains(at);
+        let likely: Vec<StoreLocation> =
+            self.config.map.meta.iter().filter(is_other).filter(|at| !asked.contains(at)).copied().collect();
+        asked.extend(likely);
+        for to in asked {
             self.send_control(to, ControlMessage::Report(Arc::clone(&report)));
         }
     }
@@ -703,7 +713,7 @@ impl Store {
         }
     }
 
-    fn cluster_status(&self, state: &ClusterState) -> ClusterStatus {
+    pub(super) fn cluster_status(&self, state: &ClusterState) -> ClusterStatus {
         let observed = self.controller.observed(self.now, state);
         let copies = usize::from(state.settings().copies);
         let dead_after = state.settings().dead_after_micros;

@@ -4,23 +4,21 @@ use super::Store;
 use super::machine::StateMachine;
 use crate::cluster::state::ClusterState;
 use crate::sessions::ended::SessionRange;
+use crate::types::cluster::ClusterStatus;
 use crate::types::ids::{FormatLevel, SessionId};
+use crate::types::location::StoreLocation;
 
 impl Store {
     /// The location of this store.
     #[must_use]
-    pub fn location(&self) -> crate::types::location::StoreLocation {
+    pub fn location(&self) -> StoreLocation {
         self.here
     }
 
     /// What `dkc node list` would show, if this store is the controller.
     #[must_use]
-    pub fn controller_status(&self) -> Option<crate::types::cluster::ClusterStatus> {
-        self.controlled_state()?;
-        match self.ask_controller(0, &super::part::PartBody::DescribeCluster)? {
-            super::part::PartAnswer::Cluster(status) => Some(*status),
-            _ => None,
-        }
+    pub fn controller_status(&self) -> Option<ClusterStatus> {
+        self.controlled_state().map(|state| self.cluster_status(state))
     }
 
     /// The nodes and settings that this store knows.

@@ -3,6 +3,7 @@
 mod checkpoint;
 mod follower;
 mod install;
+mod moved_node;
 mod scan;
 mod session;
 mod store;
