@@ -332,11 +332,8 @@ impl State {
             }
             Request::Get(request) => {
                 let counts = request.keys.iter().map(|key| self.counts.get(key).copied());
-                encoder.get_reply(
-                    out,
-                    id,
-                    &GetReply { period: self.period, ..found(&counts.collect::<Vec<_>>(), part) },
-                );
+                let (period, time) = (self.period, self.period.map(|_| self.now()));
+                encoder.get_reply(out, id, &GetReply { period, time, ..found(&counts.collect::<Vec<_>>(), part) });
             }
             Request::TopK { k, .. } => encoder.top_k_reply(out, id, &self.top(*k as usize, part)),
             // As if all counts had risen from 0 within the window.
@@ -631,8 +628,7 @@ fn found(counts: &[Option<i64>], part: Part) -> GetReply {
         order: Vec::new(),
         found: counts.iter().map(|count| u8::from(count.is_some())).collect(),
         counts: counts.iter().map(|count| count.unwrap_or(0)).collect(),
-        age_micros: 0,
-        period: None,
+        ..GetReply::default()
     }
 }
 

@@ -138,6 +138,7 @@ impl Gateway {
             found: vec![0; keys.len()],
             age_micros: 0,
             period: scope.period_start(),
+            time: scope.periods.map(|_| self.unix_time()),
         };
         (ReplyBuilder::Get { reply, refused: Refusals::default() }, parts)
     }

@@ -4224,6 +4224,7 @@ impl<'a> GetReply<'a> {
   pub const VT_FOUND: ::flatbuffers::VOffsetT = 10;
   pub const VT_AGE_MICROS: ::flatbuffers::VOffsetT = 12;
   pub const VT_PERIOD: ::flatbuffers::VOffsetT = 14;
+  pub const VT_TIME: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4235,6 +4236,7 @@ impl<'a> GetReply<'a> {
     args: &'args GetReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<GetReply<'bldr>> {
     let mut builder = GetReplyBuilder::new(_fbb);
+    builder.add_time(args.time);
     builder.add_period(args.period);
     builder.add_age_micros(args.age_micros);
     if let Some(x) = args.found { builder.add_found(x); }
@@ -4294,6 +4296,14 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(GetReply::VT_PERIOD, Some(0)).unwrap()}
   }
+  /// The cluster's time when the request arrived, in seconds since 1970. 0 without periods, and from an older server.
+  #[inline]
+  pub fn time(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(GetReply::VT_TIME, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GetReply<'_> {
@@ -4308,6 +4318,7 @@ impl ::flatbuffers::Verifiable for GetReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("found", Self::VT_FOUND, true)?
      .visit_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
      .visit_field::<u64>("period", Self::VT_PERIOD, false)?
+     .visit_field::<u64>("time", Self::VT_TIME, false)?
      .finish();
     Ok(())
   }
@@ -4319,6 +4330,7 @@ pub struct GetReplyArgs<'a> {
     pub found: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub age_micros: u64,
     pub period: u64,
+    pub time: u64,
 }
 impl<'a> Default for GetReplyArgs<'a> {
   #[inline]
@@ -4330,6 +4342,7 @@ impl<'a> Default for GetReplyArgs<'a> {
       found: None, // required field
       age_micros: 0,
       period: 0,
+      time: 0,
     }
   }
 }
@@ -4364,6 +4377,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GetReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(GetReply::VT_PERIOD, period, 0);
   }
   #[inline]
+  pub fn add_time(&mut self, time: u64) {
+    self.fbb_.push_slot::<u64>(GetReply::VT_TIME, time, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GetReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GetReplyBuilder {
@@ -4390,6 +4407,7 @@ impl ::core::fmt::Debug for GetReply<'_> {
       ds.field("found", &self.found());
       ds.field("age_micros", &self.age_micros());
       ds.field("period", &self.period());
+      ds.field("time", &self.time());
       ds.finish()
   }
 }

@@ -1,4 +1,4 @@
-//! Exports at the same time as others, and after exports whose clients have disappeared.
+//! Scans: exports at the same time as others, exports whose clients have disappeared, and deletes by prefix.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -10,7 +10,7 @@ use dkc::types::ids::ShardId;
 use dkc::types::limits::SHARD_SCANS_MAX;
 use dkc::wire::client::{ScanReply, ScanRequest};
 
-use super::server::{Server, TEST_TIMEOUT, dkc, stdout};
+use super::server::{Server, TEST_TIMEOUT, dkc, run_dkc, stdout};
 
 /// Enough keys for a scan of several pieces.
 const KEYS: usize = 16_000;
@@ -49,6 +49,17 @@ fn abandoned_exports_do_not_block_new_ones() {
     }
     let whole = stdout(&export(&server).output().expect("dkc runs"));
     assert_eq!(whole.lines().count(), KEYS);
+}
+
+#[test]
+fn a_prefix_is_deleted_even_if_one_chunk_of_its_scan_exceeds_a_request() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(&folder.path().join("data"), &["--stores", "1", "--shards", "1"]);
+    let file = folder.path().join("keys").display().to_string();
+    std::fs::write(&file, (0..3_000).map(|key| format!("a{key:0999}\n")).collect::<String>()).unwrap();
+    stdout(&run_dkc(&server, &["count", &file]));
+    stdout(&run_dkc(&server, &["delete", "--prefix", "a"]));
+    assert_eq!(stdout(&run_dkc(&server, &["list"])), "");
 }
 
 /// A client that scans a shard.

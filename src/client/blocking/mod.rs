@@ -280,13 +280,14 @@ impl Client {
     /// # use dkc::client::{Namespace, Periods, blocking::Client};
     /// # let server = dkc::client::mock_server::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], std::time::Duration::from_secs(10))?;
-    /// // Anew each day at midnight UTC. Thirty past days can be read.
+    /// // Resets each day at midnight UTC. Thirty past days can be read.
     /// let periods = Some(Periods { seconds: 86_400, kept: 30 });
     /// let views = client.create_namespace(Namespace { name: "views".into(), periods, ..Namespace::default() })?;
     /// client.select(views.scope());
     /// client.increment("page", 1)?;
-    /// let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
-    /// client.select(views.at(now - 86_400));
+    /// // The cluster's clock chooses periods. Replies to reads name the present one.
+    /// let today = client.top_k(10)?.period.expect("the namespace has periods");
+    /// client.select(views.at(today.0 - 86_400));
     /// let top = client.top_k(10)?;
     /// # Ok::<(), dkc::client::ClientError>(())
     /// ```

@@ -115,6 +115,16 @@ fn a_read_names_its_period_and_sees_what_was_just_counted() {
 }
 
 #[test]
+fn a_read_has_the_time_of_the_cluster() {
+    let mut node = Node::new();
+    node.set_clocks(START + 15, START + 15);
+    let keys = packed(&["key".to_owned()]);
+    let reply = node.ask(at(START - 1), |encoder, out| encoder.get(out, 1, &keys, ReadConsistency::Local));
+    let Reply::Get(reply) = reply else { panic!("{reply:?}") };
+    assert_eq!((reply.period, reply.time), (Some(UnixSeconds(START - 60)), Some(UnixSeconds(START + 15))));
+}
+
+#[test]
 fn a_top_k_is_about_one_period_even_if_that_ends_meanwhile() {
     let mut node = Node::new();
     // One shard has all keys, so it is asked a second time.

@@ -343,6 +343,7 @@ impl Encoder {
             found: Some(create_bytes(&mut self.builder, &reply.found)),
             age_micros: reply.age_micros,
             period: reply.period.unwrap_or_default().0,
+            time: reply.time.unwrap_or_default().0,
         };
         let root = fb::GetReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::GetReply, request_id, root);

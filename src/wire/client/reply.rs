@@ -150,6 +150,8 @@ pub struct GetReply {
     pub age_micros: u64,
     /// When the period that was read began. `None` without periods, and from an older server.
     pub period: Option<UnixSeconds>,
+    /// The cluster's time when the request arrived. `None` without periods, and from an older server.
+    pub time: Option<UnixSeconds>,
 }
 
 impl GetReply {
@@ -453,11 +455,11 @@ fn decode_get(table: fb::GetReply<'_>) -> Result<GetReply, PayloadError> {
         return Err(PayloadError::malformed("an element of `found` is neither 0 nor 1"));
     }
     let (counts, found, age_micros) = (integers(table.counts()), found.to_vec(), table.age_micros());
-    Ok(GetReply { parts, order, counts, found, age_micros, period: period(table.period()) })
+    Ok(GetReply { parts, order, counts, found, age_micros, period: time(table.period()), time: time(table.time()) })
 }
 
-fn period(start: u64) -> Option<UnixSeconds> {
-    (start > 0).then_some(UnixSeconds(start))
+fn time(seconds: u64) -> Option<UnixSeconds> {
+    (seconds > 0).then_some(UnixSeconds(seconds))
 }
 
 fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
@@ -474,7 +476,7 @@ fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
             Some(TopWindow { since, errors: errors.iter().collect(), unlisted_max })
         }
     };
-    let (age_micros, period) = (table.age_micros(), period(table.period()));
+    let (age_micros, period) = (table.age_micros(), time(table.period()));
     Ok(TopKReply { parts, keys, counts: integers(table.counts()), age_micros, totals, window, period })
 }
 

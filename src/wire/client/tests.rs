@@ -503,7 +503,8 @@ fn replies_with_inconsistent_columns_are_refused() {
         counts: vec![5, 0],
         found: vec![1, 0],
         age_micros: 0,
-        period: None,
+        period: Some(UnixSeconds(60)),
+        time: Some(UnixSeconds(75)),
     };
     let decoded = |reply: &GetReply| reply_of(|encoder, out| encoder.get_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::Get(good.clone())));

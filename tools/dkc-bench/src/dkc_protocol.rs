@@ -343,8 +343,15 @@ mod tests {
         let parts = vec![Part { keys: 2, ..Part::default() }];
         let acknowledged = IncrementReply { parts: parts.clone(), ..IncrementReply::default() };
         let mixed = IncrementReply { outcomes: vec![0, ErrorCode::Overflow as u8], ..acknowledged.clone() };
-        let read =
-            GetReply { parts, order: vec![], counts: vec![7, 0], found: vec![1, 0], age_micros: 0, period: None };
+        let read = GetReply {
+            parts,
+            order: vec![],
+            counts: vec![7, 0],
+            found: vec![1, 0],
+            age_micros: 0,
+            period: None,
+            time: None,
+        };
         let answered = |write: &dyn Fn(&mut Encoder, &mut Vec<u8>)| answers(write).expect("valid").expect("whole").1;
         assert_eq!(answered(&|e, out| e.increment_reply(out, 3, &acknowledged)), Answer::Acknowledged { keys: 2 });
         let each = Answer::Each(vec![ErrorCode::Ok, ErrorCode::Overflow]);

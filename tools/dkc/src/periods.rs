@@ -60,6 +60,11 @@ pub(crate) fn time_of(client: &mut Client, id: NamespaceId, periods: Periods, at
 
 /// The cluster's time, in seconds since 1970.
 fn cluster_time(reply: &GetReply, periods: Periods) -> Result<u64, ClientError> {
+    if let Some(time) = reply.time {
+        return Ok(time.0);
+    }
+    // Release 2b067a5 names only the present period. The local clock can only say how much of it has passed, which does
+    // not matter for a whole number of periods.
     let start = named_period(reply)?.0;
     let local = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
     Ok(local.clamp(start, start.saturating_add(periods.seconds.saturating_sub(1).into())))

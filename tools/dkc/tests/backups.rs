@@ -78,6 +78,8 @@ fn the_clock_of_the_cluster_chooses_periods() {
     let (from, to) = (Site::start(), Site::start());
     let backup = from.backup();
     assert_eq!(from.printed("-n daily --at 2020-06-13 list"), "past\t500\n");
+    assert_eq!(from.printed("-n daily --at 12h list"), "present\t700\n");
+    assert_eq!(from.printed("-n daily --at 37h list"), "past\t500\n");
     to.server.set_time(UnixSeconds(START + DAY));
     to.printed(&format!("import --all {backup}"));
     assert_eq!(to.printed("-n daily --at yesterday list"), "present\t700\n");

@@ -95,6 +95,7 @@ fn answer(request: &Request<'_>, counts: &mut Counts, encoder: &mut Encoder, out
                 found: found.iter().map(|count| count.is_some().into()).collect(),
                 age_micros: 0,
                 period: None,
+                time: None,
             };
             encoder.get_reply(out, id, &reply);
         }

@@ -199,6 +199,7 @@ fn replies() -> Vec<Message> {
         found: vec![1, 0, 1],
         age_micros: 0,
         period: None,
+        time: None,
     };
     let top = TopKReply {
         parts: parts.clone(),

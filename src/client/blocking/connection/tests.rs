@@ -77,6 +77,7 @@ fn single_requests_round_trip_and_an_endpoint_without_a_server_is_skipped() {
                     found: vec![1, 0],
                     age_micros: 0,
                     period: None,
+                    time: None,
                 };
                 encoder.get_reply(out, id, &reply);
             }
