@@ -113,7 +113,7 @@ pub enum ClientError {
     },
     /// A change of the cluster, a namespace or a session name has no definite result, or a deletion has succeeded for
     /// only some of its keys. It may have been applied, wholly or in part, or may still be.
-    #[error("it may have been applied: {reason}")]
+    #[error("some or all of it may have been applied: {reason}")]
     InDoubt {
         /// What happened to the connection, or what the server said.
         reason: String,

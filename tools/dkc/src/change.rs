@@ -86,7 +86,9 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
         }
         Ok(())
     };
-    if all_periods { in_each_period(client, delete) } else { requests::in_same_period(client, keys, &mut delete) }?;
+    let result =
+        if all_periods { in_each_period(client, delete) } else { requests::in_same_period(client, keys, &mut delete) };
+    result.map_err(|error| failed_after(rows.iter().any(|row| row.count.is_some()), error))?;
     Ok(rows)
 }
 
@@ -106,7 +108,19 @@ pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: boo
         })
     };
     warn(&format!("{} keys deleted", HumanCount(deleted)));
-    result
+    result.map_err(|error| failed_after(deleted > 0, error))
+}
+
+/// The error of a command that sends several requests. If an earlier one has changed something, the command must not
+/// end as "not applied", whatever became of the last request.
+pub(crate) fn failed_after(has_changed: bool, error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<ClientError>() {
+        Some(last @ (ClientError::Refused { .. } | ClientError::Unreachable { .. })) if has_changed => {
+            let reason = format!("earlier changes of this command were applied; then: {error:#}");
+            ClientError::InDoubt { reason, last: last.code() }.into()
+        }
+        _ => error,
+    }
 }
 
 fn delete_from_shards(client: &mut Client, shards: &[ShardId], prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
@@ -127,4 +141,16 @@ fn delete_from_shards(client: &mut Client, shards: &[ShardId], prefix: &[u8], de
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::change::*;
+
+    #[test]
+    fn a_command_that_has_changed_something_does_not_end_as_not_applied() {
+        let refused = || ClientError::Refused { code: ErrorCode::NoNamespace, text: String::new() };
+        let exit_code = |has_changed| crate::exit_code(&failed_after(has_changed, refused().into()));
+        assert_eq!([false, true].map(exit_code), [crate::EXIT_REFUSED, crate::EXIT_UNKNOWN]);
+    }
 }

@@ -118,18 +118,24 @@ pub(crate) fn run(
         NamespaceCommand::List => {
             client.namespaces()?.iter().try_for_each(|namespace| write(out, format, namespace))?;
         }
-        NamespaceCommand::Clear { names } => {
-            for name in names {
-                let namespace = find(client, name)?;
-                client.clear_namespace(&namespace)?;
-            }
-        }
-        NamespaceCommand::Drop { names } => {
-            for name in names {
-                let namespace = find(client, name)?;
-                client.drop_namespace(&namespace)?;
-            }
-        }
+        NamespaceCommand::Clear { names } => change_each(client, names, Client::clear_namespace)?,
+        NamespaceCommand::Drop { names } => change_each(client, names, Client::drop_namespace)?,
+    }
+    Ok(())
+}
+
+/// Changes namespaces one after another, until one fails.
+fn change_each(
+    client: &mut Client,
+    names: &[String],
+    change: fn(&mut Client, &Namespace) -> Result<(), ClientError>,
+) -> anyhow::Result<()> {
+    for (done, name) in names.iter().enumerate() {
+        let mut find_and_change = || -> anyhow::Result<()> {
+            let namespace = find(client, name)?;
+            Ok(change(client, &namespace)?)
+        };
+        find_and_change().map_err(|error| crate::change::failed_after(done > 0, error))?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! it.
 
 use crate::args::{Format, UsageError};
+use crate::change::failed_after;
 use crate::keys::{escape, unescape};
 use crate::output::{add_bytes, csv_field};
 use crate::{EXIT_OTHER, warn};
@@ -103,10 +104,11 @@ fn write_session(out: &mut impl Write, format: Format, session: &NamedSession) -
 /// # Errors
 /// Those of the cluster. The names before the failed one are forgotten.
 pub(crate) fn forget(client: &mut Client, names: &[Vec<u8>]) -> anyhow::Result<u8> {
-    let mut code = 0;
+    let (mut code, mut has_changed) = (0, false);
     for name in names {
-        match client.call(Op::ForgetSession { name: name.clone() })? {
-            Answer::Forgotten { was_known: true } => {}
+        let result = client.call(Op::ForgetSession { name: name.clone() });
+        match result.map_err(|error| failed_after(has_changed, error.into()))? {
+            Answer::Forgotten { was_known: true } => has_changed = true,
             _ => {
                 warn(&format!("no session has the name {}", escape(name)));
                 code = EXIT_OTHER;
