@@ -1,56 +1,29 @@
 //! Decodes input to plain text: decompresses gzip and zstd, and converts text with a byte order mark to UTF-8.
 //!
-//! Only the first bytes decide, never a file's name. Input without a known signature is passed on unchanged, whatever
-//! bytes it has. Memory is bounded by a few buffers and, for zstd, by its window, even if a small file decompresses to
-//! a huge one.
+//! The first bytes decide. Other compressors and archives are refused by their signatures. Input without a known
+//! signature is passed on unchanged, whatever bytes it has. Memory is bounded by a few buffers and, for zstd, by a window
+//! of limited size, even if a small file decompresses to a huge one.
 
+mod gzip;
+mod signature;
 mod unmarked;
 mod utf16;
 mod zstd;
 
-use flate2::bufread::MultiGzDecoder;
+use gzip::Gzip;
+use signature::{DECOMPRESS, Kind, START_BYTES};
+use std::fs::File;
 use std::io::{self, BufReader, Cursor, ErrorKind, Read};
-use utf16::{ByteOrder, Utf16};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use utf16::Utf16;
 use zstd::Zstd;
 
 /// Bytes per read of compressed data.
 const COMPRESSED_CHUNK_BYTES: usize = 64 << 10;
-/// Bytes of the first read, which tell the format. They include the header of a tar archive.
-const START_BYTES: usize = 512;
 
 /// Bytes that are checked for UTF-8 before words are counted. Text in another encoding usually shows that soon.
 const UTF8_BYTES_LOOKED_AT: u64 = 64 << 10;
-
-/// The format of an input, as its first bytes show it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Gzip,
-    Zstd,
-    /// UTF-8 with a byte order mark, which is not part of the text.
-    Utf8WithMark,
-    Utf16(ByteOrder),
-    /// A format that is not supported: its name, and what the user can do.
-    Unsupported(&'static str, &'static str),
-}
-
-const UNPACK: &str = "decompress it first";
-const SAVE_AS_UTF8: &str = "save it as UTF-8";
-
-/// Signatures. The first match decides.
-const SIGNATURES: [(&[u8], Kind); 12] = [
-    (b"\x1f\x8b\x08", Kind::Gzip),
-    (b"\x28\xb5\x2f\xfd", Kind::Zstd),
-    (b"\xef\xbb\xbf", Kind::Utf8WithMark),
-    (b"\xff\xfe\0\0", Kind::Unsupported("text in UTF-32", SAVE_AS_UTF8)),
-    (b"\0\0\xfe\xff", Kind::Unsupported("text in UTF-32", SAVE_AS_UTF8)),
-    (b"\xff\xfe", Kind::Utf16(ByteOrder::Little)),
-    (b"\xfe\xff", Kind::Utf16(ByteOrder::Big)),
-    (b"\xfd7zXZ\0", Kind::Unsupported("compressed with xz", UNPACK)),
-    (b"BZh91AY&SY", Kind::Unsupported("compressed with bzip2", UNPACK)),
-    (b"7z\xbc\xaf\x27\x1c", Kind::Unsupported("a 7z archive", UNPACK)),
-    (b"PK\x03\x04", Kind::Unsupported("a zip archive or an Excel workbook", "decompress it, or save it as CSV UTF-8")),
-    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", Kind::Unsupported("an old Excel workbook", "save it as CSV UTF-8")),
-];
 
 /// Advice for text that is not UTF-8. Its encoding cannot be detected: in most encodings, any bytes are valid.
 pub(crate) const CONVERT: &str =
@@ -138,10 +111,10 @@ fn open<'a>(mut source: Box<dyn Read + 'a>, is_decompressed: bool) -> io::Result
     let source: Box<dyn Read + 'a> = match kind {
         None | Some(Kind::Utf8WithMark) => Box::new(source),
         Some(Kind::Utf16(order)) => Box::new(Utf16::new(source, order)),
-        Some(Kind::Gzip | Kind::Zstd) if is_decompressed => return Err(unsupported("compressed twice", UNPACK)),
+        Some(Kind::Gzip | Kind::Zstd) if is_decompressed => return Err(unsupported("compressed twice", DECOMPRESS)),
         Some(Kind::Gzip) => {
             let packed = BufReader::with_capacity(COMPRESSED_CHUNK_BYTES, source);
-            open(Box::new(Decompressor { source: MultiGzDecoder::new(packed), format: "gzip" }), true)?.0
+            open(Box::new(Decompressor { source: Gzip::new(packed), format: "gzip" }), true)?.0
         }
         Some(Kind::Zstd) => {
             let packed = BufReader::with_capacity(COMPRESSED_CHUNK_BYTES, source);
@@ -152,6 +125,22 @@ fn open<'a>(mut source: Box<dyn Read + 'a>, is_decompressed: bool) -> io::Result
     Ok((source, kind))
 }
 
+/// Refuses a file that is compressed with Brotli. This format has no signature, so the extension must tell. Text is not
+/// refused: `.br` is also the end of domain names.
+///
+/// # Errors
+/// The file is compressed with Brotli, or cannot be read.
+pub(crate) fn refuse_brotli(path: &Path, file: &File) -> io::Result<()> {
+    if path.extension().is_some_and(|extension| extension == "br") {
+        let mut start = [0; START_BYTES];
+        let length = file.read_at(&mut start, 0)?;
+        if !signature::is_text(&start[..length]) && signature::detect(&start[..length]).is_none() {
+            return Err(unsupported("compressed with Brotli", DECOMPRESS));
+        }
+    }
+    Ok(())
+}
+
 fn unsupported(what: &str, cure: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, format!("this is {what}: {cure}"))
 }
@@ -160,30 +149,16 @@ fn unsupported(what: &str, cure: &str) -> io::Error {
 fn detect_format(source: &mut impl Read) -> io::Result<(Option<Kind>, Vec<u8>)> {
     let mut start = vec![0; START_BYTES];
     let mut length = 0;
-    loop {
+    while !signature::is_decided(&start[..length]) {
         match source.read(&mut start[length..]) {
             Ok(0) => break,
             Ok(count) => length += count,
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
-        }
-        // A pipe may pause anywhere, and lines that have arrived should be counted.
-        if !SIGNATURES.iter().any(|(sign, _)| sign.len() > length && sign.starts_with(&start[..length])) {
-            break;
         }
     }
     start.truncate(length);
-    let kind = SIGNATURES.iter().find(|(sign, _)| start.starts_with(sign)).map(|(_, kind)| *kind);
-    let kind = match kind {
-        // A line of text may begin like a bzip2 file.
-        Some(Kind::Unsupported(..)) if str::from_utf8(&start).is_ok() && !start.contains(&0) => None,
-        None if start.get(257..262) == Some(b"ustar") && start.contains(&0) => {
-            Some(Kind::Unsupported("a tar archive", UNPACK))
-        }
-        None => unmarked::encoding(&start).map(|encoding| Kind::Unsupported(encoding, SAVE_AS_UTF8)),
-        kind => kind,
-    };
-    Ok((kind, start))
+    Ok((signature::detect(&start), start))
 }
 
 /// Adds the format to errors of a decompressor.
@@ -209,7 +184,7 @@ impl<R: Read> Read for Decompressor<R> {
 mod tests {
     use super::*;
     use flate2::Compression;
-    use flate2::write::GzEncoder;
+    use flate2::write::{GzEncoder, ZlibEncoder};
     use proptest::prelude::*;
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     use std::io::Write;
@@ -254,10 +229,13 @@ mod tests {
             ("UTF-16 BE", utf16(&text, u16::to_be_bytes)),
             ("gzip", gzip(bytes)),
             ("gzip in two members", [gzip(first), gzip(second)].concat()),
+            ("gzip with padding", [gzip(first), vec![0; 3], gzip(second), vec![0; 70_000]].concat()),
             ("gzip of UTF-16", gzip(&utf16(&text, u16::to_le_bytes))),
             ("zstd", zstd_of(&marked)),
             ("zstd in two frames", [zstd_of(first), zstd_of(second)].concat()),
-            ("zstd with a frame to skip", [zstd_of(b""), skippable].concat()),
+            ("zstd with a frame to skip", [zstd_of(b""), skippable.clone()].concat()),
+            ("zstd that begins with a frame to skip", skippable),
+            ("zstd with the largest window", [raw_frame(27, first), raw_frame(27, second)].concat()),
         ] {
             for step in [13, 100_000] {
                 assert!(decode(&saved, step).as_deref() == Ok(bytes), "{name}, {step} bytes at a time");
@@ -267,6 +245,50 @@ mod tests {
 
     fn zstd_of(text: &[u8]) -> Vec<u8> {
         compress_to_vec(text, CompressionLevel::Fastest)
+    }
+
+    /// A zstd frame with a window of `2^window_log` bytes, and one block that is not compressed.
+    fn raw_frame(window_log: u8, text: &[u8]) -> Vec<u8> {
+        let block_header = (u32::try_from(text.len()).expect("a short text") << 3 | 1).to_le_bytes();
+        [&b"\x28\xb5\x2f\xfd\0"[..], &[(window_log - 10) << 3], &block_header[..3], text].concat()
+    }
+
+    #[test]
+    fn a_zstd_window_above_the_limit_is_refused_in_any_frame() {
+        for bytes in [raw_frame(28, b"a\n"), [raw_frame(10, b"a\n"), raw_frame(31, b"b\n")].concat()] {
+            let error = decode(&bytes, 1_000).expect_err("too large");
+            assert!(error.contains("the limit is 128.00 MiB") && !error.contains("damaged"), "{error}");
+        }
+    }
+
+    #[test]
+    fn other_compressors_and_archives_are_refused_however_they_arrive() {
+        let mut zlib = ZlibEncoder::new(Vec::new(), Compression::default());
+        zlib.write_all(b"x y x").expect("a Vec takes everything");
+        let mut old_tar = [0; 512];
+        old_tar[0] = b'a';
+        old_tar[148..156].copy_from_slice(b"000541\0 ");
+        let mut cases = vec![
+            (b"BZh5\x17rE8P\x90\0\0\0\0".to_vec(), "bzip2"),
+            (b"\x04\x22\x4d\x18\x64\x40\xa7".to_vec(), "lz4"),
+            (b"\x5d\0\0\x80\0\xff\xff\xff\xff\xff\xff\xff\xff\0\x3c".to_vec(), "lzma"),
+            (b"\x89LZO\0\r\n\x1a\n\x10".to_vec(), "lzop"),
+            (b"\x1f\x9d\x90x\x14".to_vec(), "with compress"),
+            (b"Rar!\x1a\x07\x01\0".to_vec(), "RAR"),
+            (b"!<arch>\nwords.txt/".to_vec(), "an ar archive"),
+            ([&b"070701"[..], &[b'0'; 104], b"a\0"].concat(), "cpio"),
+            (zlib.finish().expect("a Vec takes everything"), "zlib"),
+            (old_tar.to_vec(), "a tar archive"),
+        ];
+        cases.extend((b'1'..=b'9').map(|level| ([&b"BZh"[..], &[level], b"1AY&SY\xc1\x80"].concat(), "bzip2")));
+        for ((bytes, name), step) in cases.iter().flat_map(|case| [(case, 1), (case, 1_000)]) {
+            let error = decode(bytes, step).expect_err(name);
+            assert!(error.contains(name), "{error}");
+        }
+        for text in [&b"BZh11AY&SY\n"[..], b"070701\n07070\0\n", b"x^2\nx\xe9\n", b"]\0\0\0\0\0\0\0\n^\0\0\0\0\0\0\0\n"]
+        {
+            assert_eq!(decode(text, 1_000).as_deref(), Ok(text));
+        }
     }
 
     #[test]
@@ -288,7 +310,7 @@ mod tests {
             (&gzip(&tar), "a tar archive"),
             (&packed[..packed.len() - 9], "the gzip data ends too early"),
             (&damaged, "the gzip data is damaged"),
-            (&[&packed[..], b"more"].concat(), "the gzip data"),
+            (&[&packed[..], b"more"].concat(), "other data follows its end"),
             (&packed_too[..packed_too.len() - 9], "the zstd data ends too early"),
             (&damaged_too, "the zstd data is damaged"),
             (b"\xff\xfea\0b", "UTF-16"),
@@ -328,9 +350,8 @@ mod tests {
     proptest! {
         #[test]
         fn bytes_without_a_sign_pass_as_they_are(bytes in prop::collection::vec(any::<u8>(), 0..600), step in 1_usize..700) {
-            // The first read decides.
-            let start = &bytes[..bytes.len().min(step).min(START_BYTES)];
-            prop_assume!(unmarked::encoding(start).is_none() && SIGNATURES.iter().all(|(sign, _)| !bytes.starts_with(sign)) && bytes.get(257) != Some(&b'u'));
+            // Any part of the start may decide.
+            prop_assume!((0..=bytes.len().min(START_BYTES)).all(|length| signature::detect(&bytes[..length]).is_none()));
             prop_assert_eq!(decode(&bytes, step), Ok(bytes));
         }
 

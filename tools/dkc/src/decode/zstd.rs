@@ -1,9 +1,13 @@
 //! Decompresses zstd: all frames of an input, and checks their checksums.
 
+use indicatif::HumanBytes;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use std::error::Error;
 use std::io::{self, BufRead, ErrorKind, Read};
+
+/// The largest window of a frame, which is held in memory. `zstd -d` has the same limit without options.
+const WINDOW_BYTES_MAX: u64 = 128 << 20;
 
 pub(super) struct Zstd<R> {
     source: R,
@@ -13,7 +17,9 @@ pub(super) struct Zstd<R> {
 
 impl<R: BufRead> Zstd<R> {
     pub(super) fn new(source: R) -> Zstd<R> {
-        Zstd { source, frame: FrameDecoder::new(), is_in_frame: false }
+        let mut frame = FrameDecoder::new();
+        frame.set_max_window_size(WINDOW_BYTES_MAX);
+        Zstd { source, frame, is_in_frame: false }
     }
 
     /// Begins the next frame. Returns false at the end of the input.
@@ -27,6 +33,18 @@ impl<R: BufRead> Zstd<R> {
                     if skipped < length.into() {
                         return Err(ErrorKind::UnexpectedEof.into());
                     }
+                }
+                Err(FrameDecoderError::WindowSizeTooBig { requested, max }) => {
+                    let (requested, max) = (HumanBytes(requested), HumanBytes(max));
+                    return Err(io::Error::other(format!(
+                        "the zstd data needs a window of {requested}, and the limit is {max}: decompress it first, with \
+                         zstd -d --long=31"
+                    )));
+                }
+                Err(FrameDecoderError::DictNotProvided { .. }) => {
+                    return Err(io::Error::other(
+                        "the zstd data needs a dictionary: decompress it first, with zstd -d -D",
+                    ));
                 }
                 Err(error) => return Err(cause(&error)),
             }
