@@ -1,8 +1,10 @@
 //! The command line's arguments.
 
+mod columns;
 mod nodes;
 mod scope;
 
+pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use scope::{At, NamespaceCommand, ScopeArgs};
 
@@ -31,6 +33,25 @@ Keys:
   Any 1 to 1,024 bytes. In text output, a byte that is not printable UTF-8 is shown as \\xNN and a backslash as \\\\; \
 with --escaped, keys given as arguments are read the same way. CSV output escapes only keys that are not text, or \
 would be read as another key or run as a formula. In JSON, a key that is not UTF-8 is `key_base64` instead of `key`.";
+
+const COUNT_EXAMPLES: &str = "\
+Examples:
+  dkc count names.txt                           each line
+  dkc count --words book.txt                    each word
+  dkc count --field path access.log             the paths in an access log
+  dkc count --field 3 app.log                   the third field of each line, as awk's $3
+  dkc count --field country orders.csv          a column of a table, by its name in the header
+  dkc count --field request.path events.jsonl   a nested field of JSON lines
+  dkc count --session monday access.log.gz      can be run again after a crash";
+
+const IMPORT_EXAMPLES: &str = "\
+Examples:
+  dkc import counts.csv
+  sort names.txt | uniq -c | dkc import --session names -
+  dkc import --key-column page --count-column views report.csv
+  dkc import --key-column 2 --count-column 3 --separator tab words.txt
+  dkc import --key-column request.path --count-column hits stats.jsonl
+  dkc import --dry-run --key-column 1 --count-column 4 report.csv";
 
 /// Command-line client for a DistributedKeyCounter cluster.
 #[derive(Debug, Parser)]
@@ -214,41 +235,45 @@ pub enum Command {
         #[arg(long)]
         escaped: bool,
     },
-    /// Count the lines or words of files, or of standard input: each occurrence adds 1 to its key
+    /// Count the lines, words or fields of files or of standard input: each occurrence adds 1 to its key
+    ///
+    /// By default, each line is a key, with its spaces but without its line ending (LF, CRLF or CR). Empty lines are
+    /// skipped. Keys over 1,024 bytes are skipped, and reported with their line number. Totals go to standard error.
     ///
     /// Each occurrence counts exactly once, even if connections break. With --session, this holds even if dkc itself is
-    /// killed: run it again with the same session and the same input, and it resumes where it stopped. When all input
-    /// is counted, running it again counts nothing. Other input for the same session is refused. If the input has only
-    /// grown, the new part is refused too, and the command that counts it is printed. `dkc session forget NAME` frees a
-    /// name.
+    /// killed: run the same command again, and it resumes. When all input is counted, it counts nothing more. Other
+    /// input or another field is refused for that session. If the input has only grown, the new part is refused too, and
+    /// the command that counts it is printed. `dkc session forget NAME` frees a name.
     ///
     /// Input from a pipe is sent at most 100 ms after it was read, so `tail -f log | dkc count` counts while the log
-    /// grows; with --session, it is sent in steps of 4,096 keys. Ctrl-C waits for requests in flight, and prints how to
+    /// grows; with --session, it is sent in batches of 4,096 keys. Ctrl-C waits for requests in flight, and prints how to
     /// resume; a second Ctrl-C exits at once.
     ///
-    /// Each line is a key, with its spaces but without its line ending (LF, CRLF or CR). Empty lines are skipped. Keys
-    /// over 1,024 bytes are skipped, and reported with their line number. Nothing is printed to standard output; totals
-    /// go to standard error.
-    ///
-    /// Files are UTF-8, or start with a byte order mark that tells their encoding; gzip and zstd files are
-    /// decompressed. Lines may contain any bytes. All files are opened first: if one cannot be read, nothing is
-    /// counted.
+    /// Files are UTF-8, or UTF-16 with a byte order mark; lines may contain any bytes. gzip and zstd files are
+    /// decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives are refused. All files are
+    /// checked first: if one cannot be opened or lacks the field, nothing is counted.
+    #[command(after_long_help = COUNT_EXAMPLES)]
     Count(CountArgs),
     /// Write all keys and their counts, one line per key
     ///
     /// The result is a consistent snapshot of each shard; the index of its last log entry goes to standard error.
     /// Increments may continue meanwhile. With -o json, each line is an object.
     Export(ExportArgs),
-    /// Add the counts of an exported file, or of a similar one
+    /// Add the counts in a file of keys and counts: an export, a table, or JSON
     ///
-    /// Each count is added exactly once. If an import is interrupted, run it again, and it resumes where it stopped. So
-    /// importing the same file twice adds nothing the second time, unless another --session is named. With the same
-    /// --session, another file is refused.
+    /// The file may be CSV or TSV, with or without a header; JSON lines or a JSON array; or the output of `uniq -c`. It
+    /// may be compressed with gzip or zstd. The whole file is checked before anything is added; --dry-run prints what
+    /// would be added.
     ///
-    /// The whole file is checked before anything is added. Besides the formats that `dkc` writes, it may be CSV with a
-    /// header, semicolons or tabs, a JSON array as from `dkc top`, or the output of `sort | uniq -c`. Counts must not
-    /// have separators: 1,200 is refused, because some countries read it as 1.2. Use --dry-run to see what would be
-    /// added.
+    /// Two columns need no options: the key comes first, unless a header names the columns `key` and `count`. If a file
+    /// can be read in several ways, it is refused and its columns are listed: choose them with --key-column and
+    /// --count-column. Counts are whole numbers without thousands separators: 1,200 is refused, because in some countries
+    /// it means 1.2.
+    ///
+    /// Each count is added exactly once. If an import is interrupted, run it again, and it resumes. Importing the same
+    /// columns of the same file again adds nothing, unless you name another --session. Another file, or other columns,
+    /// are refused for the same --session.
+    #[command(after_long_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
     /// Manage namespaces: sets of counters of their own, which can begin anew every hour or day
     #[command(subcommand)]
@@ -381,7 +406,7 @@ pub struct CountArgs {
     /// next punctuation mark.
     #[arg(long)]
     pub words: bool,
-    /// Leave out the spaces and tabs at the start and the end of each line; a line of only spaces is skipped
+    /// Leave out the spaces and tabs at the start and the end of each line or field; skip it if nothing else is left
     #[arg(long)]
     pub trim: bool,
     /// Count under a named session: if this run is interrupted, run it again, and it resumes; other input is refused
@@ -393,6 +418,8 @@ pub struct CountArgs {
     /// Files to read; `-` or none means standard input
     #[arg(value_name = "FILE")]
     pub files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub fields: FieldArgs,
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -447,6 +474,13 @@ fn extension(path: &Path) -> Option<String> {
     Some(path.extension()?.to_str()?.to_ascii_lowercase())
 }
 
+/// The extension that tells the format of a file's text, in lower case: `csv` for counts.csv and counts.csv.gz.
+#[must_use]
+pub fn inner_extension(path: &Path) -> Option<String> {
+    let is_compressed = extension(path).is_some_and(|extension| COMPRESSED_EXTENSIONS.contains(&extension.as_str()));
+    extension(path.file_stem().filter(|_| is_compressed).map_or(path, Path::new))
+}
+
 #[derive(clap::Args, Clone, Debug)]
 pub struct ImportArgs {
     /// Import the folder FILE that `dkc export --all` has written, and create its namespaces. All files are checked
@@ -459,28 +493,28 @@ pub struct ImportArgs {
     /// Read backslashes in keys as plain characters, even if they look like the escapes that `dkc` writes
     #[arg(long)]
     pub plain: bool,
-    /// Format of the file [default: csv or json if the file's extension says so, else text]
+    /// Format of the file [default: csv or json if the file's extension says so, else detected]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
-    /// Use a named session, so that an interrupted import can resume [default: a name made from the file's content]
+    /// Use a named session, so that an interrupted import can resume [default: a name made from the file's content and
+    /// the selected columns]
     #[arg(long, value_name = "NAME", value_parser = parse_session)]
     pub session: Option<String>,
-    /// Do not ask before importing a file in which something may be read otherwise than it was meant
+    /// Do not ask for confirmation if there are notes on how the file is read. Only a terminal is asked
     #[arg(long)]
     pub yes: bool,
     /// File to read; `-` means standard input. Standard input and pipes need --session
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
+    #[command(flatten)]
+    pub columns: ColumnArgs,
 }
 
 impl ImportArgs {
     /// The file's format: from the command line, else from its extension.
     #[must_use]
     pub fn format(&self) -> FileFormat {
-        let packed = extension(&self.file).is_some_and(|extension| COMPRESSED_EXTENSIONS.contains(&extension.as_str()));
-        // For names such as counts.csv.gz.
-        let inner = self.file.file_stem().filter(|_| packed).map_or(self.file.as_path(), Path::new);
-        let named = || extension(inner).and_then(|extension| FileFormat::of_extension(&extension));
+        let named = || inner_extension(&self.file).and_then(|extension| FileFormat::of_extension(&extension));
         self.format.or_else(named).unwrap_or(FileFormat::Text)
     }
 }
@@ -516,7 +550,8 @@ pub enum FileFormat {
     Csv,
     /// Objects with `key` or `key_base64`, and `count`, as written by -o json; a count may be a string
     Json,
-    /// `key<TAB>count`, as written by -o text, or the output of `uniq -c`; keys as in CSV
+    /// `key<TAB>count`, as written by -o text, or the output of `uniq -c`; keys as in CSV. Other separators and JSON
+    /// lines are detected
     Text,
 }
 

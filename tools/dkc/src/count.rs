@@ -1,4 +1,4 @@
-//! `dkc count`: increments a key for every line or word of the input.
+//! `dkc count`: increments a key for every line, word or field of the input.
 //!
 //! The input is streamed. Memory is bounded by one chunk, a few batches and the requests in flight, however long the
 //! input or a line of it is. Requests are pipelined. Their answers are acknowledgements without the new counts. Retries
@@ -9,14 +9,14 @@
 //! [`crate::named`].
 
 use crate::args::CountArgs;
-use crate::decode::{CONVERT, Decoded};
+use crate::decode::{CONVERT, Decoded, refuse_brotli};
 use crate::interrupt::Interrupt;
 use crate::key_reader::{KeyCounts, KeyReader, ReadState};
 use crate::named::{Tracked, Untracked};
 use crate::namespace::session_name;
-use crate::report::{Difference, InputStats, Outcome, Report, Rest};
-use crate::source::{PausableReader, Source};
-use crate::split::{SplitEvent, Unit};
+use crate::report::{Difference, InputStats, Outcome, Report, Rest, field_options};
+use crate::source::{PausableReader, Source, shown};
+use crate::split::{FieldOptions, SplitEvent, Splitter, Unit};
 use crate::unnamed::Unnamed;
 use crate::warn;
 use anyhow::Context;
@@ -29,7 +29,8 @@ use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use memchr::{memchr, memrchr};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::RefCell;
-use std::io::{self, ErrorKind, IsTerminal, Read};
+use std::fs::File;
+use std::io::{self, ErrorKind, IsTerminal, Read, Seek, SeekFrom};
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -43,6 +44,8 @@ pub(crate) const WINDOW: usize = 16;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes of lines that are processed at a time.
 const LINES_BYTES: usize = 16 << 10;
+/// Lines without the field that are reported one by one, for each file.
+const LINES_REPORTED_MAX: u64 = 5;
 
 /// No more input is accepted. The reason is in the [`Outcome`].
 pub(crate) struct Stopped;
@@ -53,6 +56,8 @@ pub(crate) trait Sink {
     fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped>;
     /// Tells the line that the next keys are from. Some callers do not do this.
     fn begin_line(&mut self, _: InputPosition) {}
+    /// Tells which columns or fields the keys are from, if options select them. Called before the first key.
+    fn select_columns(&mut self, _identity: &str) {}
 }
 
 /// A position in the input.
@@ -108,13 +113,17 @@ pub(crate) trait ClusterSink: Sink {
 /// Counts the input. Returns the exit code.
 ///
 /// # Errors
-/// A file cannot be opened or is not text. Nothing was counted.
+/// A file cannot be opened, is not text, or lacks the field. Nothing was counted.
 pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
-    let (unit, noun) = if args.words { (Unit::Words, "word") } else { (Unit::Lines, "line") };
+    let noun = match (args.words, &args.fields.field) {
+        (true, _) => "word",
+        (false, Some(_)) => "field",
+        (false, None) => "line",
+    };
     let standard_input = [PathBuf::from("-")];
     let files = if args.files.is_empty() { standard_input.as_slice() } else { &args.files };
     let interrupt = Interrupt::listen()?;
-    let sources = open_all(files, unit).context("nothing was counted")?;
+    let sources = open_all(files, args).context("nothing was counted")?;
     let started = Instant::now();
     let session = args.session.as_ref().map(|name| session_name(client, name));
     let report = Report { unit: noun, session: session.as_deref(), files, interrupt: &interrupt };
@@ -164,23 +173,60 @@ enum OpenedInput {
 /// Opens all files before any is read. Otherwise a typing error in the last name would only be found after the others
 /// were counted, and the corrected command would count them twice. Also, a log that is rotated meanwhile stays the same
 /// file.
-fn open_all(files: &[PathBuf], unit: Unit) -> anyhow::Result<Vec<OpenedInput>> {
+fn open_all(files: &[PathBuf], args: &CountArgs) -> anyhow::Result<Vec<OpenedInput>> {
     let limit = getrlimit(Resource::Nofile);
     // If the limit cannot be raised, opening a file reports it.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    let open = |path: &PathBuf| -> io::Result<OpenedInput> {
+    let open = |index: usize, path: &Path| -> io::Result<OpenedInput> {
         let source = Source::open(path)?;
         if source.may_pause {
             return Ok(OpenedInput::MayPause(source));
         }
-        let mut decoded = Decoded::new(source.file);
-        match unit {
-            Unit::Lines => decoded.open()?,
-            Unit::Words => decoded.expect_utf8()?,
+        refuse_brotli(path, &source.file)?;
+        if args.fields.field.is_some() {
+            check_field(&source.file, splitter(args, index, path))?;
         }
+        let mut decoded = Decoded::new(source.file);
+        if args.words { decoded.expect_utf8() } else { decoded.open() }?;
         Ok(OpenedInput::File(decoded))
     };
-    files.iter().map(|path| open(path).with_context(|| path.display().to_string())).collect()
+    files.iter().enumerate().map(|(index, path)| open(index, path).with_context(|| shown(path))).collect()
+}
+
+/// Lines to skip in the file with this index.
+fn lines_to_skip(args: &CountArgs, index: usize) -> u64 {
+    if index == 0 { args.skip_lines } else { 0 }
+}
+
+/// The splitter for the file with this index.
+fn splitter(args: &CountArgs, index: usize, path: &Path) -> Splitter {
+    let skip = lines_to_skip(args, index);
+    match FieldOptions::new(&args.fields, args.trim, path) {
+        Some(options) => Splitter::of_field(options, skip),
+        None => Splitter::new(if args.words { Unit::Words } else { Unit::Lines }, skip),
+    }
+}
+
+/// Reads a file at least until a line has the field, so that it is refused before anything is counted. Leaves the file
+/// at the same position.
+fn check_field(mut file: &File, mut splitter: Splitter) -> io::Result<()> {
+    let position = file.stream_position()?;
+    let (mut source, mut chunk, mut has_field) = (Decoded::new(file), Vec::new(), false);
+    let mut is_whole = false;
+    while !has_field && !is_whole {
+        chunk.clear();
+        is_whole = (&mut source).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)? < CHUNK_BYTES;
+        let mut check = |event: SplitEvent<'_>| {
+            has_field |= matches!(event, SplitEvent::Key { .. } | SplitEvent::EmptyField);
+            let SplitEvent::Refused { line, reason } = event else { return Ok(()) };
+            Err(io::Error::other(format!("line {line}: {reason}")))
+        };
+        splitter.feed(&chunk, &mut check)?;
+        if is_whole {
+            splitter.finish(check)?;
+        }
+    }
+    file.seek(SeekFrom::Start(position)).map(drop)
 }
 
 /// A progress bar, if standard error is a terminal.
@@ -275,6 +321,9 @@ impl<'a> Input<'a> {
         sink: impl ClusterSink,
     ) -> Outcome {
         let (unit, sink) = (if args.words { Unit::Words } else { Unit::Lines }, RefCell::new(sink));
+        if args.fields.field.is_some() {
+            sink.borrow_mut().select_columns(&field_options(&args.fields));
+        }
         let mut end = EndReason::Whole;
         for (index, (path, source)) in files.iter().zip(sources).enumerate() {
             let source = match source {
@@ -284,8 +333,8 @@ impl<'a> Input<'a> {
                     Decoded::new(PausableReader { source, sink: &sink, interrupt: self.interrupt })
                 }
             };
-            let skip = if index == 0 { args.skip_lines } else { 0 };
-            let mut keys = KeyReader::new(unit, skip, args.trim);
+            let skip = lines_to_skip(args, index);
+            let mut keys = KeyReader::new(splitter(args, index, path), skip, args.trim);
             let result = self.count_file(&InputFile { path, index, unit }, source, &mut keys, &sink);
             let lines = keys.counts().lines;
             self.stats.keys += keys.counts();
@@ -298,7 +347,7 @@ impl<'a> Input<'a> {
                 Err(error) => {
                     // Under a named session, the files after a damaged one would no longer be the same input.
                     if let SourceError::Unreadable(error) = error {
-                        self.note(&format!("{}: {error}", path.display()));
+                        self.note(&format!("{}: {error}", shown(path)));
                     }
                     self.stats.is_cut_off = true;
                     self.stats.rest = Some(Rest::new(files, read, args));
@@ -325,7 +374,7 @@ impl<'a> Input<'a> {
         if skip > lines {
             self.note(&format!(
                 "{}: nothing was counted: it has {} lines, and --skip-lines {skip} skips them all; is it another file than before?",
-                path.display(),
+                shown(path),
                 HumanCount(lines)
             ));
         }
@@ -333,7 +382,7 @@ impl<'a> Input<'a> {
 
     /// Reports a file that cannot be read to its end.
     fn note_damaged(&mut self, path: &Path, error: &io::Error, rest: &Rest) {
-        self.note(&format!("{}: {error}; stopped {}", path.display(), rest.position()));
+        self.note(&format!("{}: {error}; stopped {}", shown(path), rest.position()));
         if let Some(command) = &rest.command {
             self.progress.suspend(|| warn(&format!("to count the rest when the file is repaired: {command}")));
         }
@@ -426,8 +475,18 @@ impl<'a> Input<'a> {
                 (line, format!("not UTF-8: {effect}; {CONVERT}"))
             }
             SplitEvent::TooLong { line } => (line, format!("a key of over {KEY_BYTES_MAX} bytes is skipped")),
+            SplitEvent::NoField { line, reason } if before.without_field < LINES_REPORTED_MAX => {
+                (line, format!("skipped: {reason}"))
+            }
+            SplitEvent::NoField { .. } | SplitEvent::EmptyField => return Ok(()),
+            SplitEvent::Note { line, text } => (line, text.to_owned()),
+            SplitEvent::Refused { line, reason } => {
+                self.note(&format!("{}, line {line}: {reason}", shown(file.path)));
+                self.stats.is_refused = true;
+                return Err(Stopped);
+            }
         };
-        self.progress.suspend(|| warn(&format!("{}, line {line}: {text}", file.path.display())));
+        self.progress.suspend(|| warn(&format!("{}, line {line}: {text}", shown(file.path))));
         Ok(())
     }
 

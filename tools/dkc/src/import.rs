@@ -1,7 +1,7 @@
 //! `dkc import`: adds the counts of a file that `dkc export` or another program wrote.
 //!
 //! It always uses a named session, so that an interrupted import can resume and counts nothing twice. By default, the
-//! name is made from the file's content.
+//! name is made from the file's content and the selected columns.
 
 mod target;
 
@@ -13,10 +13,9 @@ use crate::output::{Row, write_line};
 use crate::periods::{at_option, in_scope};
 use crate::records::{Findings, ReadError, ReadOptions, read};
 use crate::report::{Outcome, Report};
-use crate::source::{PausableReader, Source};
+use crate::source::{PausableReader, Source, shown};
 use crate::{EXIT_OTHER, backup, warn};
 use anyhow::{Context, bail, ensure};
-use clap::ValueEnum;
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Named, Op};
@@ -42,7 +41,7 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ImportArgs) -> any
         return backup::import_all(client, format, args);
     }
     if args.dry_run {
-        return show(reading_of(args), format, &args.file);
+        return show(ReadOptions::of(args), format, &args.file);
     }
     // The import selects its period.
     in_scope(client, client.scope(), |client| import(client, args, None))
@@ -62,22 +61,18 @@ pub(crate) fn restore(client: &mut Client, args: &ImportArgs, checked: Content) 
 /// It cannot be imported.
 pub(crate) fn count_rows(file: File, args: &ImportArgs) -> anyhow::Result<u64> {
     let mut rows = RowCount(0);
-    match read(BufReader::with_capacity(CHUNK_BYTES, file), reading_of(args), &mut rows) {
+    match read(BufReader::with_capacity(CHUNK_BYTES, file), ReadOptions::of(args), &mut rows) {
         Err(ReadError::Input(error)) => Err(error),
         Ok(_) | Err(ReadError::Stopped) => Ok(rows.0),
     }
 }
 
-fn reading_of(args: &ImportArgs) -> ReadOptions {
-    ReadOptions { format: args.format(), plain: args.plain, legacy: false }
-}
-
 /// Imports a file. `checked` is its content, if it belongs to a backup.
 fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> anyhow::Result<u8> {
-    let reading = reading_of(args);
+    let reading = ReadOptions::of(args);
     let (started, interrupt) = (Instant::now(), Interrupt::listen()?);
     let path = args.file.as_path();
-    let source = Source::open(path).with_context(|| path.display().to_string())?;
+    let source = Source::open(path).with_context(|| shown(path))?;
     // A pipe can only be read once.
     let is_file = !source.may_pause && path != Path::new("-");
     // The file is checked first. If a mistake was found after half of it was counted, the corrected file would have
@@ -88,14 +83,16 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     }
     let content = scanned.as_ref().map(|scanned| scanned.content);
     if checked.is_some() {
-        ensure!(content == checked, "{} was changed after it was checked, and was not imported", path.display());
+        ensure!(content == checked, "{} was changed after it was checked, and was not imported", shown(path));
     } else if let Some(scanned) = &scanned
         && !accept_notes(args, &scanned.findings.notes)?
     {
         warn("nothing was counted");
         return Ok(EXIT_OTHER);
     }
-    let Some(naming) = args.session.as_deref().map(Naming::Given).or(content.map(Naming::Content)) else {
+    let default_name = scanned.as_ref().map(|scanned| scanned.content.session() + &scanned.findings.session_suffix());
+    let Some(naming) = args.session.as_deref().map(Naming::Given).or(default_name.as_deref().map(Naming::Content))
+    else {
         bail!("input from a pipe needs a session name: give it one with --session, and use the same name to resume");
     };
     let choice = if checked.is_some() { PeriodChoice::Absolute } else { PeriodChoice::of_options(client) };
@@ -130,7 +127,7 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
 
 /// Prints the notes about a file whose format is ambiguous, and asks whether to go on. Scripts are not asked.
 fn accept_notes(args: &ImportArgs, notes: &[String]) -> io::Result<bool> {
-    notes.iter().for_each(|note| warn(&format!("{}: {note}", args.file.display())));
+    notes.iter().for_each(|note| warn(&format!("{}: {note}", shown(&args.file))));
     if notes.is_empty() || args.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
@@ -177,17 +174,17 @@ fn open(client: &mut Client, interrupt: &Interrupt, op: Op) -> Option<Result<Nam
 }
 
 /// Prints what an import would add.
-fn show(reading: ReadOptions, format: Format, path: &Path) -> anyhow::Result<u8> {
+fn show(reading: ReadOptions<'_>, format: Format, path: &Path) -> anyhow::Result<u8> {
     let open = || if path == Path::new("-") { Source::open(path).map(|source| source.file) } else { File::open(path) };
-    let source = open().with_context(|| path.display().to_string())?;
-    let mut shown = Shown { out: BufWriter::new(io::stdout().lock()), format, rows: 0, result: Ok(()) };
-    match read(source, reading, &mut shown) {
-        Ok(findings) => findings.notes.iter().for_each(|note| warn(&format!("{}: {note}", path.display()))),
-        Err(ReadError::Input(error)) => return Err(error.context(path.display().to_string())),
-        Err(ReadError::Stopped) => shown.result?,
+    let source = open().with_context(|| shown(path))?;
+    let mut printer = Shown { out: BufWriter::new(io::stdout().lock()), format, rows: 0, result: Ok(()) };
+    match read(source, reading, &mut printer) {
+        Ok(findings) => findings.notes.iter().for_each(|note| warn(&format!("{}: {note}", shown(path)))),
+        Err(ReadError::Input(error)) => return Err(error.context(shown(path))),
+        Err(ReadError::Stopped) => printer.result?,
     }
-    shown.out.flush()?;
-    warn(&format!("{} keys; nothing was counted", HumanCount(shown.rows)));
+    printer.out.flush()?;
+    warn(&format!("{} keys; nothing was counted", HumanCount(printer.rows)));
     Ok(0)
 }
 
@@ -212,7 +209,7 @@ fn add_all(
     path: &Path,
     source: Source,
     scanned: Option<Content>,
-    reading: ReadOptions,
+    reading: ReadOptions<'_>,
     input: &mut Input<'_>,
     interrupt: &Interrupt,
     sink: impl ClusterSink,
@@ -235,12 +232,12 @@ fn add_all(
     if let Err(ReadError::Input(error)) = &result
         && !input.is_stopped(&*sink.borrow())
     {
-        input.note(&format!("{}: {error:#}", path.display()));
+        input.note(&format!("{}: {error:#}", shown(path)));
     }
     if result.is_ok() && scanned.is_some_and(|scanned| scanned != content) {
         input.note(&format!(
             "{}: another program changed the file during the import: parts of its old and of its new content were counted",
-            path.display()
+            shown(path)
         ));
     }
     input.stats.is_cut_off = result.is_err();
@@ -285,20 +282,21 @@ struct Scanned {
 ///
 /// The import then reads the same open file. If it opened the path again, it could count another file under the name of
 /// this one.
-fn scan(path: &Path, mut file: &File, reading: ReadOptions, interrupt: &Interrupt) -> anyhow::Result<Option<Scanned>> {
+fn scan(
+    path: &Path,
+    mut file: &File,
+    reading: ReadOptions<'_>,
+    interrupt: &Interrupt,
+) -> anyhow::Result<Option<Scanned>> {
     let mut hashed = Hashed::new(file, interrupt);
     match read(BufReader::with_capacity(CHUNK_BYTES, &mut hashed), reading, &mut RowCount(0)) {
         Ok(findings) => {
             let content = hashed.content();
-            file.rewind().with_context(|| path.display().to_string())?;
+            file.rewind().with_context(|| shown(path))?;
             Ok(Some(Scanned { content, findings }))
         }
         Err(_) if interrupt.signal().is_some() => Ok(None),
-        Err(ReadError::Input(error)) => {
-            let format =
-                reading.format.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned());
-            Err(error.context(format!("{}: nothing was counted; it was read as --format {format}", path.display())))
-        }
+        Err(ReadError::Input(error)) => Err(error.context(format!("{}: nothing was counted", shown(path)))),
         Err(ReadError::Stopped) => unreachable!("what only looks does not stop"),
     }
 }
@@ -367,5 +365,9 @@ impl<S: Sink> Sink for Shared<'_, S> {
 
     fn begin_line(&mut self, line: InputPosition) {
         self.0.borrow_mut().begin_line(line);
+    }
+
+    fn select_columns(&mut self, identity: &str) {
+        self.0.borrow_mut().select_columns(identity);
     }
 }

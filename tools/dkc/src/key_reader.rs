@@ -3,7 +3,7 @@
 //! Without a named session, a later run can only continue there.
 
 use crate::count::Stopped;
-use crate::split::{SplitEvent, Splitter, Unit};
+use crate::split::{SplitEvent, Splitter};
 use std::ops::AddAssign;
 
 /// How far the input was read.
@@ -38,6 +38,10 @@ pub(crate) struct KeyCounts {
     pub(crate) too_long: u64,
     /// Keys that end with a space.
     pub(crate) padded: u64,
+    /// Lines without the field that is counted.
+    pub(crate) without_field: u64,
+    /// Lines in which that field is empty.
+    pub(crate) empty_fields: u64,
 }
 
 impl KeyCounts {
@@ -54,6 +58,8 @@ impl AddAssign for KeyCounts {
         self.taken += other.taken;
         self.too_long += other.too_long;
         self.padded += other.padded;
+        self.without_field += other.without_field;
+        self.empty_fields += other.empty_fields;
     }
 }
 
@@ -64,10 +70,10 @@ pub(crate) struct KeyReader {
 }
 
 impl KeyReader {
-    /// Leaves out the first `skip` lines. If `trim`, also leaves out the spaces at the start and the end of keys.
-    pub(crate) fn new(unit: Unit, skip: u64, trim: bool) -> KeyReader {
+    /// The splitter leaves out the first `skip` lines. If `trim`, this also leaves out the spaces at the start and the end of keys.
+    pub(crate) fn new(splitter: Splitter, skip: u64, trim: bool) -> KeyReader {
         let counter = Counter { skip, trim, line: 0, counts: KeyCounts::default() };
-        KeyReader { splitter: Splitter::new(unit, skip), counter }
+        KeyReader { splitter, counter }
     }
 
     /// Passes on what is found in the next part of the text, which may end anywhere. The sink is also told what was
@@ -126,6 +132,8 @@ impl Counter {
         let SplitEvent::Key { key, line } = event else {
             sink(event, &self.counts)?;
             self.counts.too_long += u64::from(matches!(event, SplitEvent::TooLong { .. }));
+            self.counts.without_field += u64::from(matches!(event, SplitEvent::NoField { .. }));
+            self.counts.empty_fields += u64::from(event == SplitEvent::EmptyField);
             return Ok(());
         };
         let key = if self.trim { key.trim_ascii() } else { key };
@@ -144,10 +152,15 @@ impl Counter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::split::Unit;
     use proptest::prelude::*;
 
     /// Keys with their lines.
     type Keys = Vec<(u64, Vec<u8>)>;
+
+    fn reader_of(unit: Unit, skip: u64, trim: bool) -> KeyReader {
+        KeyReader::new(Splitter::new(unit, skip), skip, trim)
+    }
 
     /// Reads a text in parts, and returns its keys. Also returns what was found before each line with a key.
     fn read(reader: &mut KeyReader, parts: &[&[u8]], is_whole: bool) -> (Keys, Vec<KeyCounts>) {
@@ -168,7 +181,7 @@ mod tests {
     }
 
     fn keys(text: &str, skip: u64, trim: bool) -> (Vec<String>, KeyCounts) {
-        let mut reader = KeyReader::new(Unit::Lines, skip, trim);
+        let mut reader = reader_of(Unit::Lines, skip, trim);
         let (keys, _) = read(&mut reader, &[text.as_bytes()], true);
         (keys.into_iter().map(|(_, key)| String::from_utf8(key).expect("text")).collect(), reader.counts())
     }
@@ -176,7 +189,7 @@ mod tests {
     #[test]
     fn every_line_is_counted_as_what_it_is() {
         let text = format!("a\n\nb \r\nc\rd\n{}\n \te", "k".repeat(1_025));
-        let counts = KeyCounts { lines: 7, skipped: 1, taken: 4, too_long: 1, padded: 1 };
+        let counts = KeyCounts { lines: 7, skipped: 1, taken: 4, too_long: 1, padded: 1, ..KeyCounts::default() };
         assert_eq!(keys(&text, 1, false), (["b ", "c", "d", " \te"].map(str::to_owned).to_vec(), counts));
         assert_eq!(counts.empty(), 1);
     }
@@ -207,9 +220,9 @@ mod tests {
             } else {
                 text.as_bytes().chunks(part_bytes).collect()
             };
-            let (all, _) = read(&mut KeyReader::new(unit, 0, false), &parts, true);
+            let (all, _) = read(&mut reader_of(unit, 0, false), &parts, true);
             let after = |lines: u64| -> Keys { all.iter().filter(|(line, _)| *line > lines).cloned().collect() };
-            let mut reader = KeyReader::new(unit, skip, false);
+            let mut reader = reader_of(unit, skip, false);
             let is_whole = parts_read >= parts.len();
             let (keys, mut states) = read(&mut reader, &parts[..parts_read.min(parts.len())], is_whole);
             prop_assert!(!reader.is_cut() || (unit == Unit::Words && !ends_at_lines));
@@ -220,7 +233,7 @@ mod tests {
                 let taken = before.taken as usize;
                 let rest = after(before.lines.max(skip));
                 prop_assert_eq!(&[&keys[..taken], &rest].concat(), &after(skip));
-                prop_assert_eq!(read(&mut KeyReader::new(unit, before.lines, false), &parts, true).0, after(before.lines));
+                prop_assert_eq!(read(&mut reader_of(unit, before.lines, false), &parts, true).0, after(before.lines));
                 if unit == Unit::Lines {
                     let with_key = all.iter().filter(|(line, _)| (skip + 1..=before.lines).contains(line)).count();
                     prop_assert_eq!((taken, before.skipped), (with_key, skip.min(before.lines)));

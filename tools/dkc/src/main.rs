@@ -10,6 +10,7 @@ mod backup;
 mod batch;
 mod change;
 mod cluster;
+mod columns;
 mod count;
 mod decode;
 mod export;

@@ -2,35 +2,46 @@
 //!
 //! | file | what it reads |
 //! |---|---|
-//! | `table` | CSV and tab-separated lines; finds the columns of key and count |
+//! | `table` | CSV, tab-separated lines and other tables |
+//! | `dialect` | the rows and cells of a table |
+//! | `layout` | the first rows of a table, to detect its separator and its header |
+//! | `selection` | the columns of key and count |
 //! | `uniq` | the output of `uniq -c` |
 //! | `json` | objects, one per line or in an array |
 //! | `count` | a single count |
 //! | `legacy` | all of these as versions before 0.1 did |
 //!
-//! Files of other programs are read only where their meaning is certain. Any other line is refused, with its content in
-//! the message. If one of several possible meanings was chosen, a note is printed.
+//! A file with several possible readings is refused, with its columns and the options that select them. A line that does
+//! not fit the others is refused, with its content. Where one reading is much more likely than another, or is the one
+//! that `dkc` writes, it is used, and a note is printed.
 
+#[cfg(test)]
+mod column_tests;
 mod count;
+mod dialect;
 mod json;
+mod layout;
 mod legacy;
 mod numbered;
+mod selection;
 mod table;
 #[cfg(test)]
 mod tests;
 mod uniq;
 
-use crate::args::FileFormat;
+use crate::args::{ColumnArgs, FileFormat, ImportArgs};
+use crate::columns::is_total;
 use crate::count::{InputPosition, Sink, Stopped};
 use crate::decode::{CONVERT, Decoded};
-use crate::keys::{excerpt, has_hex_escapes, is_escaped, unescape};
+use crate::keys::{escape, excerpt, has_hex_escapes, is_escaped, unescape};
 use anyhow::anyhow;
 use dkc::types::limits::KEY_BYTES_MAX;
 use memchr::memchr;
 use std::cell::Cell;
 use std::io::{self, BufRead, Cursor, Read};
+use xxhash_rust::xxh3::xxh3_64;
 
-/// A line of JSON: a key in base64 or with every byte escaped, a count, and the rest of the object.
+/// A line of an export: a key in base64 or with every byte escaped, a count, and the rest of the object.
 const LINE_BYTES_MAX: usize = 8 * KEY_BYTES_MAX + 4_096;
 /// Bytes that may be read until a record ends. A buffered reader also reads some of the following records.
 const RECORD_BYTES_MAX: usize = LINE_BYTES_MAX + (64 << 10);
@@ -59,18 +70,24 @@ impl From<anyhow::Error> for ReadError {
 
 /// How to read a file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadOptions {
+pub(crate) struct ReadOptions<'a> {
     pub(crate) format: FileFormat,
+    pub(crate) columns: &'a ColumnArgs,
     /// Backslashes in keys are plain characters, even if they look like escapes.
     pub(crate) plain: bool,
     /// Read as versions before 0.1 did, to continue an import that one of them began.
     pub(crate) legacy: bool,
 }
 
-#[cfg(test)]
-impl ReadOptions {
-    pub(crate) fn new(format: FileFormat) -> ReadOptions {
-        ReadOptions { format, plain: false, legacy: false }
+impl ReadOptions<'_> {
+    /// As the command line says.
+    pub(crate) fn of(args: &ImportArgs) -> ReadOptions<'_> {
+        ReadOptions { columns: &args.columns, plain: args.plain, ..ReadOptions::new(args.format()) }
+    }
+
+    /// A format without options.
+    pub(crate) fn new(format: FileFormat) -> ReadOptions<'static> {
+        ReadOptions { format, columns: ColumnArgs::NONE, plain: false, legacy: false }
     }
 }
 
@@ -81,12 +98,20 @@ pub(crate) struct Findings {
     pub(crate) notes: Vec<String>,
     noted: Vec<Note>,
     before: LegacyResult,
+    /// Identifies the columns that were read; `None` if they need no options.
+    columns: Option<String>,
 }
 
 impl Findings {
     /// Whether versions before 0.1 could read this file too, but found other keys.
     pub(crate) fn differs_from_legacy(&self) -> bool {
-        matches!(self.before, LegacyResult::Different | LegacyResult::Unknown)
+        self.columns.is_none() && matches!(self.before, LegacyResult::Different | LegacyResult::Unknown)
+    }
+
+    /// The part of the default session name that tells these columns from others of the same file. It is empty for the
+    /// columns that are read without options, so that a file which was imported without them does not count again.
+    pub(crate) fn session_suffix(&self) -> String {
+        self.columns.as_ref().map_or_else(String::new, |columns| format!("-{:016x}", xxh3_64(columns.as_bytes())))
     }
 }
 
@@ -108,7 +133,11 @@ enum Note {
     Backslashes,
     NotUtf8,
     Spaces,
+    Title,
     Header,
+    Comment,
+    Tab,
+    LineBreak,
     Separator,
     Quotes,
     Total,
@@ -116,7 +145,7 @@ enum Note {
 }
 
 /// Reads all keys and counts, and passes them to a sink.
-pub(crate) fn read(source: impl Read, reading: ReadOptions, sink: &mut impl Sink) -> Result<Findings, ReadError> {
+pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl Sink) -> Result<Findings, ReadError> {
     let (plain, findings) = (reading.plain, Findings::default());
     let mut rows = Rows { sink, plain, record: "line", findings, number: 0, sum: 0, last: None };
     if reading.legacy {
@@ -130,13 +159,20 @@ pub(crate) fn read(source: impl Read, reading: ReadOptions, sink: &mut impl Sink
         rows.note_legacy(LegacyResult::Different);
     }
     let is_whole = sample.len() < SAMPLE_BYTES as usize;
+    if sample.is_empty() {
+        return Ok(rows.finish());
+    }
     let start = Sample { bytes: &sample, is_whole };
     let source = Cursor::new(&sample).chain(source);
     let source = io::BufReader::with_capacity(RECORD_BYTES_MAX, source);
     match reading.format {
-        FileFormat::Json => json::read(source, start, &mut rows)?,
-        FileFormat::Text if uniq::fits(start) => uniq::read(source, &mut rows)?,
-        format => table::read(source, format, start, &mut rows)?,
+        FileFormat::Json => json::read(source, reading.columns, start, &mut rows)?,
+        FileFormat::Text if json::fits(start) => {
+            rows.note_legacy(LegacyResult::Refused);
+            json::read(source, reading.columns, start, &mut rows)?;
+        }
+        FileFormat::Text if reading.columns == ColumnArgs::NONE && uniq::fits(start) => uniq::read(source, &mut rows)?,
+        FileFormat::Text | FileFormat::Csv => table::read(source, reading, start, &mut rows)?,
     }
     Ok(rows.finish())
 }
@@ -149,10 +185,20 @@ struct Sample<'a> {
 }
 
 impl<'a> Sample<'a> {
-    /// Its lines without their line endings. An incomplete last line is left out.
+    /// Its bytes without an incomplete last line.
+    fn whole_lines(self) -> &'a [u8] {
+        let end = if self.is_whole { Some(self.bytes.len()) } else { memchr::memrchr2(b'\n', b'\r', self.bytes) };
+        &self.bytes[..end.unwrap_or(0)]
+    }
+
+    /// Its first line, with any line ending.
+    fn first_line(self) -> &'a [u8] {
+        &self.bytes[..memchr::memchr2(b'\n', b'\r', self.bytes).unwrap_or(self.bytes.len())]
+    }
+
+    /// Its complete lines, without their line endings.
     fn lines(self) -> impl Iterator<Item = &'a [u8]> {
-        let whole = if self.is_whole { self.bytes.len() } else { memchr::memrchr(b'\n', self.bytes).unwrap_or(0) };
-        self.bytes[..whole].split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line))
+        self.whole_lines().split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line))
     }
 }
 
@@ -176,6 +222,14 @@ struct TotalRow {
 }
 
 impl<S: Sink> Rows<'_, S> {
+    /// Records which columns are read, before the first key. `None` stands for those that need no options.
+    fn select(&mut self, columns: Option<String>) {
+        if let Some(columns) = &columns {
+            self.sink.select_columns(columns);
+        }
+        self.findings.columns = columns;
+    }
+
     /// Adds a key that may be in escaped form.
     fn add_field(&mut self, line: u64, field: &[u8], count: i64) -> Result<(), ReadError> {
         if memchr(b'\\', field).is_none() {
@@ -193,7 +247,8 @@ impl<S: Sink> Rows<'_, S> {
                 // Only `dkc` writes other escapes.
                 if !has_hex_escapes(field) {
                     self.note(Note::Backslashes, || {
-                        let (field, key) = (String::from_utf8_lossy(field), String::from_utf8_lossy(&key));
+                        // The note is about backslashes, so they are shown as they are.
+                        let [field, key] = [field, &key].map(|text| escape(text).replace(r"\\", r"\"));
                         format!(
                             "line {line}: {field} is read as the key {key}, as dkc writes it; if another program wrote the file, use --plain"
                         )
@@ -228,9 +283,11 @@ impl<S: Sink> Rows<'_, S> {
 
     /// A key.
     fn add(&mut self, line: u64, key: &[u8], count: i64) -> Result<(), ReadError> {
-        if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
-            let length = key.len();
-            let record = self.record;
+        let (record, length) = (self.record, key.len());
+        if length == 0 {
+            return Err(anyhow!("{record} {line}: the key is empty; remove this {record}, or give it a key").into());
+        }
+        if length > KEY_BYTES_MAX {
             return Err(anyhow!("{record} {line}: a key of {length} bytes; 1 to {KEY_BYTES_MAX} are allowed").into());
         }
         self.number += 1;
@@ -268,12 +325,6 @@ impl<S: Sink> Rows<'_, S> {
     }
 }
 
-/// Whether a key looks like the label of a total.
-fn is_total(key: &[u8]) -> bool {
-    let names = ["total", "sum", "grand total", "all", "gesamt", "summe", "somme", "suma"];
-    key.len() < 16 && names.iter().any(|name| key.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
-}
-
 /// Fails if a record is too long, for example because a quote is missing: it would have to be held in memory.
 struct RecordLimiter<'a, R> {
     source: R,
@@ -281,12 +332,14 @@ struct RecordLimiter<'a, R> {
     left: &'a Cell<usize>,
     /// What is too long, for the message.
     what: &'static str,
+    /// The limit, for the message.
+    bytes_max: usize,
 }
 
 impl<'a, R> RecordLimiter<'a, R> {
     /// For records of CSV.
     fn new(source: R, left: &'a Cell<usize>) -> RecordLimiter<'a, R> {
-        RecordLimiter { source, left, what: "a record (is a quote missing?)" }
+        RecordLimiter { source, left, what: "a record (is a quote missing?)", bytes_max: LINE_BYTES_MAX }
     }
 }
 
@@ -294,19 +347,19 @@ impl<R: Read> Read for RecordLimiter<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let most = buffer.len().min(self.left.get());
         if most == 0 && !buffer.is_empty() {
-            return Err(io::Error::other(format!("{} has over {LINE_BYTES_MAX} bytes", self.what)));
+            return Err(io::Error::other(format!("{} has over {} bytes", self.what, self.bytes_max)));
         }
         self.source.read(&mut buffer[..most]).inspect(|&count| self.left.set(self.left.get() - count))
     }
 }
 
 /// Reads a line without its line ending. Returns false at the end of the file.
-fn read_line(source: &mut impl BufRead, line: &mut Vec<u8>, number: u64) -> Result<bool, ReadError> {
+fn read_line(source: &mut impl BufRead, line: &mut Vec<u8>, number: u64, bytes_max: usize) -> Result<bool, ReadError> {
     line.clear();
-    let mut limited = source.take(LINE_BYTES_MAX as u64);
+    let mut limited = source.take(bytes_max as u64);
     let count = limited.read_until(b'\n', line).map_err(|error| anyhow!("line {number}: {error}"))?;
-    if line.pop_if(|last| *last == b'\n').is_none() && count == LINE_BYTES_MAX {
-        return Err(anyhow!("line {number} has over {LINE_BYTES_MAX} bytes").into());
+    if line.pop_if(|last| *last == b'\n').is_none() && count == bytes_max {
+        return Err(anyhow!("line {number} has over {bytes_max} bytes").into());
     }
     line.pop_if(|last| *last == b'\r');
     Ok(count > 0)

@@ -3,11 +3,14 @@
 //!
 //! Only measured numbers are printed.
 
-use crate::args::CountArgs;
+use crate::args::{CountArgs, FieldArgs};
 use crate::count::{InputPosition, is_about_one_key};
 use crate::interrupt::{self, Interrupt};
 use crate::key_reader::{KeyCounts, ReadState};
+use crate::keys::escape;
+use crate::source::shown;
 use crate::{EXIT_OTHER, EXIT_REFUSED, EXIT_UNKNOWN, EXIT_UNREACHABLE, client_exit_code, namespace, warn};
+use clap::ValueEnum;
 use dkc::client::ClientError;
 use dkc::client::blocking::Tally;
 use dkc::client::request_id::RequestId;
@@ -73,6 +76,8 @@ pub(crate) struct InputStats {
     pub(crate) unreadable: u64,
     /// The input was not read to its end.
     pub(crate) is_cut_off: bool,
+    /// The rest of the input was refused. The same command would be refused again.
+    pub(crate) is_refused: bool,
     /// The rest of the input of `dkc count`.
     pub(crate) rest: Option<Rest>,
 }
@@ -103,9 +108,10 @@ impl Rest {
             let words = if args.words { " --words" } else { "" };
             let trim = if args.trim { " --trim" } else { "" };
             let skip = if read.lines == 0 { String::new() } else { format!(" --skip-lines {}", read.lines) };
-            format!("dkc{} count{words}{trim}{skip} {}", namespace::options(), names.join(" "))
+            let fields = field_options(&args.fields);
+            format!("dkc{} count{words}{fields}{trim}{skip} {}", namespace::options(), names.join(" "))
         });
-        Rest { read, file: name_of(&files[0]).into_owned(), command, unnamed_files: files.len() - named.len() }
+        Rest { read, file: name_of(&files[0]), command, unnamed_files: files.len() - named.len() }
     }
 
     /// Where it begins within its file.
@@ -119,24 +125,50 @@ impl Rest {
 }
 
 /// The name of a file, for messages.
-fn name_of(path: &Path) -> Cow<'_, str> {
-    if path == Path::new("-") { "standard input".into() } else { path.to_string_lossy() }
+fn name_of(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".to_owned() } else { shown(path) }
 }
 
-/// Quotes an argument for a shell.
+/// The options that select a field, each after a space. This is also a part of the digest of a session's input, so it
+/// must not change.
+pub(crate) fn field_options(args: &FieldArgs) -> String {
+    let format = args.format.and_then(|format| format.to_possible_value());
+    let values = [
+        ("field", args.field.as_ref().map(|field| field.0.clone())),
+        ("separator", args.separator.map(|separator| separator.to_string())),
+        ("format", format.map(|format| format.get_name().to_owned())),
+    ];
+    let values = values.into_iter().filter_map(|(name, value)| Some(format!(" --{name}={}", shell_word(&value?))));
+    let flags = [(" --header", args.header), (" --no-header", args.no_header)];
+    values.chain(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned())).collect()
+}
+
+/// Quotes the name of a file for a shell.
 pub(crate) fn quoted(text: &str) -> Cow<'_, str> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_./+,:=@%-".contains(&byte);
-    if !text.starts_with('-') && text.bytes().all(is_plain) {
+    // A leading dash would be read as an option.
+    if text.starts_with('-') { shell_word(&format!("./{text}")).into_owned().into() } else { shell_word(text) }
+}
+
+/// Quotes an argument for a shell. Characters that would disturb a terminal are escaped, in the quotes `$'...'`.
+fn shell_word(text: &str) -> Cow<'_, str> {
+    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_./+,:=@%-".contains(&byte)) {
         return text.into();
     }
-    // A leading dash would be read as an option.
-    let folder = if text.starts_with('-') { "./" } else { "" };
-    format!("'{folder}{}'", text.replace('\'', r"'\''")).into()
+    let escaped = escape(text.as_bytes());
+    if escaped == text.replace('\\', r"\\") {
+        return format!("'{}'", text.replace('\'', r"'\''")).into();
+    }
+    format!("$'{}'", escaped.replace('\'', r"\'")).into()
+}
+
+/// The command that frees the name of a session.
+fn forget_command(name: &str) -> String {
+    format!("dkc session forget {}{}", if name.starts_with('-') { "-- " } else { "" }, shell_word(name))
 }
 
 /// Prints the results of a run.
 pub(crate) struct Report<'a> {
-    /// What a key is read from, for messages: a line, a word or a row.
+    /// What a key is read from, for messages: a line, a word, a field or a row.
     pub(crate) unit: &'static str,
     /// The named session, if there is one.
     pub(crate) session: Option<&'a str>,
@@ -181,29 +213,43 @@ impl Report<'_> {
             warn(&format!("{} counted before, by an earlier run of the session", self.with_unit_and_verb(before)));
         }
         if let Some(name) = self.session.filter(|_| outcome.was_counted_before()) {
+            let (forget, name) = (forget_command(name), escape(name.as_bytes()));
             warn(&match outcome.is_input_unknown {
                 false => format!(
                     "nothing was counted: session {name} has counted all of this; to count it again, use another --session"
                 ),
                 true => format!(
                     "nothing was counted: session {name} has ended, and an older version of dkc did not note what it \
-                     counted; if this is other input, use another --session, or free the name: dkc session forget {name}"
+                     counted; if this is other input, use another --session, or free the name: {forget}"
                 ),
             });
         }
-        if stats.keys.too_long > 0 {
-            let skipped = self.with_unit_and_verb(stats.keys.too_long);
+        self.write_skipped(&stats.keys);
+        let code = self.write_errors(outcome);
+        if !stats.is_refused {
+            self.write_rest(stats, outcome);
+        }
+        let skipped = stats.keys.too_long + stats.keys.without_field + stats.not_utf8 + stats.unreadable > 0;
+        self.code(if skipped && code == 0 { EXIT_OTHER } else { code }, stats.is_cut_off || outcome.unsent > 0)
+    }
+
+    /// Prints what was skipped, or may not be intended.
+    fn write_skipped(&self, keys: &KeyCounts) {
+        if keys.without_field > 0 {
+            warn(&format!("lines without the field, which were skipped: {}", HumanCount(keys.without_field)));
+        }
+        if keys.empty_fields > 0 {
+            warn(&format!("{} empty, and not counted", self.with_unit_and_verb(keys.empty_fields)));
+        }
+        if keys.too_long > 0 {
+            let skipped = self.with_unit_and_verb(keys.too_long);
             warn(&format!("{skipped} skipped: over {KEY_BYTES_MAX} bytes, too long for a key"));
         }
-        if stats.keys.padded > 0 {
-            let ends = if stats.keys.padded == 1 { "ends" } else { "end" };
-            let lines = self.with_unit(stats.keys.padded);
+        if keys.padded > 0 {
+            let ends = if keys.padded == 1 { "ends" } else { "end" };
+            let lines = self.with_unit(keys.padded);
             warn(&format!("{lines} {ends} with spaces, which belong to the key; --trim leaves them out"));
         }
-        let code = self.write_errors(outcome);
-        self.write_rest(stats, outcome);
-        let skipped = stats.keys.too_long + stats.not_utf8 + stats.unreadable > 0;
-        self.code(if skipped && code == 0 { EXIT_OTHER } else { code }, stats.is_cut_off || outcome.unsent > 0)
     }
 
     /// Prints the errors of requests. Returns an exit code.
@@ -265,6 +311,7 @@ impl Report<'_> {
                 warn(&format!("to count the rest, without a session or with another one: {command}"));
             }
             if (stats.is_cut_off || has_failed) && !is_over {
+                let name = escape(name.as_bytes());
                 warn(&format!("stopped{by}: run it again to resume; session {name} counts nothing twice"));
             }
             return;
@@ -298,6 +345,7 @@ impl Report<'_> {
 
     /// Explains a difference of the input, and what to do.
     fn explain_difference(&self, name: &str, difference: Difference) -> String {
+        let (forget, name) = (forget_command(name), escape(name.as_bytes()));
         let position = |position: InputPosition| {
             let file = self.files.get(position.file).map_or_else(|| "the input".into(), |path| name_of(path));
             format!("line {} of {file}", HumanCount(position.line))
@@ -311,7 +359,9 @@ impl Report<'_> {
                      session; another run may have counted some of that since"
                 );
             }
-            Difference::Changed { up_to } => format!("they differ before or in {}", position(up_to)),
+            Difference::Changed { up_to } => {
+                format!("they differ before or in {}, or in the selected columns", position(up_to))
+            }
             Difference::Longer => "that was shorter".to_owned(),
             Difference::Shorter => "that was longer".to_owned(),
             Difference::ReadOtherwise => {
@@ -323,8 +373,7 @@ impl Report<'_> {
         };
         format!(
             "session {name} has counted another input than this one: {what}; count this one under another name, or free the name \
-             to count all of it: dkc session forget {}",
-            quoted(name)
+             to count all of it: {forget}"
         )
     }
 
@@ -362,6 +411,7 @@ impl Report<'_> {
 
 /// Explains errors after which a named session can never continue, and what to do.
 fn explain_session_error(name: &str, error: &ClientError) -> Option<String> {
+    let name = escape(name.as_bytes());
     Some(match error.code()? {
         ErrorCode::OtherContent => format!(
             "the input is not what it was when session {name} began; use the original input, or count this one under another name"

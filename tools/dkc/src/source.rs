@@ -2,13 +2,20 @@
 
 use crate::count::ClusterSink;
 use crate::interrupt::Interrupt;
+use crate::keys::escape;
 use rustix::fs::OFlags;
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IsTerminal, Read};
 use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+
+/// A path in escaped form, for messages.
+pub(crate) fn shown(path: &Path) -> String {
+    escape(path.as_os_str().as_bytes())
+}
 
 /// An opened input.
 pub(crate) struct Source {

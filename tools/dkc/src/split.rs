@@ -1,13 +1,22 @@
-//! Splits a stream of text into keys, with memory for only one key.
+//! Splits a stream of text into keys, with memory for only one key, or for one row if a field is counted.
 //!
 //! The stream is decoded text ([`crate::decode`]) or lines of any bytes, in chunks that may end anywhere. The keys
 //! depend only on the bytes, because under a named session each run has to find the same keys.
 
+mod access_log;
+mod field_layout;
+mod field_table;
+#[cfg(test)]
+mod field_tests;
+mod fields;
 #[cfg(test)]
 mod legacy;
 mod lines;
 mod words;
 
+pub(crate) use field_layout::FieldOptions;
+
+use fields::Fields;
 use lines::Lines;
 use words::Words;
 
@@ -27,7 +36,7 @@ pub(crate) enum SplitEvent<'a> {
     Key {
         /// 1 to [`dkc::types::limits::KEY_BYTES_MAX`] bytes.
         key: &'a [u8],
-        /// The line that it ends in, from 1.
+        /// The line that it ends in, from 1. For a field, the first line of its row.
         line: u64,
     },
     /// A longer key was skipped.
@@ -43,14 +52,22 @@ pub(crate) enum SplitEvent<'a> {
         /// The line that it is in, from 1.
         line: u64,
     },
+    /// A line was skipped because it lacks the field that is counted.
+    NoField { line: u64, reason: &'a str },
+    /// The field of a line is empty.
+    EmptyField,
+    /// Something may not be intended.
+    Note { line: u64, text: &'a str },
+    /// The input cannot be counted from this line on. The sink must return an error.
+    Refused { line: u64, reason: &'a str },
 }
 
 /// Finds the keys in chunks of a stream, which may end anywhere. An incomplete key is held until the next chunk, up to
 /// the maximum length of a key. Of anything longer, only the line number is kept.
-#[derive(Debug)]
 pub(crate) enum Splitter {
     Lines(Lines),
     Words(Words),
+    Fields(Box<Fields>),
 }
 
 impl Splitter {
@@ -62,27 +79,39 @@ impl Splitter {
         }
     }
 
+    /// Finds one field in each line after the first `skip` lines.
+    pub(crate) fn of_field(options: FieldOptions, skip: u64) -> Splitter {
+        Splitter::Fields(Box::new(Fields::new(options, skip)))
+    }
+
     /// Number of lines that have ended, including those that were left out.
     pub(crate) fn lines(&self) -> u64 {
         match self {
             Splitter::Lines(lines) => lines.ended(),
             Splitter::Words(words) => words.ended(),
+            Splitter::Fields(fields) => fields.ended(),
         }
     }
 
     /// Finds the keys that end in `chunk`. Stops at the first error of `sink`. Do not call this again after an error.
-    pub(crate) fn feed<E>(&mut self, chunk: &[u8], sink: impl FnMut(SplitEvent<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn feed<E>(
+        &mut self,
+        chunk: &[u8],
+        mut sink: impl FnMut(SplitEvent<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         match self {
             Splitter::Lines(lines) => lines.feed(chunk, sink),
             Splitter::Words(words) => words.feed(chunk, sink),
+            Splitter::Fields(fields) => fields.feed(chunk, &mut sink),
         }
     }
 
     /// Ends the stream, and with it the last key.
-    pub(crate) fn finish<E>(&mut self, sink: impl FnMut(SplitEvent<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn finish<E>(&mut self, mut sink: impl FnMut(SplitEvent<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {
             Splitter::Lines(lines) => lines.finish(sink),
             Splitter::Words(words) => words.finish(sink),
+            Splitter::Fields(fields) => fields.finish(&mut sink),
         }
     }
 }
@@ -114,6 +143,7 @@ mod tests {
                 SplitEvent::TooLong { line } => Err(line),
                 SplitEvent::NotUtf8 { line } => Ok(format!("?{line}").into_bytes()),
                 SplitEvent::LegacyDiffers => Ok(CHANGED.to_vec()),
+                other => unreachable!("{other:?} is only for fields"),
             });
             Ok::<(), Infallible>(())
         };
@@ -212,6 +242,7 @@ mod tests {
             let held = match splitter {
                 Splitter::Lines(lines) => lines.held(),
                 Splitter::Words(words) => words.held(),
+                Splitter::Fields(_) => unreachable!("no field is counted"),
             };
             assert!(held <= 8 * KEY_BYTES_MAX, "{held}");
         }

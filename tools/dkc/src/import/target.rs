@@ -4,13 +4,12 @@
 //! can be imported into several periods, and again after the namespace was cleared:
 //!
 //! ```text
-//! import-HASH at START after REVISION in namespace ID
+//! import-HASH[-COLUMNS] at START after REVISION in namespace ID
 //! ```
 //!
 //! A command without `--at`, or with a time such as `1d`, means another period later. So before it begins a new
 //! session, it looks for an unfinished one of the same file.
 
-use super::Content;
 use crate::namespace::{is_at_relative, session_name};
 use crate::periods::{Retention, at_option, selected_namespace};
 use crate::recent::utc;
@@ -26,7 +25,8 @@ use dkc::wire::client::NamedState;
 pub(super) enum Naming<'a> {
     /// From `--session`.
     Given(&'a str),
-    Content(Content),
+    /// From the content of the file and the selected columns.
+    Content(&'a str),
 }
 
 /// How the period of an import was chosen.
@@ -74,10 +74,10 @@ pub(super) fn select(client: &mut Client, naming: Naming<'_>, choice: PeriodChoi
 }
 
 /// Released versions made the same names. With other ones, their imports would count again.
-fn default_name(client: &Client, namespace: &Namespace, content: Content, period: Option<UnixSeconds>) -> String {
+fn default_name(client: &Client, namespace: &Namespace, content: &str, period: Option<UnixSeconds>) -> String {
     let at = period.map_or_else(String::new, |start| format!(" at {start}"));
     let after = if namespace.cleared.0 > 0 { format!(" after {}", namespace.cleared) } else { String::new() };
-    session_name(client, &format!("{}{at}{after}", content.session()))
+    session_name(client, &format!("{content}{at}{after}"))
 }
 
 struct EarlierImport {
@@ -86,8 +86,8 @@ struct EarlierImport {
 }
 
 /// The imports of the same content into the namespace, since it was last cleared.
-fn earlier_imports(client: &mut Client, namespace: &Namespace, content: Content) -> anyhow::Result<Vec<EarlierImport>> {
-    let prefix = format!("{} at ", content.session());
+fn earlier_imports(client: &mut Client, namespace: &Namespace, content: &str) -> anyhow::Result<Vec<EarlierImport>> {
+    let prefix = format!("{content} at ");
     let sessions = session::with_prefix(client, prefix.as_bytes())?;
     let imports = sessions.iter().filter_map(|session| {
         let name = str::from_utf8(&session.name).ok()?;

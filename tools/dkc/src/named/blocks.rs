@@ -15,11 +15,11 @@
 use dkc::client::batch::Batch;
 use dkc::types::ids::Sequence;
 use dkc::types::keys::PackedKeys;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Identifies all input up to a block: XXH3-64 of the block's keys, their end offsets and the deltas, all
 /// little-endian, with the digest of the previous block as the seed. The digest of an empty input is 0; no other input
-/// has 0.
+/// has 0. If options select columns, the seed of the first block is a hash of the selection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Digest(pub(crate) u64);
 
@@ -99,6 +99,8 @@ pub(crate) struct Blocks {
     known: EarlierRuns,
     taken: Sequence,
     digest: Digest,
+    /// The seed of the first block.
+    seed: Digest,
     /// Blocks that may not have been counted, up to the last one known. A run sends only a few blocks ahead of its
     /// first one without an answer, so there are few.
     held: Vec<Block>,
@@ -108,7 +110,13 @@ pub(crate) struct Blocks {
 
 impl Blocks {
     pub(crate) fn new(known: EarlierRuns) -> Blocks {
-        Blocks { known, taken: Sequence(0), digest: Digest::default(), held: Vec::new(), before: 0 }
+        let digest = Digest::default();
+        Blocks { known, taken: Sequence(0), digest, seed: digest, held: Vec::new(), before: 0 }
+    }
+
+    /// Makes the selection of columns a part of the digest. Call this before the first block.
+    pub(crate) fn select_columns(&mut self, identity: &str) {
+        self.seed = Digest(xxh3_64(identity.as_bytes()));
     }
 
     /// Increments of this input that earlier runs have counted.
@@ -128,10 +136,11 @@ impl Blocks {
             return BlockAction::Grown(Vec::new(), 0);
         }
         let (number, columns) = (self.taken.next(), Columns::of(&batch));
-        let digest = columns.digest(self.digest, batch.len());
+        let before = if self.taken == Sequence(0) { self.seed } else { self.digest };
+        let digest = columns.digest(before, batch.len());
         if number == last && digest != known {
             // The last block of an earlier run may have been shorter, if the input ended there.
-            let fitting = (1..batch.len()).find(|&count| columns.digest(self.digest, count) == known);
+            let fitting = (1..batch.len()).find(|&count| columns.digest(before, count) == known);
             return fitting.map_or(BlockAction::Changed, |count| self.cut(number, &batch, count));
         }
         (self.taken, self.digest) = (number, digest);

@@ -207,6 +207,10 @@ impl Sink for Tracked<'_> {
         if self.batch.len() < REQUEST_KEYS { Ok(()) } else { self.take() }
     }
 
+    fn select_columns(&mut self, identity: &str) {
+        self.blocks.select_columns(identity);
+    }
+
     fn begin_line(&mut self, line: InputPosition) {
         if line != self.line {
             (self.line, self.is_line_begun) = (line, false);

@@ -1,5 +1,6 @@
 //! Parses a count: a whole number. Otherwise the error explains what is wrong.
 
+use crate::columns::trim;
 use crate::keys::excerpt;
 use anyhow::anyhow;
 
@@ -36,28 +37,6 @@ pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {
 /// The format that `dkc` writes, and the only one that versions before 0.1 accept.
 pub(super) fn strict(cell: &[u8]) -> Option<i64> {
     str::from_utf8(cell).ok()?.parse().ok()
-}
-
-/// Whether a cell is probably meant as a number.
-pub(super) fn looks_like_one(cell: &[u8]) -> bool {
-    let cell = trim(cell);
-    let start = cell.strip_prefix(b"-").or(cell.strip_prefix(b"+")).unwrap_or(cell);
-    start.first().is_some_and(u8::is_ascii_digit)
-}
-
-/// Removes spaces, and quotes that the CSV reader left because a space preceded them.
-pub(super) fn trim(cell: &[u8]) -> &[u8] {
-    let cell = trim_spaces(cell);
-    cell.strip_prefix(b"\"").and_then(|cell| cell.strip_suffix(b"\"")).map_or(cell, trim_spaces)
-}
-
-fn trim_spaces(cell: &[u8]) -> &[u8] {
-    let no_break: &[u8] = "\u{a0}".as_bytes();
-    let mut cell = cell.trim_ascii();
-    while let Some(inner) = cell.strip_prefix(no_break).or(cell.strip_suffix(no_break)) {
-        cell = inner.trim_ascii();
-    }
-    cell
 }
 
 /// `12.0` and `12,00` without the decimals. Three zeros may mean thousands, so they are kept.

@@ -1,10 +1,14 @@
 //! Reads JSON: one object per line, as `dkc export` writes it, or objects in an array, as from `dkc top`.
+//!
+//! Options select other fields than `key` and `count`. With numbers, they select elements of one array per line.
 
-use super::{LINE_BYTES_MAX, LegacyResult, ReadError, RecordLimiter, Rows, Sample, count, read_line};
+use super::{LegacyResult, ReadError, RecordLimiter, Rows, Sample, count, read_line};
+use crate::args::{Column, ColumnArgs};
+use crate::columns::{OBJECT_BYTES_MAX, column_name, json_field, json_key, list_fields, may_be_rounded};
 use crate::count::Sink;
 use crate::decode::CONVERT;
 use crate::keys::excerpt;
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -13,26 +17,43 @@ use std::cell::Cell;
 use std::fmt;
 use std::io::BufRead;
 
+const CHOOSE: &str = "choose the fields with --key-column and --count-column";
+
+/// Whether the first line of a file is a JSON object.
+pub(super) fn fits(start: Sample<'_>) -> bool {
+    first_line_is(start, b'{')
+}
+
+/// Whether the first line is a whole JSON value that begins with this bracket.
+fn first_line_is(start: Sample<'_>, bracket: u8) -> bool {
+    let first = start.lines().map(<[u8]>::trim_ascii).find(|line| !line.is_empty());
+    first.is_some_and(|line| line[0] == bracket && serde_json::from_slice::<IgnoredAny>(line).is_ok())
+}
+
 pub(super) fn read(
     mut source: impl BufRead,
+    args: &ColumnArgs,
     start: Sample<'_>,
     rows: &mut Rows<'_, impl Sink>,
 ) -> Result<(), ReadError> {
-    let first = start.lines().find(|line| !line.trim_ascii().is_empty());
-    let is_line =
-        |line: &[u8]| serde_json::from_slice::<IgnoredAny>(line).is_ok() && line.trim_ascii().starts_with(b"{");
-    if first.is_none_or(|line| !is_line(line)) {
-        return read_values(source, rows);
+    if args.separator.is_some() || args.header {
+        return Err(anyhow!("JSON has no separator and no header; {CHOOSE}").into());
+    }
+    let fields = Fields::new(args);
+    rows.select(fields.identity());
+    let has_arrays = args.selected().any(|column| column.index().is_some()) && first_line_is(start, b'[');
+    if !has_arrays && !fits(start) {
+        return read_values(source, &fields, rows);
     }
     let mut line = Vec::new();
     for number in 1.. {
-        if !read_line(&mut source, &mut line, number)? {
+        if !read_line(&mut source, &mut line, number, OBJECT_BYTES_MAX)? {
             break;
         }
         if !line.trim_ascii().is_empty() {
             let value = serde_json::from_slice(&line)
                 .map_err(|error| anyhow!("line {number}: {} is not JSON: {error}{}", excerpt(&line), hint(&line)))?;
-            add(rows, number, &value).with_context(|| format!("line {number}"))??;
+            add(rows, &fields, number, &value).with_context(|| format!("line {number}"))??;
         }
     }
     Ok(())
@@ -44,18 +65,19 @@ fn hint(line: &[u8]) -> String {
 }
 
 /// Reads objects anywhere: over several lines, or in arrays.
-fn read_values(source: impl BufRead, rows: &mut Rows<'_, impl Sink>) -> Result<(), ReadError> {
+fn read_values(source: impl BufRead, fields: &Fields<'_>, rows: &mut Rows<'_, impl Sink>) -> Result<(), ReadError> {
     rows.note_legacy(LegacyResult::Refused);
     rows.record = "object";
-    let left = Cell::new(LINE_BYTES_MAX);
-    let mut json = serde_json::Deserializer::from_reader(RecordLimiter { source, left: &left, what: "an object" });
+    let left = Cell::new(OBJECT_BYTES_MAX);
+    let source = RecordLimiter { source, left: &left, what: "an object", bytes_max: OBJECT_BYTES_MAX };
+    let mut json = serde_json::Deserializer::from_reader(source);
     let mut trouble = None;
     let mut number = 0;
     while json.end().is_err() {
         let mut take = |value: &Value| {
             number += 1;
-            left.set(LINE_BYTES_MAX);
-            let result = add(rows, number, value).with_context(|| format!("object {number}"));
+            left.set(OBJECT_BYTES_MAX);
+            let result = add(rows, fields, number, value).with_context(|| format!("object {number}"));
             result.map_err(ReadError::from).flatten()
         };
         let each = ObjectVisitor { take: &mut take, trouble: &mut trouble };
@@ -66,27 +88,71 @@ fn read_values(source: impl BufRead, rows: &mut Rows<'_, impl Sink>) -> Result<(
     Ok(())
 }
 
-/// Adds an object, as `dkc export` and `dkc top` print it. The outer error is about the object, the inner one about the
-/// sink.
-fn add(rows: &mut Rows<'_, impl Sink>, number: u64, value: &Value) -> anyhow::Result<Result<(), ReadError>> {
-    // `dkc get` prints this for a key that was never counted. To add 0 would make it.
-    if value["found"] == Value::Bool(false) {
+/// The fields of key and count.
+struct Fields<'a> {
+    /// Empty for `key` or `key_base64`, as `dkc` writes them.
+    keys: &'a [Column],
+    count: Column,
+}
+
+impl Fields<'_> {
+    fn new(args: &ColumnArgs) -> Fields<'_> {
+        let count = args.count_column.clone().unwrap_or_else(|| Column("count".to_owned()));
+        Fields { keys: &args.key_column, count }
+    }
+
+    /// Tells these fields from others of the same file; `None` if they need no options. It becomes a part of session
+    /// names, so it must never change.
+    fn identity(&self) -> Option<String> {
+        let path = |field: &Column| field.0.strip_prefix('.').unwrap_or(&field.0).to_owned();
+        let keys = if self.keys.is_empty() { vec!["key".to_owned()] } else { self.keys.iter().map(path).collect() };
+        let count = path(&self.count);
+        (keys != ["key"] || count != "count").then(|| format!("json key {} count {count}", keys.join("\t")))
+    }
+
+    fn key(&self, value: &Value) -> anyhow::Result<Vec<u8>> {
+        if self.keys.is_empty() {
+            return match (value["key"].as_str(), value["key_base64"].as_str()) {
+                (Some(key), None) => Ok(key.as_bytes().to_vec()),
+                (None, Some(key)) => STANDARD.decode(key).context("key_base64"),
+                _ => Err(with_fields(value, r#"one of "key" and "key_base64" is expected, with a string"#)),
+            };
+        }
+        let part = |field| {
+            json_key(required(value, field)?)
+                .map_err(|what| with_fields(value, &format!("{} is {what}", column_name(field))))
+        };
+        Ok(self.keys.iter().map(part).collect::<anyhow::Result<Vec<_>>>()?.join("\t").into_bytes())
+    }
+}
+
+fn required<'a>(value: &'a Value, field: &Column) -> anyhow::Result<&'a Value> {
+    json_field(value, field).ok_or_else(|| with_fields(value, &format!("field {} is missing", column_name(field))))
+}
+
+/// An error that lists the fields of a value, and the options that select them.
+fn with_fields(value: &Value, problem: &str) -> anyhow::Error {
+    anyhow!("{problem}; the fields are {}; {CHOOSE}", list_fields(value))
+}
+
+/// Adds an object. The outer error is about the object, the inner one about the sink.
+fn add(
+    rows: &mut Rows<'_, impl Sink>,
+    fields: &Fields<'_>,
+    number: u64,
+    value: &Value,
+) -> anyhow::Result<Result<(), ReadError>> {
+    // `dkc get` prints this for a key that does not exist. Adding 0 would create the key.
+    if rows.findings.columns.is_none() && value["found"] == Value::Bool(false) {
         return Ok(Ok(()));
     }
-    let key = match (value["key"].as_str(), value["key_base64"].as_str()) {
-        (Some(key), None) => key.as_bytes().to_vec(),
-        (None, Some(key)) => STANDARD.decode(key).context("key_base64")?,
-        _ => {
-            let value = excerpt(value.to_string().as_bytes());
-            return Err(anyhow!("one of \"key\" and \"key_base64\" is expected, and text, not {value}"));
-        }
-    };
-    let count = match &value["count"] {
+    let key = fields.key(value)?;
+    let count = match required(value, &fields.count)? {
         Value::String(count) => {
             rows.note_legacy(LegacyResult::Refused);
             count::parse(count.as_bytes())?
         }
-        Value::Null => return Err(anyhow!("\"count\" is missing")),
+        count if may_be_rounded(count) => bail!("{}; {count} is too large, or may have been rounded", count::COUNT),
         count => count.as_i64().map_or_else(|| count::parse(count.to_string().as_bytes()), Ok)?,
     };
     Ok(rows.add_exact(number, &key, count))

@@ -20,11 +20,21 @@ pub(super) struct Numbered<R> {
     after_cr: bool,
     /// The line in which the current row begins; `None` if only empty lines have come since the last row.
     row: Option<u64>,
+    has_ended: bool,
 }
 
 impl<R> Numbered<R> {
     pub(super) fn new(source: R) -> Numbered<R> {
-        Numbered { source, chunk: Vec::new(), offset: 0, counted: 0, ended: 0, after_cr: false, row: None }
+        Numbered {
+            source,
+            chunk: Vec::new(),
+            offset: 0,
+            counted: 0,
+            ended: 0,
+            after_cr: false,
+            row: None,
+            has_ended: false,
+        }
     }
 
     /// Tells that the last row has ended after this number of bytes.
@@ -37,6 +47,11 @@ impl<R> Numbered<R> {
     /// The line in which the current row begins.
     pub(super) fn line(&self) -> u64 {
         self.row.unwrap_or(self.ended + 1)
+    }
+
+    /// Whether the CSV reader has asked for more than the file has.
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
     }
 
     fn find_row(&mut self) {
@@ -62,6 +77,7 @@ impl<R> Numbered<R> {
 impl<R: Read> Read for Numbered<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.source.read(buffer)?;
+        self.has_ended = count == 0;
         self.count(self.chunk.len());
         self.offset += self.chunk.len() as u64;
         self.chunk.clear();

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 const FORMATS: [(FileFormat, Format); 3] =
     [(FileFormat::Csv, Format::Csv), (FileFormat::Json, Format::Json), (FileFormat::Text, Format::Text)];
 
-type Counts = Vec<(Vec<u8>, i64)>;
+pub(super) type Counts = Vec<(Vec<u8>, i64)>;
 
 #[derive(Default)]
 struct Kept(Counts);
@@ -29,7 +29,7 @@ fn refusal(format: FileFormat, text: &[u8]) -> String {
     }
 }
 
-fn read_as(reading: ReadOptions, text: &[u8]) -> Result<(Counts, Findings), String> {
+pub(super) fn read_as(reading: ReadOptions<'_>, text: &[u8]) -> Result<(Counts, Findings), String> {
     let mut kept = Kept::default();
     match read(text, reading, &mut kept) {
         Ok(findings) => Ok((kept.0, findings)),
@@ -38,7 +38,7 @@ fn read_as(reading: ReadOptions, text: &[u8]) -> Result<(Counts, Findings), Stri
     }
 }
 
-fn counts(counts: &[(&str, i64)]) -> Counts {
+pub(super) fn counts(counts: &[(&str, i64)]) -> Counts {
     counts.iter().map(|(key, count)| (key.as_bytes().to_vec(), *count)).collect()
 }
 
@@ -101,9 +101,9 @@ fn lines_with_tabs_are_read() {
     ] {
         assert_read(FileFormat::Text, text, &fruit, &[]);
     }
-    assert_read(FileFormat::Text, "a\tb\t5\n", &[("a\tb", 5)], &[]);
+    assert_read(FileFormat::Text, "a\tb\t5\nc\t1\n", &[("a\tb", 5), ("c", 1)], &["line 1 has more columns"]);
     assert_read(FileFormat::Text, "\"a\"\t5\n", &[("\"a\"", 5)], &["quotes are part of the key"]);
-    assert_read(FileFormat::Text, "\"a\tb\"\t5\n", &[("\"a\tb\"", 5)], &["quotes are part of the key"]);
+    assert_read(FileFormat::Text, "\"a\tb\"\t5\n", &[("a\tb", 5)], &[]);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn what_uniq_prints_is_read() {
     let expected = [("GET /a", 2), ("  indented\\n", 1), ("5\t6", 1234), ("7", 1_234_567)];
     assert_read(FileFormat::Text, text, &expected, &["spaces at its ends"]);
     assert_read(FileFormat::Text, text.replace('\n', "\r\n"), &expected, &["spaces at its ends"]);
-    assert!(refusal(FileFormat::Text, b"404 12\n").contains("a tab between them are expected, not \"404 12\""));
+    assert!(refusal(FileFormat::Text, b"404 12\n").contains("either may be the count"));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn backslashes_of_others_and_of_ours_are_told_apart() {
 
 #[test]
 fn what_may_be_meant_otherwise_is_noted() {
-    assert_read(FileFormat::Csv, "a;1,5\nb;2,0\n", &[("a;1", 5), ("b;2", 0)], &["put a line sep=; before it"]);
+    assert_read(FileFormat::Csv, "a;1,5\nb;2,0\n", &[("a;1", 5), ("b;2", 0)], &["use --separator semicolon"]);
     assert_read(FileFormat::Csv, "a,1\n b,2\n", &[("a", 1), (" b", 2)], &["line 2: \" b\" has spaces at its ends"]);
     let line = r#"{"key":" a ","count":5}"#;
     assert_read(FileFormat::Json, line, &[(" a ", 5)], &[r#"line 1: " a " has spaces at its ends"#]);
@@ -174,7 +174,7 @@ fn what_is_no_key_and_count_is_refused_with_its_line() {
     for (format, text, expected) in [
         (FileFormat::Csv, "a,1\nb\n", "line 2: a key and a count with a comma between them are expected, not \"b\""),
         (FileFormat::Csv, "a,1\nb,x\n", "line 2: a count is a whole number of 64 bits with sign; not \"x\""),
-        (FileFormat::Csv, "a,1\n,1\n", "line 2: a key of 0 bytes"),
+        (FileFormat::Csv, "a,1\n,1\n", "line 2: the key is empty"),
         (FileFormat::Csv, "a,1\nb,1,checked\n", "line 2: a key and a count"),
         (
             FileFormat::Csv,
@@ -182,11 +182,6 @@ fn what_is_no_key_and_count_is_refused_with_its_line() {
             "line 1: a count is a whole number of 64 bits with sign; and in \"1,200\" a separator",
         ),
         (FileFormat::Csv, "wort;anzahl\na;12,5\nb;1.200,0\n", "line 2: a count is"),
-        (
-            FileFormat::Csv,
-            "Report\n\nkey,count\na,1\n",
-            "line 1: a key and a count with a comma between them are expected, not \"Report\"",
-        ),
         (FileFormat::Csv, "a,many\n", "line 1: a count"),
         (FileFormat::Csv, "key;count\na;n/a\n", "line 2: a count is a whole number of 64 bits with sign; not \"n/a\""),
         (FileFormat::Csv, "Müller,\n", "line 1: \"Müller\" has no count"),
@@ -209,7 +204,7 @@ fn what_is_no_key_and_count_is_refused_with_its_line() {
         (FileFormat::Json, "{\"key\":\"a\",\"count\":1}\n{\"count\":1}\n", "line 2: one of \"key\" and \"key_base64\""),
         (FileFormat::Json, "{\"key\":\"a\",\"count\":9223372036854775808}\n", "line 1: a count is"),
         (FileFormat::Json, "{\"key\":\"a\",\"count\":1.5}\n", "line 1: a count is"),
-        (FileFormat::Json, "{\"key\":\"a\"}\n", "line 1: \"count\" is missing"),
+        (FileFormat::Json, "{\"key\":\"a\"}\n", "line 1: field \"count\" is missing"),
         (FileFormat::Json, "[{\"key\":\"a\",\"count\":1},{\"key\":\"a\",\"count\":\"x\"}]", "object 2: a count is"),
         (FileFormat::Json, "[{\"key\":\"a\",\"count\":1},]", "not JSON: "),
         (FileFormat::Json, "{\"key\":\"a\",\"count\":1}\nkey,count\n", "line 2: \"key,count\" is not JSON"),
@@ -250,7 +245,7 @@ fn memory_is_bounded_by_a_row() {
     );
     let long = [b"a".repeat(4 * RECORD_BYTES_MAX), b"\t1\n".to_vec()].concat();
     assert!(refusal(FileFormat::Text, &long).contains("line 1: "));
-    let long = format!("[{{\"key\":\"{}\",\"count\":1}}]", "a".repeat(4 * RECORD_BYTES_MAX));
+    let long = format!("[{{\"key\":\"{}\",\"count\":1}}]", "a".repeat(crate::columns::OBJECT_BYTES_MAX));
     assert!(refusal(FileFormat::Json, long.as_bytes()).contains("an object has over"));
 }
 

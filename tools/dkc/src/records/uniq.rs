@@ -1,6 +1,6 @@
 //! Reads the output of `sort | uniq -c`: a right-aligned count, one space, and the unchanged line.
 
-use super::{LegacyResult, ReadError, Rows, Sample, count, read_line};
+use super::{LINE_BYTES_MAX, LegacyResult, ReadError, Rows, Sample, count, read_line};
 use crate::count::Sink;
 use anyhow::anyhow;
 use std::io::BufRead;
@@ -24,7 +24,7 @@ pub(super) fn read(mut source: impl BufRead, rows: &mut Rows<'_, impl Sink>) -> 
     rows.note_legacy(LegacyResult::Refused);
     let mut line = Vec::new();
     for number in 1.. {
-        if !read_line(&mut source, &mut line, number)? {
+        if !read_line(&mut source, &mut line, number, LINE_BYTES_MAX)? {
             break;
         }
         if line.trim_ascii().is_empty() {

@@ -101,7 +101,7 @@ pub(super) mod tests {
             match piece {
                 SplitEvent::Key { key, .. } => found.push(Ok(key.to_vec())),
                 SplitEvent::TooLong { line } => found.push(Err(line)),
-                SplitEvent::NotUtf8 { .. } | SplitEvent::LegacyDiffers => {}
+                _ => {}
             }
             Ok::<(), Infallible>(())
         };

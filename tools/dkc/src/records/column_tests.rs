@@ -1,0 +1,180 @@
+//! Tests files with other columns than a key and a count, with and without the options that select columns.
+
+use super::tests::{Counts, counts, read_as};
+use super::*;
+use crate::args::{Args, Command};
+use clap::Parser;
+
+/// Reads a text as `dkc import ARGUMENTS` does. The arguments end with the name of the file.
+fn import(arguments: &str, text: &str) -> Result<(Counts, Findings), String> {
+    let args = Args::parse_from(["dkc", "import"].into_iter().chain(arguments.split(' ')));
+    let Some(Command::Import(args)) = args.command else { unreachable!("the command is import") };
+    read_as(ReadOptions::of(&args), text.as_bytes())
+}
+
+/// Checks the rows with each line ending, and that there is one note for each of `notes`.
+#[track_caller]
+fn assert_read(arguments: &str, text: &str, expected: &[(&str, i64)], notes: &[&str]) {
+    for end in ["\n", "\r\n"] {
+        let text = text.replace('\n', end);
+        let (found, findings) = import(arguments, &text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+        assert_eq!(found, counts(expected), "{arguments}: {text:?}");
+        let has_notes = findings.notes.len() == notes.len()
+            && findings.notes.iter().zip(notes).all(|(note, words)| note.contains(words));
+        assert!(has_notes, "{:?} for {text:?}", findings.notes);
+    }
+}
+
+#[track_caller]
+fn assert_refused(arguments: &str, text: &str, expected: &[&str]) {
+    match import(arguments, text) {
+        Ok((found, _)) => panic!("{arguments}: {text:?} was read: {found:?}"),
+        Err(error) => assert!(expected.iter().all(|words| error.contains(words)), "{text:?}: {error}"),
+    }
+}
+
+const TEAS: [(&str, i64); 2] = [("sencha", 14), ("assam", 6)];
+
+#[test]
+fn a_file_with_several_readings_is_refused_with_its_columns_and_the_options() {
+    for (file, text, columns) in [
+        ("t.tsv", "sencha\t14\t250\nassam\t6\t80\n", r#"line 1 has the columns 1 "sencha", 2 "14", 3 "250""#),
+        ("t.txt", "1\tsencha\t14\n2\tassam\t6\n", r#"1 "1", 2 "sencha", 3 "14""#),
+        ("t.txt", "sencha\tgreen\t14\n", r#"3 "14""#),
+        ("t.txt", "1 sencha 14\n2 assam 6\n", r#"a space as the separator"#),
+        ("t.tsv", "tea\tcups\n1\tsencha\t14\n2\tassam\t6\n", r#"2 "sencha""#),
+        ("t.csv", "tea;cups;share\nsencha;14;0,7\nassam;6;0,3\n", r#"1 "tea", 2 "cups", 3 "share""#),
+        ("t.csv", "# Teas\n\ntea,count,grams\nsencha,14,250\n", r#"line 3 has the columns 1 "tea""#),
+        ("t.csv", "key,count,count\nsencha,14,250\n", r#"3 "count""#),
+        ("t.csv", "total_views,article\n14,301\n6,302\n", r#"1 "total_views", 2 "article""#),
+        ("t.csv", "14,sencha\n6,assam\n", r#"1 "14", 2 "sencha""#),
+        ("t.txt", "1,200\n3,400\n", "either may be the count"),
+        ("t.txt", "sencha 1,200\nassam 3,400\n", "several ways"),
+        ("t.jsonl", r#"{"tea":{"name":"sencha"},"cups":14}"#, r#"the fields are "cups", "tea.name""#),
+    ] {
+        assert_refused(file, text, &[columns, "--key-column", "--count-column"]);
+    }
+    assert_refused("--key-column 1 --count-column 2 t.csv", "sencha;14;0,7\n", &["several ways", "--separator"]);
+    assert_refused("t.csv", "\"sencha\",\"14\",\"assam\",\"6\"\n", &["redis-cli --raw"]);
+}
+
+#[test]
+fn columns_are_selected_by_name_or_number() {
+    let by_name = "--key-column tea --count-column cups t.csv";
+    for text in [
+        "rank,tea,cups,share\n1,sencha,14,70%\n2,assam,6,30%\n",
+        "Rank;Tea;Cups;Share\n1;sencha;14;0,7\n2;assam;6;0,3\n;;;\n",
+        "\u{feff}\"cups\"\t\"remark\"\t\"tea\"\n14\t\"hot,\ngreen\"\tsencha\n6\t\tassam",
+        "rank, tea, cups\n1, sencha, 14\n2, assam, 6\n",
+        ",tea,cups,\n,sencha,14,\n,assam,6,\n",
+        "sep=:\nrank:tea:cups\n1:sencha:14\n2:assam:6\n",
+        "rank|tea|cups\n1|sencha|14\n2|assam|6\n",
+        "rank  tea     cups\n   1  sencha    14\n   2  assam      6\n",
+        "#tea,cups,remark\nsencha,14\nassam,6,strong\n",
+    ] {
+        assert_read(by_name, text, &TEAS, &[]);
+    }
+    let titled = "Sales,,\nMarch,,\n,,\nrank,tea,cups\n1,sencha,14\n2,assam,6\n";
+    assert_read(by_name, titled, &TEAS, &["lines 1 to 2 are skipped"]);
+    let by_number = "--key-column 2 --count-column 3 t.txt";
+    assert_read(by_number, titled, &TEAS, &["lines 1 to 2", r#"keys are in column "tea", the counts in "cups""#]);
+    assert_read(by_number, "1\tsencha\t14\r2\tassam\t6\r", &TEAS, &[]);
+    assert_read("--count-column 1 t.csv", "14,sencha\n6,assam\n", &TEAS, &[]);
+    assert_read("--separator : t", "sencha: 14\nassam: 6\n", &TEAS, &[]);
+    assert_read("--key-column 1 --key-column 2 --count-column 3 t", "hot\ttea\t2\n", &[("hot\ttea", 2)], &[]);
+}
+
+#[test]
+fn numbers_can_be_names_of_columns() {
+    let years = "tea,2025,2026\nsencha,9,14\nassam,1,6\n";
+    assert_read("--key-column 1 --count-column 2026 t.csv", years, &TEAS, &[]);
+    assert_read("--key-column 1 --count-column 3 --header t.csv", years, &TEAS, &[]);
+    assert_read("--key-column 1 --count-column 3 t.csv", years, &[("tea", 2026), TEAS[0], TEAS[1]], &["use --header"]);
+    let weeks = "tea,1,2\nsencha,14,3\nassam,6,4\n";
+    assert_read("--key-column tea --count-column 2 t.csv", weeks, &TEAS, &[r#"the counts in "1""#]);
+}
+
+#[test]
+fn two_columns_with_one_reading_need_no_options() {
+    assert_read("t.txt", "sencha 14\nassam 6\n", &TEAS, &["a space is taken for the separator"]);
+    assert_read("t", "sencha|14\nassam|6\n", &TEAS, &[r#"line 1 has the key "sencha""#]);
+    assert_read("t", "sencha,14\nassam,6\n", &TEAS, &["a comma"]);
+    assert_read("t", "{\"key\":\"sencha\",\"count\":14}\n", &TEAS[..1], &[]);
+    assert_read("t.csv", "tea,sum(cups_7d)\nsencha,14\nassam,6\n", &TEAS, &[r#"the counts in "sum(cups_7d)""#]);
+    assert_read("t.csv", "status,hits\n404,14\n", &[("404", 14)], &[r#"keys are in column "status""#]);
+    let commented = "# Teas, by cups\n# Year, 2026\n\nkey,count\nsencha,14\n# black\nassam,6\n";
+    assert_read("t.csv", commented, &TEAS, &["lines 1 to 2 are skipped", "line 6 is skipped"]);
+    assert_read("t.csv", "# Teas\n#green,14\n", &[("#green", 14)], &["line 1 is skipped"]);
+    assert_read("t.csv", "sep=;\rsencha;14\r", &TEAS[..1], &[]);
+    assert_read("--key-column tea --count-column cups t.csv", "", &[], &["no keys"]);
+    assert_read("t.csv", "# a,007\n#b,-0\n", &[("# a", 7), ("#b", 0)], &[]);
+}
+
+#[test]
+fn a_row_that_does_not_fit_is_refused_with_its_own_line() {
+    assert_refused("t.csv", "tea,count\n,3\nassam,6\n", &["line 2: the key is empty"]);
+    assert_refused("t.csv", "# Teas\n\ntea,count(*)\nsencha,14\nassam,NULL\n", &["line 5: a count is"]);
+    assert_refused("t.tsv", "sencha\t14\nassam\t6\t80\nmate\t1\n", &["line 2: a key and a count"]);
+    let options = "--key-column tea --count-column cups t.csv";
+    let table = |row: &str| format!("tea,cups,remark\nsencha,14,\n{row}\nassam,6,\nmate,2,\n");
+    assert_refused(options, &table("chai,1,200,"), &["line 3: the table has 3 columns, but this row has 4"]);
+    assert_refused(options, &table("chai,1,\"sweet"), &["line 3: a quote is not closed"]);
+    assert_refused(options, &table("chai,,sweet"), &["line 3: a count is"]);
+    assert_refused(options, &table("tea,cups,remark"), &["line 3: a count is"]);
+    assert_refused(options, "tea,cups,remark\nchai,1,\"x\nmate,2,\"y\"\n,1,\n", &["line 4: the key is empty"]);
+    assert_read(options, "tea,cups,remark\nsencha,14,\"x\nmate,2,\"y\"\n", &TEAS[..1], &["is a quote missing"]);
+    assert_refused(options, "tea,mugs,remark\nsencha,14,\n", &[r#"there is no column "cups""#, r#"2 "mugs""#]);
+    assert_refused(options, "tea,cups,cups\nsencha,14,1\n", &[r#"several columns are named "cups""#]);
+    assert_refused("--key-column 1 --count-column 9 t.csv", "sencha,14,1\n", &["there is no column 9"]);
+}
+
+#[test]
+fn json_fields_are_selected_by_their_path() {
+    let options = "--key-column .tea.name --count-column cups t.json";
+    let objects = [r#"{"tea":{"name":"sencha"},"cups":14,"found":false}"#, r#"{"tea.name":"assam","cups":"6"}"#];
+    assert_read(options, &objects.join("\n"), &TEAS, &[]);
+    assert_read(options, &format!("[\n{}\n]", objects.join(",\n")), &TEAS, &[]);
+    assert_read("--key-column 2 --count-column 1 t.jsonl", "[14,\"sencha\"]\n[6,\"assam\"]\n", &TEAS, &[]);
+    assert_read("--key-column id t.jsonl", r#"{"id":404,"count":14}"#, &[("404", 14)], &[]);
+    assert_refused(options, r#"{"tea":null,"cups":1}"#, &["line 1: the key is empty"]);
+    assert_refused(options, r#"{"tea":{"name":[]},"cups":1}"#, &["is an array"]);
+    assert_refused(options, r#"{"tea":{"name":123456789012345678901},"cups":1}"#, &["too large"]);
+    assert_refused(options, r#"{"tea":{"name":"a"},"cups":9007199254740993.0}"#, &["may have been rounded"]);
+}
+
+#[test]
+fn the_session_name_depends_on_the_columns_and_not_on_their_spelling() {
+    let suffix = |arguments: &str, text: &str| import(arguments, text).expect(arguments).1.session_suffix();
+    let table = "tea,cups,grams\nsencha,14,250\n";
+    let cups = suffix("--key-column tea --count-column cups t.csv", table);
+    assert_eq!(cups, format!("-{:016x}", xxh3_64(b"separator 44 key 1 count 2")));
+    assert_eq!(cups, suffix("--key-column 1 --count-column 2 --separator , t", table));
+    assert_ne!(cups, suffix("--key-column tea --count-column grams t.csv", table));
+    let object = r#"{"key":"sencha","count":14,"grams":250}"#;
+    assert_eq!(
+        suffix("--count-column .grams t.json", object),
+        format!("-{:016x}", xxh3_64(b"json key key count grams"))
+    );
+    for (arguments, text) in [
+        ("t.csv", "sencha,14\n"),
+        ("--key-column tea --count-column cups t.csv", "tea,cups\nsencha,14\n"),
+        ("--key-column key --count-column count t.json", object),
+    ] {
+        assert_eq!(suffix(arguments, text), "", "{arguments}");
+    }
+}
+
+#[test]
+fn messages_have_no_control_characters_of_the_file() {
+    for (file, text) in [
+        ("t.csv", "\\\\a\x1b[2J,1\n"),
+        ("t.csv", "# \x1b[2J\na\x1b[2J ,1\n"),
+        ("t.csv", "a,b\x1b[2J,c\n"),
+        ("t.csv", "sep=\x1b\na\n"),
+        ("t.json", r#"{"\u001b[2J":1}"#),
+        ("t.json", r#"["\u001b[2J"]"#),
+    ] {
+        let said = import(file, text).map_or_else(|error| error, |(_, findings)| findings.notes.concat());
+        assert!(said.contains("1b") && !said.contains('\x1b'), "{said:?}");
+    }
+}

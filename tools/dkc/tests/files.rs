@@ -1,0 +1,135 @@
+//! Tests `dkc import` and `dkc count` with options that select columns and fields, and their messages.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
+
+use dkc::client::mock_server::Server;
+use std::fs;
+use std::io::Write;
+use std::process::{Command, Stdio};
+use tempfile::TempDir;
+use xxhash_rust::xxh3::xxh3_128;
+
+const TABLE: &str = "tea,cups,mugs,grams\nsencha,14,14,250\nassam,6,6,80\n";
+
+/// A server, and the working directory of `dkc`.
+struct Site {
+    server: Server,
+    folder: TempDir,
+}
+
+impl Site {
+    fn with_files(files: &[(&str, &[u8])]) -> Site {
+        let site = Site { server: Server::start(), folder: tempfile::tempdir().expect("a directory") };
+        files.iter().for_each(|(name, content)| fs::write(site.folder.path().join(name), content).expect("written"));
+        site
+    }
+
+    /// Runs a command line, which must end with `code`. Returns standard output and standard error, in one text.
+    #[track_caller]
+    fn pipe(&self, input: &str, code: i32, line: &str) -> String {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
+        command.args(line.split(' ')).env("DKC_ENDPOINTS", self.server.endpoint()).current_dir(&self.folder);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("dkc runs");
+        child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("dkc reads its input");
+        let output = child.wait_with_output().expect("dkc ends");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+        text
+    }
+
+    #[track_caller]
+    fn assert_says(&self, code: i32, line: &str, expected: &str) {
+        let said = self.pipe("", code, line);
+        assert!(said.contains(expected), "{line}: {said}");
+    }
+
+    #[track_caller]
+    fn assert_counts(&self, expected: &str) {
+        assert_eq!(self.pipe("", 0, "top -o csv"), expected);
+    }
+}
+
+#[test]
+fn each_column_of_a_file_is_imported_once() {
+    let site = Site::with_files(&[("t.csv", TABLE.as_bytes())]);
+    site.assert_says(
+        1,
+        "import t.csv",
+        r#"1 "tea", 2 "cups", 3 "mugs", 4 "grams"; choose the columns with --key-column"#,
+    );
+    site.assert_counts("");
+    site.assert_says(0, "import --key-column tea --count-column cups t.csv", "2 rows counted");
+    site.assert_says(0, "import --key-column 1 --count-column 2 t.csv", "nothing was counted");
+    site.assert_says(0, "import --key-column tea --count-column grams t.csv", "2 rows counted");
+    site.assert_counts("sencha,264\nassam,86\n");
+}
+
+#[test]
+fn without_options_the_session_is_named_after_the_content_alone() {
+    let text = b"tea,cups\nsencha,14\n";
+    let site = Site::with_files(&[("t.csv", text)]);
+    site.assert_says(0, "import t.csv", "1 row counted");
+    let before = format!("session import-{:032x} has counted all", xxh3_128(text));
+    site.assert_says(0, "import t.csv", &before);
+    site.assert_says(0, "import --key-column tea --count-column cups t.csv", &before);
+}
+
+#[test]
+fn a_named_session_refuses_other_columns_even_with_the_same_values() {
+    let site = Site::with_files(&[("t.csv", TABLE.as_bytes())]);
+    for (command, first, second) in [
+        ("import --session a --key-column tea --count-column", "cups", "mugs"),
+        ("count --session b --field", "cups", "mugs"),
+    ] {
+        site.assert_says(0, &format!("{command} {first} t.csv"), "s counted");
+        site.assert_says(0, &format!("{command} {first} t.csv"), "has counted all of this");
+        site.assert_says(4, &format!("{command} {second} t.csv"), "or in the selected columns");
+    }
+}
+
+#[test]
+fn a_file_without_the_field_is_refused_before_any_file_is_counted() {
+    let brotli = b"\x0f\x02\x80x\ny\n\x03";
+    let site = Site::with_files(&[("t.csv", TABLE.as_bytes()), ("e.jsonl", b"{\"drink\":1}\n"), ("t.br", brotli)]);
+    site.assert_says(
+        1,
+        "count --field tea t.csv e.jsonl",
+        r#"nothing was counted: e.jsonl: line 1: there is no field "tea""#,
+    );
+    site.assert_says(1, "count t.csv t.br", "compressed with Brotli");
+    assert!(site.pipe(TABLE, 1, "count --field 1").contains("may be a header"));
+    site.assert_counts("");
+}
+
+#[test]
+fn lines_without_the_field_are_reported_and_the_others_are_counted() {
+    let site = Site::with_files(&[]);
+    let input = format!("{{\"a\":{{\"b\":\"x\"}}}}\n{}{{\"a\":null}}\n", "{}\n".repeat(7));
+    let said = site.pipe(&input, 1, "count --field a.b");
+    assert_eq!(said.matches("skipped: there is no field").count(), 5, "{said}");
+    assert!(said.contains("which were skipped: 7") && said.contains("1 field was empty"), "{said}");
+    site.assert_counts("x,1\n");
+}
+
+#[test]
+fn the_command_for_the_rest_selects_the_same_field() {
+    let site = Site::with_files(&[("t", b"day:tea\nMon:mate\n")]);
+    site.assert_says(0, "count --session s --field tea --separator : t", "1 field counted");
+    fs::write(site.folder.path().join("t"), "day:tea\nMon:mate\nTue:chai\n").expect("written");
+    let rest = "count --field=tea --separator=: --skip-lines 2 t";
+    site.assert_says(4, "count --session s --field tea --separator : t", &format!("dkc {rest}\n"));
+    site.assert_says(0, rest, "1 field counted");
+    site.assert_counts("chai,1\nmate,1\n");
+}
+
+#[test]
+fn names_of_sessions_and_files_are_escaped() {
+    let site = Site::with_files(&[("a\n\x1b", b"x\n"), ("b\n\x1b", b"y\n")]);
+    site.assert_says(0, "count --session s\n\x1b a\n\x1b", "1 line counted");
+    site.assert_says(0, "count --session s\n\x1b a\n\x1b", r"session s\x0a\x1b has counted all");
+    site.assert_says(4, "count --session s\n\x1b b\n\x1b", r"line 1 of b\x0a\x1b, or in");
+    site.assert_says(4, "count --session s\n\x1b b\n\x1b", r"dkc session forget $'s\x0a\x1b'");
+    site.assert_says(1, "import a\n\x1b", r"a\x0a\x1b: nothing was counted");
+    site.assert_says(1, "count c\n\x1b", r"c\x0a\x1b: No such file");
+}
