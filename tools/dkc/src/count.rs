@@ -14,7 +14,8 @@ use crate::interrupt::Interrupt;
 use crate::key_reader::{KeyCounts, KeyReader, ReadState};
 use crate::named::{Tracked, Untracked};
 use crate::namespace::session_name;
-use crate::report::{Difference, InputStats, Outcome, Report, Rest, field_options};
+use crate::report::{InputStats, Report, Rest, field_options};
+use crate::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Stopped};
 use crate::source::{PausableReader, Source, shown};
 use crate::split::{FieldOptions, SplitEvent, Splitter, Unit};
 use crate::unnamed::Unnamed;
@@ -23,7 +24,6 @@ use anyhow::Context;
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
-use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use memchr::{memchr, memrchr};
@@ -31,43 +31,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal, Read, Seek, SeekFrom};
-use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Increments per request. Under a named session this must never change: the number of a request identifies its
-/// increments.
-pub(crate) const REQUEST_KEYS: usize = 4_096;
-/// Requests in flight.
-pub(crate) const WINDOW: usize = 16;
 /// Bytes of input per read, at most.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes of lines that are processed at a time.
 const LINES_BYTES: usize = 16 << 10;
 /// Lines without the field that are reported one by one, for each file.
 const LINES_REPORTED_MAX: u64 = 5;
-
-/// No more input is accepted. The reason is in the [`Outcome`].
-pub(crate) struct Stopped;
-
-/// Receives keys.
-pub(crate) trait Sink {
-    /// Adds `delta` to a key.
-    fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped>;
-    /// Tells the line that the next keys are from. Some callers do not do this.
-    fn begin_line(&mut self, _: InputPosition) {}
-    /// Tells which columns or fields the keys are from, if options select them. Called before the first key.
-    fn select_columns(&mut self, _identity: &str) {}
-}
-
-/// A position in the input.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct InputPosition {
-    /// Index of the file, from 0.
-    pub(crate) file: usize,
-    /// Number of the line, from 1.
-    pub(crate) line: u64,
-}
 
 /// The kind of session that increments are counted under.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,36 +50,6 @@ pub(crate) enum SessionKind {
     Tracked,
     /// A named session that does not.
     Untracked,
-}
-
-/// Why the input ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EndReason {
-    /// All input was read.
-    Whole,
-    /// A signal came. What was read may still be sent.
-    Interrupted,
-    /// The sink accepted no more, or the input could not be read.
-    Failed,
-}
-
-/// A sink that sends its keys to the cluster.
-pub(crate) trait ClusterSink: Sink {
-    /// Tells the line that the next keys are from. `read` returns how far the input was read before that line.
-    fn next_line(&mut self, line: InputPosition, _read: impl FnOnce() -> ReadState) -> Result<(), Stopped> {
-        self.begin_line(line);
-        Ok(())
-    }
-    /// Waits until one of the files is readable. Meanwhile it processes answers and sends what is due.
-    fn wait(&mut self, files: &[BorrowedFd<'_>]) -> Result<(), Stopped>;
-    /// From here on, versions before 0.1 split the same input into other keys.
-    fn note_legacy_difference(&mut self) -> Result<(), Stopped> {
-        Ok(())
-    }
-    /// Whether it accepts no more keys.
-    fn has_failed(&self) -> bool;
-    /// Sends the rest if that is still useful, and waits for all answers.
-    fn finish(self, end: EndReason) -> Outcome;
 }
 
 /// Counts the input. Returns the exit code.
@@ -494,14 +436,4 @@ impl<'a> Input<'a> {
     pub(crate) fn is_stopped(&self, sink: &impl ClusterSink) -> bool {
         self.interrupt.signal().is_some() || sink.has_failed()
     }
-}
-
-/// Whether only a key's own count was in the way, so that the others can be counted.
-pub(crate) fn is_about_one_key(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { code, .. } if depends_on_count(*code))
-}
-
-/// Whether an increment is refused with this code because of the key's count.
-pub(crate) fn depends_on_count(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::Overflow | ErrorCode::OutOfBounds)
 }

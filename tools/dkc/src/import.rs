@@ -6,13 +6,14 @@
 mod target;
 
 use crate::args::{Format, ImportArgs};
-use crate::count::{ClusterSink, EndReason, Input, InputPosition, SessionKind, Sink, Stopped, call, progress};
+use crate::count::{Input, SessionKind, call, progress};
 use crate::interrupt::Interrupt;
 use crate::named::{Tracked, Untracked, successor};
 use crate::output::{Row, write_line};
 use crate::periods::{at_option, in_scope};
 use crate::records::{Findings, ReadError, ReadOptions, read};
-use crate::report::{Outcome, Report};
+use crate::report::Report;
+use crate::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
 use crate::source::{PausableReader, Source, shown};
 use crate::{EXIT_OTHER, backup, warn};
 use anyhow::{Context, bail, ensure};

@@ -2,7 +2,6 @@
 //!
 //! Without a named session, a later run can only continue there.
 
-use crate::count::Stopped;
 use crate::split::{SplitEvent, Splitter};
 use std::ops::AddAssign;
 
@@ -81,11 +80,11 @@ impl KeyReader {
     ///
     /// # Errors
     /// That of the sink. Do not call this again.
-    pub(crate) fn feed(
+    pub(crate) fn feed<E>(
         &mut self,
         text: &[u8],
-        mut sink: impl FnMut(SplitEvent<'_>, &KeyCounts) -> Result<(), Stopped>,
-    ) -> Result<(), Stopped> {
+        mut sink: impl FnMut(SplitEvent<'_>, &KeyCounts) -> Result<(), E>,
+    ) -> Result<(), E> {
         self.splitter.feed(text, |event| self.counter.count(event, &mut sink))
     }
 
@@ -93,10 +92,10 @@ impl KeyReader {
     ///
     /// # Errors
     /// That of the sink.
-    pub(crate) fn finish(
+    pub(crate) fn finish<E>(
         &mut self,
-        mut sink: impl FnMut(SplitEvent<'_>, &KeyCounts) -> Result<(), Stopped>,
-    ) -> Result<(), Stopped> {
+        mut sink: impl FnMut(SplitEvent<'_>, &KeyCounts) -> Result<(), E>,
+    ) -> Result<(), E> {
         self.splitter.finish(|event| self.counter.count(event, &mut sink))
     }
 
@@ -124,11 +123,11 @@ struct Counter {
 
 impl Counter {
     #[inline]
-    fn count(
+    fn count<E>(
         &mut self,
         event: SplitEvent<'_>,
-        sink: &mut impl FnMut(SplitEvent<'_>, &KeyCounts) -> Result<(), Stopped>,
-    ) -> Result<(), Stopped> {
+        sink: &mut impl FnMut(SplitEvent<'_>, &KeyCounts) -> Result<(), E>,
+    ) -> Result<(), E> {
         let SplitEvent::Key { key, line } = event else {
             sink(event, &self.counts)?;
             self.counts.too_long += u64::from(matches!(event, SplitEvent::TooLong { .. }));
@@ -172,7 +171,7 @@ mod tests {
                 }
                 keys.push((line, key.to_vec()));
             }
-            Ok(())
+            Ok::<(), ()>(())
         };
         let result = parts.iter().try_for_each(|part| reader.feed(part, &mut sink));
         let result = if is_whole { result.and_then(|()| reader.finish(&mut sink)) } else { result };

@@ -20,9 +20,8 @@ pub(crate) use tracked::Tracked;
 pub(crate) use untracked::{Untracked, successor};
 
 #[cfg(doc)]
-use crate::count::REQUEST_KEYS;
-use crate::count::{Stopped, WINDOW, depends_on_count, is_about_one_key};
-use crate::report::Outcome;
+use crate::sink::REQUEST_KEYS;
+use crate::sink::{Outcome, Stopped, WINDOW, depends_on_count, is_about_one_key};
 use dkc::client::ClientError;
 use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;

@@ -31,9 +31,9 @@ mod uniq;
 
 use crate::args::{ColumnArgs, FileFormat, ImportArgs};
 use crate::columns::is_total;
-use crate::count::{InputPosition, Sink, Stopped};
 use crate::decode::{CONVERT, Decoded};
 use crate::keys::{escape, excerpt, has_hex_escapes, is_escaped, unescape};
+use crate::sink::{InputPosition, Sink, Stopped};
 use anyhow::anyhow;
 use dkc::types::limits::KEY_BYTES_MAX;
 use memchr::memchr;

@@ -4,15 +4,14 @@
 //! Only measured numbers are printed.
 
 use crate::args::{CountArgs, FieldArgs};
-use crate::count::{InputPosition, is_about_one_key};
 use crate::interrupt::{self, Interrupt};
 use crate::key_reader::{KeyCounts, ReadState};
 use crate::keys::escape;
+use crate::sink::{Difference, InputPosition, Outcome, is_about_one_key};
 use crate::source::shown;
 use crate::{EXIT_OTHER, EXIT_REFUSED, EXIT_UNKNOWN, EXIT_UNREACHABLE, client_exit_code, namespace, warn};
 use clap::ValueEnum;
 use dkc::client::ClientError;
-use dkc::client::blocking::Tally;
 use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
@@ -20,49 +19,6 @@ use indicatif::{HumanBytes, HumanCount};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// The results of the increments of a run.
-#[derive(Default)]
-pub(crate) struct Outcome {
-    pub(crate) tally: Tally,
-    /// Increments that an earlier run of the session has counted.
-    pub(crate) counted_before: u64,
-    /// That run was of a version that did not note its input, so this may be another one.
-    pub(crate) is_input_unknown: bool,
-    /// Increments under a named session that were read but never sent.
-    pub(crate) unsent: u64,
-    /// Without a named session: where a later run has to continue, if a request has failed. The other results are those of
-    /// the input before that.
-    pub(crate) rest: Option<ReadState>,
-    /// The first error.
-    pub(crate) error: Option<ClientError>,
-    /// How the input differs from that of earlier runs, if that is the error.
-    pub(crate) difference: Option<Difference>,
-    /// Requests with an unknown outcome.
-    pub(crate) unknown: Vec<RequestId>,
-}
-
-impl Outcome {
-    /// Whether earlier runs had already counted everything.
-    pub(crate) fn was_counted_before(&self) -> bool {
-        self.counted_before > 0 && self.unsent == 0 && self.error.is_none() && self.tally == Tally::default()
-    }
-}
-
-/// How the input differs from that of earlier runs under the same session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Difference {
-    /// There is a difference somewhere up to this line.
-    Changed { up_to: InputPosition },
-    /// The input has grown: it is the same before this line. If `is_cut`, a part of the line was counted, too.
-    Grown { from: InputPosition, is_cut: bool },
-    /// It has more requests.
-    Longer,
-    /// It has fewer requests.
-    Shorter,
-    /// The session may have been begun by a version before 0.1, which found other keys in this input.
-    ReadOtherwise,
-}
 
 /// Statistics of the input.
 #[derive(Default)]

@@ -1,8 +1,8 @@
 //! Opens the input: regular files, and pipes and terminals, which may pause.
 
-use crate::count::ClusterSink;
 use crate::interrupt::Interrupt;
 use crate::keys::escape;
+use crate::sink::ClusterSink;
 use rustix::fs::OFlags;
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions};

@@ -8,9 +8,10 @@
 
 mod groups;
 
-use crate::count::{ClusterSink, EndReason, InputPosition, REQUEST_KEYS, Sink, Stopped, WINDOW, is_about_one_key};
 use crate::key_reader::ReadState;
-use crate::report::Outcome;
+use crate::sink::{
+    ClusterSink, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, is_about_one_key,
+};
 use dkc::client::ClientError;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::{Client, Tally};

@@ -3,8 +3,7 @@
 
 use super::Requests;
 use super::blocks::{self, BlockAction, Blocks, Digest, EarlierRuns};
-use crate::count::{ClusterSink, EndReason, InputPosition, REQUEST_KEYS, Sink, Stopped, WINDOW};
-use crate::report::{Difference, Outcome};
+use crate::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW};
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery, Named, Op};

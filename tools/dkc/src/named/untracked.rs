@@ -7,8 +7,7 @@
 //! counts again what the other has counted.
 
 use super::Requests;
-use crate::count::{ClusterSink, EndReason, REQUEST_KEYS, Sink, Stopped};
-use crate::report::{Difference, Outcome};
+use crate::sink::{ClusterSink, Difference, EndReason, Outcome, REQUEST_KEYS, Sink, Stopped};
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Delivery, Named};

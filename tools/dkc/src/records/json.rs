@@ -5,9 +5,9 @@
 use super::{LegacyResult, ReadError, RecordLimiter, Rows, Sample, count, read_line};
 use crate::args::{Column, ColumnArgs};
 use crate::columns::{OBJECT_BYTES_MAX, column_name, json_field, json_key, list_fields, may_be_rounded};
-use crate::count::Sink;
 use crate::decode::CONVERT;
 use crate::keys::excerpt;
+use crate::sink::Sink;
 use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -4,8 +4,8 @@
 use super::count::COUNT;
 use super::{LINE_BYTES_MAX, RECORD_BYTES_MAX, ReadError, RecordLimiter};
 use crate::args::FileFormat;
-use crate::count::Sink;
 use crate::keys::unescape;
+use crate::sink::Sink;
 use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

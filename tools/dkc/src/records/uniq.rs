@@ -1,7 +1,7 @@
 //! Reads the output of `sort | uniq -c`: a right-aligned count, one space, and the unchanged line.
 
 use super::{LINE_BYTES_MAX, LegacyResult, ReadError, Rows, Sample, count, read_line};
-use crate::count::Sink;
+use crate::sink::Sink;
 use anyhow::anyhow;
 use std::io::BufRead;
 
