@@ -23,7 +23,8 @@ use crate::types::limits::{
     CLIENT_PORT_DEFAULT, CONNECTION_TIMEOUT_MICROS_MAX, CONNECTION_TIMEOUT_MICROS_MIN, SESSION_AGE_MICROS_MAX,
     SESSION_AGE_MICROS_MIN, SHARDS_MAX, STORE_CONNECTIONS_MAX, STORES_MAX, WAL_SEGMENT_BYTES_DEFAULT,
 };
-pub use values::Advertise;
+pub(super) use values::resolve;
+pub use values::{Advertise, Listen};
 
 use commands::{Join, ServerCommand, shards_for};
 use layers::Layers;
@@ -32,6 +33,9 @@ use values::{
     parse_memory, parse_segment_size, parse_zone,
 };
 
+/// Longest time that a starting server can be told to wait for its network.
+const NETWORK_WAIT_MICROS_MAX: u64 = 3_600_000_000;
+
 /// A server's configuration, checked for consistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -39,11 +43,13 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Address of store 0, if configured. The other stores listen on the ports that follow; with port 0 each gets a
     /// free one.
-    pub listen: Option<SocketAddr>,
+    pub listen: Option<Listen>,
     /// The same for connections from stores of other nodes.
-    pub peer_listen: Option<SocketAddr>,
+    pub peer_listen: Option<Listen>,
     /// Address of `/metrics` and the like, if configured.
-    pub admin_listen: Option<SocketAddr>,
+    pub admin_listen: Option<Listen>,
+    /// How long a starting server waits for its name to resolve, and for its address to be assigned.
+    pub network_wait_micros: u64,
     /// Whether to accept addresses that other machines can reach, although connections are not encrypted.
     pub insecure: bool,
     /// What clients are told to connect to. `None`: the addresses listened on.
@@ -195,18 +201,22 @@ struct Flags {
     /// Address of store 0 for clients; the other stores listen on the ports that follow. Port 0 picks free ports
     /// [default: 127.0.0.1:7400, or this node's address in cluster.toml]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
-    listen: Option<SocketAddr>,
+    listen: Option<Listen>,
 
     /// Address of store 0 for other nodes of the cluster; the other stores listen on the ports that follow. A single
     /// server that has it can get other nodes (`dkc-server invite`), and needs it from then on [default: this node's
     /// address in cluster.toml, or the last one]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
-    peer_listen: Option<SocketAddr>,
+    peer_listen: Option<Listen>,
 
     /// HTTP address of /metrics, /livez, /readyz and /status. It shows no keys and changes nothing, so it needs no
     /// --insecure [default: loopback, 2000 ports above the first port for clients]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
-    admin_listen: Option<SocketAddr>,
+    admin_listen: Option<Listen>,
+
+    /// At the start, wait this long for this node's host name to resolve and for its address to be assigned; 0 is not at all
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_network_wait)]
+    network_wait: u64,
 
     /// Host (and port of store 0) at which clients are told to reach this node. With --peer-listen, other nodes are told
     /// the same host [default: the address listened on, or the one in cluster.toml]
@@ -257,7 +267,7 @@ struct Flags {
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_checkpoint_rate)]
     checkpoint_rate: u64,
 
-    /// Keep the whole log for `dkc-server inspect`, also what no restart needs any more. The disk fills up; a start
+    /// Keep the whole log for `dkc inspect`, also what no restart needs any more. The disk fills up; a start
     /// without this setting frees the space
     #[arg(
         long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
@@ -322,6 +332,10 @@ fn parse_timeout(text: &str) -> Result<u64, String> {
     parse_duration(text, CONNECTION_TIMEOUT_MICROS_MIN..=CONNECTION_TIMEOUT_MICROS_MAX)
 }
 
+fn parse_network_wait(text: &str) -> Result<u64, String> {
+    if text == "0" { Ok(0) } else { parse_duration(text, 0..=NETWORK_WAIT_MICROS_MAX) }
+}
+
 /// 0 stands for no timeout.
 fn parse_idle_timeout(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { parse_timeout(text) }
@@ -364,7 +378,7 @@ impl Config {
     /// larger cluster may do that, because `cluster.toml` has its address for clients.
     #[must_use]
     pub fn unknown_address(&self) -> Option<SocketAddr> {
-        self.listen.filter(|listen| listen.ip().is_unspecified() && self.advertise.is_none())
+        self.listen.as_ref()?.address().filter(|listen| listen.ip().is_unspecified() && self.advertise.is_none())
     }
 
     /// Maximum memory for the counters of a node with this many stores.
@@ -489,6 +503,7 @@ impl From<Flags> for Config {
             listen: flags.listen,
             peer_listen: flags.peer_listen,
             admin_listen: flags.admin_listen,
+            network_wait_micros: flags.network_wait,
             insecure: flags.insecure,
             advertise: flags.advertise,
             zone: flags.zone.unwrap_or_default(),
@@ -516,10 +531,10 @@ impl From<Flags> for Config {
 impl Flags {
     /// Checks that concern several settings.
     fn check(&self) -> Result<(), String> {
-        let check = |option, address: Option<SocketAddr>| {
-            address.map_or(Ok(()), |address| check_exposure(address, option, self.insecure))
+        let check = |option, listen: Option<&Listen>| {
+            listen.and_then(Listen::address).map_or(Ok(()), |address| check_exposure(address, option, self.insecure))
         };
-        check("--listen", self.listen).and_then(|()| check("--peer-listen", self.peer_listen))
+        check("--listen", self.listen.as_ref()).and_then(|()| check("--peer-listen", self.peer_listen.as_ref()))
     }
 }
 
@@ -604,7 +619,8 @@ mod tests {
     fn nothing_need_be_said() {
         let config = parse(&[]).expect("defaults");
         assert_eq!(config.data_dir, PathBuf::from("dkc-data"));
-        assert_eq!((config.listen, config.peer_listen), (None, None));
+        assert_eq!((&config.listen, &config.peer_listen), (&None, &None));
+        assert_eq!(config.network_wait_micros, 60_000_000);
         assert_eq!(config.advertise, None);
         assert_eq!(config.shape, RequestedShape::default());
         assert!(config.memory_bytes_for(2) > 0);
@@ -643,9 +659,9 @@ mod tests {
             "--idle-timeout=0",
         ])
         .expect("valid");
-        assert_eq!(config.listen, "[::1]:0".parse().ok());
-        assert_eq!(config.peer_listen, "127.0.0.1:8400".parse().ok());
-        assert_eq!(config.admin_listen, "127.0.0.1:9400".parse().ok());
+        assert_eq!(config.listen, "[::1]:0".parse().ok().map(Listen::Address));
+        assert_eq!(config.peer_listen, "127.0.0.1:8400".parse().ok().map(Listen::Address));
+        assert_eq!(config.admin_listen, "127.0.0.1:9400".parse().ok().map(Listen::Address));
         assert_eq!(config.advertise, Some(Advertise { host: "counts.example".into(), port: Some(9_000) }));
         assert!(config.zone == "b" && config.join.is_none());
         let shape = Shape { stores: 3, shards: 7, segment_bytes: 128 << 20 };

@@ -10,7 +10,7 @@ use std::path::Path;
 use super::config::RequestedShape;
 use super::config::commands::{Invite, ShowOperatorKey};
 use super::invitation_file::InvitationFile;
-use super::members::ClusterMember;
+use super::members::{ClusterMember, is_loopback};
 use super::node::{Node, NodeError};
 use super::nodes_file;
 use super::serve_error::ServeError;
@@ -30,8 +30,8 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
     let Some(own) = node.member() else {
         let what = format!(
             "other nodes cannot connect to the single server in {}. If you meant another node, set --data-dir. Otherwise \
-             restart it with --peer-listen HOST:PORT, from then on always (and with --insecure, if the network is trusted: \
-             there is no TLS yet); then invite",
+             restart it with --listen HOST:PORT --peer-listen HOST:PORT, from then on always (and with --insecure, if the \
+             network is trusted: there is no TLS yet); then invite",
             wanted.data_dir.display()
         );
         return Err(NodeError::Impossible(what).into());
@@ -42,7 +42,25 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
         None => None,
     };
     let contacts = contacts(&node, own, &state.unwrap_or_default());
+    if let Some(warning) = loopback_warning(own) {
+        // The invitation is of use even if nobody reads this.
+        let _ = writeln!(io::stderr(), "dkc-server: warning: {warning}");
+    }
     print(&InvitationFile::new(&node, contacts, replaces)?.to_text())
+}
+
+/// A warning if only one of a node's two addresses can be reached from other machines. With both on loopback, the cluster is
+/// meant for one machine; `join` warns if it is used on another.
+fn loopback_warning(own: &ClusterMember) -> Option<String> {
+    let (address, option) = match (is_loopback(&own.clients), is_loopback(&own.peers)) {
+        (true, false) => (&own.clients, "--listen"),
+        (false, true) => (&own.peers, "--peer-listen"),
+        _ => return None,
+    };
+    Some(format!(
+        "this node has the loopback address {address}, so a node on another machine cannot join. Restart this server with \
+         `{option} HOST:PORT`, and invite again"
+    ))
 }
 
 /// Prints the operator's key.
@@ -62,7 +80,6 @@ fn print(text: &str) -> Result<(), ServeError> {
     written.map_err(|error| ServeError::Process("write to standard output", error))
 }
 
-/// The node of a data directory, if it may speak for its cluster.
 /// Makes a file readable for its owner only. After `> FILE` others could read it with the usual umask. Terminals and
 /// pipes stay as they are.
 fn hide_from_others(output: BorrowedFd<'_>) -> io::Result<()> {
@@ -74,6 +91,7 @@ fn hide_from_others(output: BorrowedFd<'_>) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(found.permissions().mode() & OWNER_MODE))
 }
 
+/// The node of a data directory, if it may speak for its cluster.
 fn open(data_dir: &Path) -> Result<Node, NodeError> {
     let node = Node::open(data_dir, RequestedShape::default())?;
     if node.removed {
@@ -84,7 +102,7 @@ fn open(data_dir: &Path) -> Result<Node, NodeError> {
     }
     if node.level == FormatLevel::FIRST {
         let what = "the cluster still uses the formats of an older version, in which its nodes cannot change. When all nodes run this \
-                    version, run `dkc cluster finalize`";
+                    version, run `dkc cluster finalize`; name a lost node with `--without NODE`";
         return Err(NodeError::Impossible(what.into()));
     }
     Ok(node)
@@ -150,6 +168,18 @@ mod tests {
             refusal(|node| (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST))
                 .contains("dkc cluster finalize")
         );
+    }
+
+    #[test]
+    fn a_loopback_address_beside_a_public_one_is_a_warning() {
+        let warning = |clients: &str, peers: &str| {
+            let (clients, peers) = (clients.into(), peers.into());
+            loopback_warning(&ClusterMember { node: NodeId(1), stores: 1, clients, peers, met: None })
+                .unwrap_or_default()
+        };
+        assert!(warning("127.0.0.1:7400", "10.0.0.1:8400").contains("`--listen HOST:PORT`"));
+        assert!(warning("db1:7400", "[::1]:8400").contains("`--peer-listen HOST:PORT`"));
+        assert_eq!([warning("db1:7400", "db1:8400"), warning("localhost:7400", "127.0.0.1:8400")], ["", ""]);
     }
 
     #[test]

@@ -8,16 +8,16 @@
 //! interrupted goes on with the same identity, and the cluster gives the same answer again.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use super::clock::Clock;
-use super::config::{Config, JoinSettings};
+use super::config::{Config, JoinSettings, Listen};
 use super::invitation_file::InvitationFile;
 use super::lifecycle::ServerEvent;
-use super::members::{ClusterMember, JoinRecord, peers_above};
+use super::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use super::node::{Node, NodeError, random_id};
 use super::nodes_file;
 use super::sd_notify::ServiceManager;
@@ -47,7 +47,7 @@ const JOIN: u64 = 2;
 /// Opens the data directory of a node that joins, or has joined. Formats it if it is new; the second value tells
 /// whether it was.
 pub(super) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<(Node, bool), ServeError> {
-    let peers = peer_address(wanted, config.peer_listen);
+    let peers = peer_address(wanted, config.peer_listen.as_ref());
     let peers = peers.ok_or_else(|| {
         let at = &wanted.at;
         NodeError::Impossible(format!(
@@ -62,10 +62,13 @@ pub(super) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<(Node,
 }
 
 /// Where the other nodes find this one: as it was said, or where it listens, or above its port for clients.
-fn peer_address(wanted: &JoinSettings, listen: Option<SocketAddr>) -> Option<String> {
-    let listen = listen.and_then(|listen| match listen.ip().is_unspecified() {
-        true => wanted.at.rsplit_once(':').map(|(host, _)| format!("{host}:{}", listen.port())),
-        false => Some(listen.to_string()),
+fn peer_address(wanted: &JoinSettings, listen: Option<&Listen>) -> Option<String> {
+    let listen = listen.and_then(|listen| match listen {
+        Listen::Address(any) if any.ip().is_unspecified() => {
+            wanted.at.rsplit_once(':').map(|(host, _)| format!("{host}:{}", any.port()))
+        }
+        Listen::Address(address) => Some(address.to_string()),
+        Listen::Name(name) => Some(name.clone()),
     });
     wanted.peers.clone().or(listen).or_else(|| peers_above(&wanted.at))
 }
@@ -140,6 +143,9 @@ pub(super) fn await_admission(
 ) -> Result<Option<ClusterState>, ServeError> {
     let Some(record) = node.join.clone() else { return Ok(None) };
     let question = Question { cluster: node.cluster, invitation: record.invitation(), description };
+    if let Some(warning) = loopback_warning(description, &record.contacts) {
+        tracing::warn!("{warning}");
+    }
     let (mut pause, mut logged) = (ASK_AGAIN_MICROS_MIN, String::new());
     loop {
         let mut problems = Vec::new();
@@ -164,13 +170,26 @@ pub(super) fn await_admission(
             tracing::warn!(problems, "no node of the cluster has answered; will ask again until one does");
             logged = problems;
         }
-        manager.is_starting();
+        manager.extend_timeout();
         if let Ok(ServerEvent::Signal(signal)) = events.recv_timeout(Duration::from_micros(pause)) {
             tracing::info!(signal, "stopped before the cluster has admitted this node; the same command goes on");
             return Ok(None);
         }
         pause = (2 * pause).min(ASK_AGAIN_MICROS_MAX);
     }
+}
+
+/// A warning if only one side, this node or the cluster, has loopback addresses. That works only on one machine.
+fn loopback_warning(own: &NodeDescription, contacts: &[String]) -> Option<&'static str> {
+    let is_cluster_local = contacts.iter().all(|contact| is_loopback(contact));
+    if is_cluster_local && !is_loopback(&own.clients) {
+        return Some(
+            "the invitation has only loopback addresses, which do not lead to another machine; restart the inviting server with \
+             --listen HOST:PORT and --peer-listen HOST:PORT, and invite again",
+        );
+    }
+    (!is_cluster_local && (is_loopback(&own.clients) || is_loopback(&own.peers)))
+        .then_some("this node has a loopback address, at which other machines cannot reach it; correct --at or --peers")
 }
 
 /// Why a server has not admitted this node.
@@ -416,13 +435,25 @@ mod tests {
     fn other_nodes_are_told_where_this_one_listens() {
         let mut wanted = JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None };
         let told = |wanted: &JoinSettings, listen: Option<&str>| {
-            peer_address(wanted, listen.map(|listen| listen.parse().expect("an address"))).expect("there is one")
+            peer_address(wanted, listen.map(|listen| Listen::Address(listen.parse().expect("an address"))).as_ref())
+                .expect("there is one")
         };
         assert_eq!(told(&wanted, None), "db4:8400");
         assert_eq!(told(&wanted, Some("0.0.0.0:9000")), "db4:9000");
         assert_eq!(told(&wanted, Some("10.0.0.4:9000")), "10.0.0.4:9000");
         wanted.peers = Some("inside:9000".into());
         assert_eq!(told(&wanted, Some("10.0.0.4:9000")), "inside:9000");
+    }
+
+    #[test]
+    fn loopback_addresses_on_one_side_are_a_warning() {
+        let warning = |own: &str, contact: &str| {
+            let own = NodeDescription { clients: own.into(), peers: own.into(), ..NodeDescription::default() };
+            loopback_warning(&own, &[contact.into()]).unwrap_or_default()
+        };
+        assert!(warning("db2:7400", "127.0.0.1:7400").starts_with("the invitation"));
+        assert!(warning("localhost:7400", "db1:7400").starts_with("this node"));
+        assert_eq!([warning("db2:7400", "db1:7400"), warning("127.0.0.1:7500", "127.0.0.1:7400")], ["", ""]);
     }
 
     #[test]

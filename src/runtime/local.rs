@@ -138,9 +138,9 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     }
     print_to_stdout(&greeting(&cluster, &nodes));
     let manager = ServiceManager::from_process();
-    manager.is_ready();
+    manager.notify_ready();
     nodes.supervise(&event_receiver);
-    manager.is_stopping();
+    manager.notify_stopping();
     nodes.stop(&event_receiver)
 }
 

@@ -18,6 +18,8 @@ pub(super) const LOCK_FILE: &str = "LOCK";
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(120);
 /// How often the lock is tried meanwhile.
 const EXIT_POLL: Duration = Duration::from_millis(10);
+/// How often the caller is told meanwhile that the wait goes on.
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Locks a data directory until it is dropped.
 #[derive(Debug)]
@@ -42,6 +44,11 @@ impl DirectoryLock {
     /// # Errors
     /// If another process holds it, or the file system refuses.
     pub fn acquire(directory: &Path) -> Result<DirectoryLock, LockError> {
+        DirectoryLock::acquire_notifying(directory, || {})
+    }
+
+    /// Like [`DirectoryLock::acquire`]. Calls `on_wait` every second while it waits for a killed server to end.
+    pub(super) fn acquire_notifying(directory: &Path, on_wait: impl FnMut()) -> Result<DirectoryLock, LockError> {
         let path = directory.join(LOCK_FILE);
         let failed = |action, path: &Path| {
             let path = path.to_path_buf();
@@ -56,7 +63,7 @@ impl DirectoryLock {
             .truncate(false)
             .open(&path)
             .map_err(failed("open", &path))?;
-        lock(&file, directory, &path)?;
+        lock(&file, directory, &path, on_wait)?;
         // Only for error messages. On a full disk there may be no room for it.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         Ok(DirectoryLock { _file: file })
@@ -71,7 +78,7 @@ impl DirectoryLock {
         let path = directory.join(LOCK_FILE);
         match File::open(&path) {
             Ok(file) => {
-                lock(&file, directory, &path)?;
+                lock(&file, directory, &path, || {})?;
                 Ok(Some(DirectoryLock { _file: file }))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -80,8 +87,8 @@ impl DirectoryLock {
     }
 }
 
-fn lock(file: &File, directory: &Path, path: &Path) -> Result<(), LockError> {
-    let (since, mut is_logged) = (Instant::now(), false);
+fn lock(file: &File, directory: &Path, path: &Path, mut on_wait: impl FnMut()) -> Result<(), LockError> {
+    let (since, mut is_logged, mut notify_after) = (Instant::now(), false, Duration::ZERO);
     loop {
         // Before the attempt: a holder that ends between the two has released the lock.
         let holder = fs::read_to_string(path).unwrap_or_default();
@@ -94,6 +101,10 @@ fn lock(file: &File, directory: &Path, path: &Path) -> Result<(), LockError> {
                         process = holder.trim(),
                         "waiting for the killed server of this data directory to end"
                     );
+                }
+                if since.elapsed() >= notify_after {
+                    notify_after += NOTIFY_INTERVAL;
+                    on_wait();
                 }
                 std::thread::sleep(EXIT_POLL);
             }
@@ -135,6 +146,20 @@ mod tests {
         DirectoryLock::acquire(&directory).expect("free again");
         let mode = std::os::unix::fs::PermissionsExt::mode(&directory.metadata().expect("it is there").permissions());
         assert_eq!(mode & 0o077, 0, "the data is for its owner alone");
+    }
+
+    #[test]
+    fn the_wait_for_a_killed_server_is_announced() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        // It stays a zombie until it is waited for.
+        let mut killed = std::process::Command::new("true").spawn().expect("there is such a program");
+        while !is_exiting(killed.id()) {
+            std::thread::yield_now();
+        }
+        let mut held = Some(DirectoryLock::acquire(directory.path()).expect("locked"));
+        fs::write(directory.path().join(LOCK_FILE), killed.id().to_string()).expect("written");
+        DirectoryLock::acquire_notifying(directory.path(), || held = None).expect("released during the wait");
+        killed.wait().expect("it has ended");
     }
 
     #[test]

@@ -120,6 +120,13 @@ impl JoinRecord {
     }
 }
 
+/// Whether a `host:port` means the machine on which it is used. Names are not resolved: some machines map their own name
+/// to loopback, and other machines still reach them by it.
+pub(super) fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
 #[cfg(test)]
 mod tests {
     use crate::runtime::members::*;

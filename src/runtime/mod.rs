@@ -57,6 +57,7 @@ pub mod memory;
 pub mod mesh;
 pub mod metrics;
 pub mod net;
+mod network_wait;
 pub mod node;
 mod nodes_file;
 mod phase;

@@ -1,9 +1,9 @@
 //! The ports that a node listens on, and the addresses that clients are told.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
-use super::config::{Advertise, Config, check_exposure};
+use super::config::{Advertise, Config, Listen, check_exposure, resolve};
 use super::members::ClusterMember;
 use super::net::{self, ListenError};
 use super::node::{Node, NodeError};
@@ -32,16 +32,17 @@ impl Ports {
     pub(super) fn bind(config: &Config, node: &Node) -> Result<Ports, ServeError> {
         let stores = node.shape.stores;
         let own = node.member();
-        let listen = match (config.listen, own.filter(|_| !node.nodes.is_empty())) {
-            (Some(listen), _) => listen,
+        let listen = match (&config.listen, own.filter(|_| !node.nodes.is_empty())) {
+            (Some(listen), _) => configured_address(listen, "--listen", config)?,
             (None, Some(member)) => named_address(&member.clients, "--listen", node, config)?,
             (None, None) => SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)),
         };
         let setting = if config.join.is_some() && config.listen.is_none() { "--at" } else { "--listen" };
         let clients = net::bind(setting, listen, stores, LISTEN_WAIT_MICROS_MAX)?;
-        let peer_listen = match (config.peer_listen, own) {
+        let peer_listen = match (&config.peer_listen, own) {
+            (Some(listen), _) => Some(configured_address(listen, "--peer-listen", config)?),
             (None, Some(member)) => Some(named_address(&member.peers, "--peer-listen", node, config)?),
-            (listen, _) => listen,
+            (None, None) => None,
         };
         let peers = match peer_listen {
             None => clients.iter().map(|_| None).collect(),
@@ -53,10 +54,27 @@ impl Ports {
     }
 }
 
+fn resolve_name(name: &str) -> Result<SocketAddr, ServeError> {
+    resolve(name).map_err(|error| ServeError::Address(name.into(), error.to_string()))
+}
+
+fn resolve_setting(listen: &Listen) -> Result<SocketAddr, ServeError> {
+    match listen {
+        Listen::Address(address) => Ok(*address),
+        Listen::Name(name) => resolve_name(name),
+    }
+}
+
+/// The address that `option` sets. One that has only now resolved was not checked with the other settings.
+fn configured_address(listen: &Listen, option: &str, config: &Config) -> Result<SocketAddr, ServeError> {
+    let address = resolve_setting(listen)?;
+    check_exposure(address, option, config.insecure).map_err(ServeError::Exposed)?;
+    Ok(address)
+}
+
 /// The address that this node's file gives it. It may have been made on another machine. `option` would replace it.
 fn named_address(named: &str, option: &str, node: &Node, config: &Config) -> Result<SocketAddr, ServeError> {
-    let found = named.to_socket_addrs().map_err(|error| ServeError::Address(named.into(), error.to_string()))?.next();
-    let mut address = found.ok_or_else(|| ServeError::Address(named.into(), "the host name has no address".into()))?;
+    let mut address = resolve_name(named)?;
     if address.ip().is_loopback() && is_name_among_others(named, &node.nodes) {
         // Debian maps the host name to loopback in /etc/hosts. Other nodes resolve it to an address that this machine
         // does not know.
@@ -80,10 +98,10 @@ fn is_name_among_others(named: &str, nodes: &[ClusterMember]) -> bool {
 /// Binds the admin port, for `/metrics` and the like. If nobody configured it and it is taken, uses a free port, or
 /// none.
 pub(super) fn bind_admin(config: &Config, first: SocketAddr) -> Result<Option<TcpListener>, ServeError> {
-    if let Some(address) = config.admin_listen {
-        return Ok(net::bind(ADMIN_SETTING, address, 1, LISTEN_WAIT_MICROS_MAX)?.pop());
+    if let Some(listen) = &config.admin_listen {
+        return Ok(net::bind(ADMIN_SETTING, resolve_setting(listen)?, 1, LISTEN_WAIT_MICROS_MAX)?.pop());
     }
-    let is_any = config.listen.is_some_and(|listen| listen.port() == 0);
+    let is_any = config.listen.as_ref().and_then(Listen::address).is_some_and(|listen| listen.port() == 0);
     let port = if is_any { Some(0) } else { first.port().checked_add(ADMIN_PORTS_ABOVE) };
     let Some(port) = port else { return Ok(None) };
     match net::bind(ADMIN_SETTING, (Ipv4Addr::LOCALHOST, port).into(), 1, ADMIN_LISTEN_MICROS_MAX) {
@@ -187,7 +205,7 @@ pub(super) fn own_addresses(
 
 #[cfg(test)]
 mod tests {
-    use crate::runtime::config::Shape;
+    use crate::runtime::config::{Invocation, Shape};
     use crate::runtime::ports::*;
     use crate::sessions::token::SessionSecret;
     use crate::types::ids::{ClusterId, FormatLevel, NodeId};
@@ -210,6 +228,14 @@ mod tests {
         for host in ["localhost", "127.0.0.1", "[::1]"] {
             assert!(!is_name_among_others(&format!("{host}:8400"), &nodes([host, "db2"])), "{host}");
         }
+    }
+
+    #[test]
+    fn a_name_that_resolves_late_still_needs_insecure() {
+        let Ok(Invocation::Serve(config)) = Config::parse(["dkc-server"], |_| None) else { panic!("valid flags") };
+        let late = |name: &str| configured_address(&Listen::Name(name.into()), "--listen", &config);
+        assert!(late("127.0.0.1:1").is_ok());
+        assert!(matches!(late("0.0.0.0:1"), Err(ServeError::Exposed(_))));
     }
 
     #[test]

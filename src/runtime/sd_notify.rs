@@ -1,7 +1,7 @@
 //! Messages to the service manager: systemd expects them from a unit with `Type=notify`, as datagrams to the socket
 //! that `NOTIFY_SOCKET` names (`sd_notify(3)`).
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +21,11 @@ pub(super) struct ServiceManager {
 impl ServiceManager {
     /// Finds it in the environment.
     pub(super) fn from_process() -> ServiceManager {
-        let name = std::env::var_os(SOCKET_VARIABLE).filter(|name| !name.is_empty());
+        ServiceManager::at(std::env::var_os(SOCKET_VARIABLE).filter(|name| !name.is_empty()))
+    }
+
+    /// The manager with this socket.
+    pub(super) fn at(name: Option<OsString>) -> ServiceManager {
         let socket = name.and_then(|name| {
             let opened = open(&name);
             opened
@@ -32,18 +36,18 @@ impl ServiceManager {
     }
 
     /// The start is making progress. It takes as long as the log needs; a manager whose timeout passed would kill the
-    /// process, and the next start would begin anew.
-    pub(super) fn is_starting(&self) {
+    /// process, and the next start would begin again.
+    pub(super) fn extend_timeout(&self) {
         self.tell(&format!("EXTEND_TIMEOUT_USEC={SERVICE_START_MICROS_MAX}"));
     }
 
     /// The log is read, and the server accepts clients.
-    pub(super) fn is_ready(&self) {
+    pub(super) fn notify_ready(&self) {
         self.tell("READY=1");
     }
 
     /// The server is shutting down.
-    pub(super) fn is_stopping(&self) {
+    pub(super) fn notify_stopping(&self) {
         self.tell("STOPPING=1");
     }
 
@@ -84,13 +88,13 @@ mod tests {
         ];
         for (name, heard) in listening {
             let manager = ServiceManager { socket: Some(open(&name).expect("a name of a socket")) };
-            manager.is_ready();
+            manager.notify_ready();
             let mut text = [0; 64];
             let length = heard.recv(&mut text).expect("it was sent");
             assert_eq!(&text[..length], b"READY=1");
         }
         // The socket does not exist, or there is no service manager.
-        ServiceManager { socket: Some(open(folder.path().join("gone").as_os_str()).expect("a name")) }.is_ready();
-        ServiceManager { socket: None }.is_ready();
+        ServiceManager { socket: Some(open(folder.path().join("gone").as_os_str()).expect("a name")) }.notify_ready();
+        ServiceManager { socket: None }.notify_ready();
     }
 }

@@ -41,7 +41,7 @@ pub enum ServeError {
     NoInvitation(PathBuf, NodeError),
     #[error("the cluster does not admit this node: {0}")]
     NotAdmitted(String),
-    #[error("cannot listen on {0}, this node's address (as cluster.toml or --at says): {1}")]
+    #[error("cannot resolve {0}, this node's address: {1}; check the name and the name server")]
     Address(String, String),
     #[error("cannot get random numbers for this process's secret: {0}")]
     Random(#[from] getrandom::Error),

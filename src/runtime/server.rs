@@ -36,6 +36,7 @@ use super::mailbox::Mailbox;
 use super::members::ClusterMember;
 use super::mesh::Mesh;
 use super::net::Clients;
+use super::network_wait::NetworkWait;
 use super::node::{AdoptedLevel, Node, NodeError};
 use super::ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
 use super::recovery_progress::{self, RecoveryProgress};
@@ -77,13 +78,12 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     // The receiver is gone only when the main thread has ended, and the process with it.
     handle_signals(move |signal| drop(signals.send(ServerEvent::Signal(signal))))
         .map_err(|error| ServeError::Process("listen for signals", error))?;
-    // Held until the process ends: threads of stores may still write after this function has returned.
-    std::mem::forget(DirectoryLock::acquire(&config.data_dir)?);
     let manager = ServiceManager::from_process();
+    // Held until the process ends: threads of stores may still write after this function has returned.
+    std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
     let (node, is_new) = open_node(config)?;
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
-    let Prepared { node, nodes, limits, ports, bound, told, description } = prepared;
-    let admin_listener = bind_admin(config, bound[0])?;
+    let Prepared { node, nodes, limits, ports, admin_listener, bound, told, description } = prepared;
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let has_peer_port = ports.peers.iter().any(Option::is_some);
     let (peer_identities, peers_file) = peer_identities(config, &node, &nodes, has_peer_port)?;
@@ -125,7 +125,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     }
     let addresses = ListenAddresses { clients: &bound, admin };
     print_startup_message(config, &server.node, &server.nodes, is_new, &addresses);
-    server.manager.is_ready();
+    server.manager.notify_ready();
     server.serve()?;
     server.drain()
 }
@@ -137,6 +137,7 @@ struct Prepared {
     nodes: Arc<ClusterState>,
     limits: ClientLimits,
     ports: Ports,
+    admin_listener: Option<TcpListener>,
     /// The addresses that the stores listen on for clients.
     bound: Vec<SocketAddr>,
     /// The addresses that clients are told.
@@ -163,7 +164,8 @@ impl Prepared {
         let connections =
             checks::run(node.shape.stores, other_stores(config, &node, &nodes), config.clients.connections)?;
         let limits = ClientLimits { connections, ..config.clients };
-        let ports = Ports::bind(config, &node)?;
+        let network = NetworkWait { micros_max: config.network_wait_micros, events, manager };
+        let Some(ports) = network.retry(|| Ports::bind(config, &node))? else { return Ok(None) };
         let bound = bound_addresses(&ports.clients)?;
         let told = advertised_addresses(config.advertise.as_ref(), &node, &bound)?;
         let own = own_addresses(config, &node, &told, &ports)?;
@@ -181,7 +183,8 @@ impl Prepared {
                 None => return Ok(None),
             }
         }
-        Ok(Some(Prepared { node, nodes: Arc::new(nodes), limits, ports, bound, told, description }))
+        let Some(admin_listener) = network.retry(|| bind_admin(config, bound[0]))? else { return Ok(None) };
+        Ok(Some(Prepared { node, nodes: Arc::new(nodes), limits, ports, admin_listener, bound, told, description }))
     }
 }
 
@@ -357,7 +360,7 @@ impl Server {
         let (mut without_log, mut missing) = (self.threads.len(), self.threads.len());
         while missing > 0 {
             match self.next_event(Some(self.clock.now().plus(SERVICE_START_MICROS_MAX / 3)))? {
-                None => self.manager.is_starting(),
+                None => self.manager.extend_timeout(),
                 Some(ServerEvent::LogCreated(_)) => {
                     without_log -= 1;
                     if without_log == 0 && !self.node.opened {
@@ -431,7 +434,7 @@ impl Server {
 
     /// Lets the stores finish what they have accepted, for a limited time.
     fn drain(mut self) -> Result<(), ServeError> {
-        self.manager.is_stopping();
+        self.manager.notify_stopping();
         self.lifecycle.enter(Phase::Draining);
         let deadline = self.clock.now().plus(SHUTDOWN_MICROS_MAX);
         let mut busy = self.threads.len();

@@ -39,7 +39,7 @@ impl HealthChecks {
 }
 
 /// Liveness: whether all stores answer. A starting server is alive however long it takes, because a restart would only
-/// make it begin anew.
+/// make it begin again.
 pub(super) fn live(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChecks {
     let mut findings = HealthChecks::default();
     if phase == Phase::Serving {

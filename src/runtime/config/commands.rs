@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::values::{parse_address, parse_listen, parse_segment_size, parse_zone};
+use super::values::{parse_address, parse_segment_size, parse_socket_address, parse_zone};
 use crate::types::limits::{GROUP_VOTERS_MAX, LOCAL_NODES_MAX, SHARDS_MAX, STORES_MAX};
 
 /// A command.
@@ -47,7 +47,10 @@ pub struct NewCluster {
     pub shards: Option<u32>,
 
     /// Replicas of each shard, each on a node of its own [default: three, or one per node if there are fewer nodes]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64))]
+    #[arg(
+        long = "replication-factor", visible_alias = "copies", value_name = "N",
+        value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64)
+    )]
     pub copies: Option<u8>,
 
     /// The cluster file to write; it must not exist
@@ -88,7 +91,7 @@ pub struct Local {
 
     /// Address of the first node [default: 127.0.0.1:7400]. The other nodes use the ports that follow; connections
     /// between nodes use ports 1000 above those. Port 0 picks free ports
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_socket_address)]
     pub listen: Option<SocketAddr>,
 
     /// Number of stores of each node. Cannot be changed later [default: 1]

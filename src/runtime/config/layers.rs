@@ -161,8 +161,8 @@ fn toml_of(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::{Config, Invocation};
+    use crate::runtime::config::Listen;
     use crate::runtime::config::layers::*;
-    use std::net::SocketAddr;
 
     struct Said {
         file: tempfile::NamedTempFile,
@@ -221,7 +221,7 @@ mod tests {
         let environment = [("DKC_LISTEN", "127.0.0.1:2"), ("DKC_MEMORY_MAX", "2GiB")];
         let config = configured(file, &environment, &["--memory-max=3GiB"]).config();
         assert_eq!(config.memory_bytes_max, Some(3 << 30), "flag");
-        assert_eq!(config.listen, Some(SocketAddr::from(([127, 0, 0, 1], 2))), "environment");
+        assert_eq!(config.listen, Some(Listen::Address(([127, 0, 0, 1], 2).into())), "environment");
         assert_eq!((config.shape.stores, config.shape.segment_bytes), (Some(3), Some(32 << 20)), "file");
         assert_eq!(config.data_dir, PathBuf::from("dkc-data"), "default");
     }

@@ -1,5 +1,6 @@
 //! Parsers for the values of settings: addresses, sizes, durations, log filters.
 
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::ops::RangeInclusive;
 
@@ -20,9 +21,51 @@ pub struct Advertise {
     pub port: Option<u16>,
 }
 
-pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    let mut addresses = text.to_socket_addrs().map_err(|error| format!("{error}; expected HOST:PORT"))?;
-    addresses.next().ok_or_else(|| "the host name has no address".into())
+/// An address to listen on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Listen {
+    /// It is known.
+    Address(SocketAddr),
+    /// A `host:port` whose host did not resolve when the settings were read. At boot it may a little later.
+    Name(String),
+}
+
+impl Listen {
+    /// The address, if it is known.
+    #[must_use]
+    pub fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Listen::Address(address) => Some(*address),
+            Listen::Name(_) => None,
+        }
+    }
+}
+
+pub(super) fn parse_listen(text: &str) -> Result<Listen, String> {
+    let is_host = |host: &str| !host.is_empty() && !host.contains([':', '[', ' ']);
+    let is_name = text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok());
+    match parse_socket_address(text) {
+        Err(_) if is_name => Ok(Listen::Name(text.into())),
+        address => address.map(Listen::Address),
+    }
+}
+
+pub(super) fn parse_socket_address(text: &str) -> Result<SocketAddr, String> {
+    resolve(text).map_err(|error| format!("{error}; expected HOST:PORT"))
+}
+
+/// The address to listen on for a `host:port`.
+pub(in crate::runtime) fn resolve(text: &str) -> io::Result<SocketAddr> {
+    let addresses: Vec<SocketAddr> = text.to_socket_addrs()?.collect();
+    preferred(&addresses).ok_or_else(|| io::Error::other("the host name has no address"))
+}
+
+/// The first address, but of loopback addresses that of IPv4. `dkc` and `redis-cli` connect to 127.0.0.1 by default, and
+/// clients that are given `localhost` try both.
+fn preferred(addresses: &[SocketAddr]) -> Option<SocketAddr> {
+    let first = addresses.first()?;
+    let loopback = addresses.iter().find(|one| first.ip().is_loopback() && one.ip().is_loopback() && one.is_ipv4());
+    Some(*loopback.unwrap_or(first))
 }
 
 pub(super) fn parse_advertise(text: &str) -> Result<Advertise, String> {
@@ -153,6 +196,16 @@ mod tests {
         }
         assert_eq!(parse_memory("10"), Err("expected at least 1 MiB".into()));
         assert_eq!(parse_memory("1M"), Ok(1 << 20));
+    }
+
+    #[test]
+    fn localhost_is_where_clients_look_by_default() {
+        let chosen = |addresses: [&str; 2]| {
+            preferred(&addresses.map(|one| one.parse().expect("an address"))).expect("there is one").to_string()
+        };
+        assert_eq!(chosen(["[::1]:1", "127.0.0.1:1"]), "127.0.0.1:1");
+        assert_eq!(chosen(["[::1]:1", "192.0.2.1:1"]), "[::1]:1");
+        assert_eq!(chosen(["[2001:db8::1]:1", "127.0.0.1:1"]), "[2001:db8::1]:1");
     }
 
     #[test]

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// A node that was heard within this time is not reported as silent: nodes report only every two seconds.
-const SILENT_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
+/// A node that was seen within this time is not reported as unreachable: nodes report only every two seconds.
+const UNREACHABLE_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
 
 /// How the replicas that move have moved since they were first seen.
 #[derive(Debug, Default)]
@@ -68,25 +68,39 @@ pub(crate) fn name_of(node: &NodeStatus) -> String {
 
 /// The state of a node in a few words.
 fn describe_state(node: &NodeStatus, status: &ClusterStatus, progress: &Progress) -> String {
-    let settings = &status.settings;
-    // Replicas are created anew only by the leaders of their shards.
-    let may_be_needed = status.shards_without_leader > 0 || (settings.copies == 1 && node.replicas > 0);
-    let (is_silent, is_drained) = (node.silent_micros > SILENT_MICROS, node.drained_micros > 0);
-    let replaced_in = settings.dead_after_micros.saturating_sub(node.silent_micros);
-    let drained = format!("drained, {} left", short_time(node.drained_micros));
+    let drained = (node.drained_micros > 0).then(|| format!("drained, {} left", short_time(node.drained_micros)));
     let moving = |word: &str| progress.left(node).map_or_else(|| word.to_owned(), |left| format!("{word}, {left}"));
     match node.state {
         NodeState::Removed => "removed".to_owned(),
-        _ if is_silent && is_drained => format!("SILENT, {drained}"),
-        _ if is_silent && may_be_needed => "SILENT, keep its data".to_owned(),
-        _ if is_silent && node.replicas == 0 => "SILENT".to_owned(),
-        NodeState::Active if is_silent && replaced_in > 0 => format!("SILENT, replaced in {}", short_time(replaced_in)),
-        _ if is_silent => moving("SILENT, being replaced"),
+        _ if node.silent_micros > UNREACHABLE_MICROS => match drained.or_else(|| describe_repair(node, status, moving))
+        {
+            Some(more) => format!("UNREACHABLE, {more}"),
+            None => "UNREACHABLE".to_owned(),
+        },
         NodeState::Leaving => moving("leaving"),
-        NodeState::Active if is_drained => drained,
-        NodeState::Active if node.pending_replicas > 0 => moving("rebalancing"),
-        NodeState::Active => "active".to_owned(),
+        NodeState::Active if node.pending_replicas > 0 => drained.unwrap_or_else(|| moving("rebalancing")),
+        NodeState::Active => drained.unwrap_or_else(|| "active".to_owned()),
     }
+}
+
+/// What happens to the replicas of an unreachable node, if it has any. `moving` adds the progress to a text.
+fn describe_repair(node: &NodeStatus, status: &ClusterStatus, moving: impl Fn(&str) -> String) -> Option<String> {
+    let settings = &status.settings;
+    let others = status.nodes.iter().filter(|other| other.number != node.number && other.state == NodeState::Active);
+    let is_received =
+        others.clone().any(|other| other.pending_replicas > 0 && other.silent_micros <= UNREACHABLE_MICROS);
+    let replaced_in = settings.dead_after_micros.saturating_sub(node.silent_micros);
+    Some(match node.replicas {
+        // Only the leader of a shard can re-replicate it.
+        replicas if status.shards_without_leader > 0 || (settings.copies == 1 && replicas > 0) => {
+            "keep its data".to_owned()
+        }
+        0 => return None,
+        _ if others.count() < usize::from(settings.copies) => "no node can replace it".to_owned(),
+        _ if node.state == NodeState::Active && replaced_in > 0 => format!("replaced in {}", short_time(replaced_in)),
+        _ if node.pending_replicas > 0 && is_received => moving("being re-replicated"),
+        _ => "repair waits".to_owned(),
+    })
 }
 
 /// Prints the nodes, and as text also what the cluster lacks. Removed nodes are left out unless `all` is true.
@@ -130,7 +144,7 @@ fn write_table(
     let row = |node: &&NodeStatus| {
         let most = node.description.memory_bytes_max.saturating_mul(node.description.stores.into());
         let percent = u128::from(node.memory_bytes) * 100 / u128::from(most.max(1));
-        let is_known = most > 0 && node.state != NodeState::Removed && node.silent_micros <= SILENT_MICROS;
+        let is_known = most > 0 && node.state != NodeState::Removed && node.silent_micros <= UNREACHABLE_MICROS;
         [
             node.number.to_string(),
             printable(&node.description.clients),
@@ -141,38 +155,35 @@ fn write_table(
             if is_known { format!("{percent} %") } else { "-".to_owned() },
             match (node.state, node.silent_micros) {
                 (NodeState::Removed, _) => "-".to_owned(),
-                (_, 0..=SILENT_MICROS) => "now".to_owned(),
+                (_, 0..=UNREACHABLE_MICROS) => "now".to_owned(),
                 (_, silent) => short_time(silent),
             },
         ]
     };
-    let titles = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "heard"].map(str::to_owned);
+    let titles = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"].map(str::to_owned);
     let rows: Vec<[String; 8]> = std::iter::once(titles).chain(nodes.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: [usize; 8] = std::array::from_fn(width);
-    for [number, address, zone, state, replicas, leaders, memory, heard] in &rows {
+    for [number, address, zone, state, replicas, leaders, memory, seen] in &rows {
         let [w0, w1, w2, w3, w4, w5, w6, w7] = widths;
         writeln!(
             out,
-            "{number:>w0$}  {address:<w1$}  {zone:<w2$}  {state:<w3$}  {replicas:>w4$}  {leaders:>w5$}  {memory:>w6$}  {heard:>w7$}"
+            "{number:>w0$}  {address:<w1$}  {zone:<w2$}  {state:<w3$}  {replicas:>w4$}  {leaders:>w5$}  {memory:>w6$}  {seen:>w7$}"
         )?;
     }
     Ok(())
 }
 
-/// Prints how many shards lack replicas or a leader.
+/// Prints how many shards are under-replicated or have no leader.
 fn write_shards(out: &mut impl Write, status: &ClusterStatus) -> io::Result<()> {
-    let (shards, copies) = (status.shards, status.settings.copies);
-    let lack = |count: u32, what: &str| match count {
-        0 => format!("none lacks {what}"),
-        1 => format!("1 LACKS {what}"),
-        _ => format!("{count} LACK {what}"),
-    };
+    let (shards, factor) = (status.shards, status.settings.copies);
     match (status.shards_lacking_copies, status.shards_without_leader) {
-        (0, 0) if copies == 1 => writeln!(out, "{shards} shards, each with 1 replica"),
-        (0, 0) => writeln!(out, "{shards} shards, each with {copies} replicas"),
-        (copies, leader) => {
-            writeln!(out, "{shards} shards: {}, {}", lack(copies, "a replica"), lack(leader, "a leader"))
+        (0, 0) if factor == 1 => writeln!(out, "{shards} shards, each with 1 replica"),
+        (0, 0) => writeln!(out, "{shards} shards, each with {factor} replicas"),
+        (lacking, 0) => writeln!(out, "{shards} shards: {lacking} UNDER-REPLICATED"),
+        (0, leaderless) => writeln!(out, "{shards} shards: {leaderless} WITHOUT A LEADER"),
+        (lacking, leaderless) => {
+            writeln!(out, "{shards} shards: {lacking} UNDER-REPLICATED, {leaderless} WITHOUT A LEADER")
         }
     }
 }
@@ -236,10 +247,9 @@ pub(crate) fn write_settings(out: &mut impl Write, format: Format, settings: &Cl
     let ClusterSettings { copies, dead_after_micros, balance } = *settings;
     match format {
         Format::Text => {
-            let silence = short_time(dead_after_micros);
-            writeln!(out, "copies      {copies}")?;
-            writeln!(out, "dead-after  {silence}")?;
-            writeln!(out, "balance     {}", if balance { "on" } else { "off" })
+            writeln!(out, "replication-factor  {copies}")?;
+            writeln!(out, "dead-after          {}", short_time(dead_after_micros))?;
+            writeln!(out, "balance             {}", if balance { "on" } else { "off" })
         }
         Format::Json => writeln!(out, "{}", json_of_settings(settings)),
         Format::Csv => writeln!(out, "{copies},{},{balance}", dead_after_micros / 1_000_000),
@@ -333,12 +343,12 @@ mod tests {
     fn nodes_are_a_table() {
         let text = printed(|out| super::write(out, Format::Text, &status(), &progress(), false));
         let expected = "\
-node  address   zone  state                                replicas  leaders  memory  heard
+node  address   zone  state                                replicas  leaders  memory  last seen
    1  db1:7400  a     active                                     20        9    50 %    now
    2  db2:7400  a     drained, 12 min left                       20        9    50 %    now
-   3  db3:7400  a     SILENT, replaced in 6 min                  20        0       -  4 min
+   3  db3:7400  a     UNREACHABLE, replaced in 6 min             20        0       -  4 min
    4  db4:7400  a     rebalancing, 3.90 GiB of 9.80 GiB left, 7 s        20        9    50 %    now
-24 shards: 24 LACK a replica, none lacks a leader
+24 shards: 24 UNDER-REPLICATED
 shard 12 waits: no store has 1.2 GiB free\\x1b[1m
 ";
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
@@ -365,16 +375,17 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
     #[test]
     fn the_state_says_what_happens_next() {
         let state = |node: &NodeStatus| describe_state(node, &status(), &Progress::default());
-        let silent = NodeStatus { silent_micros: 10 * MINUTE, ..filling(39) };
-        assert_eq!(state(&silent), "SILENT, being replaced, 3.90 GiB left");
-        assert_eq!(state(&NodeStatus { replicas: 0, ..silent.clone() }), "SILENT");
-        assert_eq!(state(&NodeStatus { drained_micros: MINUTE, ..silent }), "SILENT, drained, 60 s left");
+        let silent = NodeStatus { number: NodeNumber(3), silent_micros: 10 * MINUTE, ..filling(39) };
+        assert_eq!(state(&silent), "UNREACHABLE, being re-replicated, 3.90 GiB left");
+        assert_eq!(state(&NodeStatus { pending_replicas: 0, ..silent.clone() }), "UNREACHABLE, repair waits");
+        assert_eq!(state(&NodeStatus { replicas: 0, ..silent.clone() }), "UNREACHABLE");
+        assert_eq!(state(&NodeStatus { drained_micros: MINUTE, ..silent }), "UNREACHABLE, drained, 60 s left");
         assert_eq!(state(&node(1, NodeState::Leaving)), "leaving");
         assert_eq!(state(&NodeStatus { state: NodeState::Leaving, ..filling(39) }), "leaving, 3.90 GiB left");
     }
 
     #[test]
-    fn when_more_has_to_move_the_rate_is_measured_anew() {
+    fn when_more_has_to_move_the_measurement_restarts() {
         let mut progress = progress();
         let look = |progress: &mut Progress, seconds, tenths| {
             let status = ClusterStatus { nodes: vec![filling(tenths)], ..ClusterStatus::default() };
@@ -410,10 +421,16 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
     }
 
     #[test]
-    fn a_silent_node_is_replaced_at_once_if_it_leaves_and_not_at_all_without_leaders() {
-        let silent = NodeStatus { silent_micros: MINUTE, ..node(3, NodeState::Leaving) };
-        assert_eq!(describe_state(&silent, &status(), &Progress::default()), "SILENT, being replaced");
-        let leaderless = ClusterStatus { shards_without_leader: 1, ..status() };
-        assert_eq!(describe_state(&silent, &leaderless, &Progress::default()), "SILENT, keep its data");
+    fn a_repair_is_shown_only_if_it_is_under_way() {
+        let leaving = NodeStatus { silent_micros: MINUTE, pending_replicas: 20, ..node(3, NodeState::Leaving) };
+        let state = |change: fn(&mut ClusterStatus)| {
+            let mut status = status();
+            change(&mut status);
+            describe_state(&leaving, &status, &Progress::default())
+        };
+        assert_eq!(state(|_| {}), "UNREACHABLE, being re-replicated, 0 B left");
+        assert_eq!(state(|status| status.nodes[3].pending_replicas = 0), "UNREACHABLE, repair waits");
+        assert_eq!(state(|status| status.nodes.truncate(3)), "UNREACHABLE, no node can replace it");
+        assert_eq!(state(|status| status.shards_without_leader = 1), "UNREACHABLE, keep its data");
     }
 }

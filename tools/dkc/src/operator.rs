@@ -6,7 +6,7 @@ use crate::nodes::{self, Progress, name_of, short_time};
 use crate::output::csv_field;
 use crate::status::printable;
 use crate::{EXIT_OTHER, warn};
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeState, NodeStatus};
@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 /// Pause between two looks at the cluster.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two looks at a node whose leaders move. That takes a fraction of a second.
+const DRAIN_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// While replicas move, the progress is printed whenever one has arrived, and at least this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// The variable with the operator's key, or with the name of the file that has it.
@@ -45,6 +47,9 @@ pub(crate) fn run_node(
             let (key, node) = (read_key(key)?, look_up(client, node)?);
             let micros = time.map_or(0, |time| time.as_micros() as u64);
             change(client, key, ClusterChange::Drain { node: node.number, micros })?;
+            if micros > 0 {
+                await_leaders(client, &node)?;
+            }
             let name = name_of(&node);
             let (state, text) = match micros {
                 0 => (nodes::word(node.state), format!("{name} is not drained any more")),
@@ -84,11 +89,56 @@ pub(crate) fn set(
 ) -> anyhow::Result<()> {
     let key = read_key(key)?;
     let mut settings = client.cluster_status()?.settings;
-    settings.copies = new.copies.unwrap_or(settings.copies);
+    if new.replication_factor == Some(1) && settings.copies > 1 {
+        confirm_single_replicas()?;
+    }
+    settings.copies = new.replication_factor.unwrap_or(settings.copies);
     settings.dead_after_micros = new.dead_after.map_or(settings.dead_after_micros, |time| time.as_micros() as u64);
     settings.balance = new.balance.map_or(settings.balance, |balance| balance == Switch::On);
     change(client, key, ClusterChange::Configure(settings))?;
     Ok(nodes::write_settings(out, format, &settings)?)
+}
+
+/// Warns before all redundancy is dropped. On a terminal the operator has to agree; a script is not asked.
+fn confirm_single_replicas() -> anyhow::Result<()> {
+    warn(
+        "a replication factor of 1 drops all redundancy: a stopped node stops its shards, and a lost disk loses their counts",
+    );
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    warn("type yes to go on");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    ensure!(answer.trim() == "yes", "nothing was changed");
+    Ok(())
+}
+
+/// Waits until a drained node leads no shard, for the client's timeout at most.
+fn await_leaders(client: &mut Client, node: &NodeStatus) -> anyhow::Result<()> {
+    let (name, deadline) = (name_of(node), Instant::now() + client.timeout());
+    let not_yet = || format!("{name} is drained, but not yet safe to stop; run this command again");
+    loop {
+        let status = client.cluster_status().with_context(not_yet)?;
+        let now = status.nodes.iter().find(|one| one.number == node.number).filter(|now| now.drained_micros > 0);
+        let now =
+            now.with_context(|| format!("the drain of {name} has ended before its leaders moved; do not stop it"))?;
+        let Some(why) = unfinished_drain(&status, now) else { return Ok(()) };
+        if Instant::now() >= deadline {
+            return Err(anyhow!(why).context(not_yet()));
+        }
+        client.wait_readable(&[], Some(Instant::now() + DRAIN_LOOK_INTERVAL));
+    }
+}
+
+/// Why a drained node must not be stopped yet. A new controller has no reports at first, so the node may lead any shard
+/// whose leader is not known.
+fn unfinished_drain(status: &ClusterStatus, node: &NodeStatus) -> Option<String> {
+    match (node.leaders, status.shards_without_leader) {
+        (0, 0) => None,
+        (0, shards) => Some(format!("{shards} of {} shards have no leader", status.shards)),
+        (shards, _) => Some(format!("it still leads {shards} of {} shards", status.shards)),
+    }
 }
 
 /// Prints what would move if nodes left or joined. Returns the exit code.
@@ -326,6 +376,17 @@ mod tests {
         assert_eq!([found("db2:7400"), found("db2:7501"), found("[::1]")], [Some(3), Some(4), Some(5)]);
         assert_eq!([found("db3"), found("db1:7402"), found("")], [None, None, None]);
         assert!(find(&status, "db2").is_err_and(|error| error.0.contains("several nodes")));
+    }
+
+    #[test]
+    fn a_drain_is_finished_when_other_nodes_are_known_to_lead_all_shards() {
+        let unfinished = |leaders, shards_without_leader| {
+            let status = ClusterStatus { shards: 13, shards_without_leader, ..ClusterStatus::default() };
+            unfinished_drain(&status, &NodeStatus { leaders, ..NodeStatus::default() })
+        };
+        assert_eq!(unfinished(0, 0), None);
+        assert_eq!(unfinished(8, 0).as_deref(), Some("it still leads 8 of 13 shards"));
+        assert_eq!(unfinished(0, 2).as_deref(), Some("2 of 13 shards have no leader"));
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl TimeLeft {
 
     /// Notes a later look.
     pub(crate) fn note(&mut self, look: Look) {
-        // More replicas than before: measured anew. Under load the same replicas grow a little.
+        // More replicas than before: the measurement restarts. Under load the same replicas grow a little.
         if look.left.saturating_sub(self.last.left) > self.last.left / GROWTH_DIVISOR {
             *self = TimeLeft::new(look);
         } else if look.left < self.best.left.min(self.last.left) {

@@ -95,8 +95,10 @@ fn a_decommission_can_be_cancelled() {
 fn settings_that_are_not_given_stay() {
     let server = Server::start();
     assert_eq!(printed(&server, &["cluster", "set", "--balance", "off", "-o", "csv"]), "3,600,false\n");
-    let text = printed(&server, &["cluster", "set", "--copies", "1", "--dead-after", "1h"]);
-    assert_eq!(text, "copies      1\ndead-after  60 min\nbalance     off\n");
+    let output = operator(&server, &["cluster", "set", "--replication-factor", "1", "--dead-after", "1h"]);
+    assert_fails(&output, 0, "drops all redundancy");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(text, "replication-factor  1\ndead-after          60 min\nbalance             off\n");
     assert_fails(&operator(&server, &["cluster", "set", "--copies", "5"]), 4, "4 replicas are possible");
 }
 

@@ -11,7 +11,7 @@ pub enum NodeCommand {
     /// Print the nodes of the cluster with their numbers and states
     ///
     /// CSV output has one line per node: number, address, zone, state (active, leaving or removed), seconds for which it
-    /// is still drained, replicas, leaders, bytes of memory, memory limit, seconds since it was heard, bytes that still
+    /// is still drained, replicas, leaders, bytes of memory, memory limit, seconds since it was last seen, bytes that still
     /// have to move.
     List {
         /// Also print nodes that were removed
@@ -20,8 +20,11 @@ pub enum NodeCommand {
     },
     /// Drain a node for a while, for example to restart it
     ///
-    /// Other nodes take over as leaders of its shards, and its replicas are not created anew on other nodes while it is
-    /// silent. This ends by itself when the time is over.
+    /// Other nodes take over as leaders of its shards, and its replicas are not re-replicated while it is unreachable.
+    /// This ends by itself when the time is over.
+    ///
+    /// Exit code 0 means that the node leads no shard and is safe to stop. The drain is refused if a shard needs the node
+    /// for its majority, for example because another node is unreachable or drained.
     Drain {
         /// The node's number or address
         node: String,
@@ -67,14 +70,17 @@ pub struct KeyArgs {
     pub operator_key: Option<PathBuf>,
 }
 
-/// Settings of the cluster. Those that are not given stay as they are.
+/// Settings of the cluster. A setting that is not given keeps its value.
 #[derive(clap::Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct SettingArgs {
     /// Number of replicas of each shard, each on a node of its own; an odd number
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64))]
-    pub copies: Option<u8>,
-    /// After how much silence the replicas of a node are created anew on other nodes, such as 10m
+    #[arg(
+        long, visible_alias = "copies", value_name = "N",
+        value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64)
+    )]
+    pub replication_factor: Option<u8>,
+    /// How long a node may be unreachable before its replicas are replaced, such as 10m
     #[arg(long, value_name = "TIME", value_parser = parse_dead_after)]
     pub dead_after: Option<Duration>,
     /// Whether replicas and leaders move to balance the load
@@ -209,6 +215,7 @@ mod tests {
     fn at_least_one_setting_is_given() {
         let parse = |settings: &[&str]| Args::try_parse_from([&["dkc", "cluster", "set"], settings].concat());
         assert!(parse(&["--copies", "5", "--dead-after", "10m", "--balance", "off"]).is_ok());
+        assert!(parse(&["--replication-factor", "5"]).is_ok());
         assert!(parse(&["--balance", "on", "--operator-key", "key"]).is_ok());
         for bad in [&[][..], &["--operator-key", "key"], &["--copies", "0"], &["--copies", "9"], &["--balance", "yes"]]
         {
