@@ -5,7 +5,7 @@
 
 use super::access_log::{Entry, Part};
 use crate::args::{Column, FieldArgs, FieldFormat, Separator, inner_extension};
-use crate::columns::{column_name, list_cells, list_fields, named, separator_name, split_at_spaces, unquote};
+use crate::columns::{column_name, is_name, list_cells, list_fields, named, separator_name, split_at_spaces, unquote};
 use csv_core::{ReadRecordResult, ReaderBuilder, Terminator};
 use serde_json::Value;
 use std::path::Path;
@@ -74,11 +74,11 @@ impl FieldOptions {
             return Part::named(&self.field.0).map(|part| Some(Layout::AccessLog(part))).ok_or_else(unknown);
         }
         let has_name = |(_, cells): &(Separator, Vec<Vec<u8>>)| !named(cells, &self.field.0).is_empty();
-        // Names may contain spaces, so spaces only separate them if nothing else does.
+        // Names may contain spaces, so spaces only separate them if nothing else does. A log may have the name as a word.
         let mut readings = self.readings(line);
-        if readings.iter().any(|(separator, cells)| *separator != Separator::Spaces && cells.len() > 1) {
-            readings.retain(|(separator, _)| *separator != Separator::Spaces);
-        }
+        let has_other = readings.iter().any(|(separator, cells)| *separator != Separator::Spaces && cells.len() > 1);
+        let has_only_names = |cells: &[Vec<u8>]| self.separator.is_some() || cells.iter().all(|cell| is_name(cell));
+        readings.retain(|(separator, cells)| *separator != Separator::Spaces || (!has_other && has_only_names(cells)));
         let header = readings.into_iter().filter(has_name).rev().max_by_key(|(_, cells)| cells.len());
         Ok(header.map(|(separator, cells)| {
             // A single column has no separator to detect, and no value should be split.

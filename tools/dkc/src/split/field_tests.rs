@@ -160,6 +160,7 @@ fn input_with_several_readings_is_refused_before_the_first_key() {
     assert_refused("--field 2 -", "green tea\t5\n", "--separator");
     assert_found("--field 2 t.tsv.gz", "green tea\t5\n", &["5"]);
     assert_refused("--field day t.csv", table, r#"no header has a column "day"; this line has the fields 1 "tea""#);
+    assert_refused("--field error -", "09:15 error disk\n09:16 info start\n", "no header has a column");
     assert_refused("--field a t.csv", "a,a\n1,2\n", "several columns");
     assert_refused("--field 3 -", "a b\nc d\n", "no other line has the field");
 }
