@@ -33,6 +33,7 @@ mod requests;
 mod resolve;
 mod scan;
 mod session;
+mod shell;
 mod sink;
 mod source;
 mod split;

@@ -4,7 +4,7 @@ use crate::args::{At, Command, Format, NamespaceCommand, ScopeArgs, UsageError};
 use crate::keys::escape;
 use crate::output::csv_field;
 use crate::periods::{at_option, time_of};
-use crate::report::quoted;
+use crate::shell;
 use anyhow::bail;
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Periods, Scope};
@@ -64,7 +64,7 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs, command: Option<&Com
     // A printed command may be run much later, when `--at 1d` would mean another period.
     let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
     let _ = BOUNDS.set(namespace.bounds);
-    let _ = OPTIONS.set(format!(" -n {}{at}", quoted(name)));
+    let _ = OPTIONS.set(format!(" -n{}{}{at}", if name.starts_with('-') { '=' } else { ' ' }, shell::quote(name)));
     let _ = IS_AT_RELATIVE.set(matches!(args.at, Some(At::Ago(_))));
     client.select(scope);
     Ok(())

@@ -9,14 +9,13 @@ use crate::key_reader::{KeyCounts, ReadState};
 use crate::keys::escape;
 use crate::sink::{Difference, InputPosition, Outcome, is_about_one_key};
 use crate::source::shown;
-use crate::{EXIT_OTHER, EXIT_REFUSED, EXIT_UNKNOWN, EXIT_UNREACHABLE, client_exit_code, namespace, warn};
+use crate::{EXIT_OTHER, EXIT_REFUSED, EXIT_UNKNOWN, EXIT_UNREACHABLE, client_exit_code, namespace, shell, warn};
 use clap::ValueEnum;
 use dkc::client::ClientError;
 use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use indicatif::{HumanBytes, HumanCount};
-use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -59,7 +58,7 @@ impl Rest {
         // Pipes cannot be read again.
         let is_short = files.len() <= FILES_NAMED_MAX && files.iter().all(|file| file.is_file());
         let named = if is_short { files } else { &files[..1] };
-        let names: Option<Vec<_>> = named.iter().map(|file| file.to_str().map(quoted)).collect();
+        let names: Option<Vec<_>> = named.iter().map(|file| file.to_str().map(shell::quote_path)).collect();
         let command = names.filter(|_| files[0].is_file() && !read.is_cut).map(|names| {
             let words = if args.words { " --words" } else { "" };
             let trim = if args.trim { " --trim" } else { "" };
@@ -94,32 +93,14 @@ pub(crate) fn field_options(args: &FieldArgs) -> String {
         ("separator", args.separator.map(|separator| separator.to_string())),
         ("format", format.map(|format| format.get_name().to_owned())),
     ];
-    let values = values.into_iter().filter_map(|(name, value)| Some(format!(" --{name}={}", shell_word(&value?))));
+    let values = values.into_iter().filter_map(|(name, value)| Some(format!(" --{name}={}", shell::quote(&value?))));
     let flags = [(" --header", args.header), (" --no-header", args.no_header)];
     values.chain(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned())).collect()
 }
 
-/// Quotes the name of a file for a shell.
-pub(crate) fn quoted(text: &str) -> Cow<'_, str> {
-    // A leading dash would be read as an option.
-    if text.starts_with('-') { shell_word(&format!("./{text}")).into_owned().into() } else { shell_word(text) }
-}
-
-/// Quotes an argument for a shell. Characters that would disturb a terminal are escaped, in the quotes `$'...'`.
-fn shell_word(text: &str) -> Cow<'_, str> {
-    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_./+,:=@%-".contains(&byte)) {
-        return text.into();
-    }
-    let escaped = escape(text.as_bytes());
-    if escaped == text.replace('\\', r"\\") {
-        return format!("'{}'", text.replace('\'', r"'\''")).into();
-    }
-    format!("$'{}'", escaped.replace('\'', r"\'")).into()
-}
-
 /// The command that frees the name of a session.
 fn forget_command(name: &str) -> String {
-    format!("dkc session forget {}{}", if name.starts_with('-') { "-- " } else { "" }, shell_word(name))
+    format!("dkc session forget {}{}", if name.starts_with('-') { "-- " } else { "" }, shell::quote(name))
 }
 
 /// Prints the results of a run.
