@@ -13,7 +13,8 @@ use crate::decode::{CONVERT, Decoded, refuse_brotli};
 use crate::interrupt::Interrupt;
 use crate::key_reader::{KeyCounts, KeyReader, ReadState};
 use crate::named::{Tracked, Untracked};
-use crate::namespace::session_name;
+use crate::namespace::{is_at_relative, session_name};
+use crate::periods::advise_absolute_time;
 use crate::report::{InputStats, Report, Rest, field_options};
 use crate::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Stopped};
 use crate::source::{PausableReader, Source, shown};
@@ -88,7 +89,11 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
         (Some(Ok(_)), _) => input.count(args, files, sources, Unnamed::new(client)),
     };
     input.finish();
-    Ok(report.write(&input.stats, &outcome, started.elapsed()))
+    let code = report.write(&input.stats, &outcome, started.elapsed());
+    if code != 0 && session.is_some() && is_at_relative() {
+        advise_absolute_time(client);
+    }
+    Ok(code)
 }
 
 /// Runs one operation. Returns `None` if a signal comes first.

@@ -42,8 +42,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const SCANS_PER_SHARD_MAX: u32 = 10;
 /// With it, Excel reads a file as UTF-8.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// Extensions of files that spreadsheets open.
-const TABLE_EXTENSIONS: [&str; 3] = ["csv", "tab", "tsv"];
+/// Extensions of text files that spreadsheets open.
+const TABLE_EXTENSIONS: [&str; 2] = ["tab", "tsv"];
 
 /// How rows are written.
 #[derive(Clone, Copy)]

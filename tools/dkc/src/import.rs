@@ -10,7 +10,7 @@ use crate::count::{Input, SessionKind, call, progress};
 use crate::interrupt::Interrupt;
 use crate::named::{Tracked, Untracked, successor};
 use crate::output::{Row, write_line};
-use crate::periods::{at_option, in_scope};
+use crate::periods::{advise_absolute_time, in_scope};
 use crate::records::{Findings, ReadError, ReadOptions, read};
 use crate::report::Report;
 use crate::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
@@ -120,8 +120,8 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     };
     input.finish();
     let code = report.write(&input.stats, &outcome, started.elapsed());
-    if let Some(period) = client.scope().at.filter(|_| code != 0 && choice != PeriodChoice::Absolute) {
-        warn(&format!("to name the period of this import at a later time, use {}", at_option(period)));
+    if code != 0 && choice != PeriodChoice::Absolute {
+        advise_absolute_time(client);
     }
     Ok(code)
 }

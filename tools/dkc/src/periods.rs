@@ -1,6 +1,7 @@
 //! Chooses the periods of a namespace. Only the cluster's clock decides: replies to reads name the present period.
 
 use crate::args::{At, UsageError};
+use crate::warn;
 use anyhow::Context;
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Periods, Scope};
@@ -134,6 +135,13 @@ pub(crate) fn unless_expired(
         return Ok(());
     }
     Err(error)
+}
+
+/// Tells how to repeat a command that has stopped, if the same options would select another period later.
+pub(crate) fn advise_absolute_time(client: &Client) {
+    if let Some(time) = client.scope().at {
+        warn(&format!("to continue in the same period at a later time, use {}", at_option(time)));
+    }
 }
 
 /// The option that selects the period of this time, on any day.

@@ -63,12 +63,13 @@ impl Site {
         self.folder.path().join("nested/backup").display().to_string()
     }
 
-    /// Begins to import 5,000 rows with the count 1, and stops after the first request.
-    fn interrupt_import(&self, line: &str) {
+    /// Begins to count 5,000 rows with the count 1, and stops after the first request.
+    fn interrupt(&self, line: &str) {
         fs::write(self.folder.path().join("rows.csv"), "key,1\n".repeat(5_000)).expect("written");
         self.printed("namespace create daily --every 1d --keep 3");
         self.server.fill_memory_after(Some(1));
-        self.assert_says(4, line, "--at 2020-06-1");
+        // The refused request is retried until the timeout.
+        self.assert_says(4, &format!("--timeout 2 {line}"), "use --at 2020-06-1");
         self.server.fill_memory_after(None);
     }
 }
@@ -169,7 +170,7 @@ fn an_empty_manifest_does_not_block_an_export() {
 #[test]
 fn an_import_resumes_in_the_period_where_it_began() {
     let site = Site::start();
-    site.interrupt_import("-n daily import rows.csv");
+    site.interrupt("-n daily import rows.csv");
     site.server.set_time(UnixSeconds(START + DAY));
     site.assert_says(0, "-n daily import rows.csv", "is resumed there");
     assert_eq!(site.printed("-n daily --at 1d list"), "key\t5000\n");
@@ -182,7 +183,7 @@ fn an_import_resumes_in_the_period_where_it_began() {
 #[test]
 fn a_relative_time_does_not_move_an_unfinished_import() {
     let site = Site::start();
-    site.interrupt_import("-n daily --at 1d import rows.csv");
+    site.interrupt("-n daily --at 1d import rows.csv");
     site.server.set_time(UnixSeconds(START + DAY));
     site.assert_says(1, "-n daily --at 1d import rows.csv", "to resume it, use --at 2020-06-14T00:00:00Z");
     site.printed("-n daily --at 2020-06-14T00:00:00Z import rows.csv");
@@ -191,9 +192,18 @@ fn a_relative_time_does_not_move_an_unfinished_import() {
 }
 
 #[test]
+fn a_named_count_counts_nothing_twice_in_the_next_period() {
+    let site = Site::start();
+    site.interrupt("-n daily --at 1d count --session job rows.csv");
+    site.server.set_time(UnixSeconds(START + DAY));
+    site.printed("-n daily --at 1d count --session job rows.csv");
+    assert_eq!(site.printed("-n daily --at 2d get key,1") + &site.printed("-n daily --at 1d get key,1"), "4096\n904\n");
+}
+
+#[test]
 fn an_import_begins_again_once_its_period_has_expired() {
     let site = Site::start();
-    site.interrupt_import("-n daily import rows.csv");
+    site.interrupt("-n daily import rows.csv");
     site.server.set_time(UnixSeconds(START + 4 * DAY));
     site.printed("-n daily import rows.csv");
     assert_eq!(site.printed("-n daily list"), "key\t5000\n");

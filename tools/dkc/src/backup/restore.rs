@@ -14,7 +14,6 @@ use anyhow::{Context, bail, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
 use dkc::types::error::ErrorCode;
-use indicatif::HumanCount;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -130,7 +129,7 @@ fn print_files(format: Format, files: &[CheckedFile]) -> io::Result<()> {
     for (number, CheckedFile { table, summary: Summary { rows, .. }, .. }) in files.iter().enumerate() {
         let name = manifest::file_name(number);
         match format {
-            Format::Text => writeln!(out, "{name}\t{}\t{} keys", table.description(), HumanCount(*rows))?,
+            Format::Text => writeln!(out, "{name}\t{}\t{rows}", table.description())?,
             Format::Csv => {
                 let namespace = csv_field(table.namespace.as_ref().map_or("", |namespace| &namespace.name));
                 let period = table.period.map(|start| start.to_string()).unwrap_or_default();
