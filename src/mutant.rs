@@ -320,6 +320,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "floors-without-dropped-members",
         what: "a slice says that no unlisted key rose by more, although it has dropped one that did",
     },
+    Mutant { name: "late-changes-of-settings-applied", what: "a late retry undoes a later change of a namespace" },
+    Mutant { name: "names-free-before-shards-know", what: "a name is free while shards still have its namespace" },
     Mutant { name: "dropped-namespaces-come-back", what: "a late increment creates a dropped namespace anew" },
     Mutant { name: "scan-lacks-deleted-keys", what: "a scan lacks a key that was deleted since it began" },
     Mutant {

@@ -451,7 +451,7 @@ impl State {
             self.windows.record(
                 stamp.session,
                 stamp.sequence,
-                IncrementResults { positions: None, overflowed, values },
+                IncrementResults { positions: None, overflowed, values, limit: None },
             );
         }
         Ok(with_refusals(reply, update, &overflowed))
@@ -534,12 +534,20 @@ impl State {
             NamespacesRequest::Create(namespace) => (Some(ClusterChange::CreateNamespace(namespace)), None),
             NamespacesRequest::Clear { id, after } => (Some(ClusterChange::ClearNamespace { id, after }), Some(id)),
             NamespacesRequest::Drop(id) => (Some(ClusterChange::DropNamespace(id)), Some(id)),
+            NamespacesRequest::DropPlain(id) => (Some(ClusterChange::DropPlainNamespace(id)), Some(id)),
+            NamespacesRequest::Set { id, change, nonce } => {
+                (Some(ClusterChange::SetNamespace { id, change, nonce }), None)
+            }
         };
         let changed = change.map(|change| self.cluster.apply(&ClusterCommand::Change(change)));
         if let Some(Err(error)) = changed {
             return encoder.error(out, id, ErrorCode::Refused, &error.to_string());
         }
         self.tables.retain(|(namespace, _), _| Some(*namespace) != emptied);
+        if let Some(revision) = self.cluster.namespaces().unsettled() {
+            let settle = ClusterCommand::Change(ClusterChange::SettleNamespaces(revision));
+            self.cluster.apply(&settle).expect("only format level 4 has unsettled changes");
+        }
         encoder.namespaces_reply(out, id, self.cluster.namespaces().all());
     }
 

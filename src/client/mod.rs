@@ -51,7 +51,7 @@ pub mod tokio;
 #[cfg(all(test, feature = "sim"))]
 mod socket_tests;
 
-pub use crate::types::namespace::{Namespace, Periods, Scope};
+pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
 
 use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;
@@ -180,6 +180,9 @@ fn single_count(reply: &IncrementReply) -> Result<i64, ClientError> {
     match (reply.outcome(0), reply.values.first()) {
         (ErrorCode::Ok, Some(&count)) => Ok(count),
         (ErrorCode::Ok, None) => Err(unexpected_reply()),
+        (code @ ErrorCode::OutOfBounds, Some(&count)) if let Some(limit) = reply.limit => {
+            Err(ClientError::Refused { code, text: limit.explain(count) })
+        }
         (code, _) => Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
     }
 }

@@ -32,7 +32,7 @@ use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeNumber};
-use crate::types::namespace::{Namespace, Scope};
+use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
@@ -260,6 +260,20 @@ impl Client {
         let name = namespace.name.clone();
         let all = self.call(Op::Namespaces(NamespacesRequest::Create(namespace))).await?.into_namespaces()?;
         super::find_namespace(all, &name)
+    }
+
+    /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies the
+    /// new settings. Needs a cluster of format level 4.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Refused`]: the settings are not possible, or the namespace was dropped.
+    pub async fn set_namespace(
+        &self,
+        namespace: &Namespace,
+        change: NamespaceChange,
+    ) -> Result<Namespace, ClientError> {
+        let request = NamespacesRequest::Set { id: namespace.id, change, nonce: 0 };
+        super::find_namespace(self.call(Op::Namespaces(request)).await?.into_namespaces()?, &namespace.name)
     }
 
     /// Deletes all keys of a namespace at once.

@@ -234,6 +234,10 @@ const CONFIGURE: u8 = 4;
 const CREATE_NAMESPACE: u8 = 5;
 const CLEAR_NAMESPACE: u8 = 6;
 const DROP_NAMESPACE: u8 = 7;
+// From FormatLevel::RETENTION on.
+const DROP_PLAIN_NAMESPACE: u8 = 8;
+const SET_NAMESPACE: u8 = 9;
+const SETTLE_NAMESPACES: u8 = 10;
 
 impl Encode for ClusterChange {
     fn put(&self, out: &mut Vec<u8>) {
@@ -274,6 +278,14 @@ impl Encode for ClusterChange {
                 out.push(DROP_NAMESPACE);
                 id.put(out);
             }
+            ClusterChange::DropPlainNamespace(id) => (DROP_PLAIN_NAMESPACE, *id).put(out),
+            ClusterChange::SetNamespace { id, change, nonce } => {
+                out.push(SET_NAMESPACE);
+                id.put(out);
+                change.put(out);
+                nonce.put(out);
+            }
+            ClusterChange::SettleNamespaces(revision) => (SETTLE_NAMESPACES, *revision).put(out),
         }
     }
 
@@ -291,6 +303,13 @@ impl Encode for ClusterChange {
             CREATE_NAMESPACE => ClusterChange::CreateNamespace(Encode::take(rest)?),
             CLEAR_NAMESPACE => ClusterChange::ClearNamespace { id: Encode::take(rest)?, after: Encode::take(rest)? },
             DROP_NAMESPACE => ClusterChange::DropNamespace(Encode::take(rest)?),
+            DROP_PLAIN_NAMESPACE => ClusterChange::DropPlainNamespace(Encode::take(rest)?),
+            SET_NAMESPACE => ClusterChange::SetNamespace {
+                id: Encode::take(rest)?,
+                change: Encode::take(rest)?,
+                nonce: Encode::take(rest)?,
+            },
+            SETTLE_NAMESPACES => ClusterChange::SettleNamespaces(Encode::take(rest)?),
             _ => return Err(DecodeError("unknown change of the cluster")),
         })
     }

@@ -1,14 +1,27 @@
 //! The namespaces of the cluster: part of the cluster state, which every node knows.
+//!
+//! From format level 4 on, a clear or a drop takes effect in all shards at one moment:
+//!
+//! ```text
+//! decided here ──► each shard deletes the keys ──► settled here
+//!                  └── requests for the namespace wait ───────┘
+//! ```
+//!
+//! So nobody sees the namespace empty while a shard still has its keys. A dropped namespace keeps its name until then.
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ChangeError;
 use crate::mutant::mutant;
+use crate::types::cluster::ClusterChange;
 use crate::types::ids::{NamespaceId, Revision};
 use crate::types::limits::{
     NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX, NAMESPACE_PERIODS_MAX, NAMESPACES_MAX,
 };
-use crate::types::namespace::{Namespace, NamespaceList, Periods};
+use crate::types::namespace::{Namespace, NamespaceChange, NamespaceList, NamespaceSettings, Periods};
 use crate::types::update::Bounds;
+
+/// How many changes of settings are remembered, to recognize their retries.
+const NONCES_MAX: usize = 64;
 
 /// All namespaces but the default one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,24 +31,65 @@ pub struct Namespaces {
     last: NamespaceId,
     /// Ascending by number.
     existing: Vec<Namespace>,
+    /// `None` below format level 4.
+    changes: Option<Changes>,
+}
+
+/// What format level 4 adds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Changes {
+    /// All shards have applied the clears and drops up to this revision.
+    settled: Revision,
+    /// Namespaces whose drop is not settled. Their `cleared` is the revision of the drop.
+    dropping: Vec<NamespaceId>,
+    /// Namespaces whose settings were changed, and the retention that each was created with.
+    first_kept: Vec<(NamespaceId, u32)>,
+    /// The latest changes of settings, oldest first.
+    nonces: Vec<u64>,
 }
 
 encode_structs! {
-    Namespaces { revision last existing }
+    Changes { settled dropping first_kept nonces }
     Namespace { id name periods bounds cleared }
-    NamespaceList { revision last existing }
+    NamespaceChange { minimum maximum kept }
+    NamespaceSettings { id periods bounds first_kept }
     Periods { seconds kept }
+    Bounds { minimum maximum }
 }
 
-impl Encode for Bounds {
+impl Encode for i64 {
     fn put(&self, out: &mut Vec<u8>) {
-        (self.minimum as u64).put(out);
-        (self.maximum as u64).put(out);
+        (*self as u64).put(out);
     }
 
-    fn take(rest: &mut Reader<'_>) -> Result<Bounds, DecodeError> {
-        Ok(Bounds { minimum: u64::take(rest)? as i64, maximum: u64::take(rest)? as i64 })
+    fn take(rest: &mut Reader<'_>) -> Result<i64, DecodeError> {
+        u64::take(rest).map(|number| number as i64)
     }
+}
+
+/// Below format level 4 the last field is left out, and nothing follows the value.
+macro_rules! encode_with_level_4_field {
+    ($($name:ident $field:ident)*) => {$(
+        impl Encode for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                self.revision.put(out);
+                self.last.put(out);
+                self.existing.put(out);
+                self.$field.iter().for_each(|value| value.put(out));
+            }
+
+            fn take(rest: &mut Reader<'_>) -> Result<$name, DecodeError> {
+                let (revision, last, existing) = (Encode::take(rest)?, Encode::take(rest)?, Encode::take(rest)?);
+                let $field = if rest.is_empty() { None } else { Some(Encode::take(rest)?) };
+                Ok($name { revision, last, existing, $field })
+            }
+        }
+    )*};
+}
+
+encode_with_level_4_field! {
+    Namespaces changes
+    NamespaceList settings
 }
 
 impl Namespaces {
@@ -57,11 +111,47 @@ impl Namespaces {
         self.existing.binary_search_by_key(&id, |namespace| namespace.id).ok().map(|at| &self.existing[at])
     }
 
-    /// What shards have to know.
+    /// What shards have to know. For them a namespace is gone as soon as its drop is decided.
     #[must_use]
     pub fn list(&self) -> NamespaceList {
-        let existing = self.existing.iter().map(|namespace| (namespace.id, namespace.cleared)).collect();
-        NamespaceList { revision: self.revision, last: self.last, existing }
+        let staying = || self.existing.iter().filter(|namespace| !self.is_dropping(namespace.id));
+        let settings = |changes: &Changes| {
+            let of = |namespace: &Namespace| {
+                let Namespace { id, periods, bounds, .. } = *namespace;
+                let first_kept = changes.first_kept.iter().find(|(changed, _)| *changed == id).map(|(_, kept)| *kept);
+                let settings = NamespaceSettings { id, periods, bounds, first_kept };
+                (!namespace.is_plain() || first_kept.is_some()).then_some(settings)
+            };
+            staying().filter_map(of).collect()
+        };
+        NamespaceList {
+            revision: self.revision,
+            last: self.last,
+            existing: staying().map(|namespace| (namespace.id, namespace.cleared)).collect(),
+            settings: self.changes.as_ref().map(settings),
+        }
+    }
+
+    /// As [`NamespaceList::version`].
+    #[must_use]
+    pub fn version(&self) -> (Revision, bool) {
+        (self.revision, self.changes.is_some())
+    }
+
+    /// Whether a namespace was cleared or dropped, and some shard may still have its keys.
+    #[must_use]
+    pub fn is_unsettled(&self, namespace: &Namespace) -> bool {
+        self.changes.as_ref().is_some_and(|changes| namespace.cleared > changes.settled)
+    }
+
+    /// The last clear or drop that is not settled.
+    #[must_use]
+    pub fn unsettled(&self) -> Option<Revision> {
+        self.existing.iter().filter(|one| self.is_unsettled(one)).map(|one| one.cleared).max()
+    }
+
+    fn is_dropping(&self, id: NamespaceId) -> bool {
+        self.changes.as_ref().is_some_and(|changes| changes.dropping.contains(&id))
     }
 
     /// The last number that was given out.
@@ -76,8 +166,36 @@ impl Namespaces {
         self.revision
     }
 
-    /// Adds a namespace. Returns whether it is new. The number and the revision of `wanted` are ignored.
-    pub(super) fn create(&mut self, revision: Revision, wanted: &Namespace) -> Result<bool, ChangeError> {
+    /// The cluster has format level 4.
+    pub(super) fn allow_changes(&mut self) {
+        self.changes.get_or_insert_with(|| Changes { settled: self.revision, ..Changes::default() });
+    }
+
+    /// Applies a change that is about namespaces. Returns whether anything has changed.
+    pub(super) fn apply(&mut self, revision: Revision, change: &ClusterChange) -> Result<bool, ChangeError> {
+        let has_changed = match *change {
+            ClusterChange::CreateNamespace(ref wanted) => self.create(wanted)?,
+            ClusterChange::ClearNamespace { id, after } => self.clear(revision, id, after)?,
+            ClusterChange::DropNamespace(id) => self.remove(revision, id),
+            ClusterChange::DropPlainNamespace(id) => match self.find(id).filter(|one| !one.is_plain()) {
+                Some(namespace) => return Err(ChangeError::NamespaceNotPlain(namespace.name.clone())),
+                None => self.remove(revision, id),
+            },
+            ClusterChange::SetNamespace { id, change, nonce } => self.set(id, change, nonce)?,
+            ClusterChange::SettleNamespaces(known) => self.settle(known),
+            _ => false,
+        };
+        if has_changed {
+            self.revision = revision;
+        }
+        Ok(has_changed)
+    }
+
+    /// Adds a namespace. The number and the revision of `wanted` are ignored.
+    fn create(&mut self, wanted: &Namespace) -> Result<bool, ChangeError> {
+        if self.named(&wanted.name).is_some_and(|known| self.is_dropping(known.id)) {
+            return Err(ChangeError::NamespaceDropping(wanted.name.clone()));
+        }
         if let Some(known) = self.existing.iter_mut().find(|known| known.name == wanted.name) {
             if mutant!("settings-of-namespaces-change") {
                 (known.periods, known.bounds) = (wanted.periods, wanted.bounds);
@@ -87,37 +205,99 @@ impl Namespaces {
             return if is_same { Ok(false) } else { Err(ChangeError::NamespaceExists(wanted.name.clone())) };
         }
         check(wanted)?;
-        let periods = |namespace: &Namespace| namespace.periods.map_or(1, |periods| periods.kept as usize + 1);
-        let tables: usize = self.existing.iter().chain([wanted]).map(periods).sum();
-        if self.existing.len() >= NAMESPACES_MAX || tables > NAMESPACE_PERIODS_MAX {
+        if self.existing.len() >= NAMESPACES_MAX {
             return Err(ChangeError::BadSetting(format!(
-                "a cluster has at most {NAMESPACES_MAX} namespaces, with {NAMESPACE_PERIODS_MAX} periods in all"
+                "a cluster has at most {NAMESPACES_MAX} namespaces; drop one that is not needed"
             )));
         }
-        self.last = NamespaceId(self.last.0 + 1);
-        self.existing.push(Namespace { id: self.last, cleared: Revision(0), ..wanted.clone() });
-        self.revision = revision;
+        let created = Namespace { id: NamespaceId(self.last.0 + 1), cleared: Revision(0), ..wanted.clone() };
+        self.check_periods(&created)?;
+        self.last = created.id;
+        self.existing.push(created);
         Ok(true)
     }
 
-    /// Deletes all keys of a namespace, unless that was done since the change `after`. Returns whether it changes anything.
-    pub(super) fn clear(&mut self, revision: Revision, id: NamespaceId, after: Revision) -> Result<bool, ChangeError> {
+    /// Checks that the periods of a namespace fit beside those of the others.
+    fn check_periods(&self, wanted: &Namespace) -> Result<(), ChangeError> {
+        let periods = |namespace: &Namespace| namespace.periods.map_or(1, |periods| periods.kept as usize + 1);
+        let others: usize = self.existing.iter().filter(|other| other.id != wanted.id).map(periods).sum();
+        let advice = match NAMESPACE_PERIODS_MAX.saturating_sub(others) {
+            free if periods(wanted) <= free => return Ok(()),
+            0 => "lower the retention of another one with `dkc namespace set NAME --keep`".to_owned(),
+            free => format!("keep at most {}", free - 1),
+        };
+        Err(ChangeError::BadSetting(format!(
+            "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, the present ones included; the others \
+             have {others}, and this one would have {}; {advice}",
+            periods(wanted)
+        )))
+    }
+
+    /// Changes settings, unless this is a retry.
+    fn set(&mut self, id: NamespaceId, change: NamespaceChange, nonce: u64) -> Result<bool, ChangeError> {
+        let is_retry = self.changes.as_ref().is_some_and(|changes| changes.nonces.contains(&nonce));
+        if is_retry && !mutant!("late-changes-of-settings-applied") {
+            return Ok(false);
+        }
+        let at = self.existing.iter().position(|namespace| namespace.id == id).ok_or(ChangeError::NoSuchNamespace)?;
+        let mut wanted = self.existing[at].clone();
+        if self.is_dropping(id) {
+            return Err(ChangeError::NamespaceDropping(wanted.name));
+        }
+        let (_, kept_before) = Periods::numbers(wanted.periods);
+        wanted.bounds.minimum = change.minimum.unwrap_or(wanted.bounds.minimum);
+        wanted.bounds.maximum = change.maximum.unwrap_or(wanted.bounds.maximum);
+        if let Some(kept) = change.kept {
+            let why = || format!("namespace {:?} has no periods to keep, and cannot get any", wanted.name);
+            wanted.periods.as_mut().ok_or_else(|| ChangeError::BadSetting(why()))?.kept = kept;
+        }
+        check(&wanted)?;
+        self.check_periods(&wanted)?;
+        let Some(changes) = &mut self.changes else { return Ok(false) };
+        if changes.first_kept.iter().all(|(changed, _)| *changed != id) {
+            changes.first_kept.push((id, kept_before));
+        }
+        changes.nonces.push(nonce);
+        changes.nonces.drain(..changes.nonces.len().saturating_sub(NONCES_MAX));
+        self.existing[at] = wanted;
+        Ok(true)
+    }
+
+    /// Deletes all keys of a namespace, unless that was done since the change `after`.
+    fn clear(&mut self, revision: Revision, id: NamespaceId, after: Revision) -> Result<bool, ChangeError> {
         let namespace = self.existing.iter_mut().find(|namespace| namespace.id == id);
         let namespace = namespace.ok_or(ChangeError::NoSuchNamespace)?;
         let is_first = namespace.cleared == after;
         if is_first {
-            (namespace.cleared, self.revision) = (revision, revision);
+            namespace.cleared = revision;
         }
         Ok(is_first)
     }
 
-    /// Removes a namespace for ever. Returns whether there was one.
-    pub(super) fn remove(&mut self, revision: Revision, id: NamespaceId) -> bool {
-        let before = self.existing.len();
-        self.existing.retain(|namespace| namespace.id != id);
-        let was_there = self.existing.len() < before;
-        self.revision = if was_there { revision } else { self.revision };
-        was_there
+    /// Removes a namespace for ever: when that is settled, or at once below format level 4.
+    fn remove(&mut self, revision: Revision, id: NamespaceId) -> bool {
+        let Some(at) = self.existing.iter().position(|namespace| namespace.id == id) else { return false };
+        match self.changes.as_mut().filter(|_| !mutant!("names-free-before-shards-know")) {
+            None => _ = self.existing.remove(at),
+            Some(changes) if changes.dropping.contains(&id) => return false,
+            Some(changes) => {
+                changes.dropping.push(id);
+                self.existing[at].cleared = revision;
+            }
+        }
+        true
+    }
+
+    /// All shards have learned the list with this revision.
+    fn settle(&mut self, known: Revision) -> bool {
+        let settles = self.existing.iter().any(|one| self.is_unsettled(one) && one.cleared <= known);
+        let Some(changes) = self.changes.as_mut().filter(|_| settles) else { return false };
+        changes.settled = known.min(self.revision);
+        let is_gone = |one: &mut Namespace| one.cleared <= known && changes.dropping.contains(&one.id);
+        let gone: Vec<NamespaceId> = self.existing.extract_if(.., is_gone).map(|one| one.id).collect();
+        changes.dropping.retain(|id| !gone.contains(id));
+        changes.first_kept.retain(|(id, _)| !gone.contains(id));
+        true
     }
 }
 
@@ -130,7 +310,7 @@ fn check(Namespace { name, periods, bounds, .. }: &Namespace) -> Result<(), Chan
         ));
     }
     if bounds.minimum > bounds.maximum {
-        return refused("the lowest count is above the highest one".into());
+        return refused(format!("the lowest count, {}, is above the highest one, {}", bounds.minimum, bounds.maximum));
     }
     match periods {
         Some(Periods { seconds, .. }) if !(1..=NAMESPACE_PERIOD_SECONDS_MAX).contains(seconds) => {
@@ -141,58 +321,4 @@ fn check(Namespace { name, periods, bounds, .. }: &Namespace) -> Result<(), Chan
 }
 
 #[cfg(test)]
-mod tests {
-    use crate::cluster::namespaces::*;
-
-    fn named(name: &str) -> Namespace {
-        Namespace { name: name.into(), ..Namespace::default() }
-    }
-
-    #[test]
-    fn a_repeated_request_changes_nothing() {
-        let mut all = Namespaces::default();
-        assert_eq!(all.create(Revision(1), &named("a")), Ok(true));
-        assert_eq!(all.create(Revision(2), &named("a")), Ok(false));
-        let other = Namespace { bounds: Bounds { minimum: 0, maximum: 1 }, ..named("a") };
-        assert_eq!(all.create(Revision(2), &other), Err(ChangeError::NamespaceExists("a".into())));
-        let id = all.named("a").expect("created").id;
-        assert_eq!(all.clear(Revision(3), id, Revision(0)), Ok(true));
-        assert_eq!(all.clear(Revision(4), id, Revision(0)), Ok(false), "a late copy");
-        assert_eq!((all.find(id).expect("there").cleared, all.revision()), (Revision(3), Revision(3)));
-        assert!(all.remove(Revision(5), id) && !all.remove(Revision(6), id));
-        assert_eq!(all.clear(Revision(6), id, Revision(3)), Err(ChangeError::NoSuchNamespace));
-        assert_eq!(all.create(Revision(7), &named("a")), Ok(true));
-        assert_ne!(all.named("a").expect("created").id, id, "numbers are never used again");
-        assert!(all.list().was_dropped(id) && !all.list().was_dropped(NamespaceId::DEFAULT));
-        assert_eq!(Namespaces::decode(&all.encode()), Ok(all));
-    }
-
-    #[test]
-    fn names_settings_and_numbers_have_limits() {
-        let mut all = Namespaces::default();
-        let long = "n".repeat(NAMESPACE_NAME_BYTES_MAX + 1);
-        let every = |seconds, kept| Namespace { periods: Some(Periods { seconds, kept }), ..named("a") };
-        let reversed = Namespace { bounds: Bounds { minimum: 1, maximum: 0 }, ..named("a") };
-        for bad in [
-            named(""),
-            named(&long),
-            named("a\nb"),
-            every(0, 1),
-            every(NAMESPACE_PERIOD_SECONDS_MAX + 1, 1),
-            every(60, NAMESPACE_PERIODS_MAX as u32),
-            every(60, u32::MAX),
-            reversed,
-        ] {
-            assert!(matches!(all.create(Revision(1), &bad), Err(ChangeError::BadSetting(_))), "{bad:?}");
-        }
-        for number in 0..NAMESPACES_MAX {
-            assert_eq!(all.create(Revision(1), &named(&number.to_string())), Ok(true));
-        }
-        assert!(all.create(Revision(1), &named("one more")).is_err());
-    }
-
-    #[test]
-    fn settings_that_change_are_noticed() {
-        crate::mutant::assert_caught("settings-of-namespaces-change", a_repeated_request_changes_nothing);
-    }
-}
+mod tests;

@@ -134,9 +134,17 @@ pub enum ChangeError {
     BadSetting(String),
     /// There is another namespace with this name.
     #[error(
-        "there is a namespace {0:?} with other settings, and settings never change; drop it first, or choose another name"
+        "there is a namespace {0:?} with other settings; `dkc namespace set` changes its limits and its retention. For another length of periods, choose another name"
     )]
     NamespaceExists(String),
+    /// The namespace has settings, which only an explicit drop may discard.
+    #[error(
+        "namespace {0:?} has periods or limits; `dkc namespace clear` deletes its keys, and `dkc namespace drop` removes it"
+    )]
+    NamespaceNotPlain(String),
+    /// Its name is not free yet.
+    #[error("namespace {0:?} is being dropped, which ends when every shard has a leader; try again")]
+    NamespaceDropping(String),
     /// No such namespace.
     #[error("there is no such namespace any more; `dkc namespace list` shows all")]
     NoSuchNamespace,
@@ -185,6 +193,9 @@ impl ClusterState {
     pub(crate) fn note_level(&mut self, level: FormatLevel) -> bool {
         let is_higher = level >= FormatLevel::UPDATES && level > self.level;
         self.level = if is_higher { level } else { self.level };
+        if self.level >= FormatLevel::RETENTION {
+            self.namespaces.allow_changes();
+        }
         is_higher
     }
 
@@ -275,22 +286,13 @@ impl ClusterState {
             ClusterCommand::Change(ClusterChange::Decommission(node)) => self.decommission(*node),
             ClusterCommand::Change(ClusterChange::Recommission(node)) => self.recommission(*node),
             ClusterCommand::Change(ClusterChange::Configure(settings)) => self.configure(*settings),
-            ClusterCommand::Change(
-                ClusterChange::CreateNamespace(_)
-                | ClusterChange::ClearNamespace { .. }
-                | ClusterChange::DropNamespace(_),
-            ) if self.level < FormatLevel::TIMES => Err(ChangeError::BadSetting(
-                "the cluster's format level is too low for namespaces; finish the upgrade: `dkc cluster finalize`"
-                    .into(),
-            )),
-            ClusterCommand::Change(ClusterChange::CreateNamespace(namespace)) => {
-                self.namespaces.create(self.revision, namespace).map(|changes| (NodeNumber(0), changes))
+            ClusterCommand::Change(change) if change.namespaces_level() > Some(self.level) => {
+                Err(ChangeError::BadSetting(
+                    "the cluster's format level is too low for this; finish the upgrade: `dkc cluster finalize`".into(),
+                ))
             }
-            ClusterCommand::Change(ClusterChange::ClearNamespace { id, after }) => {
-                self.namespaces.clear(self.revision, *id, *after).map(|changes| (NodeNumber(0), changes))
-            }
-            ClusterCommand::Change(ClusterChange::DropNamespace(id)) => {
-                Ok((NodeNumber(0), self.namespaces.remove(self.revision, *id)))
+            ClusterCommand::Change(change) => {
+                self.namespaces.apply(self.revision, change).map(|changes| (NodeNumber(0), changes))
             }
             ClusterCommand::Found(nodes, copies) => {
                 if !self.nodes.is_empty() || nodes.len() > NODES_MAX {

@@ -14,7 +14,7 @@ use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
 use crate::types::session::{Credentials, RequestSeq};
-use crate::types::update::Bounds;
+use crate::types::update::{Bounds, Update};
 use crate::wire::client::{
     AttachReply, GetReply, GetRequest, IncrementReply, IncrementRequest, Keys, Part, Request, ResolveReply, ScanRequest,
 };
@@ -115,9 +115,11 @@ impl Gateway {
             order,
             outcomes: Vec::new(),
             values: if request.want_values && parts > 1 { vec![0; keys.len()] } else { Vec::new() },
+            limit: None,
         };
         let (want_values, refused) = (request.want_values, Refusals::default());
-        (ReplyBuilder::Increment { reply, update, want_values, refused }, parts)
+        let deltas = if matches!(update, Update::Saturate(_)) { request.deltas().collect() } else { Vec::new() };
+        (ReplyBuilder::Increment { reply, update, deltas, want_values, refused }, parts)
     }
 
     fn split_gets(&mut self, ticket: Ticket, request: &GetRequest<'_>, scope: PartScope) -> (ReplyBuilder, usize) {

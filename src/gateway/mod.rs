@@ -326,7 +326,8 @@ impl Gateway {
         }
         let needed = match &request {
             Request::Increment(increment) if increment.update != Update::Add => FormatLevel::UPDATES,
-            Request::TopRecent { .. } | Request::Namespaces(_) => FormatLevel::TIMES,
+            Request::Namespaces(request) => namespaces::level_of(request),
+            Request::TopRecent { .. } => FormatLevel::TIMES,
             request if request.scope() != Scope::default() => FormatLevel::TIMES,
             _ => FormatLevel::FIRST,
         };
@@ -433,9 +434,9 @@ impl Gateway {
             return self.continue_finalizing(reply.ticket, step);
         }
         if let ReplyBuilder::Namespaces(asked) = &mut pending.answer
-            && let Some(list) = asked.take_list()
+            && let Some(body) = asked.advance()
         {
-            return self.tell_shards(reply.ticket, list);
+            return self.continue_change_of_namespaces(reply.ticket, body);
         }
         let again = match &mut pending.answer {
             ReplyBuilder::TopK { tops, question, refused } if !refused.is_any() => {

@@ -1,7 +1,12 @@
 //! Namespaces: which counters a request is about, and requests that list or change namespaces.
 //!
-//! Every node knows all namespaces from the cluster state. To clear or drop one takes two steps: first the meta shard
-//! decides it, then every shard is told. The answer comes when all of them have deleted the keys.
+//! Every node knows all namespaces from the cluster state. A change that shards have to know takes these steps:
+//!
+//! 1. The meta shard decides it.
+//! 2. Every shard is told.
+//! 3. For a clear or a drop, the meta shard settles it (`cluster/namespaces.rs`).
+//!
+//! The reply comes after the last step. If this gateway does not get that far, the stores finish the change.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +18,41 @@ use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
-use crate::types::namespace::{NamespaceList, PartScope, Scope};
+use crate::types::ids::{FormatLevel, NamespaceId};
+use crate::types::namespace::{Namespace, PartScope, Scope};
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{NamespacesRequest, Request};
 
-/// A request about namespaces that has no answer yet.
+/// The change that a request asks for, if any.
+fn change_of(request: &NamespacesRequest) -> Option<ClusterChange> {
+    Some(match *request {
+        NamespacesRequest::List => return None,
+        NamespacesRequest::Create(ref namespace) => ClusterChange::CreateNamespace(namespace.clone()),
+        NamespacesRequest::Clear { id, after } => ClusterChange::ClearNamespace { id, after },
+        NamespacesRequest::Drop(id) => ClusterChange::DropNamespace(id),
+        NamespacesRequest::DropPlain(id) => ClusterChange::DropPlainNamespace(id),
+        NamespacesRequest::Set { id, change, nonce } => ClusterChange::SetNamespace { id, change, nonce },
+    })
+}
+
+/// The format level that a request needs.
+pub(super) fn level_of(request: &NamespacesRequest) -> FormatLevel {
+    change_of(request).and_then(|change| change.namespaces_level()).unwrap_or(FormatLevel::TIMES)
+}
+
+/// Whom a request about namespaces waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Deciding,
+    Telling,
+    Settling,
+}
+
+/// A request about namespaces that has no reply yet.
 pub(super) struct AskedNamespaces {
-    /// Whether keys go, so that the shards have to be told.
-    deletes: bool,
-    /// Whether the shards are being told.
-    is_telling: bool,
+    /// Whether the shards have to be told.
+    concerns_shards: bool,
+    step: Step,
     all: Option<Namespaces>,
     /// Why the change is not possible.
     why_not: Option<String>,
@@ -34,9 +63,9 @@ impl AskedNamespaces {
     /// Whether an answer can belong to a part.
     pub(super) fn fits(&self, answer: &PartAnswer) -> bool {
         match answer {
-            PartAnswer::NamespacesLearned => self.is_telling,
-            PartAnswer::Namespaces(_) | PartAnswer::ChangeRefused(_) => !self.is_telling,
-            PartAnswer::ClusterChanged { state, .. } => !self.is_telling && Namespaces::decode(state).is_ok(),
+            PartAnswer::NamespacesLearned => self.step == Step::Telling,
+            PartAnswer::Namespaces(_) | PartAnswer::ChangeRefused(_) => self.step == Step::Deciding,
+            PartAnswer::ClusterChanged { state, .. } => self.step != Step::Telling && Namespaces::decode(state).is_ok(),
             _ => false,
         }
     }
@@ -46,18 +75,25 @@ impl AskedNamespaces {
             PartAnswer::Namespaces(namespaces) => self.all = Some(*namespaces),
             PartAnswer::ClusterChanged { state, .. } => self.all = Namespaces::decode(&state).ok(),
             PartAnswer::ChangeRefused(why) => self.why_not = Some(why),
-            // The meta shard has made the change, and other shards may have deleted their keys.
-            PartAnswer::Refused { .. } if self.is_telling => self.refused.note(ErrorCode::Unknown),
-            PartAnswer::Refused { code } => self.refused.note(code),
+            PartAnswer::Refused { code } if self.step == Step::Deciding => self.refused.note(code),
+            // The change is decided, and will take effect.
+            PartAnswer::Refused { .. } => self.refused.note(ErrorCode::Unknown),
             _ => {}
         }
     }
 
-    /// Once the meta shard has decided: what all shards have to be told, if they have to.
-    pub(super) fn take_list(&mut self) -> Option<NamespaceList> {
-        let list = self.all.as_ref().filter(|_| self.deletes && !self.is_telling)?.list();
-        self.is_telling = true;
-        Some(list)
+    /// All parts of a step are answered. Returns the part of the next step, if there is one.
+    pub(super) fn advance(&mut self) -> Option<PartBody> {
+        let all = self.all.as_ref().filter(|_| self.concerns_shards && !self.refused.is_any())?;
+        let (step, body) = match self.step {
+            Step::Deciding => (Step::Telling, PartBody::LearnNamespaces(all.list())),
+            Step::Telling => {
+                (Step::Settling, PartBody::ChangeCluster(ClusterChange::SettleNamespaces(all.unsettled()?)))
+            }
+            Step::Settling => return None,
+        };
+        self.step = step;
+        Some(body)
     }
 }
 
@@ -75,7 +111,7 @@ impl KnownNamespaces {
     }
 
     pub(super) fn learn(&mut self, all: &Namespaces) {
-        if all.revision() > self.all.revision() {
+        if all.version() > self.all.version() {
             self.by_name = all.all().iter().map(|namespace| (namespace.name.clone(), namespace.id)).collect();
             self.all = all.clone();
         }
@@ -87,6 +123,12 @@ impl Gateway {
     #[must_use]
     pub fn find_namespace(&self, name: &str) -> Option<NamespaceId> {
         self.namespaces.by_name.get(name).copied()
+    }
+
+    /// The same namespace with its settings.
+    #[must_use]
+    pub fn namespace_named(&self, name: &str) -> Option<&Namespace> {
+        self.namespaces.all.find(self.find_namespace(name)?)
     }
 
     /// The counters of a scope in each shard, and the bounds of their counts.
@@ -145,24 +187,21 @@ impl Gateway {
 
     /// Sends a request about namespaces to the meta shard.
     pub(super) fn ask_about_namespaces(&mut self, ticket: Ticket, request: NamespacesRequest) -> (ReplyBuilder, usize) {
-        let deletes = matches!(request, NamespacesRequest::Clear { .. } | NamespacesRequest::Drop(_));
-        let body = match request {
-            NamespacesRequest::List => PartBody::ListNamespaces,
-            NamespacesRequest::Create(namespace) => PartBody::ChangeCluster(ClusterChange::CreateNamespace(namespace)),
-            NamespacesRequest::Clear { id, after } => {
-                PartBody::ChangeCluster(ClusterChange::ClearNamespace { id, after })
-            }
-            NamespacesRequest::Drop(id) => PartBody::ChangeCluster(ClusterChange::DropNamespace(id)),
-        };
+        let concerns_shards = !matches!(request, NamespacesRequest::List | NamespacesRequest::Create(_));
+        let body = change_of(&request).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster);
         let (_, parts) = self.ask_meta(ticket, body);
         let refused = Refusals::default();
-        let asked = AskedNamespaces { deletes, is_telling: false, all: None, why_not: None, refused };
+        let asked = AskedNamespaces { concerns_shards, step: Step::Deciding, all: None, why_not: None, refused };
         (ReplyBuilder::Namespaces(asked), parts)
     }
 
-    /// Tells all shards which namespaces exist.
-    pub(super) fn tell_shards(&mut self, ticket: Ticket, list: NamespaceList) {
-        let parts = self.ask_all(Ticket { part: 0, ..ticket }, &PartBody::LearnNamespaces(list));
+    /// Sends the parts of the next step.
+    pub(super) fn continue_change_of_namespaces(&mut self, ticket: Ticket, body: PartBody) {
+        let ticket = Ticket { part: 0, ..ticket };
+        let parts = match body {
+            PartBody::LearnNamespaces(_) => self.ask_all(ticket, &body),
+            _ => self.ask_meta(ticket, body).1,
+        };
         if let Some(pending) = self.pending(ticket) {
             pending.missing = parts;
         }

@@ -12,8 +12,9 @@ use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{SessionId, ShardId};
 use crate::types::location::StoreLocation;
+use crate::types::namespace::Limit;
 use crate::types::status::StoreStatus;
-use crate::types::update::Update;
+use crate::types::update::{Bounds, Update};
 use crate::wire::client::{
     AttachReply, GetReply, IncrementReply, Part, Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList,
 };
@@ -23,6 +24,8 @@ pub(super) enum ReplyBuilder {
     Increment {
         reply: IncrementReply,
         update: Update,
+        /// Of a saturating request; otherwise empty.
+        deltas: Vec<i64>,
         want_values: bool,
         refused: Refusals,
     },
@@ -147,21 +150,25 @@ impl ReplyBuilder {
         let answer = if self.fits(part, &answer) { answer } else { PartAnswer::Refused { code: ErrorCode::Unknown } };
         match (self, answer) {
             (
-                ReplyBuilder::Increment { reply, update, want_values, .. },
-                PartAnswer::Incremented { index, first_position, overflowed, values },
+                ReplyBuilder::Increment { reply, update, deltas, want_values, .. },
+                PartAnswer::Incremented { index, first_position, overflowed, mut values, limit },
             ) => {
-                let refusal = match update {
-                    Update::Add => ErrorCode::Overflow,
-                    Update::Delete => ErrorCode::NoKey,
-                    _ => ErrorCode::OutOfBounds,
-                };
+                let refusal = refusal_code(*update, limit);
+                // While the settings change, shards may differ. The choice must not depend on which one answers first.
+                reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
                 reply.parts[part].applied_index = index;
                 reply.parts[part].first_position = first_position;
                 let total = reply.parts.iter().map(|part| part.keys as usize).sum();
                 let order = positions(&reply.parts, &reply.order, part);
                 for &offset in &overflowed {
                     reply.outcomes.resize(total, ErrorCode::Ok as u8);
-                    reply.outcomes[order.position(offset as usize)] = refusal as u8;
+                    let position = order.position(offset as usize);
+                    reply.outcomes[position] = refusal as u8;
+                    if let Some(added) =
+                        values.get_mut(offset as usize).filter(|added| deltas.get(position) == Some(&**added))
+                    {
+                        (reply.outcomes[position], *added) = (ErrorCode::Overflow as u8, 0);
+                    }
                 }
                 if *want_values && reply.parts.len() == 1 {
                     reply.values = values;
@@ -256,6 +263,17 @@ impl ReplyBuilder {
             },
             ReplyBuilder::Increment { .. } | ReplyBuilder::Finalize(_) => None,
         }
+    }
+}
+
+/// The outcome of the increments that a shard has refused because of their keys. The bounds of a namespace may have changed
+/// since, so the `limit` that the shard has recorded decides.
+fn refusal_code(update: Update, limit: Option<Limit>) -> ErrorCode {
+    match (update, limit) {
+        (Update::Add, Some(limit)) if limit.bounds != Bounds::NONE => ErrorCode::OutOfBounds,
+        (Update::Add, _) => ErrorCode::Overflow,
+        (Update::Delete, _) => ErrorCode::NoKey,
+        _ => ErrorCode::OutOfBounds,
     }
 }
 

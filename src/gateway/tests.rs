@@ -130,7 +130,7 @@ fn through_the_wire(write: impl FnOnce(&mut peer_wire::Encoder, &mut Vec<u8>)) -
 fn applied(part: &PartRequest, index: u64, overflowed: Vec<u32>) -> PartReply {
     let PartBody::Increment { count, .. } = part.body else { panic!("not an increment") };
     let values = (0..count).map(|place| i64::from(place) + 1_000 * i64::from(part.shard.0)).collect();
-    let body = PartAnswer::Incremented { index: Index(index), first_position: 7, overflowed, values };
+    let body = PartAnswer::Incremented { index: Index(index), first_position: 7, overflowed, values, limit: None };
     PartReply { ticket: part.ticket, shard: part.shard, body }
 }
 
@@ -586,8 +586,20 @@ fn other_stores_accept_whatever_a_gateway_accepts() {
 #[test]
 fn an_answer_that_does_not_fit_its_part_is_unknown() {
     let answers = [
-        PartAnswer::Incremented { index: Index(1), first_position: 0, overflowed: Vec::new(), values: vec![1; 99] },
-        PartAnswer::Incremented { index: Index(1), first_position: 0, overflowed: vec![99], values: Vec::new() },
+        PartAnswer::Incremented {
+            index: Index(1),
+            first_position: 0,
+            overflowed: Vec::new(),
+            values: vec![1; 99],
+            limit: None,
+        },
+        PartAnswer::Incremented {
+            index: Index(1),
+            first_position: 0,
+            overflowed: vec![99],
+            values: Vec::new(),
+            limit: None,
+        },
         PartAnswer::Counts { index: Index(1), age_micros: 0, counts: Vec::new() },
     ];
     for body in answers {

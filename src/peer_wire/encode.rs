@@ -365,7 +365,8 @@ impl Encoder {
     fn answer(&mut self, answer: &PartAnswer) -> fb::PartReplyArgs<'static> {
         let kind = |kind| fb::PartReplyArgs { kind, ..Default::default() };
         match answer {
-            PartAnswer::Incremented { index, first_position, overflowed, values } => fb::PartReplyArgs {
+            PartAnswer::Incremented { index, first_position, overflowed, values, limit } => fb::PartReplyArgs {
+                numbers: limit.map(|limit| self.builder.create_vector(&limit.numbers().map(|number| number as u64))),
                 index: index.0,
                 first_position: *first_position,
                 overflowed: (!overflowed.is_empty()).then(|| self.builder.create_vector(overflowed)),

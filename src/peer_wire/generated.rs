@@ -4905,7 +4905,8 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(PartReply::VT_WAS_KNOWN, Some(false)).unwrap()}
   }
-  /// See AnswerKind.Sessions.
+  /// See AnswerKind.Sessions. For Incremented, from level 4 on: the limit that has refused increments (minimum, maximum, end
+  /// of the period).
   #[inline]
   pub fn numbers(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:

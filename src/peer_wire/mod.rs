@@ -45,7 +45,7 @@ use crate::types::limits::{
     SESSIONS_LISTED_MAX, TOP_KEYS_MAX,
 };
 use crate::types::location::StoreLocation;
-use crate::types::namespace::{PartScope, Periods};
+use crate::types::namespace::{Limit, PartScope, Periods};
 use crate::types::session::{InputProgress, NamedSession, NamedState, RequestSeq};
 use crate::types::totals::{TopWindow, Totals};
 use crate::wire::client::{Reply, ScanReply, ScanRequest, SessionList, decode_reply};
@@ -487,7 +487,9 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
         fb::AnswerKind::Incremented => {
             let places = elements(table.overflowed().unwrap_or_default());
             let overflowed = places.iter().map(|&place| u32::from_le_bytes(place)).collect();
-            PartAnswer::Incremented { index, first_position, overflowed, values: counts() }
+            let limit = table.numbers().filter(|numbers| numbers.len() == 3);
+            let limit = limit.map(|numbers| Limit::of_numbers([0, 1, 2].map(|at| numbers.get(at) as i64)));
+            PartAnswer::Incremented { index, first_position, overflowed, values: counts(), limit }
         }
         fb::AnswerKind::Counts => {
             let (counts, found) = (counts(), table.found().unwrap_or_default().bytes());

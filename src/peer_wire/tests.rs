@@ -179,8 +179,14 @@ fn answers() -> Vec<PartAnswer> {
     };
     let elsewhere = |leader, members, body| PartAnswer::Redirect { leader, members, body: Box::new(body) };
     let mut answers = vec![
-        PartAnswer::Incremented { index, first_position: 3, overflowed: vec![1], values: vec![5, 0] },
-        PartAnswer::Incremented { index, first_position: 0, overflowed: vec![], values: vec![] },
+        PartAnswer::Incremented {
+            index,
+            first_position: 3,
+            overflowed: vec![1],
+            values: vec![5, 0],
+            limit: Some(Limit::of_numbers([-1, 5, 60])),
+        },
+        PartAnswer::Incremented { index, first_position: 0, overflowed: vec![], values: vec![], limit: None },
         PartAnswer::Counts { index, age_micros: 4, counts: vec![Some(0), None] },
         PartAnswer::Top {
             index,

@@ -21,6 +21,7 @@ use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::SESSION_WINDOW_BYTES_MAX;
+use crate::types::namespace::Limit;
 use crate::types::prng::mix;
 use crate::types::session::RequestSeq;
 use cow_map::CowMap;
@@ -63,6 +64,8 @@ pub struct IncrementResults {
     pub overflowed: Box<[u32]>,
     /// The new count after each increment, if the client asked for counts; 0 if the increment overflowed.
     pub values: Box<[i64]>,
+    /// From format level 4 on: what has refused increments. It may have changed by the time of a retry.
+    pub limit: Option<Limit>,
 }
 
 /// What earlier owners of a session have done in one shard.
@@ -167,6 +170,7 @@ impl IncrementResults {
         };
         let hash = column(u64::from(self.positions.is_some()), &mut self.values.iter().map(|&value| value as u64));
         let hash = column(hash, &mut self.overflowed.iter().map(|&at| u64::from(at)));
+        let hash = self.limit.iter().flat_map(|limit| limit.numbers()).fold(hash, |hash, one| mix(hash ^ one as u64));
         column(hash, &mut self.positions.as_deref().unwrap_or_default().iter().map(|&at| u64::from(at)))
     }
 
@@ -649,6 +653,7 @@ mod tests {
             positions: positions.map(Into::into),
             overflowed: [1].into(),
             values: [10, 0, 30].into(),
+            limit: None,
         };
         let applied = |positions| Applied {
             index: Index(1),
@@ -713,7 +718,8 @@ mod tests {
             let mut windows = DedupTable::default();
             assert_eq!(decide(&mut windows, stamp(7, 1, 0), 0), Decision::Apply);
             let positions = positions.map(Into::into);
-            let results = IncrementResults { positions, overflowed: overflowed.into(), values: values.into() };
+            let results =
+                IncrementResults { positions, overflowed: overflowed.into(), values: values.into(), limit: None };
             windows.record(SessionId(7), Sequence(1), results);
             digests.insert(windows.digest());
         }

@@ -463,8 +463,12 @@ impl CountingShard {
                 }
                 if stamped.want_values || !overflowed.is_empty() {
                     let values = if stamped.want_values { values(outcomes).into() } else { Box::default() };
-                    let detail =
-                        IncrementResults { positions: stamped.positions()?, overflowed: overflowed.into(), values };
+                    let detail = IncrementResults {
+                        positions: stamped.positions()?,
+                        overflowed: overflowed.into(),
+                        values,
+                        limit: None,
+                    };
                     self.windows.record(stamped.stamp.session, stamped.stamp.sequence, detail);
                 }
             }

@@ -19,7 +19,7 @@ use crate::types::ids::{
 };
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
-use crate::types::namespace::{NamespaceList, PartScope};
+use crate::types::namespace::{Limit, NamespaceList, PartScope};
 use crate::types::session::{InputProgress, RequestSeq};
 use crate::types::status::StoreStatus;
 use crate::types::totals::{TopWindow, Totals};
@@ -208,6 +208,8 @@ impl PartBody {
     #[must_use]
     pub fn level(&self) -> FormatLevel {
         match self {
+            PartBody::ChangeCluster(change) if let Some(level) = change.namespaces_level() => level,
+            PartBody::LearnNamespaces(list) if list.settings.is_some() => FormatLevel::RETENTION,
             PartBody::ForgetSession { .. }
             | PartBody::ListSessions { .. }
             | PartBody::DescribeCluster
@@ -276,8 +278,10 @@ pub enum PartAnswer {
         /// that did not exist.
         overflowed: Vec<u32>,
         /// New counts, one for each increment, if wanted; 0 where refused. `schema/client.fbs` says what they are for
-        /// updates.
+        /// updates. With a `limit`, a saturating increment that would overflow has its own delta here.
         values: Vec<i64>,
+        /// What has refused increments, if the part was of format level 4.
+        limit: Option<Limit>,
     },
     /// Counts, linearizable at `index` unless that was not asked for.
     Counts {

@@ -515,9 +515,7 @@ impl Replica {
                 {
                     *state = match change {
                         ClusterChange::Join { .. } => cluster.without_placements().encode(),
-                        ClusterChange::CreateNamespace(_)
-                        | ClusterChange::ClearNamespace { .. }
-                        | ClusterChange::DropNamespace(_) => cluster.namespaces().encode(),
+                        change if change.namespaces_level().is_some() => cluster.namespaces().encode(),
                         _ => Vec::new(),
                     };
                 }
@@ -783,10 +781,11 @@ fn answer(
                 first_position,
                 overflowed: overflowed(outcomes),
                 values: if want_values { values(outcomes) } else { Vec::new() },
+                limit: None,
             }
         }
         PartOutcome::Repeated { index, first_position, overflowed, values } => {
-            PartAnswer::Incremented { index, first_position, overflowed, values }
+            PartAnswer::Incremented { index, first_position, overflowed, values, limit: None }
         }
         PartOutcome::Refused(code) => PartAnswer::Refused { code },
         PartOutcome::Attached(attachment) => PartAnswer::Attached { index, attachment },

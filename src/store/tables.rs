@@ -294,7 +294,7 @@ mod tests {
 
     fn list(revision: u64, last: u32, existing: &[(u32, u64)]) -> NamespaceList {
         let existing = existing.iter().map(|(id, cleared)| (NamespaceId(*id), Revision(*cleared))).collect();
-        NamespaceList { revision: Revision(revision), last: NamespaceId(last), existing }
+        NamespaceList { revision: Revision(revision), last: NamespaceId(last), existing, settings: None }
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The nodes of a cluster, as the meta shard stores them and as operators see them.
 
-use super::ids::{Micros, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId};
+use super::ids::{FormatLevel, Micros, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId};
 use super::limits::{DEAD_AFTER_MICROS_DEFAULT, ZONE_BYTES_MAX};
 use super::location::{StoreAddress, StoreLocation};
-use super::namespace::Namespace;
+use super::namespace::{Namespace, NamespaceChange};
 
 /// What a node says about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,6 +139,35 @@ pub enum ClusterChange {
     },
     /// Remove a namespace for ever.
     DropNamespace(NamespaceId),
+    /// Remove a namespace, but only if it has neither periods nor bounds. Needs format level 4, like the next two.
+    DropPlainNamespace(NamespaceId),
+    /// Change the settings of a namespace.
+    SetNamespace {
+        /// The namespace.
+        id: NamespaceId,
+        /// What changes.
+        change: NamespaceChange,
+        /// A random number that all attempts of the request share, so that a late one does not undo a later change.
+        nonce: u64,
+    },
+    /// All shards know the namespaces as of this revision, so the clears and drops up to it are complete.
+    SettleNamespaces(Revision),
+}
+
+impl ClusterChange {
+    /// The format level that it needs, if it is about namespaces.
+    #[must_use]
+    pub fn namespaces_level(&self) -> Option<FormatLevel> {
+        match self {
+            ClusterChange::CreateNamespace(_)
+            | ClusterChange::ClearNamespace { .. }
+            | ClusterChange::DropNamespace(_) => Some(FormatLevel::TIMES),
+            ClusterChange::DropPlainNamespace(_)
+            | ClusterChange::SetNamespace { .. }
+            | ClusterChange::SettleNamespaces(_) => Some(FormatLevel::RETENTION),
+            _ => None,
+        }
+    }
 }
 
 /// The state of the cluster, as its controller sees it.

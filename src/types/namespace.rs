@@ -1,19 +1,19 @@
 //! Namespaces: separate sets of counters, each with its own highest counts and totals.
 //!
-//! A namespace can have *periods*: its counts begin anew each minute, hour, day or other span, and some finished periods
+//! A namespace can have *periods*: its counts reset each minute, hour, day or other span, and some finished periods
 //! are kept. The default namespace has the number 0 and no settings.
 
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::update::Bounds;
 
-/// A namespace and its settings, which never change.
+/// A namespace and its settings. Its bounds and its retention can change; the length of its periods cannot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     /// Its number, which is never used again.
     pub id: NamespaceId,
     /// Its name.
     pub name: String,
-    /// If its counts begin anew.
+    /// If its counts reset.
     pub periods: Option<Periods>,
     /// The lowest and the highest count of each key, unless an increment has bounds of its own.
     pub bounds: Bounds,
@@ -22,6 +22,12 @@ pub struct Namespace {
 }
 
 impl Namespace {
+    /// Whether it has neither periods nor bounds, like a sorted set that `ZINCRBY` has created.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.periods.is_none() && self.bounds == Bounds::NONE
+    }
+
     /// Its counters, and if it has periods, those of the present one.
     #[must_use]
     pub fn scope(&self) -> Scope {
@@ -35,7 +41,53 @@ impl Namespace {
     }
 }
 
-/// When the counts of a namespace begin anew.
+/// A change of the settings of a namespace. What is `None` stays as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NamespaceChange {
+    /// The lowest count of each key. `i64::MIN` removes the limit.
+    pub minimum: Option<i64>,
+    /// The highest count of each key. `i64::MAX` removes the limit.
+    pub maximum: Option<i64>,
+    /// The retention: how many finished periods can be read. Periods that were deleted do not come back.
+    pub kept: Option<u32>,
+}
+
+/// What has refused an increment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Limit {
+    /// The bounds of the request, or those that the namespace had at that moment.
+    pub bounds: Bounds,
+    /// The end of the period, if the namespace has periods.
+    pub resets_at: Option<UnixSeconds>,
+}
+
+impl Limit {
+    /// The numbers in messages and files: minimum, maximum, and the end of the period or 0.
+    #[must_use]
+    pub fn numbers(self) -> [i64; 3] {
+        [self.bounds.minimum, self.bounds.maximum, self.resets_at.unwrap_or_default().0 as i64]
+    }
+
+    /// The opposite of [`Limit::numbers`].
+    #[must_use]
+    pub fn of_numbers([minimum, maximum, end]: [i64; 3]) -> Limit {
+        Limit { bounds: Bounds { minimum, maximum }, resets_at: (end != 0).then_some(UnixSeconds(end as u64)) }
+    }
+
+    /// Why a key with this count was not changed, for people.
+    #[must_use]
+    pub fn explain(self, count: i64) -> String {
+        let rule = match self.bounds {
+            Bounds { minimum: i64::MIN, maximum } => format!("may not go above {maximum}"),
+            Bounds { minimum, maximum: i64::MAX } => format!("may not go below {minimum}"),
+            Bounds { minimum, maximum } => format!("may not go below {minimum} or above {maximum}"),
+        };
+        let end = self.resets_at.map_or(String::new(), |end| format!("; the period ends at Unix time {}", end.0));
+        format!("the count is {count}, and {rule}{end}")
+    }
+}
+
+/// When the counts of a namespace reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Periods {
     /// The length of a period. The first one began in 1970.
@@ -142,9 +194,38 @@ pub struct NamespaceList {
     pub last: NamespaceId,
     /// The number of each namespace, ascending, and when it was last cleared.
     pub existing: Vec<(NamespaceId, Revision)>,
+    /// From format level 4 on: the settings of the namespaces that have or had any, ascending by number.
+    pub settings: Option<Vec<NamespaceSettings>>,
+}
+
+/// The settings of a namespace, as shards have to know them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NamespaceSettings {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// Its periods and its retention.
+    pub periods: Option<Periods>,
+    /// Its bounds.
+    pub bounds: Bounds,
+    /// If its settings were ever changed: the retention that it was created with.
+    pub first_kept: Option<u32>,
 }
 
 impl NamespaceList {
+    /// Orders lists. Raising the format level adds the settings without a new revision.
+    #[must_use]
+    pub fn version(&self) -> (Revision, bool) {
+        (self.revision, self.settings.is_some())
+    }
+
+    /// The settings of a namespace. `None` if it is not in the list, or the list is from below format level 4.
+    #[must_use]
+    pub fn settings_of(&self, id: NamespaceId) -> Option<NamespaceSettings> {
+        let all = self.settings.as_ref()?;
+        let plain = NamespaceSettings { id, periods: None, bounds: Bounds::NONE, first_kept: None };
+        self.cleared(id).map(|_| all.binary_search_by_key(&id, |one| one.id).map_or(plain, |at| all[at]))
+    }
+
     /// When a namespace was last cleared. `None` if it does not exist.
     #[must_use]
     pub fn cleared(&self, id: NamespaceId) -> Option<Revision> {

@@ -41,7 +41,7 @@ use crate::types::limits::{
     BATCH_KEYS_MAX, CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, SESSION_NAME_BYTES_MAX, SESSION_SPAN_MAX,
     SESSIONS_LISTED_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX,
 };
-use crate::types::namespace::{Namespace, Scope};
+use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{Invitation, OperatorKey, PlannedNode};
 use crate::types::prng::mix;
 use crate::types::update::{Bounds, Update};
@@ -333,6 +333,17 @@ pub enum NamespacesRequest {
     },
     /// Remove one for ever.
     Drop(NamespaceId),
+    /// Remove one for ever, but only if it has neither periods nor bounds.
+    DropPlain(NamespaceId),
+    /// Change the settings of one.
+    Set {
+        /// The namespace.
+        id: NamespaceId,
+        /// What changes.
+        change: NamespaceChange,
+        /// A random number that all attempts share. The client library replaces 0 with one.
+        nonce: u64,
+    },
 }
 
 /// Decodes the payload of a request frame.

@@ -498,14 +498,16 @@ impl ::flatbuffers::SimpleToVerifyInSlice for Resolution {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NAMESPACES_VERB: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NAMESPACES_VERB: u8 = 3;
+pub const ENUM_MAX_NAMESPACES_VERB: u8 = 5;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 4] = [
+pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 6] = [
   NamespacesVerb::List,
   NamespacesVerb::Create,
   NamespacesVerb::Clear,
   NamespacesVerb::Drop,
+  NamespacesVerb::DropPlain,
+  NamespacesVerb::Set,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -521,14 +523,20 @@ impl NamespacesVerb {
   pub const Clear: Self = Self(2);
   /// Remove `namespace` with all its keys, for ever.
   pub const Drop: Self = Self(3);
+  /// Like Drop, but Refused if `namespace` has periods or bounds. Needs format level 4.
+  pub const DropPlain: Self = Self(4);
+  /// Change the bounds or the retention of `namespace`, and keep its counts. Needs format level 4.
+  pub const Set: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_MAX: u8 = 5;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::List,
     Self::Create,
     Self::Clear,
     Self::Drop,
+    Self::DropPlain,
+    Self::Set,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -537,6 +545,8 @@ impl NamespacesVerb {
       Self::Create => Some("Create"),
       Self::Clear => Some("Clear"),
       Self::Drop => Some("Drop"),
+      Self::DropPlain => Some("DropPlain"),
+      Self::Set => Some("Set"),
       _ => None,
     }
   }
@@ -3639,7 +3649,8 @@ pub enum UpdateRequestOffset {}
 ///
 /// If a count would leave its bounds, the outcome is OutOfBounds. With AddWithin, the value is then the unchanged count; a
 /// key that does not exist counts as 0, and is not created. With Saturate, the value is what was added instead of the
-/// delta: if that is less, the new count is `maximum`, and if it is more, `minimum`. For a delete, the value is the count
+/// delta: if that is less, the new count is `maximum`, and if it is more, `minimum`. If that difference has more than 64 bits,
+/// the outcome is Overflow, and the count does not change (from format level 4 on). For a delete, the value is the count
 /// that was removed; if there was no such key, the outcome is NoKey.
 pub struct UpdateRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
@@ -3898,6 +3909,9 @@ impl<'a> IncrementReply<'a> {
   pub const VT_ORDER: ::flatbuffers::VOffsetT = 6;
   pub const VT_OUTCOMES: ::flatbuffers::VOffsetT = 8;
   pub const VT_VALUES: ::flatbuffers::VOffsetT = 10;
+  pub const VT_MINIMUM: ::flatbuffers::VOffsetT = 12;
+  pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
+  pub const VT_RESETS_AT: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -3909,6 +3923,9 @@ impl<'a> IncrementReply<'a> {
     args: &'args IncrementReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<IncrementReply<'bldr>> {
     let mut builder = IncrementReplyBuilder::new(_fbb);
+    builder.add_resets_at(args.resets_at);
+    builder.add_maximum(args.maximum);
+    builder.add_minimum(args.minimum);
     if let Some(x) = args.values { builder.add_values(x); }
     if let Some(x) = args.outcomes { builder.add_outcomes(x); }
     if let Some(x) = args.order { builder.add_order(x); }
@@ -3950,6 +3967,29 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(IncrementReply::VT_VALUES, None)}
   }
+  /// From format level 4 on, if an increment in a namespace is OutOfBounds: the lowest and the highest count that applied,
+  /// and the end of the period in seconds since 1970, or 0 without periods.
+  #[inline]
+  pub fn minimum(&self) -> i64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(IncrementReply::VT_MINIMUM, Some(-9223372036854775808)).unwrap()}
+  }
+  #[inline]
+  pub fn maximum(&self) -> i64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(IncrementReply::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
+  }
+  #[inline]
+  pub fn resets_at(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(IncrementReply::VT_RESETS_AT, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for IncrementReply<'_> {
@@ -3962,6 +4002,9 @@ impl ::flatbuffers::Verifiable for IncrementReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("order", Self::VT_ORDER, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("outcomes", Self::VT_OUTCOMES, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("values", Self::VT_VALUES, false)?
+     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .visit_field::<u64>("resets_at", Self::VT_RESETS_AT, false)?
      .finish();
     Ok(())
   }
@@ -3971,6 +4014,9 @@ pub struct IncrementReplyArgs<'a> {
     pub order: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub outcomes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub values: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub minimum: i64,
+    pub maximum: i64,
+    pub resets_at: u64,
 }
 impl<'a> Default for IncrementReplyArgs<'a> {
   #[inline]
@@ -3980,6 +4026,9 @@ impl<'a> Default for IncrementReplyArgs<'a> {
       order: None,
       outcomes: None,
       values: None,
+      minimum: -9223372036854775808,
+      maximum: 9223372036854775807,
+      resets_at: 0,
     }
   }
 }
@@ -4006,6 +4055,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IncrementReplyBuilder<'a, 'b,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_VALUES, values);
   }
   #[inline]
+  pub fn add_minimum(&mut self, minimum: i64) {
+    self.fbb_.push_slot::<i64>(IncrementReply::VT_MINIMUM, minimum, -9223372036854775808);
+  }
+  #[inline]
+  pub fn add_maximum(&mut self, maximum: i64) {
+    self.fbb_.push_slot::<i64>(IncrementReply::VT_MAXIMUM, maximum, 9223372036854775807);
+  }
+  #[inline]
+  pub fn add_resets_at(&mut self, resets_at: u64) {
+    self.fbb_.push_slot::<u64>(IncrementReply::VT_RESETS_AT, resets_at, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IncrementReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     IncrementReplyBuilder {
@@ -4028,6 +4089,9 @@ impl ::core::fmt::Debug for IncrementReply<'_> {
       ds.field("order", &self.order());
       ds.field("outcomes", &self.outcomes());
       ds.field("values", &self.values());
+      ds.field("minimum", &self.minimum());
+      ds.field("maximum", &self.maximum());
+      ds.field("resets_at", &self.resets_at());
       ds.finish()
   }
 }
@@ -7247,6 +7311,10 @@ impl<'a> NamespacesRequest<'a> {
   pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 16;
   pub const VT_CLEARED: ::flatbuffers::VOffsetT = 18;
+  pub const VT_SETS_MINIMUM: ::flatbuffers::VOffsetT = 20;
+  pub const VT_SETS_MAXIMUM: ::flatbuffers::VOffsetT = 22;
+  pub const VT_SETS_PERIODS_KEPT: ::flatbuffers::VOffsetT = 24;
+  pub const VT_NONCE: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7258,6 +7326,7 @@ impl<'a> NamespacesRequest<'a> {
     args: &'args NamespacesRequestArgs<'args>
   ) -> ::flatbuffers::WIPOffset<NamespacesRequest<'bldr>> {
     let mut builder = NamespacesRequestBuilder::new(_fbb);
+    builder.add_nonce(args.nonce);
     builder.add_cleared(args.cleared);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
@@ -7265,6 +7334,9 @@ impl<'a> NamespacesRequest<'a> {
     builder.add_periods_kept(args.periods_kept);
     builder.add_period_seconds(args.period_seconds);
     if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_sets_periods_kept(args.sets_periods_kept);
+    builder.add_sets_maximum(args.sets_maximum);
+    builder.add_sets_minimum(args.sets_minimum);
     builder.add_verb(args.verb);
     builder.finish()
   }
@@ -7277,7 +7349,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<NamespacesVerb>(NamespacesRequest::VT_VERB, Some(NamespacesVerb::List)).unwrap()}
   }
-  /// To create one: its name and its settings, which never change.
+  /// To create one: its name and its settings.
   #[inline]
   pub fn name(&self) -> Option<&'a str> {
     // Safety:
@@ -7285,7 +7357,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(NamespacesRequest::VT_NAME, None)}
   }
-  /// The length of a period; 0: its counts never begin anew.
+  /// The length of a period; 0: its counts never reset.
   #[inline]
   pub fn period_seconds(&self) -> u32 {
     // Safety:
@@ -7316,7 +7388,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(NamespacesRequest::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
   }
-  /// To clear or drop one.
+  /// To clear, drop or change one.
   #[inline]
   pub fn namespace(&self) -> u32 {
     // Safety:
@@ -7331,6 +7403,36 @@ impl<'a> NamespacesRequest<'a> {
     // Created from valid Table for this object
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(NamespacesRequest::VT_CLEARED, Some(0)).unwrap()}
+  }
+  /// To change one: which of `minimum`, `maximum` and `periods_kept` are set. The others stay as they are.
+  #[inline]
+  pub fn sets_minimum(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(NamespacesRequest::VT_SETS_MINIMUM, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn sets_maximum(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(NamespacesRequest::VT_SETS_MAXIMUM, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn sets_periods_kept(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(NamespacesRequest::VT_SETS_PERIODS_KEPT, Some(false)).unwrap()}
+  }
+  /// To change one: a random number other than 0. A retry has the same one, so it does not undo a later change.
+  #[inline]
+  pub fn nonce(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(NamespacesRequest::VT_NONCE, Some(0)).unwrap()}
   }
 }
 
@@ -7348,6 +7450,10 @@ impl ::flatbuffers::Verifiable for NamespacesRequest<'_> {
      .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
      .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .visit_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .visit_field::<bool>("sets_minimum", Self::VT_SETS_MINIMUM, false)?
+     .visit_field::<bool>("sets_maximum", Self::VT_SETS_MAXIMUM, false)?
+     .visit_field::<bool>("sets_periods_kept", Self::VT_SETS_PERIODS_KEPT, false)?
+     .visit_field::<u64>("nonce", Self::VT_NONCE, false)?
      .finish();
     Ok(())
   }
@@ -7361,6 +7467,10 @@ pub struct NamespacesRequestArgs<'a> {
     pub maximum: i64,
     pub namespace: u32,
     pub cleared: u64,
+    pub sets_minimum: bool,
+    pub sets_maximum: bool,
+    pub sets_periods_kept: bool,
+    pub nonce: u64,
 }
 impl<'a> Default for NamespacesRequestArgs<'a> {
   #[inline]
@@ -7374,6 +7484,10 @@ impl<'a> Default for NamespacesRequestArgs<'a> {
       maximum: 9223372036854775807,
       namespace: 0,
       cleared: 0,
+      sets_minimum: false,
+      sets_maximum: false,
+      sets_periods_kept: false,
+      nonce: 0,
     }
   }
 }
@@ -7416,6 +7530,22 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespacesRequestBuilder<'a, 
     self.fbb_.push_slot::<u64>(NamespacesRequest::VT_CLEARED, cleared, 0);
   }
   #[inline]
+  pub fn add_sets_minimum(&mut self, sets_minimum: bool) {
+    self.fbb_.push_slot::<bool>(NamespacesRequest::VT_SETS_MINIMUM, sets_minimum, false);
+  }
+  #[inline]
+  pub fn add_sets_maximum(&mut self, sets_maximum: bool) {
+    self.fbb_.push_slot::<bool>(NamespacesRequest::VT_SETS_MAXIMUM, sets_maximum, false);
+  }
+  #[inline]
+  pub fn add_sets_periods_kept(&mut self, sets_periods_kept: bool) {
+    self.fbb_.push_slot::<bool>(NamespacesRequest::VT_SETS_PERIODS_KEPT, sets_periods_kept, false);
+  }
+  #[inline]
+  pub fn add_nonce(&mut self, nonce: u64) {
+    self.fbb_.push_slot::<u64>(NamespacesRequest::VT_NONCE, nonce, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespacesRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespacesRequestBuilder {
@@ -7441,6 +7571,10 @@ impl ::core::fmt::Debug for NamespacesRequest<'_> {
       ds.field("maximum", &self.maximum());
       ds.field("namespace", &self.namespace());
       ds.field("cleared", &self.cleared());
+      ds.field("sets_minimum", &self.sets_minimum());
+      ds.field("sets_maximum", &self.sets_maximum());
+      ds.field("sets_periods_kept", &self.sets_periods_kept());
+      ds.field("nonce", &self.nonce());
       ds.finish()
   }
 }
@@ -7646,7 +7780,8 @@ impl ::core::fmt::Debug for Namespace<'_> {
 pub enum NamespacesReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Kind 149. All namespaces, after the change. After Clear and Drop the keys are gone in every shard.
+/// Kind 149. All namespaces, after the change. After Clear and Drop the keys are gone in every shard. After Set every
+/// shard applies the new settings.
 pub struct NamespacesReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }

@@ -66,7 +66,7 @@ use crate::types::consistency::ReadConsistency;
 #[cfg(doc)]
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeNumber, ShardId};
-use crate::types::namespace::{Namespace, Scope};
+use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
@@ -325,6 +325,16 @@ impl Client {
     pub fn create_namespace(&mut self, namespace: Namespace) -> Result<Namespace, ClientError> {
         let name = namespace.name.clone();
         find_namespace(self.call(Op::Namespaces(NamespacesRequest::Create(namespace)))?.into_namespaces()?, &name)
+    }
+
+    /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies the
+    /// new settings. Needs a cluster of format level 4.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Refused`]: the settings are not possible, or the namespace was dropped.
+    pub fn set_namespace(&mut self, namespace: &Namespace, change: NamespaceChange) -> Result<Namespace, ClientError> {
+        let request = NamespacesRequest::Set { id: namespace.id, change, nonce: 0 };
+        find_namespace(self.call(Op::Namespaces(request))?.into_namespaces()?, &namespace.name)
     }
 
     /// Deletes all keys of a namespace at once.

@@ -71,13 +71,9 @@ impl ClusterOp {
                 ErrorCode::Malformed,
                 "a node joins with an invitation, not with the operator's key".into(),
             )),
-            ClusterOp::Change {
-                change:
-                    ClusterChange::CreateNamespace(_)
-                    | ClusterChange::ClearNamespace { .. }
-                    | ClusterChange::DropNamespace(_),
-                ..
-            } => Err(refused(ErrorCode::Malformed, "namespaces have requests of their own: use Op::Namespaces".into())),
+            ClusterOp::Change { change, .. } if change.namespaces_level().is_some() => {
+                Err(refused(ErrorCode::Malformed, "namespaces have requests of their own: use Op::Namespaces".into()))
+            }
             ClusterOp::Plan { leaving, joining } if leaving.len().max(joining.len()) > PLANNED_NODES_MAX => {
                 let text = format!("at most {PLANNED_NODES_MAX} nodes can leave in a plan, and as many can join");
                 Err(refused(ErrorCode::TooLarge, text))

@@ -556,6 +556,7 @@ impl World {
             order: Vec::new(),
             outcomes: if outcomes.iter().all(|code| *code == 0) { Vec::new() } else { outcomes },
             values: if want_values { answers.iter().map(|(_, value)| *value).collect() } else { Vec::new() },
+            limit: None,
         };
         self.reply(link, |encoder, out| encoder.increment_reply(out, id, &reply));
     }

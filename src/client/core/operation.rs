@@ -393,6 +393,9 @@ impl Request {
             Op::ListSessions { after, limit } => Request::ListSessions { after, limit },
             Op::ForgetSession { name } => Request::ForgetSession { name, version: NameVersion::default() },
             Op::Cluster(op) => Request::Cluster(op),
+            Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }) => {
+                Request::Namespaces(NamespacesRequest::Set { id, change, nonce: opening.0 })
+            }
             Op::Namespaces(request) => Request::Namespaces(request),
             Op::Connect => Request::Connect,
         }

@@ -9,10 +9,13 @@ use super::{Applied, DedupTable, IncrementResults, RequestRecord, StoredOutcome,
 use crate::archive::{DedupPiece, EndedPiece};
 use crate::types::ids::{Index, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::ARCHIVE_PIECE_BYTES;
+use crate::types::namespace::Limit;
 
 const APPLIED: u8 = 0;
 const APPLIED_IN_DETAIL: u8 = 1;
 const FENCED: u8 = 2;
+/// From format level 4 on. The numbers of the limit come before the values.
+const APPLIED_WITH_LIMIT: u8 = 3;
 
 /// Approximate size of a record without its details, and of a session without its records.
 const ENTRY_BYTES: usize = 40;
@@ -113,7 +116,11 @@ impl DedupPiece {
         let (outcome, index, first_position, increments) = match &record.outcome {
             StoredOutcome::Fenced(index) => (FENCED, index, 0, 0),
             StoredOutcome::Applied(Applied { index, first_position, increments, detail }) => {
-                let outcome = if detail.is_some() { APPLIED_IN_DETAIL } else { APPLIED };
+                let outcome = match detail.as_deref() {
+                    None => APPLIED,
+                    Some(IncrementResults { limit: None, .. }) => APPLIED_IN_DETAIL,
+                    Some(_) => APPLIED_WITH_LIMIT,
+                };
                 (outcome, index, *first_position, *increments)
             }
         };
@@ -128,6 +135,7 @@ impl DedupPiece {
         self.value_counts.push(detail.values.len() as u32);
         self.positions.extend_from_slice(positions.unwrap_or_default());
         self.overflowed.extend_from_slice(&detail.overflowed);
+        self.values.extend(detail.limit.into_iter().flat_map(Limit::numbers));
         self.values.extend_from_slice(&detail.values);
         4 * positions.map_or(0, <[u32]>::len) + 4 * detail.overflowed.len() + 8 * detail.values.len()
     }
@@ -142,7 +150,8 @@ impl DedupPiece {
             self.increments.len(),
         ];
         let of_details = [self.position_counts.len(), self.overflowed_counts.len(), self.value_counts.len()];
-        let details = self.outcomes.iter().filter(|&&outcome| outcome == APPLIED_IN_DETAIL).count();
+        let details =
+            self.outcomes.iter().filter(|&&outcome| matches!(outcome, APPLIED_IN_DETAIL | APPLIED_WITH_LIMIT)).count();
         let fits = of_sessions.iter().all(|&count| count == self.sessions.len())
             && of_records.iter().all(|&count| count == self.sequences.len())
             && of_details.iter().all(|&count| count == details);
@@ -195,7 +204,9 @@ impl DedupPiece {
         let index = Index(self.indexes[position]);
         let detail = match self.outcomes[position] {
             APPLIED | FENCED => None,
-            APPLIED_IN_DETAIL => Some(Arc::new(details.next()?)),
+            kind @ (APPLIED_IN_DETAIL | APPLIED_WITH_LIMIT) => {
+                Some(Arc::new(details.next(kind == APPLIED_WITH_LIMIT)?))
+            }
             _ => return Err("a request has an unknown kind of outcome"),
         };
         let outcome = match self.outcomes[position] {
@@ -230,16 +241,22 @@ impl<'a> Details<'a> {
         }
     }
 
-    fn next(&mut self) -> Result<IncrementResults, &'static str> {
+    fn next(&mut self, has_limit: bool) -> Result<IncrementResults, &'static str> {
         const TOO_FEW: &str = "some results of increments are missing";
         let (&positions, (&overflowed, &values)) = self.counts.next().ok_or(TOO_FEW)?;
         let named = positions.checked_sub(1).map(|count| self.positions.split_off(..count as usize).ok_or(TOO_FEW));
         let overflowed = self.overflowed.split_off(..overflowed as usize).ok_or(TOO_FEW)?;
+        let mut limit = None;
+        if has_limit {
+            let (numbers, rest) = self.values.split_first_chunk().ok_or(TOO_FEW)?;
+            (limit, self.values) = (Some(Limit::of_numbers(*numbers)), rest);
+        }
         let values = self.values.split_off(..values as usize).ok_or(TOO_FEW)?;
         Ok(IncrementResults {
             positions: named.transpose()?.map(Into::into),
             overflowed: overflowed.into(),
             values: values.into(),
+            limit,
         })
     }
 
@@ -295,7 +312,8 @@ mod tests {
                 let positions = prng.chance(1, 2).then(|| column(&mut prng));
                 let overflowed = column(&mut prng);
                 let values = (0..prng.below(values_max)).map(|one| -(one as i64)).collect();
-                windows.record(session, Sequence(sequence), IncrementResults { positions, overflowed, values });
+                let limit = (index % 3 == 0).then(|| Limit::of_numbers([-1, 5, index as i64]));
+                windows.record(session, Sequence(sequence), IncrementResults { positions, overflowed, values, limit });
             }
             if prng.chance(1, 150) {
                 windows.expire(SessionId(windows.expired_up_to().0 + 1));

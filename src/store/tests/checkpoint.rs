@@ -661,7 +661,7 @@ fn a_namespace_that_is_cleared_during_a_checkpoint_is_restored() {
         count(&mut subject, 20);
         (0..steps).for_each(|_| _ = subject.spare());
         let (revision, existing) = (Revision(5), vec![(namespace, Revision(5))]);
-        subject.ask(PartBody::LearnNamespaces(NamespaceList { revision, last: namespace, existing }));
+        subject.ask(PartBody::LearnNamespaces(NamespaceList { revision, last: namespace, existing, settings: None }));
         count(&mut subject, 1);
         let before = subject.completed();
         assert!((0..200).any(|_| subject.spare().is_empty() && subject.completed() > before));

@@ -212,7 +212,7 @@ fn parts_of_one_turn_share_an_entry_and_keep_their_places() {
     let parts: Vec<_> = replies
         .iter()
         .map(|reply| match &reply.body {
-            PartAnswer::Incremented { index, first_position, overflowed, values } => {
+            PartAnswer::Incremented { index, first_position, overflowed, values, .. } => {
                 (*index, *first_position, overflowed.clone(), values.clone())
             }
             other => panic!("{other:?}"),

@@ -47,7 +47,10 @@ impl Encoder {
             ClusterChange::Join { .. } => panic!("a node joins with an invitation"),
             ClusterChange::CreateNamespace(_)
             | ClusterChange::ClearNamespace { .. }
-            | ClusterChange::DropNamespace(_) => panic!("namespaces have requests of their own"),
+            | ClusterChange::DropNamespace(_)
+            | ClusterChange::DropPlainNamespace(_)
+            | ClusterChange::SetNamespace { .. }
+            | ClusterChange::SettleNamespaces(_) => panic!("namespaces have requests of their own"),
         };
         let args = fb::ChangeClusterRequestArgs { key_low, key_high, ..fields };
         let root = fb::ChangeClusterRequest::create(&mut self.builder, &args);

@@ -324,11 +324,15 @@ impl Encoder {
 
     /// Answers a batch of increments.
     pub fn increment_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &IncrementReply) {
+        let Bounds { minimum, maximum } = reply.limit.map_or(Bounds::NONE, |limit| limit.bounds);
         let args = fb::IncrementReplyArgs {
             parts: self.parts(&reply.parts),
             order: self.column(&reply.order),
             outcomes: self.column(&reply.outcomes),
             values: self.column(&reply.values),
+            minimum,
+            maximum,
+            resets_at: reply.limit.and_then(|limit| limit.resets_at).unwrap_or_default().0,
         };
         let root = fb::IncrementReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::IncrementReply, request_id, root);

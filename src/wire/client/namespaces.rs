@@ -5,7 +5,7 @@ use super::{NamespacesRequest, PayloadError, Request, fb};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, Revision};
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use crate::types::namespace::{Namespace, Periods};
+use crate::types::namespace::{Namespace, NamespaceChange, Periods};
 use crate::types::update::Bounds;
 use crate::wire::frame::FrameKind;
 
@@ -35,6 +35,21 @@ impl Encoder {
             NamespacesRequest::Drop(id) => {
                 fb::NamespacesRequestArgs { verb: fb::NamespacesVerb::Drop, namespace: id.0, ..Default::default() }
             }
+            NamespacesRequest::DropPlain(id) => {
+                fb::NamespacesRequestArgs { verb: fb::NamespacesVerb::DropPlain, namespace: id.0, ..Default::default() }
+            }
+            NamespacesRequest::Set { id, change, nonce } => fb::NamespacesRequestArgs {
+                verb: fb::NamespacesVerb::Set,
+                namespace: id.0,
+                minimum: change.minimum.unwrap_or(i64::MIN),
+                maximum: change.maximum.unwrap_or(i64::MAX),
+                periods_kept: change.kept.unwrap_or_default(),
+                sets_minimum: change.minimum.is_some(),
+                sets_maximum: change.maximum.is_some(),
+                sets_periods_kept: change.kept.is_some(),
+                nonce: *nonce,
+                ..Default::default()
+            },
         };
         let root = fb::NamespacesRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Namespaces, request_id, root);
@@ -76,6 +91,18 @@ pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request
         }
         fb::NamespacesVerb::Clear => NamespacesRequest::Clear { id, after: Revision(table.cleared()) },
         fb::NamespacesVerb::Drop => NamespacesRequest::Drop(id),
+        fb::NamespacesVerb::DropPlain => NamespacesRequest::DropPlain(id),
+        fb::NamespacesVerb::Set if table.nonce() == 0 => {
+            return Err(PayloadError::malformed("a change of a namespace needs a random nonce other than 0"));
+        }
+        fb::NamespacesVerb::Set => {
+            let change = NamespaceChange {
+                minimum: table.sets_minimum().then(|| table.minimum()),
+                maximum: table.sets_maximum().then(|| table.maximum()),
+                kept: table.sets_periods_kept().then(|| table.periods_kept()),
+            };
+            NamespacesRequest::Set { id, change, nonce: table.nonce() }
+        }
         _ => {
             let text = "this change of the namespaces is not known to this server; upgrade it".to_owned();
             return Err(PayloadError { code: ErrorCode::Unsupported, text });

@@ -15,10 +15,11 @@ use crate::types::limits::{
     REPLY_BYTES_MAX, SCAN_PIECE_KEYS_MAX, SESSIONS_LISTED_MAX, SHARDS_MAX, TOP_KEYS_MAX,
 };
 use crate::types::location::{ShardRange, StoreAddress, StoreLocation};
-use crate::types::namespace::Namespace;
+use crate::types::namespace::{Limit, Namespace};
 use crate::types::operator::ClusterPlan;
 use crate::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
 use crate::types::totals::{TopWindow, Totals};
+use crate::types::update::Bounds;
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{cluster_id, elements, expect_length, integers, owned_keys, root};
@@ -108,6 +109,8 @@ pub struct IncrementReply {
     /// New counts in the order of the request; 0 where an increment was refused. Empty if the client did not ask for
     /// them.
     pub values: Vec<i64>,
+    /// What has refused the increments that are `OutOfBounds`. Only in namespaces, and from format level 4 on.
+    pub limit: Option<Limit>,
 }
 
 impl IncrementReply {
@@ -435,6 +438,8 @@ fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, Pay
         parts,
         outcomes: table.outcomes().map(|vector| vector.bytes().to_vec()).unwrap_or_default(),
         values: table.values().map(integers).unwrap_or_default(),
+        limit: Some(Limit::of_numbers([table.minimum(), table.maximum(), table.resets_at() as i64]))
+            .filter(|limit| limit.bounds != Bounds::NONE),
     };
     if !reply.outcomes.is_empty() {
         expect_length("outcomes", reply.outcomes.len(), keys)?;

@@ -137,6 +137,12 @@ fn requests_about_namespaces_round_trip() {
         NamespacesRequest::Create(daily.clone()),
         NamespacesRequest::Clear { id: NamespaceId(4), after: Revision(8) },
         NamespacesRequest::Drop(NamespaceId(4)),
+        NamespacesRequest::DropPlain(NamespaceId(4)),
+        NamespacesRequest::Set {
+            id: NamespaceId(4),
+            change: crate::types::namespace::NamespaceChange { minimum: None, maximum: Some(i64::MAX), kept: Some(0) },
+            nonce: 7,
+        },
     ] {
         let (kind, payload) = frame_of(|encoder, out| encoder.namespaces(out, 77, &request));
         let Ok(Request::Namespaces(found)) = decode_request(kind, &payload) else { panic!("{request:?}") };
@@ -480,6 +486,7 @@ fn replies_with_inconsistent_columns_are_refused() {
         order: vec![0, 2, 1],
         outcomes: vec![0, 4, 200],
         values: vec![1, 0, 3],
+        limit: Some(crate::types::namespace::Limit::of_numbers([0, 5, 60])),
     };
     let decoded = |reply: &IncrementReply| reply_of(|encoder, out| encoder.increment_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::Increment(good.clone())));

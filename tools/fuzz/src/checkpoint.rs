@@ -314,7 +314,12 @@ impl HistoryState {
             let positions = (detail & 2 > 0).then(|| [0, 5].into());
             let overflowed = if detail & 4 > 0 { [1].into() } else { Box::default() };
             let values = if detail & 8 > 0 { [i64::from(detail), -1].into() } else { Box::default() };
-            self.windows.record(stamp.session, stamp.sequence, IncrementResults { positions, overflowed, values });
+            let limit = (stamp.sequence.0 % 2 == 1).then(|| dkc::client::Limit::of_numbers([0, 5, 60]));
+            self.windows.record(
+                stamp.session,
+                stamp.sequence,
+                IncrementResults { positions, overflowed, values, limit },
+            );
         }
     }
 

@@ -190,8 +190,13 @@ fn replies() -> Vec<Message> {
     let part = |shard, keys| Part { shard: ShardId(shard), keys, applied_index: Index(7), first_position: 4 };
     let parts = vec![part(1, 2), part(2, 1)];
     let order = vec![0, 2, 1];
-    let increment =
-        IncrementReply { parts: parts.clone(), order: order.clone(), outcomes: vec![0, 5, 0], values: vec![3, 0, 5] };
+    let increment = IncrementReply {
+        parts: parts.clone(),
+        order: order.clone(),
+        outcomes: vec![0, 5, 0],
+        values: vec![3, 0, 5],
+        limit: Some(dkc::client::Limit::of_numbers([0, 5, 60])),
+    };
     let get = GetReply {
         parts: parts.clone(),
         order,

@@ -1,0 +1,135 @@
+use crate::cluster::namespaces::*;
+use crate::mutant::assert_caught;
+use crate::types::cluster::ClusterChange::{
+    ClearNamespace, CreateNamespace, DropNamespace, DropPlainNamespace, SetNamespace, SettleNamespaces,
+};
+
+const FIRST: NamespaceId = NamespaceId(1);
+
+fn named(name: &str) -> Namespace {
+    Namespace { name: name.into(), ..Namespace::default() }
+}
+
+fn every(seconds: u32, kept: u32) -> Namespace {
+    Namespace { periods: Some(Periods { seconds, kept }), ..named("a") }
+}
+
+/// Applies a change with the next revision.
+fn apply(all: &mut Namespaces, change: &ClusterChange) -> Result<bool, ChangeError> {
+    let applied = all.apply(Revision(all.revision().0 + 1), change);
+    assert_eq!(Namespaces::decode(&all.encode()).as_ref(), Ok(&*all));
+    assert_eq!(NamespaceList::decode(&all.list().encode()), Ok(all.list()));
+    applied
+}
+
+/// One namespace, at format level 4.
+fn with(namespace: Namespace) -> Namespaces {
+    let mut all = Namespaces::default();
+    all.allow_changes();
+    assert_eq!(apply(&mut all, &CreateNamespace(namespace)), Ok(true));
+    all
+}
+
+fn set_maximum(maximum: i64, nonce: u64) -> ClusterChange {
+    SetNamespace { id: FIRST, change: NamespaceChange { maximum: Some(maximum), ..Default::default() }, nonce }
+}
+
+fn set_kept(kept: u32, nonce: u64) -> ClusterChange {
+    SetNamespace { id: FIRST, change: NamespaceChange { kept: Some(kept), ..Default::default() }, nonce }
+}
+
+#[test]
+fn a_repeated_request_changes_nothing() {
+    let mut all = Namespaces::default();
+    assert_eq!(apply(&mut all, &CreateNamespace(named("a"))), Ok(true));
+    assert_eq!(apply(&mut all, &CreateNamespace(named("a"))), Ok(false));
+    let other = Namespace { bounds: (0..=1).into(), ..named("a") };
+    assert_eq!(apply(&mut all, &CreateNamespace(other)), Err(ChangeError::NamespaceExists("a".into())));
+    let clear = ClearNamespace { id: FIRST, after: Revision(0) };
+    assert_eq!([apply(&mut all, &clear), apply(&mut all, &clear)], [Ok(true), Ok(false)]);
+    assert_eq!((all.all()[0].cleared, all.revision(), all.unsettled()), (Revision(2), Revision(2), None));
+    assert_eq!([apply(&mut all, &DropNamespace(FIRST)), apply(&mut all, &DropNamespace(FIRST))], [Ok(true), Ok(false)]);
+    assert_eq!(apply(&mut all, &clear), Err(ChangeError::NoSuchNamespace));
+    assert_eq!(apply(&mut all, &CreateNamespace(named("a"))), Ok(true));
+    assert_ne!(all.all()[0].id, FIRST, "numbers are never used again");
+    assert!(all.list().was_dropped(FIRST) && !all.list().was_dropped(NamespaceId::DEFAULT));
+}
+
+#[test]
+fn names_settings_and_numbers_have_limits() {
+    let mut all = Namespaces::default();
+    for bad in [
+        named(""),
+        named(&"n".repeat(NAMESPACE_NAME_BYTES_MAX + 1)),
+        named("a\nb"),
+        every(0, 1),
+        every(NAMESPACE_PERIOD_SECONDS_MAX + 1, 1),
+        every(60, NAMESPACE_PERIODS_MAX as u32),
+        every(60, u32::MAX),
+        Namespace { bounds: Bounds { minimum: 1, maximum: 0 }, ..named("a") },
+    ] {
+        assert!(matches!(all.create(&bad), Err(ChangeError::BadSetting(_))), "{bad:?}");
+    }
+    let why = all.create(&every(3_600, 8_760)).expect_err("too many").to_string();
+    assert!(why.contains("4096 periods") && why.contains("keep at most 4095") && !why.contains("1024"), "{why}");
+    for number in 0..NAMESPACES_MAX {
+        assert_eq!(all.create(&named(&number.to_string())), Ok(true));
+    }
+    let why = all.create(&named("one more")).expect_err("too many").to_string();
+    assert!(why.contains("1024 namespaces") && !why.contains("periods"), "{why}");
+}
+
+#[test]
+fn a_change_keeps_the_other_settings_and_has_the_same_limits() {
+    let mut all = with(Namespace { bounds: (0..=5).into(), ..every(60, 1) });
+    assert_eq!([apply(&mut all, &set_maximum(9, 1)), apply(&mut all, &set_kept(4_095, 2))], [Ok(true), Ok(true)]);
+    let periods = every(60, 4_095).periods;
+    let expected = NamespaceSettings { id: FIRST, periods, bounds: (0..=9).into(), first_kept: Some(1) };
+    for bad in [set_maximum(-1, 3), set_kept(4_096, 4)] {
+        assert!(matches!(apply(&mut all, &bad), Err(ChangeError::BadSetting(_))));
+    }
+    assert_eq!(all.list().settings_of(FIRST), Some(expected));
+    assert!(matches!(apply(&mut with(named("a")), &set_kept(1, 1)), Err(ChangeError::BadSetting(_))));
+}
+
+#[test]
+fn a_late_retry_does_not_undo_a_later_change() {
+    let mut all = with(named("a"));
+    for change in [set_maximum(5, 1), set_maximum(9, 2), set_maximum(5, 1)] {
+        apply(&mut all, &change).expect("allowed");
+    }
+    assert_eq!(all.all()[0].bounds.maximum, 9);
+}
+
+#[test]
+fn a_name_is_free_only_when_all_shards_have_dropped_its_namespace() {
+    let mut all = with(named("a"));
+    assert_eq!(apply(&mut all, &DropNamespace(FIRST)), Ok(true));
+    assert!(all.list().was_dropped(FIRST));
+    assert_eq!(apply(&mut all, &SettleNamespaces(Revision(1))), Ok(false), "that was before the drop");
+    for refused in [CreateNamespace(named("a")), set_maximum(1, 1)] {
+        assert_eq!(apply(&mut all, &refused), Err(ChangeError::NamespaceDropping("a".into())));
+    }
+    assert_eq!(all.unsettled(), Some(Revision(2)));
+    assert_eq!(apply(&mut all, &SettleNamespaces(Revision(2))), Ok(true));
+    assert_eq!((all.all(), all.unsettled()), (&[][..], None));
+    assert_eq!(apply(&mut all, &CreateNamespace(named("a"))), Ok(true));
+}
+
+#[test]
+fn a_plain_drop_spares_a_namespace_with_settings() {
+    let refused = Err(ChangeError::NamespaceNotPlain("a".into()));
+    assert_eq!(apply(&mut with(every(60, 1)), &DropPlainNamespace(FIRST)), refused);
+    let mut all = with(named("a"));
+    apply(&mut all, &set_maximum(5, 1)).expect("allowed");
+    assert_eq!(apply(&mut all, &DropPlainNamespace(FIRST)), refused);
+    apply(&mut all, &set_maximum(i64::MAX, 2)).expect("allowed");
+    assert_eq!(apply(&mut all, &DropPlainNamespace(FIRST)), Ok(true));
+}
+
+#[test]
+fn wrong_changes_are_noticed() {
+    assert_caught("settings-of-namespaces-change", a_repeated_request_changes_nothing);
+    assert_caught("late-changes-of-settings-applied", a_late_retry_does_not_undo_a_later_change);
+    assert_caught("names-free-before-shards-know", a_name_is_free_only_when_all_shards_have_dropped_its_namespace);
+}
