@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
-use crate::types::ids::{FormatLevel, ShardId, Term};
+use crate::types::ids::{FormatLevel, Revision, ShardId, Term};
 
 /// A message from or to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +19,9 @@ pub enum ControlMessage {
     Nodes(Arc<ClusterState>),
     /// A store reports to the controller.
     Report(Arc<LoadReport>),
+    /// A store tells the controller which list of namespaces the shards know that it leads. Needs
+    /// [`FormatLevel::RETENTION`].
+    NamespacesKnown(Vec<(ShardId, Revision)>),
     /// Where the replicas of a shard should be. For its leader.
     Place(ShardId, Placement),
     /// What a node is like now, and where. Every connection to another node begins with it, because the other one may
@@ -75,6 +78,7 @@ impl ControlMessage {
             ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) | ControlMessage::DiskFull => {
                 FormatLevel::RETENTION
             }
+            ControlMessage::NamespacesKnown(_) => FormatLevel::RETENTION,
             _ => FormatLevel::CLUSTERS,
         }
     }
@@ -87,6 +91,7 @@ const PLACE: u8 = 3;
 const DESCRIBE: u8 = 4;
 const CLOCK: u8 = 5;
 const TIME: u8 = 6;
+const NAMESPACES_KNOWN: u8 = 30;
 const CLOCK_REQUEST: u8 = 7;
 const CLOCK_REPLY: u8 = 8;
 const DISK_FULL: u8 = 9;
@@ -110,6 +115,10 @@ impl Encode for ControlMessage {
                 out.push(PLACE);
                 shard.put(out);
                 placement.put(out);
+            }
+            ControlMessage::NamespacesKnown(known) => {
+                out.push(NAMESPACES_KNOWN);
+                known.put(out);
             }
             ControlMessage::Describe(description) => {
                 out.push(DESCRIBE);
@@ -141,6 +150,7 @@ impl Encode for ControlMessage {
             NODES => ControlMessage::Nodes(Arc::new(Encode::take(rest)?)),
             REPORT => ControlMessage::Report(Arc::new(Encode::take(rest)?)),
             PLACE => ControlMessage::Place(Encode::take(rest)?, Encode::take(rest)?),
+            NAMESPACES_KNOWN => ControlMessage::NamespacesKnown(Encode::take(rest)?),
             DESCRIBE => ControlMessage::Describe(Encode::take(rest)?),
             CLOCK => ControlMessage::Clock(Encode::take(rest)?),
             TIME => ControlMessage::Time(Encode::take(rest)?),

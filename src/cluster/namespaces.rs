@@ -135,7 +135,25 @@ impl Namespaces {
     /// As [`NamespaceList::version`].
     #[must_use]
     pub fn version(&self) -> (Revision, bool) {
-        (self.revision, self.changes.is_some())
+        (self.revision, self.has_settings())
+    }
+
+    /// Whether the cluster has format level 4, so that shards know the settings.
+    #[must_use]
+    pub fn has_settings(&self) -> bool {
+        self.changes.is_some()
+    }
+
+    /// Whether a namespace was dropped, and that is settled.
+    #[must_use]
+    pub fn was_dropped(&self, id: NamespaceId) -> bool {
+        id != NamespaceId::DEFAULT && id <= self.last && self.find(id).is_none()
+    }
+
+    /// Whether a clear or a drop is complete once all shards know the list with this revision.
+    #[must_use]
+    pub fn would_settle(&self, known: Revision) -> bool {
+        self.existing.iter().any(|one| self.is_unsettled(one) && one.cleared <= known)
     }
 
     /// Whether a namespace was cleared or dropped, and some shard may still have its keys.
@@ -290,7 +308,7 @@ impl Namespaces {
 
     /// All shards have learned the list with this revision.
     fn settle(&mut self, known: Revision) -> bool {
-        let settles = self.existing.iter().any(|one| self.is_unsettled(one) && one.cleared <= known);
+        let settles = self.would_settle(known);
         let Some(changes) = self.changes.as_mut().filter(|_| settles) else { return false };
         changes.settled = known.min(self.revision);
         let is_gone = |one: &mut Namespace| one.cleared <= known && changes.dropping.contains(&one.id);

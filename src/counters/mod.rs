@@ -118,6 +118,8 @@ pub enum IncrementOutcome {
     OutOfBounds(i64),
     /// This was added instead of the delta, because of the bounds.
     Capped(i64),
+    /// The bounds are more than 64 bits away from the count, which was not changed. This is the delta.
+    TooFar(i64),
     /// The key was deleted. This was its count.
     Deleted(i64),
     /// There was no such key to delete.
@@ -139,7 +141,7 @@ impl IncrementOutcome {
             | IncrementOutcome::OutOfBounds(value)
             | IncrementOutcome::Capped(value)
             | IncrementOutcome::Deleted(value) => value,
-            IncrementOutcome::Overflow | IncrementOutcome::NoKey => 0,
+            IncrementOutcome::Overflow | IncrementOutcome::TooFar(_) | IncrementOutcome::NoKey => 0,
         }
     }
 }
@@ -334,7 +336,11 @@ impl Counters {
         let count = entry_ref.map_or(0, |entry_ref| self.table.entry(entry_ref).count);
         let delta = bounds.capped_delta(count, increment.delta);
         let outcome = self.apply(&Increment { delta, ..*increment }, entry_ref);
-        if delta == increment.delta { outcome } else { IncrementOutcome::Capped(delta) }
+        match outcome {
+            _ if delta == increment.delta => outcome,
+            IncrementOutcome::Applied(new) if !bounds.contains(new) => IncrementOutcome::TooFar(increment.delta),
+            _ => IncrementOutcome::Capped(delta),
+        }
     }
 
     fn delete(&mut self, increment: &Increment<'_>, entry_ref: Option<EntryRef>) -> IncrementOutcome {

@@ -123,6 +123,9 @@ pub fn updated(update: Update, count: Option<i64>, delta: i64) -> (Option<i64>, 
         Update::Saturate(_) if !fits => lowest - before,
         _ => wanted,
     };
+    if i64::try_from(added).is_err() && delta != 0 {
+        return (count, IncrementOutcome::TooFar(delta));
+    }
     let added = i64::try_from(added).unwrap_or(0);
     let sum = before as i64 + added;
     let is_whole = i128::from(added) == wanted;

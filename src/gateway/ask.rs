@@ -87,8 +87,7 @@ impl Gateway {
         bounds: Bounds,
     ) -> (ReplyBuilder, usize) {
         let keys = &request.keys;
-        let bounds = if request.unbounded { Bounds::NONE } else { bounds };
-        let update = Gateway::update_within(request.update, bounds);
+        let (update, bounds_from) = self.update_of(request, bounds);
         self.split.keys(&self.config.map, scope.namespace, keys);
         let parts = self.split.parts.len();
         let (want_values, order) = (request.want_values, self.split.order());
@@ -102,6 +101,7 @@ impl Gateway {
             let positions = rest.split_off(..count as usize);
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
             let mut encoded = Vec::with_capacity(count as usize * (key_bytes + 4) + 64);
+            command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
             command::begin_part(&mut encoded, update, count, stamped);
             for nth in 0..count as usize {
@@ -119,7 +119,8 @@ impl Gateway {
         };
         let (want_values, refused) = (request.want_values, Refusals::default());
         let deltas = if matches!(update, Update::Saturate(_)) { request.deltas().collect() } else { Vec::new() };
-        (ReplyBuilder::Increment { reply, update, deltas, want_values, refused }, parts)
+        let (update, has_bounds) = (request.update, bounds != Bounds::NONE && !request.unbounded);
+        (ReplyBuilder::Increment { reply, update, has_bounds, deltas, want_values, refused }, parts)
     }
 
     fn split_gets(&mut self, ticket: Ticket, request: &GetRequest<'_>, scope: PartScope) -> (ReplyBuilder, usize) {

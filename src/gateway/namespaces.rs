@@ -15,13 +15,14 @@ use super::{ConnectionId, Gateway, ReplyBuilder};
 use crate::cluster::codec::Encode;
 use crate::cluster::namespaces::Namespaces;
 use crate::mutant::mutant;
+use crate::store::command::BoundsFrom;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NamespaceId};
-use crate::types::namespace::{Namespace, PartScope, Scope};
+use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
 use crate::types::update::{Bounds, Update};
-use crate::wire::client::{NamespacesRequest, Request};
+use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
 
 /// The change that a request asks for, if any.
 fn change_of(request: &NamespacesRequest) -> Option<ClusterChange> {
@@ -148,8 +149,14 @@ impl Gateway {
                 let present = periods.number(self.unix_time());
                 let at = scope.at.filter(|_| !mutant!("every-period-is-the-present"));
                 let period = at.map_or(present, |at| periods.number(at));
+                let age = present.checked_sub(period).and_then(|age| u32::try_from(age).ok());
+                // The retention may have been raised, so the shards decide. The part says how much it needs.
+                if let Some(kept) = age.filter(|age| *age > periods.kept && namespaces.has_settings()) {
+                    let periods = Some(Periods { kept, ..periods });
+                    return Ok((PartScope { namespace: namespace.id, periods, period }, namespace.bounds));
+                }
                 if period > present || present - period > periods.kept.into() {
-                    // Only the shards know whether an earlier copy was counted.
+                    // Only the shards know whether an earlier attempt was counted.
                     let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period };
                     return may_be_retry
                         .then_some((scope.for_retries_only(), namespace.bounds))
@@ -161,9 +168,22 @@ impl Gateway {
         Ok((PartScope { namespace: namespace.id, periods: namespace.periods, period }, namespace.bounds))
     }
 
-    /// What is done to each key: an increment without bounds of its own has those of the namespace.
-    pub(super) fn update_within(update: Update, bounds: Bounds) -> Update {
-        if update == Update::Add && bounds != Bounds::NONE { Update::AddWithin(bounds) } else { update }
+    /// What a part does to each key, and whose bounds apply. `bounds` are those of the namespace, as far as this node knows.
+    pub(super) fn update_of(&self, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
+        let update = request.update;
+        if request.scope.namespace == NamespaceId::DEFAULT {
+            let is_level_4 = || self.config.level.max(self.nodes.level()) >= FormatLevel::RETENTION;
+            let reports_overflows = matches!(update, Update::Saturate(_)) && is_level_4();
+            return (update, if reports_overflows { BoundsFrom::Request } else { BoundsFrom::Gateway });
+        }
+        let has_none = update == Update::Add && !request.unbounded;
+        match (self.namespaces.all.has_settings(), has_none) {
+            (true, true) if mutant!("bounds-by-the-gateway") && bounds == Bounds::NONE => (update, BoundsFrom::Request),
+            (true, true) => (update, BoundsFrom::Namespace),
+            (true, false) => (update, BoundsFrom::Request),
+            (false, true) if bounds != Bounds::NONE => (Update::AddWithin(bounds), BoundsFrom::Gateway),
+            (false, _) => (update, BoundsFrom::Gateway),
+        }
     }
 
     /// Whether a namespace has periods, as far as this node knows.
@@ -179,7 +199,7 @@ impl Gateway {
         let may_be_retry = matches!(request, Request::Increment(increment) if increment.stamp.is_some());
         let (scope, bounds) = self.part_scope(request.scope(), may_be_retry).map_err(|code| (code, code.advice()))?;
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
-            let text = "the counts of this namespace begin anew after each period, so it has no windows; read a period, such as with `top --at 1d`";
+            let text = "`--last` does not work in a namespace that resets; read a period, such as with `top --at 1d`";
             return Err((ErrorCode::Unsupported, text));
         }
         Ok((scope, bounds))

@@ -12,7 +12,6 @@ use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{SessionId, ShardId};
 use crate::types::location::StoreLocation;
-use crate::types::namespace::Limit;
 use crate::types::status::StoreStatus;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{
@@ -24,6 +23,8 @@ pub(super) enum ReplyBuilder {
     Increment {
         reply: IncrementReply,
         update: Update,
+        /// Whether the namespace has bounds that apply, as far as this node knows.
+        has_bounds: bool,
         /// Of a saturating request; otherwise empty.
         deltas: Vec<i64>,
         want_values: bool,
@@ -150,10 +151,11 @@ impl ReplyBuilder {
         let answer = if self.fits(part, &answer) { answer } else { PartAnswer::Refused { code: ErrorCode::Unknown } };
         match (self, answer) {
             (
-                ReplyBuilder::Increment { reply, update, deltas, want_values, .. },
+                ReplyBuilder::Increment { reply, update, has_bounds, deltas, want_values, .. },
                 PartAnswer::Incremented { index, first_position, overflowed, mut values, limit },
             ) => {
-                let refusal = refusal_code(*update, limit);
+                // The bounds may have changed since the first attempt, so those that the shard has recorded decide.
+                let refusal = refusal_code(*update, limit.map_or(*has_bounds, |limit| limit.bounds != Bounds::NONE));
                 // While the settings change, shards may differ. The choice must not depend on which one answers first.
                 reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
                 reply.parts[part].applied_index = index;
@@ -266,13 +268,11 @@ impl ReplyBuilder {
     }
 }
 
-/// The outcome of the increments that a shard has refused because of their keys. The bounds of a namespace may have changed
-/// since, so the `limit` that the shard has recorded decides.
-fn refusal_code(update: Update, limit: Option<Limit>) -> ErrorCode {
-    match (update, limit) {
-        (Update::Add, Some(limit)) if limit.bounds != Bounds::NONE => ErrorCode::OutOfBounds,
-        (Update::Add, _) => ErrorCode::Overflow,
-        (Update::Delete, _) => ErrorCode::NoKey,
+/// The outcome of the increments that a shard has refused because of their keys.
+fn refusal_code(update: Update, namespace_has_bounds: bool) -> ErrorCode {
+    match update {
+        Update::Add if !namespace_has_bounds => ErrorCode::Overflow,
+        Update::Delete => ErrorCode::NoKey,
         _ => ErrorCode::OutOfBounds,
     }
 }

@@ -3,6 +3,7 @@
 mod clock;
 mod operators;
 mod periods;
+mod settings;
 mod unframed;
 
 use std::collections::BTreeSet;

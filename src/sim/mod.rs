@@ -25,6 +25,7 @@ mod disk;
 pub mod host;
 mod ledger;
 mod model;
+mod namespace_changes;
 mod recent;
 mod replay;
 mod report;

@@ -14,10 +14,12 @@
 //!    never in it;
 //! 8. an answer about a window of time has the right bounds for each key (`recent`);
 //! 9. a local read is not older than it says: it has everything that was answered before its age, counted from when it
-//!    was sent.
+//!    was sent;
+//! 10. changes of namespaces take effect in all shards (`namespace_changes`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::namespace_changes::NamespaceChanges;
 use super::recent::{History, ShardWindow};
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::tables::{DEFAULT_TABLE, TableKey};
@@ -59,6 +61,7 @@ pub(super) struct Model {
     acked_up_to: BTreeMap<ShardId, LogPosition>,
     /// The last change that has deleted all keys of a namespace, in every shard.
     cleared: Revision,
+    changes: NamespaceChanges,
     /// When an answer first showed a later entry than all answers before it.
     shown: BTreeMap<ShardId, Vec<(Micros, Index)>>,
     found: BTreeMap<ShardId, Replay>,
@@ -132,6 +135,7 @@ impl Model {
         if let Reply::Scan(piece) = &reply {
             self.scanned(op, piece)?;
         }
+        self.changes.answered(op, &self.requests, &reply);
         let op = &mut self.requests[op];
         if let (ClientRequest::Namespaces(NamespacesRequest::Clear { id, .. }), Reply::Namespaces(all)) =
             (&op.ask, &reply)
@@ -285,6 +289,7 @@ impl Model {
             }
         }
         self.check_no_duplicates(&found)?;
+        self.changes.check(&self.requests, &found)?;
         for (number, parts) in &self.resolved {
             parts.iter().try_for_each(|part| check_resolved(*number, part, found.get(&part.shard)))?;
         }
@@ -306,7 +311,7 @@ impl Model {
                 }
                 let known =
                     found.get(&part.shard).and_then(|replay| replay.namespaces.range(..=part.applied_index).last());
-                if !is_local(&op.ask) && known.map_or(Revision(0), |(_, revision)| *revision) < op.cleared {
+                if !is_local(&op.ask) && known.map_or(Revision(0), |(_, list)| list.revision) < op.cleared {
                     let (shard, index, cleared) = (part.shard, part.applied_index, op.cleared);
                     return Err(format!(
                         "shard {shard}: a request at {index} comes before {cleared}, which deleted keys"
@@ -386,7 +391,7 @@ impl Model {
                 let ModelTable { counts, history } = tables.entry(item.table).or_default();
                 history.begin_entry(time, counts);
                 let before = counts.get(&item.key[..]).copied();
-                let (after, outcome) = updated(item.update, before, item.delta);
+                let (after, outcome) = updated(item.update_of(before.unwrap_or(0)), before, item.delta);
                 history.changed(&item.key, before.unwrap_or(0), after.unwrap_or(0));
                 match after {
                     Some(count) => _ = counts.insert(&item.key, count),

@@ -10,13 +10,11 @@ use super::tables::{ReplayTables, TableKey};
 use crate::cluster::codec::Encode;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::name_version;
-use crate::store::command::{self, Batch, Command, CommandPart, MetaPart};
-use crate::types::ids::{
-    Index, NameVersion, OpeningId, Revision, Sequence, SessionEpoch, SessionId, ShardId, UnixSeconds,
-};
+use crate::store::command::{self, Batch, BoundsFrom, Command, CommandPart, MetaPart};
+use crate::types::ids::{Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixSeconds};
 use crate::types::namespace::NamespaceList;
 use crate::types::session::RequestSeq;
-use crate::types::update::Update;
+use crate::types::update::{Bounds, Update};
 use crate::wal::Record;
 
 /// A request of a session: its idempotency key.
@@ -31,9 +29,24 @@ pub(super) struct AppliedIncrement {
     pub(super) table: TableKey,
     pub(super) key: Vec<u8>,
     pub(super) update: Update,
+    /// The bounds of its namespace, if they apply.
+    pub(super) bounds: Bounds,
     pub(super) delta: i64,
     /// The request that it belongs to, if that has a sequence number.
     pub(super) number: Option<RequestKey>,
+}
+
+impl AppliedIncrement {
+    /// What it does to a key with this count: the bounds of the namespace allow a step towards them.
+    pub(super) fn update_of(&self, count: i64) -> Update {
+        let Bounds { minimum, maximum } = self.bounds;
+        match self.bounds {
+            Bounds::NONE => self.update,
+            _ if count > maximum && self.delta < 0 => Update::AddWithin(Bounds { minimum, maximum: count }),
+            _ if count < minimum && self.delta > 0 => Update::AddWithin(Bounds { minimum: count, maximum }),
+            bounds => Update::AddWithin(bounds),
+        }
+    }
 }
 
 /// What an entry did.
@@ -67,7 +80,7 @@ pub(super) struct Replay {
     /// What each entry did.
     pub(super) entries: Vec<(Index, Vec<LoggedChange>)>,
     /// Which list of namespaces the shard knows from an entry on.
-    pub(super) namespaces: BTreeMap<Index, Revision>,
+    pub(super) namespaces: BTreeMap<Index, NamespaceList>,
     tables: ReplayTables,
     /// When entries were written, by their leader's clock.
     pub(super) times: BTreeMap<Index, UnixSeconds>,
@@ -87,7 +100,9 @@ pub(super) struct Replay {
 impl Replay {
     /// Whether each entry with increments has a time.
     pub(super) fn has_times(&self) -> bool {
-        let has_time = |(index, items): &(Index, Vec<LoggedChange>)| items.is_empty() || self.times.contains_key(index);
+        let has_time = |(index, items): &(Index, Vec<LoggedChange>)| {
+            items.iter().all(|item| item.applied().is_none()) || self.times.contains_key(index)
+        };
         self.entries.iter().all(has_time)
     }
 
@@ -136,13 +151,15 @@ impl Replay {
         let text = |error: command::CommandError| error.to_string();
         while let Some(part) = batch.next_part().map_err(text)? {
             match part {
-                CommandPart::Increments { scope, update, count, stamped } => {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped } => {
                     let request_outcome = ReplayOutcome::Applied { index, first_position: position, increments: count };
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
-                    let is_refused = !was_applied && !self.tables.admit(scope, batch.time);
+                    let is_refused = !was_applied && !self.tables.admit(scope, bounds_from, batch.time);
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
                     let table = (scope.namespace, scope.period);
+                    let is_bounded = bounds_from == BoundsFrom::Namespace;
+                    let bounds = if is_bounded { self.tables.bounds(scope.namespace) } else { Bounds::NONE };
                     if applies {
                         items.extend(self.tables.enter(scope, batch.time).into_iter().map(LoggedChange::Emptied));
                     }
@@ -151,7 +168,7 @@ impl Replay {
                         let one = batch.next_increment(0).map_err(text)?;
                         if applies {
                             let (key, delta) = (one.key.to_vec(), one.delta);
-                            let applied = AppliedIncrement { position, table, key, update, delta, number };
+                            let applied = AppliedIncrement { position, table, key, update, bounds, delta, number };
                             items.push(LoggedChange::Applied(applied));
                         }
                         position += 1;
@@ -159,8 +176,10 @@ impl Replay {
                 }
                 CommandPart::Namespaces(encoded) => {
                     let list = NamespaceList::decode(encoded).map_err(|error| error.to_string())?;
-                    items.extend(self.tables.learn(list).into_iter().map(LoggedChange::Emptied));
-                    self.namespaces.insert(index, self.tables.revision());
+                    items.extend(self.tables.learn(list.clone(), batch.time).into_iter().map(LoggedChange::Emptied));
+                    if list.revision == self.tables.revision() {
+                        self.namespaces.insert(index, list);
+                    }
                 }
                 CommandPart::Attach { session, epoch } => {
                     self.admits(session, epoch, Sequence(0));
@@ -201,6 +220,11 @@ pub(super) fn replay_logs(records: &[Record]) -> Result<BTreeMap<ShardId, Replay
                 replay.ended.extend(&ranges);
                 replay.entries.push((*index, Vec::new()));
                 meta.announced_ended.extend(ranges);
+            }
+            Command::Periods(expired) => {
+                let replay = found.entry(*shard).or_default();
+                let gone = replay.tables.delete(&expired)?;
+                replay.entries.push((*index, gone.into_iter().map(LoggedChange::Emptied).collect()));
             }
             Command::Meta(batch) => meta.batch(batch)?,
             Command::NoOp | Command::Configuration if *shard != ShardId::META => {

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::store::command::{BoundsFrom, ExpiredPeriods};
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::namespace::{NamespaceList, PartScope, Periods};
+use crate::types::namespace::{NamespaceList, NamespaceSettings, PartScope, Periods};
+use crate::types::update::Bounds;
 
 /// Namespace and period.
 pub(super) type TableKey = (NamespaceId, u64);
@@ -26,6 +28,10 @@ pub(super) struct ReplayTables {
     cleared: BTreeMap<NamespaceId, Revision>,
     tables: BTreeSet<TableKey>,
     periods: BTreeMap<NamespaceId, Periods>,
+    /// From the first list of format level 4 on.
+    settings: Option<BTreeMap<NamespaceId, NamespaceSettings>>,
+    /// The newest period of each namespace that may have been deleted.
+    deleted: BTreeMap<NamespaceId, u64>,
 }
 
 impl ReplayTables {
@@ -34,25 +40,68 @@ impl ReplayTables {
         self.revision
     }
 
+    /// The bounds of a namespace.
+    pub(super) fn bounds(&self, id: NamespaceId) -> Bounds {
+        self.settings_of(id).map_or(Bounds::NONE, |settings| settings.bounds)
+    }
+
+    fn settings_of(&self, id: NamespaceId) -> Option<&NamespaceSettings> {
+        self.settings.as_ref()?.get(&id)
+    }
+
     /// Whether an entry of this time may count there.
-    pub(super) fn admit(&self, scope: PartScope, time: Option<UnixSeconds>) -> bool {
+    pub(super) fn admit(&self, scope: PartScope, from: BoundsFrom, time: Option<UnixSeconds>) -> bool {
         if scope.namespace == NamespaceId::DEFAULT {
             return true;
         }
         if scope.namespace <= self.last && !self.cleared.contains_key(&scope.namespace) {
             return false;
         }
-        let (Some(periods), Some(UnixSeconds(now))) = (scope.periods, time) else { return true };
+        if from != BoundsFrom::Gateway && (self.settings.is_none() || scope.namespace > self.last) {
+            return false;
+        }
+        let (Some(asked), Some(UnixSeconds(now))) = (scope.periods, time) else { return true };
+        let periods = self.settings_of(scope.namespace).and_then(|settings| settings.periods).unwrap_or(asked);
         let length = u64::from(periods.seconds);
         let has_begun = scope.period * length <= now + SKEW_SECONDS;
         // At first one more than are kept, because a period may end on the way.
-        let is_kept = scope.period + u64::from(periods.kept) + u64::from(now % length < LATE_SECONDS) >= now / length;
-        has_begun && is_kept
+        let is_late = now % length < LATE_SECONDS && asked.kept <= periods.kept;
+        let is_kept = scope.period + u64::from(periods.kept) + u64::from(is_late) >= now / length;
+        let deleted =
+            self.deleted.get(&scope.namespace).filter(|deleted| (scope.period..now / length).contains(*deleted));
+        has_begun && is_kept && (deleted.is_none() || self.tables.contains(&(scope.namespace, scope.period)))
+    }
+
+    /// An entry names periods to delete. Returns those that go.
+    ///
+    /// # Errors
+    /// One of them can still be read.
+    pub(super) fn delete(&mut self, expired: &ExpiredPeriods) -> Result<Vec<TableKey>, String> {
+        let mut gone = Vec::new();
+        for &(id, period) in &expired.periods {
+            if expired.revision != self.revision || !self.tables.remove(&(id, period)) {
+                continue;
+            }
+            let periods = self.settings_of(id).and_then(|settings| settings.periods);
+            let Periods { seconds, kept } = periods.ok_or("a period is deleted by unknown settings")?;
+            let present = expired.time.0 / u64::from(seconds);
+            if (period..=period + u64::from(kept)).contains(&present) {
+                return Err(format!(
+                    "period {period} of namespace {id} is deleted in period {present}; {kept} are kept"
+                ));
+            }
+            if period < present {
+                let before = self.deleted.get(&id).copied().filter(|deleted| *deleted < present);
+                self.deleted.insert(id, period.max(before.unwrap_or(0)));
+            }
+            gone.push((id, period));
+        }
+        Ok(gone)
     }
 
     /// An entry of this time begins. Returns the periods that have to go.
     pub(super) fn expire(&mut self, time: Option<UnixSeconds>) -> Vec<TableKey> {
-        let Some(UnixSeconds(now)) = time else { return Vec::new() };
+        let Some(UnixSeconds(now)) = time.filter(|_| self.settings.is_none()) else { return Vec::new() };
         let expired = self.periods.iter().filter_map(|(id, periods)| {
             let length = u64::from(periods.seconds);
             let period = (now / length).checked_sub(u64::from(periods.kept) + 1)?;
@@ -68,7 +117,7 @@ impl ReplayTables {
         if key == DEFAULT_TABLE || !self.tables.insert(key) {
             return gone;
         }
-        let Some(periods) = scope.periods else { return gone };
+        let Some(periods) = scope.periods.filter(|_| self.settings.is_none()) else { return gone };
         self.periods.insert(scope.namespace, periods);
         let present = time.map_or(scope.period, |UnixSeconds(now)| now / u64::from(periods.seconds));
         loop {
@@ -85,17 +134,27 @@ impl ReplayTables {
     }
 
     /// The shard is told which namespaces exist. Returns the tables that have to go.
-    pub(super) fn learn(&mut self, list: NamespaceList) -> Vec<TableKey> {
-        if list.revision <= self.revision {
+    pub(super) fn learn(&mut self, list: NamespaceList, time: Option<UnixSeconds>) -> Vec<TableKey> {
+        let is_upgrade = self.settings.is_none() && list.settings.is_some();
+        if list.revision < self.revision || (list.revision == self.revision && !is_upgrade) {
             return Vec::new();
         }
+        // The rules before the upgrade may have deleted any period in which an entry cannot count any more.
+        for settings in list.settings.iter().flatten().filter(|settings| is_upgrade && settings.id <= self.last) {
+            let (Some(Periods { seconds, kept }), Some(UnixSeconds(now))) = (settings.periods, time) else { continue };
+            let (length, kept) = (u64::from(seconds), u64::from(settings.first_kept.unwrap_or(kept)));
+            let newest = (now / length).checked_sub(kept + 1 + u64::from(now % length < LATE_SECONDS));
+            self.deleted.extend(newest.map(|newest| (settings.id, newest)));
+        }
+        self.settings = list.settings.map(|all| all.into_iter().map(|settings| (settings.id, settings)).collect());
         let before = std::mem::replace(&mut self.cleared, list.existing.into_iter().collect());
         (self.revision, self.last) = (list.revision, list.last);
-        let stays = |(id, _): &TableKey| match self.cleared.get(id) {
+        let stays = |id: &NamespaceId| match self.cleared.get(id) {
             Some(cleared) => *cleared <= before.get(id).copied().unwrap_or_default(),
             None => *id > self.last,
         };
-        let (stay, gone): (Vec<_>, Vec<_>) = self.tables.iter().copied().partition(stays);
+        self.deleted.retain(|id, _| stays(id));
+        let (stay, gone): (Vec<_>, Vec<_>) = self.tables.iter().copied().partition(|(id, _)| stays(id));
         self.tables = stay.into_iter().collect();
         gone
     }

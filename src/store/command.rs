@@ -41,6 +41,15 @@
 //! namespaces varint bytes │ which namespaces exist (cluster/namespaces.rs)
 //! ```
 //!
+//! From format level 4 on:
+//!
+//! ```text
+//! limited    u8 kind: whose bounds apply (7 the request's, 8 the namespace's) │ a scoped part, or what may follow a scope
+//! namespaces as above, with the settings of each namespace
+//! periods    an entry: varint seconds since 1970 │ varint revision of the namespaces
+//!            │ to the end, for each period to delete: varint namespace │ varint period
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -61,11 +70,16 @@
 //! counts through all parts of its entry, including those that turn out to be repeated or refused.
 
 mod meta;
+mod periods;
+#[cfg(test)]
+mod tests;
 
 pub use meta::{
     MetaBatch, MetaPart, close_part, cluster_part, evict_part, expire_part, forget_part, leave_part, level_part,
     open_part,
 };
+
+pub use periods::ExpiredPeriods;
 
 use crate::cluster::codec::Encode;
 use crate::counters::Increment;
@@ -93,6 +107,8 @@ pub enum Command<'a> {
     Expire(SessionId),
     /// Sessions in these ranges have ended.
     Ended(Vec<SessionRange>),
+    /// Periods of namespaces are deleted.
+    Periods(ExpiredPeriods),
     /// The cluster map, encoded.
     Map(&'a [u8]),
     /// Requests of clients to the meta shard, and what its leader adds.
@@ -114,6 +130,7 @@ const KIND_META: u8 = 4;
 // 5 and 7 are configurations, which the Raft group writes.
 const KIND_ENDED: u8 = 6;
 const KIND_TIMED: u8 = 8;
+const KIND_PERIODS: u8 = 9;
 
 const PART_PLAIN: u8 = 0;
 const PART_STAMPED: u8 = 1;
@@ -122,6 +139,8 @@ const PART_RESOLVE: u8 = 3;
 const PART_UPDATE: u8 = 4;
 const PART_SCOPED: u8 = 5;
 const PART_NAMESPACES: u8 = 6;
+const PART_REQUEST_BOUNDS: u8 = 7;
+const PART_NAMESPACE_BOUNDS: u8 = 8;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
@@ -185,6 +204,27 @@ pub struct Original<'a> {
     pub want_values: bool,
     /// Positions of the part's increments in the request, ascending; `None` if the part is the whole request.
     pub positions: Option<&'a [u32]>,
+}
+
+/// Whose bounds apply to the increments of a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BoundsFrom {
+    /// The gateway has put them into the part, and the shard records no limit. Parts below format level 4 are like this, and
+    /// so are most in the default namespace.
+    Gateway,
+    /// Those of the request, if it has any.
+    Request,
+    /// Those that the namespace has when the part is applied. A step towards them is allowed.
+    Namespace,
+}
+
+/// Says whose bounds apply to the part that follows. It comes before the scope.
+pub fn push_bounds_from(part: &mut Vec<u8>, from: BoundsFrom) {
+    match from {
+        BoundsFrom::Gateway => {}
+        BoundsFrom::Request => part.push(PART_REQUEST_BOUNDS),
+        BoundsFrom::Namespace => part.push(PART_NAMESPACE_BOUNDS),
+    }
 }
 
 /// Says which counters the part is about that follows. Nothing for the default namespace.
@@ -254,14 +294,27 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
     match encoded.first() {
         Some(&PART_UPDATE) => FormatLevel::UPDATES,
         Some(&(PART_SCOPED | PART_NAMESPACES)) => FormatLevel::TIMES,
+        Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RETENTION,
         _ => FormatLevel::FIRST,
     }
+}
+
+/// The counters that a part is about, and whose bounds apply. `None` for the default namespace.
+#[must_use]
+pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
+    let (from, rest) = match encoded {
+        [PART_SCOPED, rest @ ..] => (BoundsFrom::Gateway, rest),
+        [PART_REQUEST_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Request, rest),
+        [PART_NAMESPACE_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Namespace, rest),
+        _ => return None,
+    };
+    Some((CommandReader(rest).scope().ok()?, from))
 }
 
 /// Whether a part may only repeat an answer: see [`PartScope::for_retries_only`].
 #[must_use]
 pub fn is_for_retries_only(encoded: &[u8]) -> bool {
-    matches!(encoded, [PART_SCOPED, rest @ ..] if CommandReader(rest).scope().is_ok_and(PartScope::is_for_retries_only))
+    scope_of_part(encoded).is_some_and(|(scope, _)| scope.is_for_retries_only())
 }
 
 /// A part that takes over a session: its earlier holders are refused from then on.
@@ -335,6 +388,9 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
             }
         }
         [COMMAND_FORMAT, KIND_ENDED, content @ ..] => CommandReader(content).ranges().map(Command::Ended),
+        [COMMAND_FORMAT, KIND_PERIODS, content @ ..] => {
+            ExpiredPeriods::read(CommandReader(content)).map(Command::Periods)
+        }
         [COMMAND_FORMAT, KIND_META, content @ ..] => {
             let mut rest = CommandReader(content);
             let elapsed_micros = rest.varint()?;
@@ -358,6 +414,8 @@ pub enum CommandPart<'a> {
         scope: PartScope,
         /// What is done to each key.
         update: Update,
+        /// Whose bounds apply.
+        bounds_from: BoundsFrom,
         /// How many.
         count: u32,
         /// The request that they belong to, if it is one of a session.
@@ -435,6 +493,11 @@ impl<'a> Batch<'a> {
     /// The bytes are not a part.
     pub fn next_part(&mut self) -> Result<Option<CommandPart<'a>>, CommandError> {
         let Some(kind) = self.rest.byte() else { return Ok(None) };
+        let (bounds_from, kind) = match kind {
+            PART_REQUEST_BOUNDS => (BoundsFrom::Request, self.rest.kind_of_increments()?),
+            PART_NAMESPACE_BOUNDS => (BoundsFrom::Namespace, self.rest.kind_of_increments()?),
+            kind => (BoundsFrom::Gateway, kind),
+        };
         let (scope, kind) = match kind {
             PART_SCOPED => match (self.rest.scope()?, self.rest.byte()) {
                 (scope, Some(kind @ (PART_PLAIN | PART_STAMPED | PART_UPDATE))) => (scope, kind),
@@ -443,6 +506,9 @@ impl<'a> Batch<'a> {
             kind => (PartScope::DEFAULT, kind),
         };
         let (update, kind) = match kind {
+            PART_UPDATE if bounds_from == BoundsFrom::Namespace => {
+                return Err(CommandError("an update with the bounds of its namespace"));
+            }
             PART_UPDATE => match (self.rest.update()?, self.rest.byte()) {
                 (update, Some(kind @ (PART_PLAIN | PART_STAMPED))) => (update, kind),
                 _ => return Err(CommandError("an update without increments")),
@@ -450,7 +516,13 @@ impl<'a> Batch<'a> {
             kind => (Update::Add, kind),
         };
         match kind {
-            PART_PLAIN => Ok(Some(CommandPart::Increments { scope, update, count: self.rest.count()?, stamped: None })),
+            PART_PLAIN => Ok(Some(CommandPart::Increments {
+                scope,
+                update,
+                bounds_from,
+                count: self.rest.count()?,
+                stamped: None,
+            })),
             PART_STAMPED => {
                 let stamp = self.rest.stamp()?;
                 let digest = self.rest.u64()?;
@@ -459,7 +531,7 @@ impl<'a> Batch<'a> {
                 let positions = self.rest.take(bytes)?;
                 let count = self.rest.count()?;
                 let stamped = Some(Stamped { stamp, digest, want_values, positions });
-                Ok(Some(CommandPart::Increments { scope, update, count, stamped }))
+                Ok(Some(CommandPart::Increments { scope, update, bounds_from, count, stamped }))
             }
             PART_ATTACH => {
                 let session = SessionId(self.rest.varint()?);
@@ -549,6 +621,12 @@ impl<'a> CommandReader<'a> {
     fn signed(&mut self) -> Result<i64, CommandError> {
         let zigzag = self.varint()?;
         Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+    }
+
+    /// The kind of a part that has to have increments.
+    fn kind_of_increments(&mut self) -> Result<u8, CommandError> {
+        let kind = self.byte().filter(|kind| matches!(*kind, PART_SCOPED | PART_UPDATE | PART_PLAIN | PART_STAMPED));
+        kind.ok_or(CommandError("bounds without increments"))
     }
 
     fn scope(&mut self) -> Result<PartScope, CommandError> {
@@ -647,186 +725,4 @@ fn push_varint(out: &mut Vec<u8>, mut value: u64) {
         value >>= 7;
     }
     out.push(value as u8);
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use crate::raft::configuration::Change;
-    use crate::store::command::*;
-    use crate::types::ids::{FormatLevel, NameVersion, OpeningId, Revision};
-    use crate::types::location::StoreLocation;
-    use crate::types::session::InputProgress;
-
-    const EPOCH: ShardEpoch = ShardEpoch(300);
-
-    fn stamp(session: u64, sequence: u64, span: u64) -> RequestSeq {
-        RequestSeq {
-            session: SessionId(session),
-            epoch: SessionEpoch(session as u32),
-            sequence: Sequence(sequence),
-            acked_up_to: Sequence(sequence - span.min(sequence)),
-        }
-    }
-
-    /// A part to encode: its stamp, whether it lists positions, what it does, and its increments.
-    type Model = (Option<(u64, u64, u64)>, bool, (u8, i64, i64), Vec<(Vec<u8>, i64)>);
-
-    fn update_of((kind, minimum, maximum): (u8, i64, i64)) -> Update {
-        let bounds = Bounds { minimum, maximum };
-        match kind {
-            0 => Update::Add,
-            1 => Update::AddWithin(bounds),
-            2 => Update::Saturate(bounds),
-            _ => Update::Delete,
-        }
-    }
-
-    fn encode(entry: &mut Vec<u8>, (numbers, placed, update, increments): &Model) {
-        let positions: Vec<u32> = (0..increments.len() as u32).map(|position| 3 * position + 1).collect();
-        let stamp = numbers.map(|(session, sequence, span)| stamp(session, sequence, span));
-        let original = Original { digest: 77, want_values: *placed, positions: placed.then_some(&positions[..]) };
-        let before = entry.len();
-        let update = update_of(*update);
-        begin_part(entry, update, increments.len() as u32, stamp.as_ref().map(|stamp| (stamp, original)));
-        let level = if update == Update::Add { FormatLevel::FIRST } else { FormatLevel::UPDATES };
-        assert_eq!(level_of_part(&entry[before..]), level);
-        assert!(entry.len() - before <= part_bytes_max(increments.len()));
-        for (key, delta) in increments {
-            let before = entry.len();
-            push_increment(entry, key, *delta);
-            assert!(entry.len() - before <= increment_bytes_max(key.len()));
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn batches_round_trip(parts in prop::collection::vec((
-            any::<Option<(u64, u64, u64)>>(), any::<bool>(), (0..4u8, any::<i64>(), any::<i64>()),
-            prop::collection::vec((prop::collection::vec(any::<u8>(), 1..200), any::<i64>()), 1..20)), 0..5)) {
-            let mut entry = Vec::new();
-            let time = (parts.len() % 2 == 1).then_some(UnixSeconds(1_700_000_000));
-            begin_batch(&mut entry, EPOCH, time);
-            parts.iter().for_each(|part| encode(&mut entry, part));
-            let Ok(Command::Batch(mut batch)) = decode(&entry) else { panic!("not a batch") };
-            prop_assert_eq!((batch.epoch, batch.time), (EPOCH, time));
-            for (numbers, placed, kind, increments) in &parts {
-                let Ok(Some(CommandPart::Increments { update, count, stamped, .. })) = batch.next_part() else { panic!("not increments") };
-                prop_assert_eq!((update, count as usize), (update_of(*kind), increments.len()));
-                prop_assert_eq!(stamped.map(|stamped| stamped.stamp), numbers.map(|(a, b, c)| stamp(a, b, c)));
-                if let Some(stamped) = stamped {
-                    prop_assert_eq!((stamped.digest, stamped.want_values), (77, *placed));
-                    let positions: Box<[u32]> = (0..count).map(|position| 3 * position + 1).collect();
-                    prop_assert_eq!(stamped.positions(), Ok(placed.then_some(positions)));
-                }
-                if count % 3 == 0 {
-                    prop_assert_eq!(batch.skip_increments(count), Ok(()));
-                    continue;
-                }
-                for (key, delta) in increments {
-                    let increment = batch.next_increment(7).unwrap();
-                    prop_assert_eq!((increment.key, increment.delta), (&key[..], *delta));
-                    prop_assert_eq!(increment.hash, KeyHash::of(7, key));
-                }
-            }
-            prop_assert_eq!(batch.next_part(), Ok(None));
-        }
-
-        #[test]
-        fn any_bytes_end_in_a_result(kind in 0..9u8, content in prop::collection::vec(any::<u8>(), 0..100)) {
-            let mut entry = vec![COMMAND_FORMAT, kind];
-            entry.extend(content);
-            match decode(&entry) {
-                Ok(Command::Batch(mut batch)) => {
-                    while let Ok(Some(part)) = batch.next_part() {
-                        let CommandPart::Increments { count, stamped, .. } = part else { continue };
-                        let _ = stamped.map(|stamped| stamped.positions());
-                        if (0..count).any(|_| batch.next_increment(0).is_err()) {
-                            break;
-                        }
-                    }
-                }
-                Ok(Command::Meta(mut batch)) => while let Ok(Some(_)) = batch.next_part() {},
-                _ => {}
-            }
-        }
-    }
-
-    #[test]
-    fn parts_about_sessions_round_trip() {
-        let mut entry = Vec::new();
-        begin_batch(&mut entry, EPOCH, None);
-        entry.extend(attach_part(SessionId(1 << 40), SessionEpoch(u32::MAX)));
-        entry.extend(resolve_part(&stamp(5, 9, 4)));
-        let Ok(Command::Batch(mut batch)) = decode(&entry) else { panic!("not a batch") };
-        let attach = CommandPart::Attach { session: SessionId(1 << 40), epoch: SessionEpoch(u32::MAX) };
-        assert_eq!(batch.next_part(), Ok(Some(attach)));
-        assert_eq!(batch.next_part(), Ok(Some(CommandPart::Resolve(stamp(5, 9, 4)))));
-        assert_eq!(batch.next_part(), Ok(None));
-
-        let mut entry = Vec::new();
-        begin_meta(&mut entry, 1_000);
-        let input = InputProgress { digest: 77, is_complete: true };
-        let leave = |input| (SessionId(3), SessionEpoch(4), Sequence(500), input);
-        entry.extend(open_part(b"", OpeningId(0), false));
-        entry.extend(open_part(b"job", OpeningId(u64::MAX), false));
-        entry.extend(close_part(SessionId(3), SessionEpoch(4), Sequence(500)));
-        entry.extend(expire_part(SessionId(600)));
-        entry.extend(level_part(FormatLevel::NEWEST));
-        entry.extend(open_part(b"job", OpeningId(5), true));
-        for input in [None, Some(input), Some(InputProgress::default())] {
-            let (session, epoch, progress, input) = leave(input);
-            entry.extend(leave_part(session, epoch, progress, input));
-        }
-        entry.extend(evict_part(SessionId(8)));
-        entry.extend(forget_part(b"job", NameVersion(u64::MAX)));
-        entry.extend(cluster_part(b"change"));
-        let Ok(Command::Meta(mut batch)) = decode(&entry) else { panic!("not of the meta shard") };
-        assert_eq!(batch.elapsed_micros, 1_000);
-        let close = MetaPart::Close { session: SessionId(3), epoch: SessionEpoch(4), progress: Sequence(500) };
-        let open = |name, opening, tracks_input| MetaPart::Open { name, opening: OpeningId(opening), tracks_input };
-        let leave = |input| {
-            let (session, epoch, progress, input) = leave(input);
-            MetaPart::Leave { session, epoch, progress, input }
-        };
-        for part in [
-            open(b"", 0, false),
-            open(b"job", u64::MAX, false),
-            close,
-            MetaPart::Expire(SessionId(600)),
-            MetaPart::Level(FormatLevel::NEWEST),
-            open(b"job", 5, true),
-            leave(None),
-            leave(Some(input)),
-            leave(Some(InputProgress::default())),
-            MetaPart::Evict(SessionId(8)),
-            MetaPart::Forget { name: b"job", version: NameVersion(u64::MAX) },
-            MetaPart::Cluster(b"change"),
-        ] {
-            assert_eq!(batch.next_part(), Ok(Some(part)));
-        }
-        assert_eq!(batch.next_part(), Ok(None));
-    }
-
-    #[test]
-    fn other_versions_and_kinds_are_refused() {
-        assert_eq!(decode(&no_op()), Ok(Command::NoOp));
-        assert_eq!(decode(&map(b"x")), Ok(Command::Map(b"x")));
-        assert_eq!(decode(&expire(SessionId(300))), Ok(Command::Expire(SessionId(300))));
-        let ranges = vec![(SessionId(3), SessionId(3)), (SessionId(9), SessionId(1 << 40))];
-        assert_eq!(decode(&ended(&ranges)), Ok(Command::Ended(ranges.clone())));
-        let overlapping = [COMMAND_FORMAT, KIND_ENDED, 2, 3, 4, 0, 1];
-        assert!(decode(&overlapping).is_err() && decode(&ended(&ranges)[..6]).is_err());
-        for entry in [&[][..], &[COMMAND_FORMAT], &[COMMAND_FORMAT, 9], &[1, KIND_NO_OP], &[COMMAND_FORMAT, 0, 0]] {
-            assert!(decode(entry).is_err());
-        }
-        let created = Configuration::initial(&[StoreLocation::default()]).expect("one place");
-        let placed = created.changed(&Change::Follow(Revision(3))).expect("it was never placed");
-        for configuration in [created, placed] {
-            let entry = configuration.encode();
-            assert_eq!(decode(&entry), Ok(Command::Configuration));
-            assert!(decode(&entry[..entry.len() - 1]).is_err());
-        }
-    }
 }

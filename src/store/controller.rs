@@ -306,11 +306,13 @@ impl Store {
                     self.cluster.controller = Some((term, from));
                     self.cluster.polled_at = self.now;
                     self.report_load();
+                    self.report_namespaces(from);
                     self.synchronize_with(from);
                 }
             }
             ControlMessage::Nodes(nodes) => self.learn_nodes(nodes),
             ControlMessage::Report(report) => self.take_report(from, &report),
+            ControlMessage::NamespacesKnown(known) => self.settle_namespaces(&known),
             ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
             ControlMessage::DiskFull => _ = self.controller.disk_full.insert(from.node, self.now),
             // It is for the connections, which need the address.

@@ -13,7 +13,7 @@
 use std::ops::Range;
 
 use super::checkpoint::loader::{LoadedCounters, LoadedMeta, LoadedState};
-use super::command::{self, Batch, Command, CommandError, CommandPart, MetaBatch, MetaPart, Stamped};
+use super::command::{self, Batch, BoundsFrom, Command, CommandError, CommandPart, MetaBatch, MetaPart, Stamped};
 use super::tables::{NamespaceTable, NamespaceTables, key_of};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::{DecodeError, Encode};
@@ -27,10 +27,10 @@ use crate::sessions::window::{Attachment, Decision, DedupTable, IncrementResults
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, KeyHash, NodeNumber, ShardEpoch, ShardId};
 use crate::types::limits::APPLY_CHUNK_KEYS;
-use crate::types::namespace::{NamespaceList, PartScope};
+use crate::types::namespace::{Limit, NamespaceList, PartScope};
 use crate::types::prng::mix;
 use crate::types::session::RequestSeq;
-use crate::types::update::Update;
+use crate::types::update::{Bounds, Update};
 
 /// Why an entry could not be applied: this version cannot read it, or it contradicts the configuration.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -103,9 +103,10 @@ pub(super) struct EntryResults {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PartOutcome {
     /// Its increments were applied now: these outcomes, from this position in the entry on.
-    Applied { outcomes: Range<usize>, first_position: u32 },
+    /// A part of format level 4 has a limit.
+    Applied { outcomes: Range<usize>, first_position: u32, limit: Option<Limit> },
     /// They had been applied before. These are the original results.
-    Repeated { index: Index, first_position: u32, overflowed: Vec<u32>, values: Vec<i64> },
+    Repeated { index: Index, first_position: u32, overflowed: Vec<u32>, values: Vec<i64>, limit: Option<Limit> },
     /// Nothing was done.
     Refused(ErrorCode),
     /// The session has a new holder. Earlier ones are refused from now on.
@@ -216,14 +217,24 @@ impl StateMachine {
                 shard.windows.end(&ranges);
                 Ok(())
             }
+            (Command::Periods(expired), StateMachine::Counters(shard)) => {
+                shard.tables.expire(&expired);
+                Ok(())
+            }
             (Command::Map(encoded), StateMachine::Meta(meta)) => {
                 meta.map = Some(ClusterMap::decode(encoded).map_err(ApplyError::Map)?);
                 Ok(())
             }
             (Command::Meta(batch), StateMachine::Meta(meta)) => meta.batch(batch, effects),
-            (Command::Batch(_) | Command::Expire(_) | Command::Ended(_) | Command::Map(_) | Command::Meta(_), _) => {
-                Err(ApplyError::WrongShard)
-            }
+            (
+                Command::Batch(_)
+                | Command::Expire(_)
+                | Command::Ended(_)
+                | Command::Periods(_)
+                | Command::Map(_)
+                | Command::Meta(_),
+                _,
+            ) => Err(ApplyError::WrongShard),
         }
     }
 
@@ -336,56 +347,50 @@ impl CountingShard {
         while let Some(part) = batch.next_part()? {
             let nth = effects.part_outcomes.len();
             let part_outcome = match part {
-                CommandPart::Increments { scope, update, count, stamped } => {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped } => {
                     if chunk.update != update || !scope.is_default() {
                         chunk.flush(&mut self.counters, self.replay.as_deref_mut(), &mut effects.outcomes);
                         chunk.update = update;
                     }
-                    let refusal = if scope.is_default() { None } else { self.tables.refusal(scope, batch.time) };
+                    let refusal = self.tables.refusal(scope, bounds_from, batch.time);
                     let decision = match &stamped {
                         _ if !fits => Decision::Refuse(ErrorCode::WrongShard),
-                        // A retry gets the answer of the first copy, even if its period is over by now.
+                        // A retry gets the answer of the first attempt, even if its period is over by now.
                         stamped if let Some(code) = refusal.filter(|_| !self.was_applied(stamped.as_ref())) => {
                             Decision::Refuse(code)
                         }
                         None => Decision::Apply,
                         Some(stamped) => self.windows.decide(&stamped.stamp, stamped.digest, index, position, count),
                     };
-                    let first = chunk.taken;
-                    if decision == Decision::Apply && !scope.is_default() {
-                        self.count_in_namespace(
-                            scope,
-                            update,
-                            count,
-                            (index, routing_seed),
-                            &mut batch,
-                            &mut effects.outcomes,
-                        )?;
-                        chunk.taken += count as usize;
-                    } else if decision == Decision::Apply {
+                    let (first, first_position) = (chunk.taken, position);
+                    position += count;
+                    if decision != Decision::Apply {
+                        batch.skip_increments(count)?;
+                    } else if scope.is_default() {
                         let mut left = count as usize;
                         while chunk.fill(&mut batch, routing_seed, &mut left)? {
                             chunk.flush(&mut self.counters, self.replay.as_deref_mut(), &mut effects.outcomes);
                         }
                     } else {
-                        batch.skip_increments(count)?;
+                        let (what, entry) = ((update, bounds_from), (index, routing_seed));
+                        self.count_in_namespace(scope, what, count, entry, &mut batch, &mut effects.outcomes)?;
+                        chunk.taken += count as usize;
                     }
-                    let first_position = position;
-                    position += count;
-                    match (decision, stamped) {
-                        (Decision::Apply, stamped) => {
+                    match decision {
+                        Decision::Apply => {
                             deferred.extend(stamped.map(|stamped| DeferredAnswer::Remember(nth, stamped)));
-                            PartOutcome::Applied { outcomes: first..chunk.taken, first_position }
+                            let limit = self.limit(scope, update, bounds_from);
+                            PartOutcome::Applied { outcomes: first..chunk.taken, first_position, limit }
                         }
-                        (Decision::Repeat, stamped) => {
+                        Decision::Repeat => {
                             deferred.extend(stamped.map(|stamped| DeferredAnswer::Repeat(nth, stamped)));
                             PartOutcome::Refused(ErrorCode::Forgotten)
                         }
-                        (Decision::Refuse(code), _) => PartOutcome::Refused(code),
+                        Decision::Refuse(code) => PartOutcome::Refused(code),
                     }
                 }
                 CommandPart::Namespaces(encoded) => {
-                    self.tables.learn(NamespaceList::decode(encoded).map_err(ApplyError::Cluster)?);
+                    self.tables.learn(NamespaceList::decode(encoded).map_err(ApplyError::Cluster)?, batch.time);
                     PartOutcome::NamespacesLearned
                 }
                 CommandPart::Attach { .. } | CommandPart::Resolve(_) if !fits => {
@@ -414,11 +419,22 @@ impl CountingShard {
         stamped.is_some_and(|one| self.windows.applied(one.stamp.session, one.stamp.sequence).is_some())
     }
 
+    /// What the increments of a part have to respect now.
+    fn limit(&self, scope: PartScope, update: Update, bounds_from: BoundsFrom) -> Option<Limit> {
+        let bounds = match bounds_from {
+            BoundsFrom::Gateway => return None,
+            BoundsFrom::Request => update.bounds(),
+            BoundsFrom::Namespace => self.tables.list.settings_of(scope.namespace).map(|settings| settings.bounds),
+        };
+        let resets_at = scope.periods.map(|periods| periods.start(scope.period.saturating_add(1)));
+        Some(Limit { bounds: bounds.unwrap_or(Bounds::NONE), resets_at })
+    }
+
     /// Applies the next `count` increments of the batch to the counters of a namespace.
     fn count_in_namespace(
         &mut self,
         scope: PartScope,
-        update: Update,
+        (update, bounds_from): (Update, BoundsFrom),
         count: u32,
         (index, routing_seed): (Index, u64),
         batch: &mut Batch<'_>,
@@ -431,15 +447,25 @@ impl CountingShard {
             _ => scope,
         };
         let seed = scope.namespace.routing_seed(routing_seed);
+        let limit = self.limit(scope, update, bounds_from).filter(|_| bounds_from == BoundsFrom::Namespace);
+        let bounds = limit.map(|limit| limit.bounds).filter(|bounds| *bounds != Bounds::NONE);
+        let update_for = |delta| match bounds {
+            Some(bounds) if mutant!("steps-towards-bounds-refused") => Update::AddWithin(bounds),
+            Some(bounds) => Update::AddWithin(bounds.ahead_of(delta)),
+            None => update,
+        };
         let NamespaceTable { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
         let count = count as usize;
         let mut chunk = Vec::with_capacity(count.min(APPLY_CHUNK_KEYS));
         for done in (0..count).step_by(APPLY_CHUNK_KEYS) {
             chunk.clear();
             batch.next_increments(seed, APPLY_CHUNK_KEYS.min(count - done), &mut chunk)?;
-            match (&mut self.replay, &*applied) {
-                (Some(replay), Some(applied)) => replay.apply(applied, update, &chunk, index, counters, outcomes),
-                _ => counters.update(update, &chunk, outcomes),
+            for run in chunk.chunk_by(|one, next| bounds.is_none() || one.delta.signum() == next.delta.signum()) {
+                let update = update_for(run[0].delta);
+                match (&mut self.replay, &*applied) {
+                    (Some(replay), Some(applied)) => replay.apply(applied, update, run, index, counters, outcomes),
+                    _ => counters.update(update, run, outcomes),
+                }
             }
         }
         self.tables.account(key_of(scope));
@@ -455,19 +481,20 @@ impl CountingShard {
     ) -> Result<(), ApplyError> {
         match *deferred {
             DeferredAnswer::Remember(nth, ref stamped) => {
-                let PartOutcome::Applied { outcomes, .. } = &effects.part_outcomes[nth] else { return Ok(()) };
+                let PartOutcome::Applied { outcomes, limit, .. } = &effects.part_outcomes[nth] else { return Ok(()) };
                 let outcomes = &effects.outcomes[outcomes.clone()];
                 let mut overflowed = overflowed(outcomes);
                 if mutant!("refusals-decided-again") {
                     overflowed.retain(|position| outcomes[*position as usize] == IncrementOutcome::Overflow);
                 }
                 if stamped.want_values || !overflowed.is_empty() {
-                    let values = if stamped.want_values { values(outcomes).into() } else { Box::default() };
+                    let limit = limit.filter(|_| !overflowed.is_empty() && !mutant!("limits-not-recorded"));
+                    let values = if stamped.want_values { values(outcomes, limit).into() } else { Box::default() };
                     let detail = IncrementResults {
                         positions: stamped.positions()?,
                         overflowed: overflowed.into(),
                         values,
-                        limit: None,
+                        limit,
                     };
                     self.windows.record(stamped.stamp.session, stamped.stamp.sequence, detail);
                 }
@@ -478,7 +505,9 @@ impl CountingShard {
                     let (overflowed, values) = applied.answer_to(stamped.positions()?.as_deref());
                     let index = if mutant!("retry-answered-from-now") { index } else { applied.index };
                     let first_position = applied.first_position;
-                    effects.part_outcomes[nth] = PartOutcome::Repeated { index, first_position, overflowed, values };
+                    let limit = applied.detail.as_ref().and_then(|detail| detail.limit);
+                    effects.part_outcomes[nth] =
+                        PartOutcome::Repeated { index, first_position, overflowed, values, limit };
                 }
             }
             DeferredAnswer::Resolve(nth, stamp) => {
@@ -617,7 +646,12 @@ pub(super) fn overflowed(outcomes: &[IncrementOutcome]) -> Vec<u32> {
     refused.map(|(nth, _)| nth as u32).collect()
 }
 
-/// The numbers that the answer has for them.
-pub(super) fn values(outcomes: &[IncrementOutcome]) -> Vec<i64> {
-    outcomes.iter().map(|outcome| outcome.value()).collect()
+/// The numbers that the answer has for them. With a limit, a saturating increment that would overflow has its own delta: no
+/// other capped one can have that.
+pub(super) fn values(outcomes: &[IncrementOutcome], limit: Option<Limit>) -> Vec<i64> {
+    let value = |outcome: &IncrementOutcome| match *outcome {
+        IncrementOutcome::TooFar(delta) if limit.is_some() => delta,
+        outcome => outcome.value(),
+    };
+    outcomes.iter().map(value).collect()
 }

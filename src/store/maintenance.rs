@@ -54,8 +54,8 @@ impl Store {
         self.announce_leader(position);
         // It was refused if leadership was being transferred, and the shard may have applied nothing since.
         self.replicas[position].propose_expiry(self.sessions.expired_up_to, &mut self.effects);
-        let time = self.entry_time();
-        self.replicas[position].propose_namespaces_or_expiry(self.cluster.nodes.namespaces(), time, &mut self.effects);
+        self.propose_namespaces(position);
+        self.propose_expired_periods(position);
         if self.draining {
             return self.transfer_to_successor(position);
         }

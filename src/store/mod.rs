@@ -25,6 +25,7 @@
 //! | `maintenance` | background maintenance: who should lead, and where a group should be |
 //! | `controller` | as the leader of the meta shard: where the replicas of all shards should be |
 //! | `checkpoints` | the store's own checkpoints, and snapshot transfers |
+//! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
 //! | `tables` | the counters of namespaces |
 //! | `disk_health` | whether disks hang or are full, here and at other stores |
 //! | `warnings` | what operators must be told |
@@ -45,6 +46,7 @@ mod inspection;
 mod machine;
 mod maintenance;
 mod memory_use;
+mod namespaces;
 mod outbox;
 pub mod output;
 pub mod part;

@@ -48,8 +48,14 @@ impl Store {
         {
             return refused(ErrorCode::Unavailable);
         }
-        if let Some(answer) = self.ask_controller(position, &body) {
-            return Err(answer);
+        match self.ask_controller(position, &body) {
+            // The controller has just begun to lead.
+            Some(PartAnswer::Refused { code: ErrorCode::Unavailable }) => {
+                return Err(self.replicas[position].postpone(body));
+            }
+            Some(answer) => return Err(answer),
+            None if !self.admits_to_queue(position, &body) => return Err(self.replicas[position].postpone(body)),
+            None => {}
         }
         let replica = &mut self.replicas[position];
         let has_room = match &body {
@@ -105,7 +111,7 @@ impl Store {
                     continue;
                 }
                 Some(ErrorCode::DiskFull)
-            } else if no_growth && !replica.needs_no_memory(routing_seed, part, has_session_reserve) {
+            } else if no_growth && !replica.needs_no_memory(routing_seed, time, part, has_session_reserve) {
                 Some(if memory_full { ErrorCode::MemoryFull } else { ErrorCode::DiskFull })
             } else {
                 None

@@ -113,6 +113,13 @@ impl Store {
         let replica = &self.replicas[position];
         let shard = replica.shard;
         let (scope, body) = body.scope_and_read();
+        // Long reads are checked when their turn has come.
+        if matches!(body, PartBody::Get { .. })
+            && let Some(obstacle) = self.read_obstacle(position, scope, reading)
+        {
+            let body = replica.answer_to(&obstacle, body.within(scope));
+            return self.output.replies.push(PartReply { ticket, shard, body });
+        }
         let what = match body {
             PartBody::Get { keys, .. } => {
                 let body =
@@ -172,10 +179,16 @@ impl Store {
             let Some(LongRead { shard, scope, ticket, what }) = self.reads.long.pop_front() else { return };
             let Some(position) = self.position_of(shard) else { continue };
             let until = self.entry_time();
+            let obstacle = what.consistency().and_then(|reading| self.read_obstacle(position, scope, reading));
             let replica = &mut self.replicas[position];
             if !replica.is_readable() {
                 // A checkpoint has replaced its state since, and is not consistent yet.
                 let body = replica.redirect(what.body().within(scope));
+                self.output.replies.push(PartReply { ticket, shard, body });
+                continue;
+            }
+            if let Some(obstacle) = obstacle {
+                let body = replica.answer_to(&obstacle, what.body().within(scope));
                 self.output.replies.push(PartReply { ticket, shard, body });
                 continue;
             }
@@ -234,6 +247,14 @@ impl Store {
 }
 
 impl LongReadKind {
+    /// How it reads the present state. `None` for a later piece of a scan, which shows an earlier one.
+    fn consistency(self) -> Option<ReadConsistency> {
+        match self {
+            LongReadKind::Top { reading, .. } | LongReadKind::TopRecent { reading, .. } => Some(reading),
+            LongReadKind::Scan(scan) => (scan.piece == 0).then_some(ReadConsistency::Linearizable),
+        }
+    }
+
     fn body(self) -> PartBody {
         match self {
             LongReadKind::Top { k, reading } => PartBody::TopK { k, reading },

@@ -19,11 +19,11 @@ use std::ops::RangeInclusive;
 use super::command::{self, Batch, CommandPart};
 use super::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine, overflowed, values};
 use super::memory_use::ReplicaMemory;
+use super::namespaces::NamespaceProposals;
 use super::part::{PartAnswer, PartBody, PartReply, Ticket};
 use super::scans::{ScanContext, Scans};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
-use crate::cluster::namespaces::Namespaces;
 use crate::cluster::state::ClusterCommand;
 use crate::counters::{Counters, Increment, RecentTop};
 use crate::mutant::mutant;
@@ -31,7 +31,7 @@ use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
 use crate::types::cluster::ClusterChange;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, Term, UnixSeconds};
+use crate::types::ids::{FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     CAUGHT_UP_MICROS_MAX, GROUP_MEMBERS_MAX, SESSION_WINDOW_BYTES_REDUCED, SHARD_UNCOMMITTED_BYTES_MAX,
@@ -164,8 +164,7 @@ pub(super) struct Replica {
     last_transfer_at: Micros,
     /// The leader that was last reported.
     reported_leader: Option<ReplicaId>,
-    /// The last entry by which it has told the shard of namespaces, as a leader in this term.
-    namespaces_proposed: (Term, Index),
+    pub(super) namespace_proposals: NamespaceProposals,
 }
 
 impl Replica {
@@ -201,7 +200,7 @@ impl Replica {
             leader_transfers: 0,
             last_transfer_at: Micros(0),
             reported_leader: None,
-            namespaces_proposed: (Term(0), Index(0)),
+            namespace_proposals: NamespaceProposals::default(),
         }
     }
 
@@ -307,6 +306,13 @@ impl Replica {
         PartAnswer::Redirect { leader, members: self.members(), body: Box::new(body) }
     }
 
+    /// The redirect for a part that cannot be answered yet. It names the leader even if that is this replica, so the gateway
+    /// asks there again after a pause.
+    pub(super) fn postpone(&self, body: PartBody) -> PartAnswer {
+        let leader = self.group.leader().and_then(|leader| self.locate(leader));
+        PartAnswer::Redirect { leader, members: self.members(), body: Box::new(body) }
+    }
+
     /// First and last hash of the shard's range.
     pub(super) fn range(&self) -> (KeyHash, KeyHash) {
         (self.first_hash, self.last_hash)
@@ -340,6 +346,11 @@ impl Replica {
     /// Whether parts wait to be proposed.
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// The parts that wait to be proposed.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &WaitingPart> {
+        self.waiting.iter()
     }
 
     /// The part that has waited longest.
@@ -460,34 +471,6 @@ impl Replica {
     pub(super) fn has_cluster_change_under_way(&self) -> bool {
         let proposed = self.proposed.iter().flat_map(|proposal| &proposal.parts);
         self.waiting.iter().chain(proposed).any(|part| matches!(part.body, PartBody::ChangeCluster(_)))
-    }
-
-    /// As a leader: tells the shard which namespaces exist, if it does not know yet. One such entry is under way at a time.
-    /// Or tells it the time if a period is expired, because no increment may come that does.
-    pub(super) fn propose_namespaces_or_expiry(
-        &mut self,
-        namespaces: &Namespaces,
-        time: Option<UnixSeconds>,
-        effects: &mut Effects,
-    ) {
-        let StateMachine::Counters(shard) = &self.machine else { return };
-        let term = self.group.term();
-        let is_under_way = self.namespaces_proposed.0 == term && self.group.applied() < self.namespaces_proposed.1;
-        if !self.group.is_leader() || is_under_way {
-            return;
-        }
-        let is_new = namespaces.revision() > shard.tables.list.revision;
-        let expires_at = time.filter(|time| shard.tables.expired(*time).next().is_some());
-        if !is_new && expires_at.is_none() {
-            return;
-        }
-        let mut payload = self.begin_entry(Micros(0), expires_at);
-        if is_new {
-            payload.extend(command::namespaces_part(&namespaces.list()));
-        }
-        if let Ok(index) = self.group.propose(payload, effects) {
-            self.namespaces_proposed = (term, index);
-        }
     }
 
     /// Applies what has been committed, and answers the parts in it. `watch` is called with each entry.
@@ -659,7 +642,13 @@ impl Replica {
 
     /// Whether applying a part takes hardly any memory: its keys exist, and its session has little to remember. A session
     /// that the shard does not know is admitted only if `has_session_reserve`. False for a part that cannot be read.
-    pub(super) fn needs_no_memory(&self, routing_seed: u64, part: &WaitingPart, has_session_reserve: bool) -> bool {
+    pub(super) fn needs_no_memory(
+        &self,
+        routing_seed: u64,
+        time: Option<UnixSeconds>,
+        part: &WaitingPart,
+        has_session_reserve: bool,
+    ) -> bool {
         let StateMachine::Counters(shard) = &self.machine else { return true };
         let is_admitted = |session| has_session_reserve || shard.windows.knows(session);
         let mut batch = Batch::of_part(&part.encoded);
@@ -671,8 +660,9 @@ impl Replica {
                 true
             }
             // It counts nothing. The keys of a retry may be gone by now, with their period.
-            Ok(Some(CommandPart::Increments { scope, stamped, .. }))
-                if scope.is_for_retries_only() || shard.was_applied(stamped.as_ref()) =>
+            Ok(Some(CommandPart::Increments { scope, bounds_from, stamped, .. }))
+                if shard.tables.refusal(scope, bounds_from, time) == Some(ErrorCode::NoPeriod)
+                    || shard.was_applied(stamped.as_ref()) =>
             {
                 true
             }
@@ -774,18 +764,15 @@ fn answer(
     all: &[crate::counters::IncrementOutcome],
 ) -> PartAnswer {
     match part_outcome {
-        PartOutcome::Applied { outcomes, first_position } => {
+        PartOutcome::Applied { outcomes, first_position, limit } => {
             let outcomes = &all[outcomes];
-            PartAnswer::Incremented {
-                index,
-                first_position,
-                overflowed: overflowed(outcomes),
-                values: if want_values { values(outcomes) } else { Vec::new() },
-                limit: None,
-            }
+            let overflowed = overflowed(outcomes);
+            let limit = limit.filter(|_| !overflowed.is_empty());
+            let values = if want_values { values(outcomes, limit) } else { Vec::new() };
+            PartAnswer::Incremented { index, first_position, overflowed, values, limit }
         }
-        PartOutcome::Repeated { index, first_position, overflowed, values } => {
-            PartAnswer::Incremented { index, first_position, overflowed, values, limit: None }
+        PartOutcome::Repeated { index, first_position, overflowed, values, limit } => {
+            PartAnswer::Incremented { index, first_position, overflowed, values, limit }
         }
         PartOutcome::Refused(code) => PartAnswer::Refused { code },
         PartOutcome::Attached(attachment) => PartAnswer::Attached { index, attachment },

@@ -85,6 +85,8 @@ impl Scans {
     ) -> Result<ScanReply, ErrorCode> {
         let &ScanRequest { scan: id, piece, cursor, .. } = request;
         // A late copy of the request for piece 0 may have begun the scan again.
+        // The retention may change between two pieces.
+        let scope = PartScope { periods: None, ..scope };
         let is_this = |scan: &ClientScan| (scan.id, scan.scope) == (id, scope) && (piece == 0 || scan.cursor == cursor);
         let position = match self.scans.iter().position(is_this) {
             Some(position) if piece == ABANDONED => {

@@ -2,31 +2,32 @@
 //! not among them, because every shard has it.
 //!
 //! Parts say which table they are about. A table is made for its first key. It goes when its namespace is dropped or
-//! cleared, which a log entry tells each shard, and when its period is too old. All this depends on log entries alone.
+//! cleared, and when its period has expired. All this depends on log entries alone, and so do the settings of namespaces.
 //!
 //! **Periods.** The gateway decides to which period an increment belongs, so that a client that counts and then reads sees
 //! its own count even if a period ends in between. So an entry may name a period that has ceased to be readable a moment
-//! ago. Such a period goes with the first entry after a grace period. Periods that are much older than an entry stay, unless
-//! there are too many: then the one goes that is farthest from the entry's own. So a leader whose clock is wrong for a minute
-//! cannot push out all periods.
+//! ago. `retention` has the rules for deleting periods.
+
+mod retention;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
+use super::command::BoundsFrom;
+use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::counters::checkpoint::AppliedUpTo;
 use crate::counters::{Counters, CountersConfig, DroppedCounters};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, NamespaceId, UnixSeconds};
-use crate::types::limits::PAGE_KEYS_MAX;
+use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX, PAGE_KEYS_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::prng::mix;
+use retention::{EXTRA_PERIODS, late_seconds, newest_period, unreadable_seconds};
 
-/// So much earlier than its log entry a gateway's clock may show that a period has begun.
-const CLOCK_SKEW_SECONDS: u64 = 60;
-/// For so long after a period has ceased to be readable, increments that were on their way still count in it.
-const LATE_INCREMENT_SECONDS: u64 = 40;
-/// After so long its table goes. That is later, because the clock of the next leader may be a little behind.
-const PERIOD_GRACE_SECONDS: u64 = 50;
+/// Tables of a shard, at most: those within the retention, and twice as many that a wrong clock can leave outside it.
+pub(super) const NAMESPACE_TABLES_MAX: usize = 3 * (NAMESPACE_PERIODS_MAX + EXTRA_PERIODS * NAMESPACES_MAX);
 
 /// Namespace and period.
 pub(super) type TableKey = (NamespaceId, u64);
@@ -36,6 +37,8 @@ pub(crate) struct NamespaceTables {
     setup: CountersConfig,
     /// Which namespaces exist, as far as the shard has been told.
     pub(super) list: NamespaceList,
+    /// For each namespace, the period after the newest one that was deleted. Empty below format level 4.
+    deleted_below: BTreeMap<NamespaceId, u64>,
     tables: BTreeMap<TableKey, NamespaceTable>,
     /// Large tables that are gone, until they are freed in the background. Not part of the replicated state.
     dropped: Vec<DroppedCounters>,
@@ -69,26 +72,54 @@ pub(super) fn key_of(scope: PartScope) -> TableKey {
     (scope.namespace, scope.period)
 }
 
-/// For how long a period has not been readable at this time. `None` if it is readable, or has not begun.
-fn unreadable_seconds(periods: Periods, period: u64, time: UnixSeconds) -> Option<u64> {
-    time.0.checked_sub(periods.start(period.saturating_add(u64::from(periods.kept) + 1)).0)
+/// What a checkpoint has about namespaces besides their tables.
+#[derive(Default)]
+pub(super) struct SavedList {
+    list: NamespaceList,
+    deleted_below: Vec<(NamespaceId, u64)>,
+}
+
+impl Encode for SavedList {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.list.put(out);
+        if self.list.settings.is_some() {
+            self.deleted_below.put(out);
+        }
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<SavedList, DecodeError> {
+        let list = NamespaceList::take(rest)?;
+        let deleted_below = if list.settings.is_some() { Encode::take(rest)? } else { Vec::new() };
+        Ok(SavedList { list, deleted_below })
+    }
 }
 
 impl NamespaceTables {
     /// No tables. `setup` is that of the default namespace.
     pub(super) fn new(setup: CountersConfig) -> NamespaceTables {
-        let list = NamespaceList::default();
-        NamespaceTables { setup, list, tables: BTreeMap::new(), dropped: Vec::new(), bytes: 0, none_expired_at: None }
+        NamespaceTables::restored(setup, SavedList::default(), Vec::new())
     }
 
     /// Tables of a checkpoint, until [`NamespaceTables::end_replay`].
     pub(super) fn restored(
         setup: CountersConfig,
-        list: NamespaceList,
+        saved: SavedList,
         tables: Vec<(TableKey, NamespaceTable)>,
     ) -> NamespaceTables {
-        let bytes = tables.iter().map(|(_, table)| table.bytes).sum();
-        NamespaceTables { list, tables: tables.into_iter().collect(), bytes, ..NamespaceTables::new(setup) }
+        NamespaceTables {
+            setup,
+            list: saved.list,
+            deleted_below: saved.deleted_below.into_iter().collect(),
+            bytes: tables.iter().map(|(_, table)| table.bytes).sum(),
+            tables: tables.into_iter().collect(),
+            dropped: Vec::new(),
+            none_expired_at: None,
+        }
+    }
+
+    /// What a checkpoint has to save besides the tables.
+    pub(super) fn saved_list(&self) -> SavedList {
+        SavedList { list: self.list.clone(), deleted_below: self.deleted_below.clone().into_iter().collect() }
     }
 
     /// All entries that a checkpoint spans have been replayed.
@@ -102,35 +133,29 @@ impl NamespaceTables {
     }
 
     /// Why an entry of this time can count nothing there, if it cannot.
-    pub(super) fn refusal(&self, scope: PartScope, time: Option<UnixSeconds>) -> Option<ErrorCode> {
+    #[inline]
+    pub(super) fn refusal(&self, scope: PartScope, from: BoundsFrom, time: Option<UnixSeconds>) -> Option<ErrorCode> {
+        if scope.is_default() { None } else { self.refusal_in_namespace(scope, from, time) }
+    }
+
+    fn refusal_in_namespace(&self, scope: PartScope, from: BoundsFrom, time: Option<UnixSeconds>) -> Option<ErrorCode> {
         if self.list.was_dropped(scope.namespace) && !mutant!("dropped-namespaces-come-back") {
             return Some(ErrorCode::NoNamespace);
         }
-        let (periods, time) = (scope.periods?, time?);
-        let newest = periods.number(UnixSeconds(time.0.saturating_add(CLOCK_SKEW_SECONDS)));
-        let late = if mutant!("expired-periods-begin-again") { u64::MAX } else { LATE_INCREMENT_SECONDS };
-        let is_over = unreadable_seconds(periods, scope.period, time)
-            .is_some_and(|over| over >= late.min(periods.seconds.into()));
-        (is_over || scope.period > newest).then_some(ErrorCode::NoPeriod)
-    }
-
-    /// The periods whose grace period is over at this time.
-    pub(super) fn expired(&self, time: UnixSeconds) -> impl Iterator<Item = TableKey> {
-        let is_expired = move |periods: Periods, period| {
-            let over = unreadable_seconds(periods, period, time);
-            over.is_some_and(|over| (PERIOD_GRACE_SECONDS..periods.seconds.into()).contains(&over))
-        };
-        self.iter()
-            .filter(move |(key, table)| table.periods.is_some_and(|periods| is_expired(periods, key.1)))
-            .map(|(key, _)| key)
-    }
-
-    /// An entry of this time begins: removes the periods that are expired.
-    pub(super) fn begin_entry(&mut self, time: Option<UnixSeconds>) {
-        if let Some(time) = time.filter(|time| self.none_expired_at != Some(*time)) {
-            self.expired(time).collect::<Vec<_>>().into_iter().for_each(|key| self.remove(key));
-            self.none_expired_at = Some(time);
+        let settings = self.list.settings_of(scope.namespace);
+        // The leader puts the settings into the log first.
+        if from != BoundsFrom::Gateway && settings.is_none() {
+            return Some(ErrorCode::Unavailable);
         }
+        if self.tables.len() >= NAMESPACE_TABLES_MAX && self.get(key_of(scope)).is_none() {
+            return Some(ErrorCode::Overloaded);
+        }
+        let (asked, time) = (scope.periods?, time?);
+        let periods = settings.and_then(|settings| settings.periods).unwrap_or(asked);
+        let late = if mutant!("expired-periods-begin-again") { u64::MAX } else { late_seconds(periods) };
+        let is_over = unreadable_seconds(periods, scope.period, time).is_some_and(|over| over >= late);
+        let is_refused = is_over || scope.period > newest_period(periods, time) || self.lacks(scope, periods, time);
+        is_refused.then_some(ErrorCode::NoPeriod)
     }
 
     /// Returns the table that an entry increments, and creates it if it does not exist.
@@ -143,7 +168,7 @@ impl NamespaceTables {
             self.bytes += table.bytes;
             self.tables.insert(key, table);
             self.none_expired_at = None;
-            if let Some(periods) = scope.periods {
+            if let Some(periods) = scope.periods.filter(|_| self.deletes_by_entry_time()) {
                 self.limit_periods(
                     scope.namespace,
                     periods,
@@ -153,7 +178,7 @@ impl NamespaceTables {
             }
         }
         let table = self.tables.get_mut(&key).expect("it was there, or has just been made");
-        // What begins anew has no windows: its periods are exact.
+        // Periodic tables track no trends.
         table.counters.begin_entry(index, time.filter(|_| table.periods.is_none()));
         table
     }
@@ -163,18 +188,6 @@ impl NamespaceTables {
         if let Some(table) = self.tables.get_mut(&key) {
             let before = std::mem::replace(&mut table.bytes, table.counters.memory_bytes());
             self.bytes = self.bytes - before + table.bytes;
-        }
-    }
-
-    /// Removes the periods that are farthest from the present one, if there are too many. The new one stays.
-    fn limit_periods(&mut self, namespace: NamespaceId, periods: Periods, present: u64, new: TableKey) {
-        let all = (namespace, 0)..=(namespace, u64::MAX);
-        let kept = periods.kept as usize + 2;
-        let present = if mutant!("oldest-period-goes") { u64::MAX } else { present };
-        while self.tables.range(all.clone()).count() > kept {
-            let others = self.tables.range(all.clone()).map(|(key, _)| *key).filter(|key| *key != new);
-            let Some(farthest) = others.max_by_key(|(_, period)| period.abs_diff(present)) else { return };
-            self.remove(farthest);
         }
     }
 
@@ -197,18 +210,20 @@ impl NamespaceTables {
         self.dropped.clear();
     }
 
-    /// The shard is told which namespaces exist. An older list changes nothing.
-    pub(super) fn learn(&mut self, list: NamespaceList) {
-        if list.revision <= self.list.revision {
+    /// An entry of this time tells the shard which namespaces exist. An older list changes nothing.
+    pub(super) fn learn(&mut self, list: NamespaceList, time: Option<UnixSeconds>) {
+        if list.version() <= self.list.version() {
             return;
         }
-        let is_over = |key: &TableKey| {
-            let cleared = list.cleared(key.0);
-            list.was_dropped(key.0) || cleared.unwrap_or_default() > self.list.cleared(key.0).unwrap_or_default()
-        };
-        let over: Vec<TableKey> = self.tables.keys().copied().filter(is_over).collect();
-        over.into_iter().for_each(|key| self.remove(key));
-        self.list = list;
+        if let Some(time) = time.filter(|_| self.list.settings.is_none()) {
+            self.note_earlier_deletions(&list, time);
+        }
+        let before = std::mem::replace(&mut self.list, list);
+        let cleared = |list: &NamespaceList, id| list.cleared(id).unwrap_or_default();
+        let is_emptied = |id| self.list.was_dropped(id) || cleared(&self.list, id) > cleared(&before, id);
+        self.deleted_below.retain(|id, _| !is_emptied(*id));
+        let emptied: Vec<TableKey> = self.tables.keys().copied().filter(|(id, _)| is_emptied(*id)).collect();
+        emptied.into_iter().for_each(|key| self.remove(key));
     }
 
     pub(super) fn get(&self, key: TableKey) -> Option<&NamespaceTable> {
@@ -252,127 +267,7 @@ impl NamespaceTables {
         let table = |((namespace, period), table): (&TableKey, &NamespaceTable)| {
             mix(table.counters.digest() ^ mix(period ^ mix(u64::from(namespace.0))))
         };
-        self.tables.iter().map(table).fold(self.list.revision.0, u64::wrapping_add)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::counters::{Increment, IncrementOutcome};
-    use crate::mutant;
-    use crate::store::tables::*;
-    use crate::types::ids::{KeyHash, Revision};
-    use crate::types::update::Update;
-
-    const DAILY: Periods = Periods { seconds: 86_400, kept: 2 };
-
-    fn tables() -> NamespaceTables {
-        NamespaceTables::new(CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 7, 16))
-    }
-
-    fn scope(namespace: u32, period: Option<u64>) -> PartScope {
-        let (namespace, periods) = (NamespaceId(namespace), period.map(|_| DAILY));
-        PartScope { namespace, periods, period: period.unwrap_or(0) }
-    }
-
-    fn noon(day: u64) -> Option<UnixSeconds> {
-        Some(UnixSeconds(day * 86_400 + 43_200))
-    }
-
-    fn count(tables: &mut NamespaceTables, scope: PartScope, time: Option<UnixSeconds>) {
-        let table = tables.enter(scope, Index(1), time);
-        let increment = Increment { hash: KeyHash::of(scope.namespace.routing_seed(7), b"a"), key: b"a", delta: 1 };
-        let mut outcomes = Vec::new();
-        table.counters.update(Update::Add, &[increment], &mut outcomes);
-        assert!(matches!(outcomes[..], [IncrementOutcome::Applied(_)]));
-        tables.account(key_of(scope));
-    }
-
-    fn periods(tables: &NamespaceTables) -> Vec<u64> {
-        tables.iter().map(|((_, period), _)| period).collect()
-    }
-
-    fn list(revision: u64, last: u32, existing: &[(u32, u64)]) -> NamespaceList {
-        let existing = existing.iter().map(|(id, cleared)| (NamespaceId(*id), Revision(*cleared))).collect();
-        NamespaceList { revision: Revision(revision), last: NamespaceId(last), existing, settings: None }
-    }
-
-    #[test]
-    fn the_present_period_and_those_to_keep_stay() {
-        let mut tables = tables();
-        for day in 100..110 {
-            count(&mut tables, scope(1, Some(day)), noon(day));
-        }
-        assert_eq!(periods(&tables), [106, 107, 108, 109], "one more than are kept, for increments on their way");
-        // A leader whose clock is wrong by a year pushes out one period and not all.
-        count(&mut tables, scope(1, Some(475)), noon(475));
-        assert_eq!(periods(&tables), [107, 108, 109, 475]);
-        count(&mut tables, scope(1, Some(110)), noon(110));
-        assert_eq!(periods(&tables), [107, 108, 109, 110]);
-    }
-
-    #[test]
-    fn increments_for_other_times_are_refused() {
-        let tables = tables();
-        let refusal = |period, time| tables.refusal(scope(1, Some(period)), time);
-        for period in [100, 99, 98] {
-            assert_eq!(refusal(period, noon(100)), None);
-        }
-        assert_eq!(refusal(97, noon(100)), Some(ErrorCode::NoPeriod));
-        assert_eq!(refusal(101, noon(100)), Some(ErrorCode::NoPeriod));
-        let midnight = 101 * 86_400;
-        assert_eq!(refusal(101, Some(UnixSeconds(midnight - CLOCK_SKEW_SECONDS))), None, "clocks differ a little");
-        assert_eq!(tables.refusal(scope(1, None), None), None);
-    }
-
-    #[test]
-    fn a_period_that_cannot_be_read_goes_after_the_grace_period() {
-        let mut tables = tables();
-        (97..100).for_each(|day| count(&mut tables, scope(1, Some(day)), noon(day)));
-        let after_midnight = |seconds| Some(UnixSeconds(100 * 86_400 + seconds));
-        assert_eq!(tables.refusal(scope(1, Some(97)), after_midnight(LATE_INCREMENT_SECONDS - 1)), None);
-        tables.begin_entry(after_midnight(PERIOD_GRACE_SECONDS - 1));
-        tables.begin_entry(noon(475));
-        assert_eq!(periods(&tables), [97, 98, 99], "also with a clock that is wrong by a year");
-        tables.begin_entry(after_midnight(PERIOD_GRACE_SECONDS));
-        assert_eq!(periods(&tables), [98, 99]);
-        // Otherwise its counts would begin at 0 again, and a limit would be exceeded.
-        let behind = after_midnight(LATE_INCREMENT_SECONDS);
-        assert_eq!(tables.refusal(scope(1, Some(97)), behind), Some(ErrorCode::NoPeriod));
-    }
-
-    #[test]
-    fn an_expired_period_that_begins_again_is_noticed() {
-        mutant::assert_caught("expired-periods-begin-again", a_period_that_cannot_be_read_goes_after_the_grace_period);
-    }
-
-    fn what_was_dropped_stays_away() {
-        let mut tables = tables();
-        count(&mut tables, scope(1, None), noon(1));
-        count(&mut tables, scope(2, Some(1)), noon(1));
-        count(&mut tables, scope(3, None), noon(1));
-        let (empty, all) = (tables.tables[&(NamespaceId(1), 0)].counters.memory_bytes(), tables.memory_bytes());
-        tables.learn(list(5, 2, &[(1, 0), (2, 0)]));
-        assert_eq!((tables.iter().count(), tables.memory_bytes()), (3, all), "3 is newer than the list");
-        tables.learn(list(6, 3, &[(1, 6), (3, 0)]));
-        assert_eq!(tables.iter().map(|(key, _)| key).collect::<Vec<_>>(), [(NamespaceId(3), 0)]);
-        assert_eq!(tables.memory_bytes(), empty);
-        tables.learn(list(5, 2, &[(1, 0), (2, 0)]));
-        assert_eq!(tables.refusal(scope(2, None), noon(1)), Some(ErrorCode::NoNamespace), "an older list comes late");
-        assert_eq!(tables.refusal(scope(1, None), noon(1)), None, "it was only cleared");
-        count(&mut tables, scope(1, None), noon(1));
-        tables.learn(list(7, 3, &[(1, 6), (3, 0)]));
-        assert_eq!(tables.iter().count(), 2, "what was counted since stays");
-    }
-
-    #[test]
-    fn a_namespace_is_cleared_and_dropped_for_good() {
-        what_was_dropped_stays_away();
-        mutant::assert_caught("dropped-namespaces-come-back", what_was_dropped_stays_away);
-    }
-
-    #[test]
-    fn a_wrong_period_that_stays_is_noticed() {
-        mutant::assert_caught("oldest-period-goes", the_present_period_and_those_to_keep_stay);
+        let deleted = self.deleted_below.iter().map(|(namespace, period)| mix(!period ^ mix(namespace.0.into())));
+        self.tables.iter().map(table).chain(deleted).fold(self.list.revision.0, u64::wrapping_add)
     }
 }

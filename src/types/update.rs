@@ -37,6 +37,17 @@ impl Bounds {
         (self.minimum..=self.maximum).contains(&count)
     }
 
+    /// The bounds that a step of `delta` has to respect: only the one that it moves towards. So a count that is out of
+    /// bounds can come back.
+    #[must_use]
+    pub fn ahead_of(self, delta: i64) -> Bounds {
+        match delta {
+            1.. => (..=self.maximum).into(),
+            ..0 => (self.minimum..).into(),
+            0 => self,
+        }
+    }
+
     /// What is added to `count` instead of `delta`, so that the sum is within the bounds. 0 if that has more than 64 bits.
     #[must_use]
     pub fn capped_delta(self, count: i64, delta: i64) -> i64 {

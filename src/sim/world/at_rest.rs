@@ -46,6 +46,9 @@ impl World {
             return Ok(());
         }
         let state = self.cluster_state().filter(|state| !state.is_empty()).ok_or("there is no controller")?;
+        if let Some(revision) = state.namespaces().unsettled() {
+            return Err(format!("the clear or drop of revision {revision} is not settled"));
+        }
         for (site, store) in self.present_stores().filter(|(site, _)| state.find(self.location(*site).node).is_some()) {
             let known = store.known_nodes();
             let is_equal = known.nodes().eq(state.nodes())

@@ -10,12 +10,15 @@
 use super::World;
 use super::node::{Event, OwnedFrame};
 use super::raw_clients::hello;
+use crate::cluster::codec::Encode;
+use crate::cluster::state::ClusterCommand;
 use crate::gateway::ConnectionId;
 use crate::raft::{Entry, Message};
 use crate::store::command::{self, Command, CommandError, CommandPart, MetaPart};
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::store::peer::PeerMessage;
 use crate::types::ids::FormatLevel;
+use crate::types::namespace::NamespaceList;
 use crate::types::prng::Prng;
 use crate::types::update::Update;
 use crate::wire::client::{FinalizeReply, Readiness};
@@ -170,10 +173,19 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         // Only the simulator changes configurations at the first level.
         Command::NoOp | Command::Map(_) | Command::Expire(_) | Command::Configuration => {}
         Command::Ended(_) => level = FormatLevel::CLUSTERS,
-        Command::Batch(batch) if batch.time.is_some() => level = FormatLevel::TIMES,
+        Command::Periods(_) => level = FormatLevel::RETENTION,
         Command::Batch(mut batch) => {
+            level = batch.time.map_or(level, |_| FormatLevel::TIMES);
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
+                    CommandPart::Namespaces(list)
+                        if NamespaceList::decode(list).is_ok_and(|list| list.settings.is_some()) =>
+                    {
+                        FormatLevel::RETENTION
+                    }
+                    CommandPart::Increments { bounds_from, .. } if bounds_from != command::BoundsFrom::Gateway => {
+                        FormatLevel::RETENTION
+                    }
                     CommandPart::Namespaces(_) => FormatLevel::TIMES,
                     CommandPart::Increments { scope, .. } if !scope.is_default() => FormatLevel::TIMES,
                     CommandPart::Increments { update, .. } if update != Update::Add => FormatLevel::UPDATES,
@@ -193,6 +205,11 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::FIRST
                     }
                     MetaPart::Level(raised) => raised,
+                    MetaPart::Cluster(bytes)
+                        if let Ok(ClusterCommand::Change(change)) = ClusterCommand::decode(bytes) =>
+                    {
+                        change.namespaces_level().unwrap_or(FormatLevel::CLUSTERS)
+                    }
                     MetaPart::Open { .. }
                     | MetaPart::Leave { .. }
                     | MetaPart::Evict(_)

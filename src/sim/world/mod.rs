@@ -124,6 +124,8 @@ pub struct World {
     workload: Workload,
     /// The namespaces, as a client has heard of them last.
     namespaces: Vec<Namespace>,
+    /// How many changes of their settings clients have asked for.
+    settings_changed: u64,
     model: Model,
     ledger: Ledger,
     encoder: Encoder,
@@ -245,6 +247,7 @@ impl World {
             next_connection: 0,
             workload,
             namespaces: Vec::new(),
+            settings_changed: 0,
             model: Model::default(),
             ledger: Ledger::default(),
             encoder: Encoder::new(),

@@ -1,15 +1,15 @@
-//! Clients create, clear and drop namespaces, and choose the counters of their requests.
+//! Clients create, change, clear and drop namespaces, and choose the counters of their requests.
 
 use super::World;
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::types::ids::{FormatLevel, NamespaceId, UnixSeconds};
-use crate::types::namespace::{Namespace, Periods, Scope};
+use crate::types::namespace::{Namespace, NamespaceChange, Periods, Scope};
 use crate::wire::client::{NamespacesRequest, Reply};
 
 /// Names of namespaces.
 const NAMES: [&str; 3] = ["plain", "by the minute", "by the hour"];
 
-/// So many events later, faults begin even if there are no namespaces yet: a disk may have failed.
+/// After this many events, faults begin even if there are no namespaces yet: a disk may have failed.
 const CREATION_EVENTS_MAX: u64 = 20_000;
 
 /// Creates the namespace with a name.
@@ -45,14 +45,27 @@ impl World {
     /// Lists or changes the namespaces.
     pub(super) fn choose_namespaces_request(&mut self) -> NamespacesRequest {
         let (name, known) = (self.prng.below(NAMES.len() as u64) as usize, self.namespaces.len() as u64);
-        if known == 0 || self.prng.chance(1, 2) {
+        if known == 0 || self.prng.chance(1, 3) {
             return create(name);
         }
         let one = &self.namespaces[self.prng.below(known) as usize];
-        match self.prng.below(4) {
+        match self.prng.below(12) {
             0 => NamespacesRequest::List,
             1 => NamespacesRequest::Drop(one.id),
-            _ => NamespacesRequest::Clear { id: one.id, after: one.cleared },
+            2 => NamespacesRequest::DropPlain(one.id),
+            3..7 => NamespacesRequest::Clear { id: one.id, after: one.cleared },
+            _ => {
+                // No two changes have the same maximum. They rise and fall, near the counts of the workload.
+                self.settings_changed += 1;
+                let nonce = self.settings_changed;
+                let maximum = (nonce * 389 % 1_009 + nonce / 1_009 * 1_009) as i64;
+                let change = NamespaceChange {
+                    minimum: self.prng.chance(1, 2).then(|| [i64::MIN, 0, -200][self.prng.below(3) as usize]),
+                    maximum: Some(maximum),
+                    kept: one.periods.filter(|_| self.prng.chance(1, 2)).map(|_| self.prng.below(6) as u32),
+                };
+                NamespacesRequest::Set { id: one.id, change, nonce }
+            }
         }
     }
 

@@ -137,8 +137,8 @@ impl CheckpointBuilder {
                 head.epoch = shard.epoch.0;
                 head.mark = shard.windows.expired_up_to().0;
                 head.secret = shard.counters.secret().0;
-                let list = &shard.tables.list;
-                let namespaces = (list.revision > Revision(0)).then(|| NamespacesPiece { list: list.encode() });
+                let has_list = shard.tables.list.revision > Revision(0);
+                let namespaces = has_list.then(|| NamespacesPiece { list: shard.tables.saved_list().encode() });
                 Box::new(sessions(&shard.windows).chain(namespaces.map(SessionPiece::Namespaces)))
             }
             StateMachine::Meta(meta) => {

@@ -17,14 +17,11 @@ use crate::counters::{Counters, CountersConfig, HashSecret};
 use crate::raft::configuration::Configuration;
 use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
-use crate::store::tables::{NamespaceTable, NamespaceTables};
+use crate::store::tables::{NAMESPACE_TABLES_MAX, NamespaceTable, NamespaceTables, SavedList};
 use crate::types::ids::{EntryId, Index, KeyHash, NamespaceId, SessionId, ShardEpoch, Term};
-use crate::types::limits::{CHECKPOINT_READ_BYTES, NAMESPACE_PERIODS_MAX, NAMESPACES_MAX, WAL_BLOCK_BYTES};
-use crate::types::namespace::{NamespaceList, Periods};
+use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
+use crate::types::namespace::Periods;
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
-
-/// Tables of namespaces in a checkpoint, at most: a period more of each than is kept.
-const NAMESPACE_TABLES_MAX: usize = NAMESPACE_PERIODS_MAX + NAMESPACES_MAX;
 
 /// Why recovery cannot start from a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -148,7 +145,7 @@ pub(super) struct Assembly {
     foot: Option<CheckpointFooter>,
     /// None for the meta shard.
     restoring: Option<CountersRestore>,
-    namespaces: NamespaceList,
+    namespaces: SavedList,
     /// Tables of namespaces. One without pages was gone when its turn came.
     tables: Vec<(TablePiece, CountersRestore)>,
     windows: DedupTable,
@@ -172,7 +169,7 @@ impl Assembly {
             head: None,
             foot: None,
             restoring: None,
-            namespaces: NamespaceList::default(),
+            namespaces: SavedList::default(),
             tables: Vec::new(),
             windows: DedupTable::default(),
             windows_at_end: DedupTable::default(),
@@ -231,10 +228,9 @@ impl Assembly {
             }
             (EnvelopeKind::Namespaces, Some(_)) if self.pages == 0 => {
                 let list = NamespacesPiece::restore(archive)?.list;
-                self.namespaces =
-                    NamespaceList::decode(&list).map_err(|_| "the list of namespaces cannot be decoded")?;
+                self.namespaces = SavedList::decode(&list).map_err(|_| "the list of namespaces cannot be decoded")?;
             }
-            (EnvelopeKind::Table, Some(_)) if self.tables.len() < NAMESPACE_TABLES_MAX => {
+            (EnvelopeKind::Table, Some(_)) if self.tables.len() <= NAMESPACE_TABLES_MAX => {
                 let piece = TablePiece::restore(archive)?;
                 let setup = self.wanted.setup.clone().ok_or("the meta shard has no counters")?;
                 let secret = self.head.as_ref().map_or(setup.secret, |head| HashSecret(head.secret));

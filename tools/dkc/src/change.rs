@@ -1,22 +1,87 @@
 //! Commands that change counts in other ways than by adding: bounds, `set` and `delete`.
 
-use crate::output::Row;
+use crate::args::{Format, UsageError};
+use crate::output::{Row, add_bytes};
 use crate::periods::{at_option, in_each_period, in_one_period};
-use crate::{requests, scan, warn};
+use crate::{namespace, requests, scan, warn};
 use anyhow::Context;
+use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;
-use dkc::client::{BoundedCount, ClientError};
+use dkc::client::core::{Answer, Delivery, Op};
+use dkc::client::{BoundedCount, ClientError, Limit};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::ShardId;
-use dkc::types::update::Bounds;
+use dkc::types::update::{Bounds, Update};
 use indicatif::HumanCount;
+use jiff::Timestamp;
+use serde_json::json;
+use std::io::{self, Write};
 
 /// How often `set` reads the count again because somebody else has changed it meanwhile.
 const ATTEMPTS_MAX: u32 = 1_000;
 /// How often the deletion of a shard's keys begins again because the server has forgotten the scan.
 const SCANS_PER_SHARD_MAX: u32 = 10;
 
-/// Adds to a count within bounds. Returns the new count, or the reason why it did not change.
+/// An increment that a limit has refused.
+pub(crate) struct AtLimit {
+    /// The unchanged count.
+    count: i64,
+    /// Only the bound that the increment would have crossed.
+    bound: Bounds,
+    /// The end of the period.
+    resets_at: Option<Timestamp>,
+}
+
+impl AtLimit {
+    fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit) -> AtLimit {
+        let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
+        let resets_at = resets_at.and_then(|end| Timestamp::from_second(end.0.try_into().ok()?).ok());
+        AtLimit {
+            count,
+            bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
+            resets_at,
+        }
+    }
+
+    /// Says why on standard error. Only JSON is printed as well: a script would take a bare number for the new count.
+    pub(crate) fn report(&self, out: &mut impl Write, format: Format, key: &[u8]) -> io::Result<()> {
+        let end = self.resets_at.map_or(String::new(), |end| format!("; the period ends at {end}"));
+        warn(&(Limit { bounds: self.bound, resets_at: None }.explain(self.count) + &end));
+        if format != Format::Json {
+            return Ok(());
+        }
+        let mut object = json!({"count": self.count, "refused": "OutOfBounds"});
+        add_bytes(&mut object, "key", key);
+        match self.bound {
+            Bounds { minimum: i64::MIN, maximum } => object["max"] = json!(maximum),
+            Bounds { minimum, .. } => object["min"] = json!(minimum),
+        }
+        if let Some(end) = self.resets_at {
+            object["resets_at"] = json!(end.to_string());
+        }
+        writeln!(out, "{object}")
+    }
+}
+
+/// What `dkc incr` does with these options. A bound that is not given is that of the namespace.
+///
+/// # Errors
+/// The bounds contradict each other.
+pub(crate) fn update_of(min: Option<i64>, max: Option<i64>, saturates: bool, delta: i64) -> Result<Update, UsageError> {
+    let with = |own: Bounds| Bounds { minimum: min.unwrap_or(own.minimum), maximum: max.unwrap_or(own.maximum) };
+    let bounds = with(namespace::bounds());
+    if bounds.minimum > bounds.maximum {
+        return Err(UsageError("--min is above --max".to_owned()));
+    }
+    Ok(match (min, max) {
+        _ if saturates => Update::Saturate(bounds),
+        // The cluster applies the bounds of the namespace.
+        (None, None) => Update::Add,
+        _ => Update::AddWithin(with(namespace::bounds().ahead_of(delta))),
+    })
+}
+
+/// Adds to a count. Returns the new count, or the limit that has refused it.
 ///
 /// # Errors
 /// Those of the cluster.
@@ -24,20 +89,26 @@ pub(crate) fn increment(
     client: &mut Client,
     key: &[u8],
     delta: i64,
-    bounds: Bounds,
-    saturates: bool,
-) -> Result<Result<i64, String>, ClientError> {
-    if saturates {
+    update: Update,
+) -> Result<Result<i64, AtLimit>, ClientError> {
+    if let Update::Saturate(bounds) = update {
         return client.increment_saturating(key, delta, bounds).map(|saturated| Ok(saturated.count));
     }
-    Ok(match client.increment_within(key, delta, bounds)? {
-        BoundedCount::Applied(count) => Ok(count),
-        BoundedCount::OutOfBounds(count) => {
-            let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
-            let (bound, direction) = if is_too_low { (bounds.minimum, "below") } else { (bounds.maximum, "above") };
-            Err(format!("the count is {count}, and may not go {direction} {bound}"))
+    let mut batch = Batch::of(update);
+    batch.push(key, delta)?;
+    let op = Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce };
+    let Answer::Incremented(reply) = client.call(op)? else {
+        return Err(ClientError::Protocol { reason: "the reply does not fit the request".to_owned() });
+    };
+    match (reply.outcome(0), reply.values.first()) {
+        (ErrorCode::Ok, Some(&count)) => Ok(Ok(count)),
+        (ErrorCode::OutOfBounds, Some(&count)) => {
+            // Only namespaces of format level 4 name the limit.
+            let known = Limit { bounds: update.bounds().unwrap_or_else(namespace::bounds), resets_at: None };
+            Ok(Err(AtLimit::new(count, delta, reply.limit.unwrap_or(known))))
         }
-    })
+        (code, _) => Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
+    }
 }
 
 /// Sets a count, however it changes meanwhile.
@@ -46,7 +117,8 @@ pub(crate) fn increment(
 /// Those of the cluster; also if the count is not within the bounds, or changes all the time.
 pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, bounds: Bounds) -> anyhow::Result<()> {
     if !bounds.contains(count) {
-        let text = format!("the namespace allows counts from {} to {}", bounds.minimum, bounds.maximum);
+        let (side, bound) = if count < bounds.minimum { ("least", bounds.minimum) } else { ("most", bounds.maximum) };
+        let text = format!("the namespace allows counts of at {side} {bound}; `dkc namespace set` changes that");
         return Err(ClientError::Refused { code: ErrorCode::OutOfBounds, text }.into());
     }
     for _ in 0..ATTEMPTS_MAX {

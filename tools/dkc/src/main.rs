@@ -52,7 +52,6 @@ use dkc::client::ClientError;
 use dkc::client::blocking::{Client, survey};
 use dkc::client::core::Config;
 use dkc::types::totals::Totals;
-use dkc::types::update::Bounds;
 use dkc_cli::args;
 use indicatif::HumanCount;
 use interrupt::Interrupt;
@@ -146,25 +145,19 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
     match command {
         Command::Incr { key, delta, min, max, saturate, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
-            let bounds = namespace::bounds_or_own(*min, *max);
-            if bounds.minimum > bounds.maximum {
-                return Err(UsageError("--min is above --max".to_owned()).into());
-            }
-            let count = match bounds == Bounds::NONE && !saturate {
-                true => Ok(client.increment(&key, *delta).map_err(not_applied)?),
-                false => change::increment(client, &key, *delta, bounds, *saturate).map_err(not_applied)?,
-            };
-            match count {
+            let update = change::update_of(*min, *max, *saturate, *delta)?;
+            match change::increment(client, &key, *delta, update).map_err(not_applied)? {
                 Ok(count) => output::write_one(&mut out, format, &Row { key: &key, count: Some(count) })?,
-                Err(why) => {
-                    warn(&why);
+                Err(at_limit) => {
+                    // The exit code has to say that it was refused, even if nobody reads the output.
+                    let _ = at_limit.report(&mut out, format, &key).and_then(|()| out.flush());
                     return Ok(EXIT_REFUSED);
                 }
             }
         }
         Command::Set { key, count, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
-            change::set(client, &key, *count, namespace::bounds_or_own(None, None))?;
+            change::set(client, &key, *count, namespace::bounds())?;
             output::write_one(&mut out, format, &Row { key: &key, count: Some(*count) })?;
         }
         Command::Delete { prefix: Some(prefix), escaped, all_periods, .. } => {

@@ -7,7 +7,7 @@ use crate::periods::{at_option, time_of};
 use crate::shell;
 use anyhow::bail;
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Namespace, Periods, Scope};
+use dkc::client::{ClientError, Namespace, NamespaceChange, Periods, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::update::Bounds;
 use serde_json::{Value, json};
@@ -17,10 +17,9 @@ use std::sync::OnceLock;
 /// The lowest and the highest count of keys in the namespace that this run has selected.
 static BOUNDS: OnceLock<Bounds> = OnceLock::new();
 
-/// The bounds from the command line. A missing one is taken from the namespace.
-pub(crate) fn bounds_or_own(minimum: Option<i64>, maximum: Option<i64>) -> Bounds {
-    let own = BOUNDS.get().copied().unwrap_or(Bounds::NONE);
-    Bounds { minimum: minimum.unwrap_or(own.minimum), maximum: maximum.unwrap_or(own.maximum) }
+/// The bounds of the namespace that this run has selected, as they were when it began.
+pub(crate) fn bounds() -> Bounds {
+    BOUNDS.get().copied().unwrap_or(Bounds::NONE)
 }
 
 /// The options of this run that name its counters, as they are written in a command.
@@ -109,11 +108,14 @@ pub(crate) fn run(
             let periods = every.map(|every| Periods { seconds: every.as_secs() as u32, kept: *keep });
             let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
             let wanted = Namespace { name: name.clone(), periods, bounds, ..Namespace::default() };
-            let created = client.create_namespace(wanted).map_err(|error| match error.may_be_done() {
-                true => anyhow::Error::from(error).context("run it again, which does no harm"),
-                false => anyhow::Error::from(error).context("the namespace was not created"),
-            })?;
+            let created = client.create_namespace(wanted).map_err(|error| failed(error, "created"))?;
             write(out, format, &created)?;
+        }
+        NamespaceCommand::Set { name, min, max, keep } => {
+            let (namespace, change) =
+                (find(client, name)?, NamespaceChange { minimum: *min, maximum: *max, kept: *keep });
+            let changed = client.set_namespace(&namespace, change).map_err(|error| failed(error, "changed"))?;
+            write(out, format, &changed)?;
         }
         NamespaceCommand::List => {
             client.namespaces()?.iter().try_for_each(|namespace| write(out, format, namespace))?;
@@ -140,6 +142,14 @@ fn change_each(
     Ok(())
 }
 
+/// The error of a change that can be repeated.
+fn failed(error: ClientError, done: &str) -> anyhow::Error {
+    match error.may_be_done() {
+        true => anyhow::Error::from(error).context("run it again, which does no harm"),
+        false => anyhow::Error::from(error).context(format!("the namespace was not {done}")),
+    }
+}
+
 /// A length of time as it can be given again.
 fn time(seconds: u32) -> String {
     let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
@@ -155,7 +165,8 @@ fn write(out: &mut impl Write, format: Format, namespace: &Namespace) -> io::Res
         Format::Text => {
             let mut text = escape(name.as_bytes());
             if periods.is_some() {
-                text += &format!("\tanew every {}, {kept} kept", time(seconds));
+                let unit = if kept == 1 { "period" } else { "periods" };
+                text += &format!("\tresets every {}, keeps {kept} {unit}", time(seconds));
             }
             if min > i64::MIN {
                 text += &format!("\tat least {min}");

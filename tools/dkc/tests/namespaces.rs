@@ -45,7 +45,7 @@ fn namespaces_are_created_listed_cleared_and_dropped() {
     assert_eq!(cluster.printed(&["namespace", "list"]), "");
     assert_eq!(
         cluster.printed(&["namespace", "create", "views", "--every", "1d", "--keep", "30"]),
-        "views\tanew every 1d, 30 kept\n"
+        "views\tresets every 1d, keeps 30 periods\n"
     );
     cluster.printed(&["namespace", "create", "a,b", "--min", "0", "--max", "9"]);
     cluster.printed(&["namespace", "create", "a,b", "--min", "0", "--max", "9"]);
@@ -125,7 +125,7 @@ fn lines_beyond_a_limit_are_refused_and_the_others_counted() {
         assert!(said.contains("would leave its bounds"), "{said}");
         assert_eq!(cluster.printed(&["-n", "limit", "get", "a", "b"]), counted);
     }
-    assert!(cluster.said(4, &["-n", "limit", "set", "a", "3"]).contains("the namespace allows counts from"));
+    assert!(cluster.said(4, &["-n", "limit", "set", "a", "3"]).contains("the namespace allows counts of at most 2;"));
 }
 
 /// Otherwise an export could not be restored: single increments may have had bounds of their own.
@@ -215,4 +215,28 @@ fn keys_are_deleted_from_all_periods_only_on_request() {
     for (at, count) in days {
         assert_eq!(daily(&["--at", at, "list"]), format!("carl\t{count}\n"));
     }
+}
+
+#[test]
+fn limits_and_retention_change_in_place() {
+    let cluster = Cluster::start();
+    cluster.printed(&["namespace", "create", "a", "--every", "366d", "--min", "0", "--max", "10"]);
+    cluster.printed(&["-n", "a", "incr", "k", "9"]);
+    assert!(cluster.said(4, &["namespace", "create", "a", "--max", "2"]).contains("dkc namespace set"));
+    assert_eq!(
+        cluster.printed(&["namespace", "set", "a", "--max", "2", "--keep", "3"]),
+        "a\tresets every 366d, keeps 3 periods\tat least 0\tat most 2\n"
+    );
+    let refused = cluster.run(&["-n", "a", "-o", "json", "incr", "k"]);
+    assert_eq!(
+        (refused.status.code(), &*String::from_utf8_lossy(&refused.stdout)),
+        (Some(4), "{\"count\":9,\"key\":\"k\",\"max\":2,\"refused\":\"OutOfBounds\"}\n")
+    );
+    assert_eq!(cluster.run(&["-n", "a", "incr", "k"]).stdout, b"");
+    assert_eq!(cluster.printed(&["-n", "a", "incr", "k", "-1", "--min", "5"]), "8\n", "a step towards the bounds");
+    assert!(cluster.said(4, &["-n", "a", "incr", "k", "-1", "--max", "5"]).contains("may not go above 5"));
+    assert!(cluster.said(4, &["namespace", "set", "a", "--min", "3"]).contains("is above the highest"));
+    cluster.said(2, &["namespace", "set", "a"]);
+    cluster.printed(&["namespace", "set", "a", "--min", "none", "--max", "none"]);
+    assert_eq!(cluster.printed(&["-n", "a", "incr", "k", "100"]), "108\n");
 }

@@ -120,6 +120,7 @@ fn check_entry(entry: &[u8]) {
         Ok(Command::Batch(batch)) => check_batch(batch),
         Ok(Command::Meta(batch)) => check_meta(batch),
         Ok(Command::Ended(ranges)) => assert_eq!(command::decode(&command::ended(&ranges)), Ok(Command::Ended(ranges))),
+        Ok(Command::Periods(expired)) => assert_eq!(command::decode(&expired.entry()), Ok(Command::Periods(expired))),
         Ok(Command::Expire(mark)) => assert_eq!(command::decode(&command::expire(mark)), command),
         Err(_) => {}
     }
@@ -128,7 +129,7 @@ fn check_entry(entry: &[u8]) {
 /// A decoded part of a batch.
 #[derive(Debug, PartialEq, Eq)]
 enum DecodedPart<'a> {
-    Increments(PartScope, Update, Option<Request>, Vec<(&'a [u8], i64)>),
+    Increments(PartScope, Update, command::BoundsFrom, Option<Request>, Vec<(&'a [u8], i64)>),
     Other(CommandPart<'a>),
 }
 
@@ -144,7 +145,7 @@ struct Request {
 fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError> {
     let mut said = Vec::new();
     while let Some(part) = batch.next_part()? {
-        let CommandPart::Increments { scope, update, count, stamped } = part else {
+        let CommandPart::Increments { scope, update, bounds_from, count, stamped } = part else {
             said.push(DecodedPart::Other(part));
             continue;
         };
@@ -163,7 +164,7 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
         }
         assert_eq!(skipping.skip_increments(count), Ok(()), "what can be read can be passed over");
         assert_eq!(skipping, batch, "passing over ends where reading does");
-        said.push(DecodedPart::Increments(scope, update, request, increments));
+        said.push(DecodedPart::Increments(scope, update, bounds_from, request, increments));
     }
     Ok(said)
 }
@@ -175,7 +176,8 @@ fn check_batch(batch: Batch<'_>) {
     command::begin_batch(&mut again, batch.epoch, batch.time);
     for said in &said {
         match said {
-            DecodedPart::Increments(scope, update, request, increments) => {
+            DecodedPart::Increments(scope, update, bounds_from, request, increments) => {
+                command::push_bounds_from(&mut again, *bounds_from);
                 command::push_scope(&mut again, *scope);
                 let stamped = request.as_ref().map(|Request { stamp, digest, want_values, positions }| {
                     (stamp, Original { digest: *digest, want_values: *want_values, positions: positions.as_deref() })

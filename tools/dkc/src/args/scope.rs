@@ -34,15 +34,15 @@ pub enum At {
 /// Commands for namespaces.
 #[derive(Debug, Subcommand)]
 pub enum NamespaceCommand {
-    /// Create a namespace. Its settings never change
+    /// Create a namespace
     ///
-    /// If there is one with the same settings already, that is it. CSV output: name, seconds of a period, finished periods
+    /// Succeeds if it exists with the same settings; `dkc namespace set` changes them. CSV output: name, seconds of a period, finished periods
     /// that are kept, lowest and highest count.
     Create {
         /// Its name
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Begin anew after each period, such as 10s, 1m, 1h, 1d or 1w. Periods begin at whole multiples of that time
+        /// Reset the counts after each period, such as 10s, 1m, 1h, 1d or 1w. Periods begin at whole multiples of that time
         /// since 1970, in UTC: days at midnight, weeks on Thursdays
         #[arg(long, value_name = "TIME", value_parser = parse_every)]
         every: Option<Duration>,
@@ -56,6 +56,25 @@ pub enum NamespaceCommand {
         /// An increment with a --max of its own has that one instead
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
+    },
+    /// Change the limits or the retention of a namespace, and keep its counts
+    ///
+    /// What is not given stays as it is. When the command returns, the change holds on every node. A count that is outside
+    /// the new limits stays, and can only move towards them. The length of a period never changes.
+    #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
+    Set {
+        /// Its name
+        name: String,
+        /// Lowest count of a key, or `none`
+        #[arg(long, group = "settings", value_name = "COUNT", allow_negative_numbers = true, value_parser = parse_min)]
+        min: Option<i64>,
+        /// Highest count of a key, or `none`
+        #[arg(long, group = "settings", value_name = "COUNT", allow_negative_numbers = true, value_parser = parse_max)]
+        max: Option<i64>,
+        /// How many finished periods can be read. A lower number deletes the older ones. A higher one does not bring back
+        /// deleted periods
+        #[arg(long, group = "settings", value_name = "PERIODS")]
+        keep: Option<u32>,
     },
     /// Print all namespaces with their settings
     List,
@@ -98,6 +117,18 @@ fn parse_name(text: &str) -> Result<String, String> {
         1..=NAMESPACE_NAME_BYTES_MAX => Ok(text.to_owned()),
         length => Err(format!("a namespace's name has 1 to {NAMESPACE_NAME_BYTES_MAX} bytes, not {length}")),
     }
+}
+
+fn parse_min(text: &str) -> Result<i64, String> {
+    parse_limit(text, i64::MIN)
+}
+
+fn parse_max(text: &str) -> Result<i64, String> {
+    parse_limit(text, i64::MAX)
+}
+
+fn parse_limit(text: &str, none: i64) -> Result<i64, String> {
+    if text == "none" { Ok(none) } else { text.parse().map_err(|_| "expected a whole number, or none".into()) }
 }
 
 fn parse_every(text: &str) -> Result<Duration, String> {

@@ -492,6 +492,10 @@ impl<'a> RecordContent<'a> {
                 Command::Configuration => says("configuration".to_owned()),
                 Command::Expire(mark) => says(format!("sessions up to {mark} expire")),
                 Command::Ended(ranges) => says(format!("sessions in {} ranges have ended", ranges.len())),
+                Command::Periods(expired) => {
+                    let one = |(namespace, period): &(_, u64)| format!("{period} of namespace {namespace}");
+                    says(format!("periods expire: {}", expired.periods.iter().map(one).collect::<Vec<_>>().join(", ")))
+                }
                 Command::Map(map) => says(format!("cluster map of {} bytes", map.len())),
                 Command::Batch(batch) => RecordContent::of_batch(batch)?,
                 Command::Meta(batch) => says(describe_meta(batch)?),
@@ -500,7 +504,7 @@ impl<'a> RecordContent<'a> {
     }
 
     fn of_batch(mut batch: Batch<'a>) -> Result<RecordContent<'a>, CommandError> {
-        let (mut parts, mut stamped_parts, mut is_update) = (0, 0, false);
+        let (mut parts, mut stamped_parts, mut is_update, mut lists) = (0, 0, false, "");
         let mut increments = Vec::new();
         while let Some(part) = batch.next_part()? {
             parts += 1;
@@ -512,6 +516,8 @@ impl<'a> RecordContent<'a> {
                     let increment = batch.next_increment(0)?;
                     increments.push((increment.key, increment.delta));
                 }
+            } else if let CommandPart::Namespaces(_) = part {
+                lists = "; the list of namespaces";
             } else {
                 stamped_parts += 1;
             }
@@ -519,7 +525,7 @@ impl<'a> RecordContent<'a> {
         let count = increments.len();
         let content = if is_update { "increments, some with bounds, or deletes" } else { "increments" };
         Ok(RecordContent {
-            what: format!("batch of {parts} parts, {stamped_parts} of sessions; {count} {content}"),
+            what: format!("batch of {parts} parts, {stamped_parts} of sessions; {count} {content}{lists}"),
             count,
             increments,
         })

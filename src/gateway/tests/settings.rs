@@ -1,0 +1,343 @@
+//! Changes of namespaces at format level 4: a real store with its controller, and two gateways.
+
+use crate::counters::Pool;
+use crate::gateway::tests::*;
+use crate::sim::host::{MemoryDir, StoreHost, store_config};
+use crate::store::StoreConfig;
+use crate::store::input::Input;
+use crate::types::namespace::{Limit, NamespaceChange};
+use crate::wire::client::{IncrementReply, NamespacesRequest};
+
+/// The beginning of a day.
+const START: u64 = 1_700_006_400;
+const DAY: u64 = 86_400;
+const ID: NamespaceId = NamespaceId(1);
+/// The gateway that changes the namespace.
+const OPERATOR: usize = 0;
+/// A gateway that has only heard of its creation.
+const STALE: usize = 1;
+
+struct Server {
+    gateways: [Subject; 2],
+    host: StoreHost,
+    /// A shard whose parts are lost.
+    lost: Option<ShardId>,
+    /// The time in the period that requests are about.
+    at: Option<u64>,
+}
+
+fn map() -> ClusterMap {
+    ClusterMap::even(9, NodeId(1), 1, 4)
+}
+
+fn boot(dir: MemoryDir, memory_bytes_max: u64, unix_seconds: u64) -> StoreHost {
+    let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
+    let config = StoreConfig {
+        level: FormatLevel::NEWEST,
+        adopted_level: FormatLevel::NEWEST,
+        founders: Arc::new([description.clone()]),
+        description,
+        memory_bytes_max,
+        ..store_config(Arc::new(map()), StoreLocation { node: NodeId(1), store: StoreId(0) })
+    };
+    let mut host = StoreHost::start(Pool::borrowed(), config, dir, Micros(0)).expect("the log is whole");
+    host.store.set_wall_clock(WallClock::showing(Micros(0), unix_seconds * 1_000_000));
+    while host.turn().had_work {}
+    host
+}
+
+fn gateways() -> [Subject; 2] {
+    [OPERATOR, STALE].map(|_| Subject::of(map(), 0).greet())
+}
+
+fn packed(keys: &[String]) -> PackedKeys {
+    let mut packed = PackedKeys::default();
+    keys.iter().for_each(|key| packed.push(key.as_bytes()));
+    packed
+}
+
+fn numbered(sequence: u64) -> SessionStamp {
+    let (session, epoch) = (SessionId(1), SessionEpoch(1));
+    let credentials = Credentials { session, epoch, token: SECRET.token(session, epoch) };
+    SessionStamp { credentials, sequence: Sequence(sequence), acked_up_to: Sequence(0) }
+}
+
+fn code_of(reply: &Reply) -> ErrorCode {
+    match reply {
+        Reply::Error { code, .. } => *code,
+        Reply::Increment(reply) => reply.outcome(0),
+        _ => ErrorCode::Ok,
+    }
+}
+
+impl Server {
+    /// Creates the namespace as soon as the store is ready, before its controller has run.
+    fn with(periods: Option<Periods>, bounds: impl Into<Bounds>) -> Server {
+        let host = boot(MemoryDir::default(), u64::MAX, START);
+        assert!(host.store.is_ready());
+        let mut server = Server { gateways: gateways(), host, lost: None, at: None };
+        let namespace = Namespace { name: "a".into(), periods, bounds: bounds.into(), ..Namespace::default() };
+        assert_eq!(code_of(&server.change(NamespacesRequest::Create(namespace))), ErrorCode::Ok);
+        server.list(STALE);
+        server
+    }
+
+    fn reboot(&mut self, memory_bytes_max: u64, unix_seconds: u64) {
+        self.host = boot(self.host.dir.clone(), memory_bytes_max, unix_seconds);
+        self.gateways = gateways();
+        self.list(OPERATOR);
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.host.now = self.host.now.plus(1_000_000);
+            self.host.step(Input::Tick);
+            while self.host.turn().had_work {}
+        }
+    }
+
+    /// Sends a request, and runs until its reply.
+    fn ask(&mut self, gateway: usize, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Reply {
+        let (subject, host) = (&mut self.gateways[gateway], &mut self.host);
+        subject.now = host.now;
+        subject.gateway.set_clock(host.store.clock());
+        subject.encoder.within(Scope { namespace: ID, at: self.at.map(UnixSeconds) });
+        subject.send(encode);
+        for _ in 0..2_000 {
+            let (mut replies, parts) = subject.output();
+            if let Some((_, reply)) = replies.pop() {
+                return reply;
+            }
+            parts
+                .into_iter()
+                .filter(|part| Some(part.shard) != self.lost)
+                .for_each(|part| host.step(Input::Part(part)));
+            host.step(Input::RunLongReads);
+            let turn = host.turn();
+            if turn.output.replies.is_empty() && !turn.had_work {
+                host.now = host.now.plus(20_000);
+                host.step(Input::Tick);
+                subject.gateway.tick(host.now);
+            }
+            turn.output.replies.into_iter().for_each(|reply| subject.gateway.answer(reply));
+        }
+        panic!("the request is answered");
+    }
+
+    fn change(&mut self, request: NamespacesRequest) -> Reply {
+        self.ask(OPERATOR, |encoder, out| encoder.namespaces(out, 1, &request))
+    }
+
+    fn list(&mut self, gateway: usize) -> Vec<Namespace> {
+        match self.ask(gateway, |encoder, out| encoder.namespaces(out, 1, &NamespacesRequest::List)) {
+            Reply::Namespaces(all) => all,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn set(&mut self, nonce: u64, maximum: Option<i64>, kept: Option<u32>) {
+        let change = NamespaceChange { minimum: None, maximum, kept };
+        assert_eq!(code_of(&self.change(NamespacesRequest::Set { id: ID, change, nonce })), ErrorCode::Ok);
+    }
+
+    fn add(&mut self, gateway: usize, delta: i64, stamp: Option<SessionStamp>) -> Reply {
+        self.ask(gateway, |encoder, out| encoder.increment(out, 1, &packed(&keys(1)), &[delta], true, stamp.as_ref()))
+    }
+
+    fn update(&mut self, update: Update, delta: i64, stamp: Option<SessionStamp>) -> Reply {
+        self.ask(OPERATOR, |encoder, out| encoder.update(out, 1, (&packed(&keys(1)), &[delta]), update, stamp.as_ref()))
+    }
+
+    fn count(&mut self, gateway: usize) -> Result<i64, ErrorCode> {
+        match self.ask(gateway, |encoder, out| encoder.get(out, 1, &packed(&keys(1)), ReadConsistency::Linearizable)) {
+            Reply::Get(reply) => Ok(reply.counts[0]),
+            other => Err(code_of(&other)),
+        }
+    }
+
+    fn keys(&self) -> u64 {
+        self.host.store.status().shards.iter().map(|shard| shard.keys).sum()
+    }
+}
+
+#[test]
+fn new_bounds_hold_on_a_node_that_has_not_heard_of_them() {
+    let mut server = Server::with(Some(Periods { seconds: 60, kept: 1 }), Bounds::NONE);
+    server.add(STALE, 5, None);
+    server.set(1, Some(5), None);
+    let Reply::Increment(IncrementReply { values, limit, .. }) = server.add(STALE, 1, None) else { panic!("no count") };
+    let expected = Limit { bounds: (..=5).into(), resets_at: Some(UnixSeconds(START + 60)) };
+    assert_eq!((values, limit), (vec![5], Some(expected)));
+    server.set(2, Some(i64::MAX), None);
+    server.add(STALE, 1, None);
+    assert_eq!(server.count(STALE), Ok(6));
+}
+
+#[test]
+fn a_retry_across_a_change_of_bounds_gets_its_first_answer() {
+    let mut server = Server::with(None, ..=5);
+    let (counted, refused) = (server.add(OPERATOR, 5, Some(numbered(1))), server.add(OPERATOR, 1, Some(numbered(2))));
+    assert_eq!([code_of(&counted), code_of(&refused)], [ErrorCode::Ok, ErrorCode::OutOfBounds]);
+    for (nonce, maximum) in [(1, 1), (2, i64::MAX)] {
+        server.set(nonce, Some(maximum), None);
+        assert_eq!(server.add(OPERATOR, 5, Some(numbered(1))), counted);
+        assert_eq!(server.add(OPERATOR, 1, Some(numbered(2))), refused);
+    }
+    let overflow = server.add(OPERATOR, i64::MAX, Some(numbered(3)));
+    server.set(3, Some(9), None);
+    assert_eq!(
+        (code_of(&overflow), server.add(OPERATOR, i64::MAX, Some(numbered(3)))),
+        (ErrorCode::Overflow, overflow)
+    );
+    assert_eq!(server.count(OPERATOR), Ok(5));
+}
+
+#[test]
+fn only_the_bounds_of_a_namespace_allow_steps_towards_them() {
+    let mut server = Server::with(None, 0..=10);
+    server.add(OPERATOR, 9, None);
+    server.set(1, Some(2), None);
+    for (delta, code) in [(1, ErrorCode::OutOfBounds), (-10, ErrorCode::OutOfBounds), (-1, ErrorCode::Ok)] {
+        assert_eq!(code_of(&server.add(STALE, delta, None)), code, "{delta}");
+    }
+    assert_eq!(code_of(&server.update(Update::AddWithin((0..=2).into()), -1, None)), ErrorCode::OutOfBounds);
+    assert_eq!(server.count(STALE), Ok(8));
+}
+
+#[test]
+fn a_saturating_increment_that_cannot_reach_its_bounds_overflows() {
+    let mut server = Server::with(None, Bounds::NONE);
+    server.add(OPERATOR, -i64::MAX, None);
+    for _attempt in 0..2 {
+        let reply = server.update(Update::Saturate((5..=9).into()), 1, Some(numbered(1)));
+        assert_eq!((code_of(&reply), server.count(OPERATOR)), (ErrorCode::Overflow, Ok(-i64::MAX)));
+    }
+    let at_bound = server.update(Update::Saturate((..=-i64::MAX).into()), 1, None);
+    assert_eq!(code_of(&at_bound), ErrorCode::OutOfBounds);
+}
+
+#[test]
+fn a_new_retention_holds_on_a_node_that_has_not_heard_of_it() {
+    let mut server = Server::with(Some(Periods { seconds: 10, kept: 1 }), ..=5);
+    server.add(STALE, 5, None);
+    server.pass(30);
+    server.add(STALE, 3, None);
+    server.pass(12);
+    server.set(1, None, Some(9));
+    server.pass(30);
+    for gateway in [STALE, OPERATOR] {
+        server.at = Some(START + 30);
+        assert_eq!(server.count(gateway), Ok(3));
+        server.at = Some(START);
+        assert_eq!(server.count(gateway), Err(ErrorCode::NoPeriod), "it was deleted before");
+        assert_eq!(code_of(&server.add(gateway, 1, None)), ErrorCode::NoPeriod);
+    }
+    server.list(STALE);
+    server.set(2, None, Some(0));
+    server.at = Some(START + 30);
+    assert_eq!(server.count(STALE), Err(ErrorCode::NoPeriod));
+    server.pass(1);
+    assert_eq!(server.keys(), 0);
+}
+
+#[test]
+fn short_periods_go_after_a_long_stop_at_full_memory_without_any_request() {
+    let mut server = Server::with(Some(Periods { seconds: 10, kept: 1 }), ..=5);
+    server.add(OPERATOR, 1, None);
+    server.reboot(1, START + DAY);
+    assert_eq!((code_of(&server.add(OPERATOR, 1, None)), server.keys()), (ErrorCode::MemoryFull, 1));
+    server.pass(22);
+    assert_eq!(server.keys(), 0);
+}
+
+#[test]
+fn a_boot_with_a_wrong_clock_changes_no_period() {
+    for wrong in [START + 5 * 365 * DAY, START + 2 * DAY + 100, START - 365 * DAY] {
+        let mut server = Server::with(Some(Periods { seconds: DAY as u32, kept: 1 }), ..=5);
+        for day in [START - DAY, START] {
+            server.at = Some(day);
+            server.add(OPERATOR, 3, None);
+        }
+        server.reboot(u64::MAX, wrong);
+        for day in [wrong - DAY, wrong] {
+            server.at = Some(day);
+            assert_eq!(code_of(&server.add(OPERATOR, 1, None)), ErrorCode::Ok);
+        }
+        server.pass(5);
+        server.reboot(u64::MAX, START + 60);
+        for day in [START - DAY, START] {
+            server.at = Some(day);
+            server.add(OPERATOR, 1, None);
+            assert_eq!(server.count(OPERATOR), Ok(4), "{wrong}");
+        }
+    }
+}
+
+#[test]
+fn a_period_of_the_future_goes_when_a_true_one_would_have() {
+    let mut server = Server::with(Some(Periods { seconds: 10, kept: 1 }), Bounds::NONE);
+    server.add(OPERATOR, 1, None);
+    server.reboot(u64::MAX, START - DAY);
+    server.pass(19);
+    assert_eq!(server.keys(), 1);
+    server.pass(4);
+    assert_eq!(server.keys(), 0);
+}
+
+/// Sends a clear or a drop whose gateway tells all shards but one, and then dies.
+fn half_done(server: &mut Server, request: &NamespacesRequest) {
+    let (subject, host) = (&mut server.gateways[OPERATOR], &mut server.host);
+    subject.send(|encoder, out| encoder.namespaces(out, 1, request));
+    let own = map().shards[map().position_of(KeyHash::of(ID.routing_seed(9), keys(1)[0].as_bytes()))].shard;
+    let other = map().shards.iter().map(|home| home.shard).find(|shard| *shard != own);
+    for _ in 0..20 {
+        let parts = subject.output().1.into_iter().filter(|part| Some(part.shard) != other);
+        parts.for_each(|part| host.step(Input::Part(part)));
+        host.turn().output.replies.into_iter().for_each(|reply| subject.gateway.answer(reply));
+    }
+    server.gateways[OPERATOR] = Subject::of(map(), 0).greet();
+}
+
+#[test]
+fn a_clear_is_not_seen_until_the_stores_have_finished_it() {
+    for is_read in [true, false] {
+        let mut server = Server::with(None, Bounds::NONE);
+        server.add(STALE, 7, None);
+        half_done(&mut server, &NamespacesRequest::Clear { id: ID, after: Revision(0) });
+        let is_settled = |server: &Server| server.host.store.known_nodes().namespaces().unsettled().is_none();
+        assert_eq!((server.keys(), is_settled(&server)), (0, false));
+        let code = if is_read { server.count(STALE).err() } else { Some(code_of(&server.add(STALE, 0, None))) };
+        assert!(code == Some(ErrorCode::Unavailable) || is_settled(&server), "{code:?}");
+        server.pass(5);
+        assert_eq!(server.count(STALE), Ok(0));
+    }
+}
+
+#[test]
+fn a_drop_keeps_the_name_until_the_stores_have_finished_it() {
+    let mut server = Server::with(None, Bounds::NONE);
+    server.add(STALE, 7, None);
+    half_done(&mut server, &NamespacesRequest::DropPlain(ID));
+    let again = NamespacesRequest::Create(Namespace { name: "a".into(), ..Namespace::default() });
+    assert_eq!(code_of(&server.change(again.clone())), ErrorCode::Refused);
+    server.pass(5);
+    assert_eq!((server.list(OPERATOR), server.count(STALE)), (Vec::new(), Err(ErrorCode::NoNamespace)));
+    assert_eq!(code_of(&server.change(again)), ErrorCode::Ok);
+}
+
+#[test]
+fn a_change_that_a_shard_has_not_confirmed_is_unknown() {
+    let mut server = Server::with(None, Bounds::NONE);
+    server.lost = Some(map().shards[0].shard);
+    let change = NamespaceChange { maximum: Some(1), ..NamespaceChange::default() };
+    assert_eq!(code_of(&server.change(NamespacesRequest::Set { id: ID, change, nonce: 1 })), ErrorCode::Unknown);
+}
+
+#[test]
+fn wrong_changes_of_namespaces_are_noticed() {
+    mutant::assert_caught("bounds-by-the-gateway", new_bounds_hold_on_a_node_that_has_not_heard_of_them);
+    mutant::assert_caught("limits-not-recorded", a_retry_across_a_change_of_bounds_gets_its_first_answer);
+    mutant::assert_caught("steps-towards-bounds-refused", only_the_bounds_of_a_namespace_allow_steps_towards_them);
+    mutant::assert_caught("clears-seen-before-they-are-settled", a_clear_is_not_seen_until_the_stores_have_finished_it);
+    mutant::assert_caught("only-gateways-settle", a_drop_keeps_the_name_until_the_stores_have_finished_it);
+}
