@@ -58,10 +58,10 @@ pub mod runtime;
 #[cfg(feature = "sim")]
 pub mod sim;
 
-/// Compiles the README's examples.
+/// Compiles the examples of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;
+#[doc = include_str!("../USAGE.md")]
+struct Usage;
 
 /// Module paths of an earlier release, for programs that still use them.
 #[doc(hidden)]

@@ -80,7 +80,7 @@ impl MemoryUse {
     pub(super) fn is_full(&self, bytes_max: u64) -> bool {
         let pool_is_used_up = (self.pool.reusable_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
         let is_overgrown = self.bytes() >= bytes_max.saturating_add(bytes_max / MEMORY_FREE_DIVISOR)
-            && self.replicas.bytes >= bytes_max / 2
+            && self.replicas.bytes >= bytes_max / 4
             && self.pool.lacks_pieces();
         self.replicas.bytes >= bytes_max || (self.bytes() >= bytes_max && pool_is_used_up) || is_overgrown
     }
@@ -107,5 +107,49 @@ impl MemoryUse {
     /// Whether the shards may remember more sessions although there is no memory for new keys.
     pub(super) fn has_session_reserve(&self, reserve_bytes: u64) -> bool {
         self.replicas.session_bytes < reserve_bytes || mutant!("session-reserve-unlimited")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::counters::{Counters, CountersConfig, Increment, REGION_BYTES_MIN};
+    use crate::store::memory_use::*;
+    use crate::types::ids::KeyHash;
+    use crate::types::limits::BLOCK_BYTES;
+    use crate::types::update::Update;
+
+    const LIMIT: u64 = 4 << 20;
+
+    fn update(counters: &mut Counters, update: Update, number: u64, bytes: usize) {
+        let mut key = number.to_le_bytes().to_vec();
+        key.resize(bytes, 0);
+        let increment = Increment { hash: KeyHash::of(0, &key), key: &key, delta: i64::from(update == Update::Add) };
+        counters.update(update, &[increment], &mut Vec::new());
+    }
+
+    /// Fills the memory with keys of each length in turn, and then deletes all or half of them.
+    #[test]
+    fn what_deleted_keys_free_serves_keys_of_any_length_within_the_limit() {
+        for (lengths, step) in [([62, 302, 8], 1), ([1_024, 16, 600], 1), ([126, 127, 16], 2), ([302, 62, 1_024], 2)] {
+            let pool = Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak());
+            let mut memory = MemoryUse::new(pool.clone(), &mut []);
+            let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 16);
+            let mut counters = Counters::new(CountersConfig { pool: pool.clone(), ..config });
+            for bytes in lengths {
+                let mut added = 0;
+                memory.replicas.bytes = counters.memory_bytes();
+                while !memory.is_full(LIMIT) {
+                    update(&mut counters, Update::Add, added, bytes);
+                    (added, memory.replicas.bytes) = (added + 1, counters.memory_bytes());
+                }
+                let what = format!("{added} keys of {bytes} bytes in {lengths:?}, {} bytes in all", memory.bytes());
+                assert!(memory.bytes() <= LIMIT + LIMIT / 8, "{what}");
+                let usable = if bytes > 16 { LIMIT / 8 * 7 } else { LIMIT / 4 };
+                assert!(memory.replicas.bytes >= usable, "{what}");
+                assert!(memory.bytes() - pool.regions_bytes() as u64 <= LIMIT / 8, "little is on the heap: {what}");
+                assert!(added * bytes as u64 >= LIMIT / 16, "{what}");
+                (0..added).step_by(step).for_each(|number| update(&mut counters, Update::Delete, number, bytes));
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the commands that the README shows, as they stand there, and compares what they print.
+//! Runs the commands that README.md and USAGE.md show, as they stand there, and compares what they print.
 //!
 //! Only addresses and process ids are others, because those in the README may be taken.
 
@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc};
 
-const README: &str = include_str!("../../README.md");
+const README: &str = concat!(include_str!("../../README.md"), include_str!("../../USAGE.md"));
 /// A line that stands for any others.
 const ANY_LINES: &str = "...";
 /// What the servers of a test need, and users do not.
@@ -151,13 +151,13 @@ fn a_node_is_lost_as_the_readme_shows_and_the_counts_stay_right() {
     for (command, shown) in transcript() {
         let words: Vec<&str> = command.split(' ').take(2).collect();
         match words[..] {
-            ["cargo", _] => continue,
             ["redis-cli", _] => reader.ask_redis(command, &shown),
-            ["dkc-server"] => {
+            ["cargo", "run"] => {
                 let address = clients.address.to_string();
                 reader.names = vec![("127.0.0.1:7400".into(), address.clone())];
-                reader.serve(&format!("{command} --listen {address} --admin-listen 127.0.0.1:0 {SMALL_LOG}"), &[]);
+                reader.serve(&format!("dkc-server --listen {address} --admin-listen 127.0.0.1:0 {SMALL_LOG}"), &[]);
             }
+            ["cargo", _] => continue,
             ["dkc-server", "local"] => {
                 // The README says to stop the server before.
                 reader.servers.clear();
@@ -174,7 +174,9 @@ fn a_node_is_lost_as_the_readme_shows_and_the_counts_stay_right() {
         }
         done.push(words.join(" "));
     }
-    for needed in ["dkc-server local", "dkc-server join", "kill -9", "dkc status", "dkc top", "redis-cli -p"] {
+    for needed in
+        ["cargo run", "dkc-server local", "dkc-server join", "kill -9", "dkc status", "dkc top", "redis-cli -p"]
+    {
         assert!(done.iter().any(|done| done == needed), "the README has no {needed}: {done:?}");
     }
 }

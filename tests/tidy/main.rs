@@ -133,6 +133,7 @@ const TOP_LEVEL: &[&str] = &[
     "LICENSE-MIT",
     "OPERATIONS.md",
     "README.md",
+    "USAGE.md",
     "benches",
     "clippy.toml",
     "deny.toml",

@@ -7,6 +7,8 @@ use clap::error::ErrorKind;
 /// The documents with commands, one after another.
 const PAGES: &str = concat!(
     include_str!("../../../README.md"),
+    include_str!("../../../USAGE.md"),
+    include_str!("../../../src/redis/README.md"),
     include_str!("../../../OPERATIONS.md"),
     include_str!("../../../tests/README.md"),
     include_str!("../../../benches/README.md"),
@@ -25,12 +27,15 @@ fn check(words: &[&str]) {
 #[test]
 fn the_commands_in_the_documents_exist() {
     let mut checked = 0;
-    let lines = PAGES.lines().filter_map(|line| line.strip_prefix("$ "));
+    // Commands whose input or output is not shown have no prompt.
+    let is_bare = |line: &str| line.starts_with("dkc ") && !line.starts_with("dkc = ");
+    let lines = PAGES.lines().filter_map(|line| line.strip_prefix("$ ").or(is_bare(line).then_some(line)));
     for command in lines.flat_map(|line| line.split("  #").next().unwrap_or_default().trim().split(" && ")) {
         let command = command.split(" > ").next().unwrap_or_default();
         let words: Vec<&str> = command.split(' ').collect();
         match words[..] {
             ["cargo", "run", "--release", "-p", program, "--", ..] => check(&[&[program], &words[6..]].concat()),
+            ["cargo", "run", "--release"] => check(&["dkc-server"]),
             ["cargo", "run", "--release", "--", ..] => check(&[&["dkc-server"], &words[4..]].concat()),
             ["dkc" | "dkc-server", ..] => check(&words),
             ["cargo", "bench", "--bench", name] => {
