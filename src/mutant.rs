@@ -302,6 +302,11 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "pipelined-writes-pass-table-reads", what: "a Redis pipeline sends a write together with a DBSIZE" },
+    Mutant {
+        name: "pipelined-updates-of-a-key-race",
+        what: "a Redis pipeline sends two updates of a key in two requests",
+    },
     Mutant {
         name: "bounds-not-in-the-digest",
         what: "a request with other bounds is taken for a retry of the one without, and the other way round",

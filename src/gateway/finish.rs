@@ -96,7 +96,7 @@ impl Gateway {
                 keep_prefix(&mut reply, &prefix);
                 self.reply(connection, false, |encoder, out| encoder.scan_reply(out, id, &reply));
             }
-            ReplyBuilder::Namespaces(asked) => self.answer_about_namespaces(connection, id, asked),
+            ReplyBuilder::Namespaces(asked) => self.answer_about_namespaces(connection, id, asked, is_framed),
             ReplyBuilder::Finalize(finalizing) => {
                 let reply = finalizing.into_reply();
                 self.reply(connection, false, |encoder, out| encoder.finalize_reply(out, id, &reply));

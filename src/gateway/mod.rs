@@ -28,6 +28,7 @@ mod split;
 #[cfg(test)]
 mod tests;
 mod top_k;
+mod unframed;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -331,8 +332,7 @@ impl Gateway {
             request if request.scope() != Scope::default() => FormatLevel::TIMES,
             _ => FormatLevel::FIRST,
         };
-        let level = self.config.level.max(self.nodes.level());
-        if level < needed && !mutant!("updates-below-their-level") {
+        if self.level() < needed && !mutant!("updates-below-their-level") {
             self.reply_error(connection, id, ErrorCode::Unsupported, LEVEL_TOO_LOW, false);
             return 0;
         }

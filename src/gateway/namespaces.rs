@@ -122,14 +122,8 @@ impl KnownNamespaces {
 impl Gateway {
     /// The namespace with this name, as far as this node knows. It knows all that were listed or created through it.
     #[must_use]
-    pub fn find_namespace(&self, name: &str) -> Option<NamespaceId> {
-        self.namespaces.by_name.get(name).copied()
-    }
-
-    /// The same namespace with its settings.
-    #[must_use]
     pub fn namespace_named(&self, name: &str) -> Option<&Namespace> {
-        self.namespaces.all.find(self.find_namespace(name)?)
+        self.namespaces.all.find(*self.namespaces.by_name.get(name)?)
     }
 
     /// The counters of a scope in each shard, and the bounds of their counts.
@@ -172,7 +166,7 @@ impl Gateway {
     pub(super) fn update_of(&self, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
         let update = request.update;
         if request.scope.namespace == NamespaceId::DEFAULT {
-            let is_level_4 = || self.config.level.max(self.nodes.level()) >= FormatLevel::RETENTION;
+            let is_level_4 = || self.level() >= FormatLevel::RETENTION;
             let reports_overflows = matches!(update, Update::Saturate(_)) && is_level_4();
             return (update, if reports_overflows { BoundsFrom::Request } else { BoundsFrom::Gateway });
         }
@@ -227,13 +221,20 @@ impl Gateway {
         }
     }
 
-    /// Sends the answer to a request about namespaces.
-    pub(super) fn answer_about_namespaces(&mut self, connection: ConnectionId, id: u64, asked: AskedNamespaces) {
+    /// Sends the reply to a request about namespaces. With `lists`, it has all of them.
+    pub(super) fn answer_about_namespaces(
+        &mut self,
+        connection: ConnectionId,
+        id: u64,
+        asked: AskedNamespaces,
+        lists: bool,
+    ) {
         match (asked.why_not, asked.all) {
             (Some(why), _) => self.reply_error(connection, id, ErrorCode::Refused, &why, false),
             (None, all) => {
                 let all = all.unwrap_or_default();
-                self.reply(connection, false, |encoder, out| encoder.namespaces_reply(out, id, all.all()));
+                let listed = if lists { all.all() } else { &[] };
+                self.reply(connection, false, |encoder, out| encoder.namespaces_reply(out, id, listed));
                 self.namespaces.learn(&all);
             }
         }

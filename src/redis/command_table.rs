@@ -28,7 +28,7 @@ enum KeyArguments {
 #[derive(Debug)]
 pub(super) struct CommandEntry {
     pub(super) name: &'static str,
-    /// The number of words, with the name. Below 0: at least so many.
+    /// The number of words, with the name. If negative, the minimum.
     pub(super) arity: i64,
     access: Access,
     group: &'static str,
@@ -70,9 +70,9 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
     ),
     entry("get", 2, Read(One), "string", "key", "Returns a count."),
     entry("mget", -2, Read(All), "string", "key...", "Returns counts."),
-    entry("exists", -2, Read(All), "generic", "key...", "Returns how many of the counters exist."),
-    entry("del", -2, Write(All), "generic", "key...", "Deletes counters."),
-    entry("unlink", -2, Write(All), "generic", "key...", "Deletes counters."),
+    entry("exists", -2, Read(All), "generic", "key...", "Returns how many of the counters or sorted sets exist."),
+    entry("del", -2, Write(All), "generic", "key...", "Deletes counters or sorted sets."),
+    entry("unlink", -2, Write(All), "generic", "key...", "Deletes counters or sorted sets."),
     entry("zincrby", 4, Write(One), "sorted-set", "key, increment, member", "Adds a whole number to a score."),
     entry("zscore", 3, Read(One), "sorted-set", "key, member", "Returns a score."),
     entry("zmscore", -3, Read(One), "sorted-set", "key, member...", "Returns scores."),
@@ -81,7 +81,7 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
     entry("zrevrange", -4, Read(One), "sorted-set", "key, start, stop, [WITHSCORES]", "Returns the highest scores."),
     entry("zrange", -4, Read(One), "sorted-set", "key, start, stop, REV, [WITHSCORES]", "Returns the highest scores."),
     entry("dbsize", 1, Read(No), "server", "", "Returns the number of counters."),
-    entry("dkc.top", -2, Read(No), "server", "k, [LAST seconds]", "Returns the highest counts, or what rose most."),
+    entry("dkc.top", -2, Read(No), "server", "k, [LAST seconds]", "Returns the highest counts, or the trending keys."),
     entry("dkc.session", 1, Write(No), "server", "", "Opens a session for numbered increments."),
     entry(
         "dkc.resolve",
@@ -91,8 +91,8 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         "session, number",
         "Says whether an increment was applied, or cancels it.",
     ),
-    entry("info", -1, Other, "server", "[section]", "Describes the server."),
-    entry("config", -2, Other, "server", "GET parameter...", "Returns settings."),
+    entry("info", -1, Other, "server", "[section...]", "Describes the server."),
+    entry("config", -2, Other, "server", "GET pattern...", "Returns settings."),
     entry("command", -1, Other, "server", "[subcommand], [name...]", "Describes commands: COUNT, DOCS, INFO, LIST."),
     entry("ping", -1, Other, "connection", "[message]", "Returns PONG, or the message."),
     entry("echo", 2, Other, "connection", "message", "Returns the message."),

@@ -1,246 +1,89 @@
-//! How the gateway's answers look in the Redis protocol.
+//! How results and errors look in the Redis protocol.
 
 use std::borrow::Cow;
 
-use super::command::{Local, session_word};
-use super::command_table::CommandQuery;
-use super::facts::{REDIS_VERSION, SETTINGS, ServerFacts, info};
-use super::sorted_set::{Absent, Lookup, Range, Ranked};
+use super::task::KeyResult;
 use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
 use crate::types::update::Update;
-use crate::wire::client::{IncrementReply, Reply, Resolution, TopKReply, decode_reply};
-use crate::wire::frame::Frame;
+use crate::wire::client::{IncrementReply, Resolution, ResolveReply, TopKReply};
 use crate::wire::resp::{Replies, RespVersion};
 
-/// What a request answers.
-#[derive(Debug)]
-pub(super) enum Answering {
-    /// So many of `INCR` and the like, each with one increment; or of `ZINCRBY`.
-    Increments {
-        count: usize,
-        are_scores: bool,
-    },
-    /// Commands that read counts, in order.
-    Reads(Vec<Read>),
-    /// An increment with a number.
-    Numbered,
-    /// `DEL` and `ZREM`.
-    Deletes {
-        /// Whether the only key is also the name of a sorted set.
-        is_set: bool,
-    },
-    /// `INCREX`.
-    Bounded {
-        delta: i64,
-        update: Update,
-    },
-    Top,
-    /// `DBSIZE` and `ZCARD`.
-    Size,
-    /// `ZREVRANGE`.
-    Range(NamespaceId, Range),
-    /// The namespaces were listed, or one was created.
-    FindSet {
-        creates: bool,
-    },
-    Session,
-    Resolution,
-    Commands(CommandQuery),
-    Info {
-        section: Option<String>,
-        facts: ServerFacts,
-    },
+pub(super) const NO_TOTALS: &str = "ERR some node has an older program, which does not know the number of keys";
+
+/// Why a call has failed as a whole.
+#[derive(Clone, Debug)]
+pub(super) enum Failure {
+    Code(ErrorCode),
+    /// The cluster refuses a change, for this reason.
+    Refused(String),
+    /// A call that comes before the command's own got no answer.
+    Late,
+    /// It was not sent, because another request of the batch has stalled.
+    Skipped,
+    /// It was not sent, because the node reaches no leader.
+    CutOff,
 }
 
-impl Answering {
-    /// Whether another request may follow from the answer.
-    pub(super) fn may_need_more(&self) -> bool {
-        matches!(self, Answering::Range(..) | Answering::FindSet { .. })
+/// What a command does. Its errors say whether that was done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Reads,
+    Counts,
+    /// A numbered increment.
+    CountsOnce,
+    Deletes,
+    Resolves,
+}
+
+impl Failure {
+    /// Why it may work later or on another node, if it may.
+    fn passing_cause(&self) -> Option<&'static str> {
+        Some(match self {
+            Failure::Code(ErrorCode::Overloaded) => "the server is overloaded",
+            Failure::Code(ErrorCode::Unavailable) => "the shard has no leader at the moment",
+            Failure::Code(ErrorCode::ShuttingDown) => "the server is stopping",
+            Failure::Code(ErrorCode::WrongShard) => "the shard has moved",
+            Failure::Code(ErrorCode::NoNamespace) => "the sorted set was just deleted",
+            Failure::Code(ErrorCode::Unknown) | Failure::Late => "no answer in time",
+            Failure::Skipped => "another command of the pipeline got no answer from its shard",
+            Failure::CutOff => "this node is cut off from the cluster, so connect to another one",
+            Failure::Code(_) | Failure::Refused(_) => return None,
+        })
     }
-}
 
-/// A command that reads counts, and the number of its keys.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Read {
-    Get,
-    MGet(usize),
-    Exists(usize),
-    /// `ZSCORE`.
-    Score,
-    /// `ZMSCORE`.
-    Scores(usize),
-}
-
-/// What follows from an answer.
-#[derive(Debug)]
-pub(super) enum Then {
-    /// The replies are written.
-    Done,
-    /// More of the highest counts have to be asked for.
-    Wider(NamespaceId, Range),
-    /// The command that needs a namespace can go on.
-    Found(Lookup),
-}
-
-/// Writes the new count or the refusal of each increment.
-pub(super) fn increments(answering: &Answering, reply: &IncrementReply, replies: &mut Replies<'_>) {
-    let are_scores = matches!(answering, Answering::Increments { are_scores: true, .. });
-    for (position, value) in reply.values.iter().enumerate() {
-        match reply.outcome(position) {
-            ErrorCode::Ok if are_scores => replies.score(*value),
-            ErrorCode::Ok => replies.integer(*value),
-            code => replies.error(&refusal(code, matches!(answering, Answering::Numbered))),
-        }
-    }
-}
-
-/// Writes the replies to the commands of a request, unless something else comes first.
-pub(super) fn answer(answering: &Answering, frame: Frame<'_>, replies: &mut Replies<'_>) -> Then {
-    // Only if this process has a bug is it no reply.
-    let unknown = Reply::Error { code: ErrorCode::Unknown, text: String::new() };
-    let reply = decode_reply(frame.kind, frame.payload).unwrap_or(unknown);
-    match (answering, reply) {
-        (Answering::FindSet { .. }, Reply::Error { code: ErrorCode::Refused, text }) => {
-            return Then::Found(Lookup::Failed(format!("ERR {text}")));
-        }
-        (Answering::FindSet { .. }, Reply::Error { code, .. }) => {
-            return Then::Found(Lookup::Failed(refusal(code, false).into_owned()));
-        }
-        (Answering::FindSet { creates }, _) => {
-            return Then::Found(if *creates { Lookup::Created } else { Lookup::Listed });
-        }
-        (Answering::Commands(query), _) => query.answer(replies),
-        (_, Reply::Error { code, .. }) => refuse(answering, code, replies),
-        (Answering::Numbered, Reply::Increment(reply)) => increments(answering, &reply, replies),
-        (Answering::Reads(reads), Reply::Get(reply)) => {
-            let mut counts =
-                reply.found.iter().zip(&reply.counts).map(|(found, count)| (*found != 0).then_some(*count));
-            reads.iter().for_each(|read| write_read(*read, &mut counts, replies));
-        }
-        (Answering::Deletes { is_set: true }, Reply::Increment(reply)) if reply.outcome(0) == ErrorCode::NoKey => {
-            replies.error("ERR this is a sorted set; ZREM deletes members, and `dkc namespace clear` all of them");
-        }
-        (Answering::Deletes { .. }, Reply::Increment(reply)) => delete_reply(&reply, replies),
-        (Answering::Bounded { delta, update }, Reply::Increment(reply)) => {
-            bounded_reply(*delta, *update, &reply, replies);
-        }
-        (Answering::Top, Reply::TopK(TopKReply { keys, counts, .. })) => {
-            // Not a map, because some languages have maps without an order.
-            replies.array(2 * counts.len());
-            for (key, count) in keys.iter().zip(counts) {
-                replies.string(key);
-                replies.integer(count);
+    /// The error. Libraries send a command again after some errors that they know, so only numbered increments get these.
+    pub(super) fn text(&self, effect: Effect) -> Cow<'static, str> {
+        let is_unknown = matches!(self, Failure::Code(ErrorCode::Unknown));
+        let Some(cause) = self.passing_cause() else {
+            return match self {
+                Failure::Refused(why) => format!("ERR {why}").into(),
+                Failure::Code(code) => lasting_refusal(*code),
+                Failure::Late | Failure::Skipped | Failure::CutOff => unreachable!("they pass"),
+            };
+        };
+        match effect {
+            Effect::CountsOnce if matches!(self, Failure::CutOff) => {
+                format!("LOADING {cause}; send it again with the same number, it counts once").into()
             }
-        }
-        (Answering::Size, Reply::TopK(reply)) => match reply.totals {
-            Some(totals) => replies.integer(totals.keys.try_into().unwrap_or(i64::MAX)),
-            None => replies.error("ERR some node has an older program, which does not know the number of keys"),
-        },
-        (Answering::Range(namespace, range), Reply::TopK(top)) => match range.of(&top) {
-            Ranked::Wider(range) => return Then::Wider(*namespace, range),
-            Ranked::Refused(text) => replies.error(text),
-            Ranked::Members(members) => write_members(&members, range.with_scores, replies),
-        },
-        (Answering::Session, Reply::OpenSession(opened)) => {
-            replies.string(session_word(&opened.credentials).as_bytes());
-        }
-        (Answering::Resolution, Reply::Resolve(reply)) => {
-            let is = |resolution| reply.parts.iter().any(|part| part.resolution == resolution);
-            match (is(Resolution::Applied), is(Resolution::Forgotten)) {
-                (true, _) => replies.simple("applied"),
-                (false, true) => {
-                    replies.error("UNKNOWN it may have been counted: a later number has ended the wait for it");
-                }
-                (false, false) => replies.simple("not applied"),
+            Effect::CountsOnce => {
+                "LOADING no definite answer yet; send it again with the same number, it counts once".into()
             }
-        }
-        (Answering::Info { section, facts }, Reply::Status(status)) => {
-            replies.string(info(section.as_deref(), &status, facts).as_bytes());
-        }
-        _ => refuse(answering, ErrorCode::Unknown, replies),
-    }
-    Then::Done
-}
-
-/// Pairs with scores are one list in RESP 2, and a list of lists in RESP 3.
-fn write_members(members: &[(&[u8], i64)], with_scores: bool, replies: &mut Replies<'_>) {
-    let has_pairs = with_scores && replies.version == RespVersion::Three;
-    replies.array(if with_scores && !has_pairs { 2 * members.len() } else { members.len() });
-    for (member, score) in members {
-        if has_pairs {
-            replies.array(2);
-        }
-        replies.string(member);
-        if with_scores {
-            replies.score(*score);
+            Effect::Counts if is_unknown => "UNKNOWN it may have been counted: no answer came".into(),
+            Effect::Counts => format!("UNAVAILABLE {cause}; this attempt was not counted").into(),
+            Effect::Deletes if is_unknown => partly_deleted(self),
+            Effect::Deletes => format!("UNAVAILABLE {cause}; this attempt deleted nothing").into(),
+            Effect::Reads => format!("UNAVAILABLE {cause}; try again").into(),
+            Effect::Resolves => format!("UNAVAILABLE no answer; ask again: {cause}").into(),
         }
     }
 }
 
-/// Answers a command about a sorted set that does not exist.
-pub(super) fn absent(absent: Absent, replies: &mut Replies<'_>) {
-    match absent {
-        Absent::Nil => replies.nil(),
-        Absent::Nils(members) => {
-            replies.array(members);
-            (0..members).for_each(|_| replies.nil());
-        }
-        Absent::Zero => replies.integer(0),
-        Absent::Nothing => replies.array(0),
-    }
-}
-
-/// Writes the replies to commands whose request was not answered in time.
-pub(super) fn too_late(answering: &Answering, replies: &mut Replies<'_>) {
-    refuse(answering, ErrorCode::Unknown, replies);
-}
-
-/// Refuses every command of a request.
-fn refuse(answering: &Answering, code: ErrorCode, replies: &mut Replies<'_>) {
-    let commands = match answering {
-        Answering::Increments { count, .. } => *count,
-        Answering::Reads(reads) => reads.len(),
-        _ => 1,
-    };
-    let is_read = matches!(
-        answering,
-        Answering::Reads(_)
-            | Answering::Top
-            | Answering::Size
-            | Answering::Range(..)
-            | Answering::Info { .. }
-            | Answering::Session
-            | Answering::Commands(_)
-    );
-    let text = match code {
-        ErrorCode::Unknown if is_read => "UNAVAILABLE no answer in time; try again".into(),
-        code => refusal(code, matches!(answering, Answering::Numbered)),
-    };
-    (0..commands).for_each(|_| replies.error(&text));
-}
-
-/// The error for a refusal. Libraries send a command again after some that they know, so only increments that count once
-/// get these.
-fn refusal(code: ErrorCode, is_numbered: bool) -> Cow<'static, str> {
+/// The error for a refusal that a retry will not change.
+fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
     let text = match code {
         ErrorCode::Overflow => "ERR increment or decrement would overflow",
         ErrorCode::MemoryFull => "OOM the memory limit is reached: there is no room for new keys; raise --memory-max",
         ErrorCode::DiskFull => "MISCONF the log's disk is full; free space and try again",
-        ErrorCode::Overloaded
-        | ErrorCode::Unavailable
-        | ErrorCode::ShuttingDown
-        | ErrorCode::WrongShard
-        | ErrorCode::Unknown
-            if is_numbered =>
-        {
-            "LOADING no definite answer yet; send it again with the same number, it counts once"
-        }
-        ErrorCode::Overloaded => "UNAVAILABLE the server is overloaded; this attempt was not counted",
-        ErrorCode::Unavailable => "UNAVAILABLE the shard has no leader at the moment; this attempt was not counted",
-        ErrorCode::ShuttingDown => "UNAVAILABLE the server is stopping; this attempt was not counted",
-        ErrorCode::WrongShard => "UNAVAILABLE the shard has moved; this attempt was not counted",
-        ErrorCode::Unknown => "UNKNOWN it may have been counted: no answer came",
         ErrorCode::Forgotten => "UNKNOWN it may have been counted: the session has gone on to much later numbers",
         ErrorCode::SessionExpired | ErrorCode::SessionTaken => {
             "UNKNOWN it may have been counted: the session has ended; DKC.SESSION opens another one"
@@ -254,96 +97,109 @@ fn refusal(code: ErrorCode, is_numbered: bool) -> Cow<'static, str> {
             "ERR the cluster's format level is too low for this; finish the upgrade with `dkc cluster finalize`"
         }
         ErrorCode::TooLarge => "ERR the request is too large; send less at once",
-        ErrorCode::NoNamespace => "UNAVAILABLE the sorted set was just deleted; this attempt was not counted",
         code => return format!("ERR {}", code.cause()).into(),
     };
     text.into()
 }
 
-fn write_read(read: Read, counts: &mut impl Iterator<Item = Option<i64>>, replies: &mut Replies<'_>) {
-    let keys = match read {
-        Read::Get | Read::Score => 1,
-        Read::MGet(keys) | Read::Scores(keys) => {
-            replies.array(keys);
-            keys
-        }
-        Read::Exists(keys) => return replies.integer(counts.take(keys).flatten().count() as i64),
+/// The error of a delete that may have been applied in part.
+pub(super) fn partly_deleted(failure: &Failure) -> Cow<'static, str> {
+    let cause = match failure {
+        Failure::Refused(why) => why,
+        Failure::Code(code) => failure.passing_cause().unwrap_or(code.cause()),
+        _ => failure.passing_cause().unwrap_or_default(),
     };
-    counts.take(keys).for_each(|count| match count {
-        Some(count) if matches!(read, Read::Score | Read::Scores(_)) => replies.score(count),
-        Some(count) => replies.string(count.to_string().as_bytes()),
-        None => replies.nil(),
-    });
+    format!("UNKNOWN some keys may have been deleted: {cause}").into()
 }
 
-/// The number of keys that existed. If some shard has refused its part, the whole command has failed: it can be repeated.
-fn delete_reply(reply: &IncrementReply, replies: &mut Replies<'_>) {
-    let outcomes = || (0..reply.len()).map(|position| reply.outcome(position));
-    match outcomes().find(|code| !matches!(code, ErrorCode::Ok | ErrorCode::NoKey)) {
-        Some(code) => replies.error(&refusal(code, false)),
-        None => replies.integer(outcomes().filter(|code| *code == ErrorCode::Ok).count() as i64),
+/// The number of keys that existed. Shards decide one by one, so the error of one says nothing about the keys of others.
+pub(super) fn deleted(results: &[KeyResult]) -> Result<i64, Cow<'static, str>> {
+    let codes = || results.iter().map(|result| result.code);
+    let found = codes().filter(|code| *code == ErrorCode::Ok).count();
+    match codes().find(|code| !matches!(code, ErrorCode::Ok | ErrorCode::NoKey | ErrorCode::NoNamespace)) {
+        None => Ok(found as i64),
+        Some(code) if found > 0 || !codes().all(ErrorCode::is_definite) => Err(partly_deleted(&Failure::Code(code))),
+        Some(code) => Err(Failure::Code(code).text(Effect::Deletes)),
+    }
+}
+
+/// Writes the new count or the refusal of each plain increment.
+pub(super) fn counts(reply: &IncrementReply, replies: &mut Replies<'_>) {
+    for (position, value) in reply.values.iter().enumerate() {
+        match reply.outcome(position) {
+            ErrorCode::Ok => replies.integer(*value),
+            code => replies.error(&Failure::Code(code).text(Effect::Counts)),
+        }
+    }
+}
+
+/// A command that reads counts.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReadKind {
+    Get,
+    MGet,
+    /// `ZSCORE`.
+    Score,
+    /// `ZMSCORE`.
+    Scores,
+}
+
+pub(super) fn read(kind: ReadKind, results: &[KeyResult], replies: &mut Replies<'_>) {
+    if matches!(kind, ReadKind::MGet | ReadKind::Scores) {
+        replies.array(results.len());
+    }
+    for KeyResult { code, value } in results {
+        match (code, kind) {
+            (ErrorCode::Ok, ReadKind::Score | ReadKind::Scores) => replies.score(*value),
+            (ErrorCode::Ok, _) => replies.string(itoa::Buffer::new().format(*value).as_bytes()),
+            _ => replies.nil(),
+        }
     }
 }
 
 /// The new count, and what was added.
-fn bounded_reply(delta: i64, update: Update, reply: &IncrementReply, replies: &mut Replies<'_>) {
-    let value = reply.values.first().copied().unwrap_or_default();
-    let (count, added) = match (reply.outcome(0), update) {
+pub(super) fn bounded(delta: i64, update: Update, KeyResult { code, value }: KeyResult, replies: &mut Replies<'_>) {
+    let (count, added) = match (code, update) {
         (ErrorCode::Ok, _) => (value, delta),
         (ErrorCode::OutOfBounds, Update::Saturate(bounds)) => (bounds.reached(delta, value), value),
         (ErrorCode::OutOfBounds, _) => (value, 0),
-        (code, _) => return replies.error(&refusal(code, false)),
+        (ErrorCode::Overflow, Update::Saturate(_)) => return replies.error("ERR applied increment would overflow"),
+        (code, _) => return replies.error(&Failure::Code(code).text(Effect::Counts)),
     };
     replies.array(2);
     replies.integer(count);
     replies.integer(added);
 }
 
-/// Answers a command that concerns only the connection.
-pub(super) fn local(local: Local<'_>, replies: &mut Replies<'_>, id: u64, name: &[u8], was_in_transaction: bool) {
-    match local {
-        Local::Ping(None) => replies.simple("PONG"),
-        Local::Ping(Some(text)) | Local::Echo(text) => replies.string(text),
-        Local::Select(database) if database != 0 => replies.error("ERR DB index is out of range: there is only 0"),
-        Local::Multi if was_in_transaction => replies.error("ERR MULTI calls can not be nested"),
-        Local::Exec if was_in_transaction => {
-            let why = super::command::NO_TRANSACTIONS.trim_start_matches("ERR ");
-            replies.error(&format!("EXECABORT Transaction discarded because of previous errors: {why}"));
+/// Keys and counts in one list. It is not a map, because some languages have maps without an order.
+pub(super) fn top(top: &TopKReply, replies: &mut Replies<'_>) {
+    replies.array(2 * top.counts.len());
+    for (key, count) in top.keys.iter().zip(&top.counts) {
+        replies.string(key);
+        replies.integer(*count);
+    }
+}
+
+/// Pairs with scores are one list in RESP 2, and a list of lists in RESP 3.
+pub(super) fn members(members: &[(&[u8], i64)], with_scores: bool, replies: &mut Replies<'_>) {
+    let has_pairs = with_scores && replies.version == RespVersion::Three;
+    replies.array(if with_scores && !has_pairs { 2 * members.len() } else { members.len() });
+    for (member, score) in members {
+        if has_pairs {
+            replies.array(2);
         }
-        Local::Exec => replies.error("ERR EXEC without MULTI"),
-        Local::Discard if !was_in_transaction => replies.error("ERR DISCARD without MULTI"),
-        Local::Reset => replies.simple("RESET"),
-        Local::Fine | Local::Quit | Local::Select(_) | Local::Multi | Local::Discard | Local::SetName(_) => {
-            replies.simple("OK");
+        replies.string(member);
+        if with_scores {
+            replies.score(*score);
         }
-        Local::GetName if name.is_empty() => replies.nil(),
-        Local::GetName => replies.string(name),
-        Local::Id => replies.integer(id as i64),
-        Local::Config(names) => {
-            let is_asked =
-                |setting: &str| names.clone().any(|name| name == b"*" || name.eq_ignore_ascii_case(setting.as_bytes()));
-            let found: Vec<_> = SETTINGS.iter().filter(|(setting, _)| is_asked(setting)).collect();
-            replies.map(found.len());
-            for (setting, value) in found {
-                replies.string(setting.as_bytes());
-                replies.string(value.as_bytes());
-            }
-        }
-        Local::Hello { .. } => {
-            let version = if replies.version == RespVersion::Three { 3 } else { 2 };
-            replies.map(7);
-            for (field, value) in
-                [("server", "redis"), ("version", REDIS_VERSION), ("mode", "standalone"), ("role", "master")]
-            {
-                replies.string(field.as_bytes());
-                replies.string(value.as_bytes());
-            }
-            for (field, value) in [("proto", version), ("id", id as i64)] {
-                replies.string(field.as_bytes());
-                replies.integer(value);
-            }
-            replies.string(b"modules");
-            replies.array(0);
-        }
+    }
+}
+
+pub(super) fn resolution(reply: &ResolveReply, replies: &mut Replies<'_>) {
+    let is = |resolution| reply.parts.iter().any(|part| part.resolution == resolution);
+    match (is(Resolution::Applied), is(Resolution::Forgotten)) {
+        (true, _) => replies.simple("applied"),
+        (false, true) => replies.error("UNKNOWN it may have been counted: a later number has ended the wait for it"),
+        (false, false) => replies.simple("not applied"),
     }
 }

@@ -217,6 +217,7 @@ impl Driver {
         if state.gateway_deadline.is_some_and(|deadline| deadline <= now) {
             self.gateway.tick(now);
         }
+        self.clients.check_contact(now, || self.store.last_contact(now), &mut self.gateway);
         state.listeners().for_each(|listener| listener.retry(now, &self.inbox));
         if self.clients.deadline().is_some_and(|deadline| deadline <= now) {
             self.clients.close_timed_out(now, &mut self.gateway);
@@ -614,6 +615,7 @@ impl Driver {
         report.metrics.submissions = self.disk.submissions();
         report.metrics.detours = self.links.detours() as u64;
         report.metrics.wakeups = self.mailbox.wakeups();
+        report.metrics.refused_commands = self.clients.refused_commands();
         for tell in askers {
             // The thread that asked may have stopped waiting.
             let _ = tell.send(report.clone());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
-use crate::gateway::ReplyFrame;
+use crate::gateway::{ConnectionId, ReplyFrame};
 use crate::store::output::ReplicaEvent;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeId, NodeNumber, ShardId};
@@ -125,6 +125,8 @@ pub struct Metrics {
     leaders: BTreeMap<ShardId, StoreLocation>,
     /// How often a replica here was restored from another one's checkpoint (in Raft, InstallSnapshot).
     pub snapshot_transfers: u64,
+    /// The Redis commands that all stores of the node have refused, by name.
+    pub refused_commands: BTreeMap<&'static str, u64>,
     /// How many stores are reached only through a relay now.
     pub detours: u64,
 }
@@ -132,7 +134,7 @@ pub struct Metrics {
 impl Metrics {
     /// Replies are on their way to clients.
     pub fn answered(&mut self, now: Micros, frames: &[ReplyFrame]) {
-        for frame in frames.iter().filter(|frame| frame.answers) {
+        for frame in frames.iter().filter(|frame| frame.answers && frame.connection != ConnectionId::PROBE) {
             let kind = usize::from(frame.asked.kind);
             let kind = if kind <= KINDS.len() { kind } else { 0 };
             let code = frame.refused.unwrap_or(ErrorCode::Ok);
@@ -200,7 +202,7 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
-    use crate::gateway::{ConnectionId, RequestInfo};
+    use crate::gateway::RequestInfo;
     use crate::runtime::metrics::*;
 
     #[test]

@@ -35,7 +35,7 @@ use super::lock::DirectoryLock;
 use super::mailbox::Mailbox;
 use super::members::ClusterMember;
 use super::mesh::Mesh;
-use super::net::Clients;
+use super::net::{Clients, RedisStatistics};
 use super::network_wait::NetworkWait;
 use super::node::{AdoptedLevel, Node, NodeError};
 use super::ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
@@ -99,6 +99,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         peer_identities,
         peers_file,
         data_dir: config.data_dir.clone(),
+        redis_statistics: Arc::new(RedisStatistics::new(mailboxes.len())),
         mailboxes,
         adopted: Arc::new(AdoptedLevel::new(node.level)),
         node,
@@ -255,6 +256,7 @@ struct Server {
     data_dir: PathBuf,
     /// Of each store.
     mailboxes: Vec<Arc<Mailbox>>,
+    redis_statistics: Arc<RedisStatistics>,
     adopted: Arc<AdoptedLevel>,
     node: Node,
     /// The latest nodes of the cluster, and whether they still have to be saved.
@@ -333,6 +335,7 @@ impl Server {
                 huge_pages: config.huge_pages,
                 clients,
                 mailboxes: self.mailboxes.clone(),
+                redis_statistics: self.redis_statistics.clone(),
                 listener,
                 peer_listener,
                 hello,
@@ -591,6 +594,7 @@ struct StoreSetup {
     log_format: LogFormat,
     huge_pages: bool,
     clients: ClientLimits,
+    redis_statistics: Arc<RedisStatistics>,
     mailboxes: Vec<Arc<Mailbox>>,
     listener: TcpListener,
     peer_listener: Option<TcpListener>,
@@ -667,7 +671,7 @@ impl StoreSetup {
             mailbox: self.mailboxes[usize::from(id.0)].clone(),
             mesh: Mesh::new(id, self.mailboxes),
             links,
-            clients: Clients::new(inbox.clone(), self.clients),
+            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_statistics),
             inbox,
             adopted: self.adopted,
             listener: Some(self.listener),

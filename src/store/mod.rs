@@ -400,6 +400,12 @@ impl Store {
         self.wal.poisoned().is_none() && self.replicas.iter().all(ready)
     }
 
+    /// When any replica here last heard its leader, or a leader its quorum. `None` without replicas.
+    #[must_use]
+    pub fn last_contact(&self, now: Micros) -> Option<Micros> {
+        self.replicas.iter().map(|replica| replica.group.last_contact(now)).max()
+    }
+
     /// Whether everything that was accepted is finished.
     #[must_use]
     pub fn is_quiet(&self) -> bool {

@@ -1,8 +1,8 @@
 //! The Redis serialization protocol (RESP), versions 2 and 3: splits the bytes of a client into commands, and writes
 //! replies.
 //!
-//! A command is an array of strings, or a line of words (an *inline command*). The parser copies nothing: it returns
-//! where the words are. Lengths are checked against limits before anything waits for that many bytes.
+//! A command is an array of strings, or a line of words (an *inline command*). The parser returns where the words are,
+//! and copies only lines with quotes. A command that is too large is skipped as it arrives, and never held in memory.
 
 use thiserror::Error;
 
@@ -11,7 +11,7 @@ use crate::types::limits::REQUEST_BYTES_MAX;
 /// Maximum size of a command, bytes.
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 /// Maximum length of an inline command. Redis has the same limit.
-const INLINE_BYTES_MAX: usize = 64 << 10;
+pub const INLINE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of digits of a length, with its sign.
 const LENGTH_DIGITS_MAX: usize = 20;
 /// Bytes of the shortest word in an array: `$0`, nothing, and the ends of both lines.
@@ -20,24 +20,15 @@ const WORD_BYTES_MIN: usize = 6;
 /// Why bytes are no command. The next command cannot be found behind them, so the connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RespError {
-    /// The number of words is no number, or too large.
+    /// The number of words is not a number.
     #[error("Protocol error: invalid multibulk length")]
     WordCount,
-    /// The length of a word is no number, or too large.
+    /// The length of a word is not a number, or negative.
     #[error("Protocol error: invalid bulk length")]
     WordLength,
     /// A word does not begin with `$`, or does not end where it says.
     #[error("Protocol error: expected '$' and a string of that length")]
     Word,
-    /// An inline command is too long.
-    #[error("Protocol error: too big inline request")]
-    InlineLength,
-    /// The first word of an inline command is no name.
-    #[error("Protocol error: neither a command nor a frame")]
-    Name,
-    /// The quotes of an inline command do not match.
-    #[error("Protocol error: unbalanced quotes in request")]
-    Quotes,
 }
 
 /// What the first bytes of a stream are.
@@ -47,13 +38,57 @@ pub enum Parsed {
     Command(usize),
     /// The beginning of a command. At least this many bytes are needed.
     Incomplete(usize),
+    /// A line of this many bytes whose quotes do not match.
+    Unbalanced(usize),
+    /// The first bytes of a command that is too large, and how to skip the rest.
+    Oversized(usize, Skip),
+}
+
+/// The rest of a command that is too large.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Skip {
+    /// Everything up to the end of the line.
+    Line,
+    /// The rest of an array.
+    Array {
+        /// Bytes that are left of the current word, with the end of its line.
+        bytes: u64,
+        /// Words behind the current one.
+        words: u64,
+    },
+}
+
+impl Skip {
+    /// Skips the beginning of `input`. Returns the number of skipped bytes, and whether the command has ended.
+    ///
+    /// # Errors
+    /// The bytes are not the rest of a command.
+    pub fn advance(&mut self, input: &[u8]) -> Result<(usize, bool), RespError> {
+        let Skip::Array { bytes, words } = self else {
+            let end = input.iter().position(|byte| *byte == b'\n');
+            return Ok(end.map_or((input.len(), false), |end| (end + 1, true)));
+        };
+        let mut at = 0;
+        loop {
+            let skipped = (*bytes).min((input.len() - at) as u64);
+            at += skipped as usize;
+            *bytes -= skipped;
+            if *bytes > 0 || *words == 0 {
+                return Ok((at, *bytes == 0));
+            }
+            let Some((length, start)) = word_header(input, at)? else { return Ok((at, false)) };
+            (at, *bytes, *words) = (start, length + 2, *words - 1);
+        }
+    }
 }
 
 /// The words of a command. Reused for the next one.
 #[derive(Debug, Default)]
 pub struct Words {
-    /// Where each word is in the bytes that were parsed.
+    /// Where each word is: in the bytes that were parsed, or in `unquoted`.
     ranges: Vec<(u32, u32)>,
+    /// The words of a line with quotes. Empty for other commands.
+    unquoted: Vec<u8>,
     /// Whether they came as a line.
     pub is_inline: bool,
 }
@@ -74,7 +109,7 @@ impl Words {
     /// The words, in the bytes that were parsed.
     #[must_use]
     pub fn of<'a>(&'a self, bytes: &'a [u8]) -> WordsOf<'a> {
-        WordsOf { ranges: self.ranges.iter(), bytes }
+        WordsOf { ranges: self.ranges.iter(), bytes: if self.unquoted.is_empty() { bytes } else { &self.unquoted } }
     }
 
     fn push(&mut self, start: usize, end: usize) {
@@ -119,11 +154,12 @@ impl ExactSizeIterator for WordsOf<'_> {}
 /// The bytes are no command.
 pub fn parse(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
     words.ranges.clear();
+    words.unquoted.clear();
     words.is_inline = bytes.first().is_some_and(|first| *first != b'*');
     match bytes.first() {
         None => Ok(Parsed::Incomplete(1)),
         Some(b'*') => parse_array(bytes, words),
-        Some(_) => parse_line(bytes, words),
+        Some(_) => Ok(parse_line(bytes, words)),
     }
 }
 
@@ -131,31 +167,41 @@ fn parse_array(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
     let Some((count, mut at)) = length(bytes, 1, RespError::WordCount)? else {
         return Ok(Parsed::Incomplete(bytes.len() + 1));
     };
-    let Ok(count) = usize::try_from(count) else { return Ok(Parsed::Command(at)) };
-    if count > COMMAND_BYTES_MAX / WORD_BYTES_MIN {
-        return Err(RespError::WordCount);
-    }
+    let Ok(count) = u64::try_from(count) else { return Ok(Parsed::Command(at)) };
     for left in (0..count).rev() {
-        // So a client that sends byte by byte does not make the same words be read again for each of them.
-        let incomplete = |end: usize| Ok(Parsed::Incomplete(end + left * WORD_BYTES_MIN));
-        match bytes.get(at) {
-            None => return incomplete(at + WORD_BYTES_MIN),
-            Some(b'$') => {}
-            Some(_) => return Err(RespError::Word),
-        }
-        let Some((length, start)) = length(bytes, at + 1, RespError::WordLength)? else {
-            return incomplete(bytes.len() + 1);
+        // The name is always read first, so that an oversized command can be counted by its name.
+        let behind = if words.is_empty() { 0 } else { left.saturating_mul(WORD_BYTES_MIN as u64) };
+        // The words behind are waited for, too. Otherwise a client that sends byte by byte would cause quadratic work.
+        let (word, needed) = match word_header(bytes, at)? {
+            Some((length, start)) => (Some((length, start)), length + start as u64 + 2),
+            None => (None, (bytes.len() + 1).max(at + WORD_BYTES_MIN) as u64),
         };
-        let end = usize::try_from(length).ok().and_then(|length| start.checked_add(length));
-        let end = end.filter(|end| end + 2 <= COMMAND_BYTES_MAX).ok_or(RespError::WordLength)?;
+        let needed = needed.saturating_add(behind);
+        if needed > COMMAND_BYTES_MAX as u64 {
+            return Ok(Parsed::Oversized(at, Skip::Array { bytes: 0, words: left + 1 }));
+        }
+        let Some((length, start)) = word else { return Ok(Parsed::Incomplete(needed as usize)) };
+        let end = start + length as usize;
         match bytes.get(end..end + 2) {
-            None => return incomplete(end + 2),
+            None => return Ok(Parsed::Incomplete(needed as usize)),
             Some(b"\r\n") => words.push(start, end),
             Some(_) => return Err(RespError::Word),
         }
         at = end + 2;
     }
     Ok(Parsed::Command(at))
+}
+
+/// The length of the word whose header begins at `at`, and where the word begins. `None` if the header is not whole.
+#[inline]
+fn word_header(bytes: &[u8], at: usize) -> Result<Option<(u64, usize)>, RespError> {
+    match bytes.get(at) {
+        None => return Ok(None),
+        Some(b'$') => {}
+        Some(_) => return Err(RespError::Word),
+    }
+    let Some((length, start)) = length(bytes, at + 1, RespError::WordLength)? else { return Ok(None) };
+    u64::try_from(length).map(|length| Some((length, start))).map_err(|_| RespError::WordLength)
 }
 
 /// A number up to the end of its line, and where the next line begins. `None` if the line is not whole.
@@ -187,35 +233,74 @@ pub fn number(text: &[u8]) -> Option<i64> {
         .and_then(|number| if is_negative { Some(number) } else { number.checked_neg() })
 }
 
-/// Words between spaces. A word in quotes may have spaces; it has no escapes.
-fn parse_line(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
-    // Otherwise other protocols would be waited for until a line ends.
-    let line = bytes.iter().take_while(|byte| **byte != b'\n');
-    let mut name = line.skip_while(|byte| byte.is_ascii_whitespace()).take_while(|byte| !byte.is_ascii_whitespace());
-    if !name.all(u8::is_ascii_graphic) {
-        return Err(RespError::Name);
-    }
+/// Whether the first word of a line has a byte that no name of a command has. The line need not be whole.
+#[must_use]
+pub fn begins_with_binary(bytes: &[u8]) -> bool {
+    let line = bytes.iter().take(INLINE_BYTES_MAX).take_while(|byte| **byte != b'\n');
+    let mut name = line.skip_while(|byte| is_space(**byte)).take_while(|byte| !is_space(**byte));
+    !name.all(u8::is_ascii_graphic)
+}
+
+/// White space as in C, which Redis skips between words.
+fn is_space(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t'..=b'\r')
+}
+
+/// Splits a line as Redis does. A word ends at a space, a tab or a carriage return. A quote may open anywhere in a
+/// word, and the word must end where the quote closes.
+fn parse_line(bytes: &[u8], words: &mut Words) -> Parsed {
     let Some(end) = bytes.iter().take(INLINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
-        let is_too_long = bytes.len() >= INLINE_BYTES_MAX;
-        return if is_too_long { Err(RespError::InlineLength) } else { Ok(Parsed::Incomplete(bytes.len() + 1)) };
+        if bytes.len() < INLINE_BYTES_MAX {
+            return Parsed::Incomplete(bytes.len() + 1);
+        }
+        words.push(0, bytes[..INLINE_BYTES_MAX].iter().position(|byte| is_space(*byte)).unwrap_or(0));
+        return Parsed::Oversized(INLINE_BYTES_MAX, Skip::Line);
     };
     let line = &bytes[..end];
+    let has_quotes = line.iter().any(|byte| matches!(byte, b'"' | b'\''));
     let mut at = 0;
-    while let Some(start) = line[at..].iter().position(|byte| !byte.is_ascii_whitespace()).map(|skipped| at + skipped) {
-        let quote = Some(line[start]).filter(|first| matches!(first, b'"' | b'\''));
-        let (start, is_end): (usize, &dyn Fn(u8) -> bool) = match quote {
-            Some(quote) => (start + 1, &move |byte| byte == quote),
-            None => (start, &|byte| byte.is_ascii_whitespace()),
-        };
-        let length = line[start..].iter().position(|byte| is_end(*byte));
-        if quote.is_some() && length.is_none() {
-            return Err(RespError::Quotes);
+    while let Some(start) = line[at..].iter().position(|byte| !is_space(*byte)).map(|skipped| at + skipped) {
+        let plain = line[start..].iter().position(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'"' | b'\''));
+        at = plain.map_or(line.len(), |length| start + length);
+        if !has_quotes {
+            words.push(start, at);
+            continue;
         }
-        let end = length.map_or(line.len(), |length| start + length);
-        words.push(start, end);
-        at = line.len().min(end + usize::from(quote.is_some()));
+        let word_start = words.unquoted.len();
+        words.unquoted.extend_from_slice(&line[start..at]);
+        if let [quote @ (b'"' | b'\''), quoted @ ..] = &line[at..] {
+            match unquote(*quote, quoted, &mut words.unquoted) {
+                Some(rest) if rest.first().is_none_or(|byte| is_space(*byte)) => at = line.len() - rest.len(),
+                _ => return Parsed::Unbalanced(end + 1),
+            }
+        }
+        words.push(word_start, words.unquoted.len());
     }
-    Ok(Parsed::Command(end + 1))
+    Parsed::Command(end + 1)
+}
+
+/// Appends the text up to the closing quote to `word`, and returns what follows the quote. Double quotes have the
+/// escapes of C, single quotes only `\'`.
+fn unquote<'a>(quote: u8, mut text: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    loop {
+        let (byte, rest) = match (quote, text) {
+            (_, []) => return None,
+            (b'"', [b'\\', b'x', high, low, rest @ ..]) if let (Some(high), Some(low)) = (digit(high), digit(low)) => {
+                ((high << 4 | low) as u8, rest)
+            }
+            (b'"', [b'\\', b'n', rest @ ..]) => (b'\n', rest),
+            (b'"', [b'\\', b'r', rest @ ..]) => (b'\r', rest),
+            (b'"', [b'\\', b't', rest @ ..]) => (b'\t', rest),
+            (b'"', [b'\\', b'b', rest @ ..]) => (0x08, rest),
+            (b'"', [b'\\', b'a', rest @ ..]) => (0x07, rest),
+            (b'"', [b'\\', byte, rest @ ..]) | (_, [b'\\', byte @ b'\'', rest @ ..]) => (*byte, rest),
+            (_, [byte, rest @ ..]) if *byte == quote => return Some(rest),
+            (_, [byte, rest @ ..]) => (*byte, rest),
+        };
+        word.push(byte);
+        text = rest;
+    }
 }
 
 /// The version of the protocol, which a client chooses with `HELLO`.
@@ -285,12 +370,12 @@ impl Replies<'_> {
         self.out.extend_from_slice(if self.version == RespVersion::Three { b"_\r\n" } else { b"$-1\r\n" });
     }
 
-    /// So many elements follow.
+    /// The header of an array.
     pub fn array(&mut self, elements: usize) {
         self.number_line(b'*', elements as i64);
     }
 
-    /// So many pairs follow.
+    /// The header of a map.
     pub fn map(&mut self, pairs: usize) {
         match self.version {
             RespVersion::Two => self.array(2 * pairs),
@@ -305,24 +390,67 @@ mod tests {
 
     use crate::wire::resp::*;
 
-    fn words(bytes: &[u8]) -> Result<(Parsed, Vec<&[u8]>), RespError> {
+    fn words(bytes: &[u8]) -> Result<(Parsed, Vec<Vec<u8>>), RespError> {
         let mut words = Words::default();
         let parsed = parse(bytes, &mut words)?;
-        let found = words.ranges.iter().map(|&(start, end)| &bytes[start as usize..end as usize]).collect();
-        Ok((parsed, found))
+        Ok((parsed, words.of(bytes).map(<[u8]>::to_vec).collect()))
     }
 
     #[test]
-    fn arrays_and_lines_are_split_into_words() {
+    fn arrays_are_split_into_words() {
         let array = b"*2\r\n$3\r\nGET\r\n$5\r\na\r\n b\r\nPING\r\n";
-        assert_eq!(words(array), Ok((Parsed::Command(24), vec![&b"GET"[..], b"a\r\n b"])));
-        assert_eq!(words(b"PING\r\n*"), Ok((Parsed::Command(6), vec![&b"PING"[..]])));
-        assert_eq!(words(b" incr  'a b' \"\"\n"), Ok((Parsed::Command(16), vec![&b"incr"[..], b"a b", b""])));
+        assert_eq!(words(array), Ok((Parsed::Command(24), vec![b"GET".to_vec(), b"a\r\n b".to_vec()])));
         for nothing in [&b"*0\r\n"[..], b"*-1\r\n", b"\r\n", b" \n"] {
             assert_eq!(words(nothing), Ok((Parsed::Command(nothing.len()), vec![])));
             let next = [nothing, b"\x14"].concat();
             assert_eq!(words(&next), Ok((Parsed::Command(nothing.len()), vec![])), "what follows is another command");
         }
+    }
+
+    #[test]
+    fn lines_are_split_as_redis_splits_them() {
+        for (line, expected) in [
+            (" incr  'a b' \"\"", &["incr", "a b", ""][..]),
+            ("\"\" ''", &["", ""]),
+            (r#""caf\xc3\xa9" "\x4" "\xzz""#, &["café", "x4", "xzz"]),
+            (r#""a\\b" "a\nb\t\r\a\b" "say \"hi\"" "\q""#, &["a\\b", "a\nb\t\r\x07\x08", "say \"hi\"", "q"]),
+            (r"'it\'s' 'a\nb' 'a\\b' a\nb", &["it's", r"a\nb", r"a\\b", r"a\nb"]),
+            ("key\"with space\" key'\"'", &["keywith space", "key\""]),
+            ("\x0b\x0ca\x0bb\tc\rd", &["a\x0bb", "c", "d"]),
+        ] {
+            let expected = expected.iter().map(|word| word.as_bytes().to_vec()).collect();
+            assert_eq!(words(format!("{line}\r\n*").as_bytes()), Ok((Parsed::Command(line.len() + 2), expected)));
+        }
+        for line in ["incr 'a", "incrby \"q\"5", "incr it's", "incr \"a\\\"", "incr 'a''b'", "incr \"a\\"] {
+            let parsed = words(format!("{line}\r\nincr b\r\n").as_bytes()).map(|(parsed, _)| parsed);
+            assert_eq!(parsed, Ok(Parsed::Unbalanced(line.len() + 2)), "{line}");
+        }
+    }
+
+    #[test]
+    fn oversized_commands_are_skipped_in_slices_of_any_size() {
+        let array = |words: usize, bytes: usize| {
+            let word = format!("${bytes}\r\n{}\r\n", "\n".repeat(bytes));
+            format!("*{}\r\n$4\r\nMGET\r\n{}", words + 1, word.repeat(words))
+        };
+        let line = format!("MGET{}\n", " a".repeat(INLINE_BYTES_MAX));
+        for command in [array(1, COMMAND_BYTES_MAX), array(200_000, 0), array(40_000, 25), line] {
+            let bytes = format!("{command}PING\r\n").into_bytes();
+            let Ok((Parsed::Oversized(taken, skip), found)) = words(&bytes) else { panic!("{}", &command[..20]) };
+            assert_eq!(found[0], b"MGET");
+            for slice in [3, 1_000, bytes.len()] {
+                let (mut at, mut end, mut skip, mut has_ended) = (taken, taken, skip, false);
+                while !has_ended {
+                    end = bytes.len().min(end + slice);
+                    let (skipped, is_over) = skip.advance(&bytes[at..end]).expect("well-formed");
+                    (at, has_ended) = (at + skipped, is_over);
+                    assert!(has_ended || end - at <= LENGTH_DIGITS_MAX + 2, "only a header is held");
+                }
+                assert_eq!(at, command.len());
+            }
+        }
+        let longest = b"*9223372036854775807\r\n$9223372036854775807\r\n";
+        assert!(matches!(words(longest), Ok((Parsed::Oversized(..), _))));
     }
 
     #[test]
@@ -342,20 +470,15 @@ mod tests {
     fn what_is_no_command_is_refused_at_once() {
         for (bytes, error) in [
             (&b"*x\r\n"[..], RespError::WordCount),
-            (b"*200000\r\n", RespError::WordCount),
             (b"*123456789012345678901", RespError::WordCount),
             (b"*1\r\n:5\r\n", RespError::Word),
             (b"*1\r\n$-1\r\n", RespError::WordLength),
-            (b"*1\r\n$1048576\r\n", RespError::WordLength),
-            (b"*1\r\n$9223372036854775807\r\n", RespError::WordLength),
             (b"*1\r\n$1\r\nab\r\n", RespError::Word),
-            (b"incr 'a\r\n", RespError::Quotes),
-            (b"\x05\x01\x00", RespError::Name),
-            (b" SSH-2.0\xff", RespError::Name),
-            (&[b'a'; 64 << 10], RespError::InlineLength),
         ] {
             assert_eq!(words(bytes), Err(error), "{}", bytes.escape_ascii());
         }
+        assert!(begins_with_binary(b"\x05\x01\x00") && begins_with_binary(b" SSH-2.0\xff"));
+        assert!(!begins_with_binary(b"incr \xff") && !begins_with_binary(b"ping\n\xff"));
     }
 
     #[test]
@@ -395,10 +518,12 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_end_in_a_result_within_the_limits(bytes in prop::collection::vec(
-            prop_oneof![Just(b'*'), Just(b'$'), Just(b'\r'), Just(b'\n'), Just(b'1'), Just(b'3'), any::<u8>()], 0..60)) {
+            prop_oneof![Just(b'*'), Just(b'$'), Just(b'\r'), Just(b'\n'), Just(b'1'), Just(b'"'), Just(b'\\'), any::<u8>()], 0..60)) {
             match words(&bytes) {
-                Ok((Parsed::Command(taken), _)) => prop_assert!((1..=bytes.len()).contains(&taken)),
-                Ok((Parsed::Incomplete(wanted), _)) => prop_assert!(wanted > bytes.len() && wanted <= 2 * COMMAND_BYTES_MAX),
+                Ok((Parsed::Command(taken) | Parsed::Unbalanced(taken) | Parsed::Oversized(taken, _), _)) => {
+                    prop_assert!((1..=bytes.len()).contains(&taken));
+                }
+                Ok((Parsed::Incomplete(wanted), _)) => prop_assert!(wanted > bytes.len() && wanted <= COMMAND_BYTES_MAX),
                 Err(_) => {}
             }
         }
@@ -411,7 +536,7 @@ mod tests {
             sent.iter().for_each(|word| replies.string(word));
             let (parsed, found) = words(&bytes).expect("a command");
             prop_assert_eq!(parsed, Parsed::Command(bytes.len()));
-            prop_assert_eq!(found, sent.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            prop_assert_eq!(found, sent);
             for end in 0..bytes.len() {
                 let is_incomplete = matches!(words(&bytes[..end]), Ok((Parsed::Incomplete(wanted), _)) if wanted <= bytes.len());
                 prop_assert!(is_incomplete, "cut at {}", end);

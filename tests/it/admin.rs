@@ -17,7 +17,7 @@ fn ask(address: &str, request: &str) -> (u16, String) {
     (code, body.to_owned())
 }
 
-fn get(address: &str, path: &str) -> (u16, String) {
+pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     ask(address, &format!("GET {path} HTTP/1.1\r\nHost: dkc\r\n\r\n"))
 }
 

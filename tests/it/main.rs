@@ -28,6 +28,8 @@ mod probe;
 mod proxy;
 mod raw;
 mod readme;
+mod redis;
+mod redis_client;
 mod released;
 mod restarts;
 mod server;

@@ -1,16 +1,14 @@
 //! Unmodified Redis clients. `cargo xtask outsiders` installs them and runs this (the variable `DKC_OUTSIDERS` names
 //! the folder where they are).
 
-use std::ffi::OsStr;
-use std::fs::File;
-use std::os::unix::net::UnixStream;
+mod compared;
+
+use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-
-use dkc::types::prng::Prng;
 
 use super::cluster::{Cluster, Setup};
+use super::proxy::LinkFault;
 use super::server::{Server, TEST_TIMEOUT, stdout, variable};
 
 const README: &str = include_str!("../../README.md");
@@ -63,6 +61,7 @@ fn redis_py_counts_what_it_should_and_nothing_else() {
     let server = Server::start(data.path(), &["--stores", "2"]);
     let expected = "a transaction raises ResponseError\n\
                     another database raises ResponseError\n\
+                    an oversized command gets [1, 'ResponseError', 1]\n\
                     the last of a million is 1000000\n\
                     counted: [None, None, '1000000']\n";
     assert_eq!(run(python().args(["refusals.py", port(&server)])), expected);
@@ -78,49 +77,6 @@ fn redis_cli_counts_nothing_in_another_database() {
     let other = Command::new("redis-cli").args(["-p", port, "-n", "1", "incr", "x"]).output().expect("it is installed");
     assert!(String::from_utf8_lossy(&[&other.stdout[..], &other.stderr].concat()).contains("ERR"), "{other:?}");
     assert_eq!(server.connect().get(&["x"]), Ok(vec![None]), "another database counts nothing");
-}
-
-/// Random commands about sorted sets, which `redis-server` and this server have to answer alike.
-#[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
-fn sorted_sets_are_those_of_redis() {
-    let data = tempfile::tempdir().unwrap();
-    let server = Server::start(data.path(), &["--stores", "2"]);
-    let socket = data.path().join("redis.sock");
-    let mut redis = Command::new("redis-server");
-    redis.args(["--port", "0", "--save", "", "--dir"]).arg(data.path()).arg("--unixsocket").arg(&socket);
-    let mut redis = redis.stdout(Stdio::null()).spawn().expect("it is installed");
-    let since = Instant::now();
-    while UnixStream::connect(&socket).is_err() {
-        assert!(since.elapsed() < TEST_TIMEOUT, "redis-server does not start");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let mut prng = Prng::new(7);
-    let mut command = || {
-        let (set, member) = (prng.below(4), prng.below(60));
-        let (start, stop) = (prng.below(80) as i64 - 40, prng.below(80) as i64 - 40);
-        match prng.below(10) {
-            0..=4 => format!("ZINCRBY set{set} {} m{member}\n", prng.below(7) as i64 - 2),
-            5 => format!("ZSCORE set{set} m{member}\nZMSCORE set{set} m1 m{member}\n"),
-            6 => format!("ZREM set{set} m{member} m{start}\nZCARD set{set}\n"),
-            7 => format!("ZRANGE set{set} {start} {stop} REV\n"),
-            _ => format!("ZREVRANGE set{set} {start} {stop} WITHSCORES\n"),
-        }
-    };
-    let script = data.path().join("commands");
-    std::fs::write(&script, (0..5_000).map(|_| command()).collect::<String>()).expect("written");
-    for version in ["-2", "-3"] {
-        let ask = |options: &[&OsStr]| {
-            let commands = File::open(&script).expect("it is there");
-            run(Command::new("redis-cli").args([version, "--no-raw"]).args(options).stdin(commands))
-        };
-        let expected = ask(&["-s".as_ref(), socket.as_ref()]);
-        let answered = ask(&["-p".as_ref(), port(&server).as_ref()]);
-        let differs = expected.lines().zip(answered.lines()).position(|(one, other)| one != other);
-        assert!(expected.len() > 10_000 && differs.is_none() && expected == answered, "line {differs:?} differs");
-    }
-    redis.kill().expect("it runs");
-    redis.wait().expect("it was started here");
 }
 
 /// The lines of Python in the README.
@@ -155,4 +111,31 @@ fn numbered_increments_are_exact_while_leaders_are_killed() {
     );
     assert_eq!(numbered, increments as i64, "each exactly once");
     assert!(plain >= acknowledged);
+}
+
+#[test]
+#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+fn a_client_with_a_list_of_nodes_leaves_one_that_is_cut_off() {
+    let cluster = Cluster::start(Setup { proxied: true, ..Setup::default() });
+    let start = || {
+        let mut command = python();
+        command.args(["failover.py", &cluster.endpoints().join(",")]).current_dir(folder());
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it is installed");
+        let counts = BufReader::new(child.stdout.take().expect("piped")).lines();
+        (child, counts)
+    };
+    let mut counted = 0;
+    let mut count = |(child, counts): &mut (std::process::Child, std::io::Lines<_>)| {
+        writeln!(child.stdin.as_ref().expect("piped"), "a").expect("it reads");
+        counted += 1;
+        assert_eq!(counts.next().expect("it runs").expect("text"), counted.to_string());
+    };
+    let mut early = start();
+    count(&mut early);
+    cluster.isolate(0, LinkFault::Stalled);
+    count(&mut early);
+    let mut late = start();
+    count(&mut late);
+    count(&mut early);
+    assert!([early, late].iter_mut().all(|(child, _)| child.wait().expect("it ends with its input").success()));
 }

@@ -20,6 +20,13 @@ except redis.RedisError as error:
     print("another database raises", type(error).__name__)
 
 pipeline = counts.pipeline(transaction=False)
+pipeline.incr("before")
+pipeline.mget([f"user:{number:020}" for number in range(40_000)])
+pipeline.incr("after")
+replies = pipeline.execute(raise_on_error=False)
+print("an oversized command gets", [reply if isinstance(reply, int) else type(reply).__name__ for reply in replies])
+
+pipeline = counts.pipeline(transaction=False)
 for _ in range(1_000_000):
     pipeline.incr("million")
 print("the last of a million is", pipeline.execute()[-1])

@@ -17,7 +17,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     ("cluster", &["mutant", "raft", "types"]),
     ("store", &["archive", "cluster", "counters", "mutant", "raft", "sessions", "types", "wal", "wire"]),
     ("gateway", &["cluster", "mutant", "sessions", "store", "types", "wire"]),
-    ("redis", &["types", "wire"]),
+    ("redis", &["mutant", "types", "wire"]),
     ("peer_wire", &["cluster", "raft", "sessions", "store", "types", "wire"]),
     (
         "runtime",

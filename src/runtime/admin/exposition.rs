@@ -230,6 +230,17 @@ impl Exposition {
         self.numbers(PEERS, &peers);
     }
 
+    /// Adds the refused Redis commands. Each store reports those of the whole node.
+    fn refused_commands(&mut self, reports: &[StoreReport]) {
+        self.metric(
+            "dkc_redis_commands_refused_total",
+            "Redis commands refused as unsupported or malformed, by name. Libraries may hide these errors.",
+        );
+        for (command, count) in reports.first().into_iter().flat_map(|report| &report.metrics.refused_commands) {
+            self.sample(format_args!("{{command=\"{command}\"}} {count}"));
+        }
+    }
+
     fn durations(&mut self, labels: &str, durations: &DurationHistogram) {
         let bounds = bounds_micros();
         for (bound, count) in bounds.iter().zip(durations.cumulative_counts(&bounds)) {
@@ -288,6 +299,7 @@ pub(super) fn write(
     );
     metrics.sample(format_args!(" {}", stores - reports.len()));
     metrics.warnings(reports);
+    metrics.refused_commands(reports);
 
     let label = |report: &StoreReport| format!("store=\"{}\"", report.status.store);
     let statuses: Vec<_> = reports.iter().map(|report| (label(report), &report.status)).collect();

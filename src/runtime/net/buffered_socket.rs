@@ -130,6 +130,12 @@ impl BufferedSocket {
         Ok(left > 0 || self.waiting_bytes() == 0)
     }
 
+    /// Drops the bytes that are queued.
+    pub(in crate::runtime) fn drop_queue(&mut self) {
+        self.sent = self.queue.len();
+        self.forget_sent();
+    }
+
     /// Drops bytes that were sent, and frees memory once the queue is empty. Moves each byte about once.
     fn forget_sent(&mut self) {
         if self.sent == self.queue.len() {

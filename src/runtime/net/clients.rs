@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::{Shutdown, TcpStream};
+use std::ops::ControlFlow;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::buffered_socket::{BufferedSocket, Received};
 use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
+use super::redis_front::{RedisFront, RedisStatistics};
 use crate::gateway::{Admission, ConnectionId, Gateway, GatewayOutput};
 use crate::redis;
-use crate::redis::facts::ServerFacts;
 use crate::runtime::config::ClientLimits;
 use crate::runtime::inbox::Inbox;
 use crate::runtime::source::{LingeringId, Source};
 use crate::types::error::ErrorCode;
-use crate::types::ids::Micros;
+use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use crate::wire::frame::{Decoder, FrameError};
 
@@ -99,14 +101,6 @@ pub struct Visit {
     pub may_move: bool,
 }
 
-/// What the connections that speak the Redis protocol share.
-struct RedisFront {
-    /// Whether they are served. Otherwise they get an error in frames, like any other protocol.
-    is_enabled: bool,
-    scratch: redis::Scratch,
-    facts: ServerFacts,
-}
-
 /// State while requests of a connection are taken.
 struct Intake {
     /// What is left of the connection's share.
@@ -156,7 +150,7 @@ fn slot_index(id: ConnectionId) -> usize {
 impl Clients {
     /// No connections yet. Those that are ready will be queued in `inbox`.
     #[must_use]
-    pub fn new(inbox: Rc<Inbox>, limits: ClientLimits) -> Clients {
+    pub fn new(inbox: Rc<Inbox>, limits: ClientLimits, store: StoreId, statistics: Arc<RedisStatistics>) -> Clients {
         Clients {
             inbox,
             limits,
@@ -168,11 +162,7 @@ impl Clients {
             partial_frames: PartialFrames::default(),
             reply_bytes: 0,
             receiving: true,
-            redis: RedisFront {
-                is_enabled: limits.redis_protocol,
-                scratch: redis::Scratch::default(),
-                facts: ServerFacts::default(),
-            },
+            redis: RedisFront::new(limits.redis_protocol, store, statistics),
             silent: BTreeSet::new(),
             lingering: BTreeMap::new(),
             last_lingering: 0,
@@ -191,6 +181,20 @@ impl Clients {
         self.reply_bytes == 0
     }
 
+    /// The Redis commands that the node has refused, by name.
+    #[must_use]
+    pub fn refused_commands(&self) -> BTreeMap<&'static str, u64> {
+        self.redis.refused()
+    }
+
+    /// Checks from time to time whether the store is cut off. `last_contact` says when any of its replicas last heard its
+    /// leader.
+    pub fn check_contact(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
+        if self.receiving && self.redis.is_enabled {
+            self.redis.cut_off.check(now, last_contact, gateway);
+        }
+    }
+
     /// From now on, only requests that have been received are served.
     pub fn stop_receiving(&mut self) {
         self.receiving = false;
@@ -199,6 +203,7 @@ impl Clients {
     /// Accepts a new connection. If there are too many, it takes the place of the one that has been silent since it began,
     /// for the longest time, or else it is refused.
     pub fn admit(&mut self, now: Micros, stream: TcpStream, gateway: &mut Gateway) {
+        self.redis.count_connection();
         self.add(now, stream, gateway);
     }
 
@@ -246,7 +251,6 @@ impl Clients {
         };
         let connection = slot.connection.insert(Connection::new(now, socket));
         connection.is_refused = is_refused;
-        self.redis.facts.connections += 1;
         if !is_refused {
             self.silent.insert((now, id));
         }
@@ -369,16 +373,18 @@ impl Clients {
             match what {
                 Timeout::Hello => self.close(id, ErrorCode::Malformed, "timed out waiting for Hello", gateway),
                 Timeout::Frame => {
-                    self.close(id, ErrorCode::Malformed, "timed out waiting for the rest of a frame", gateway);
+                    let text = "timed out waiting for the rest of a frame or command; --frame-timeout sets this limit";
+                    self.close(id, ErrorCode::Malformed, text, gateway);
                 }
                 // A client that does not read its replies would not read this one either.
                 Timeout::Reply => connection.state = ConnectionPhase::Broken,
                 // No request is under way that an error could answer. The end of the stream tells the client.
-                Timeout::Idle => connection.state = ConnectionPhase::Closing,
+                Timeout::Idle | Timeout::Dismissal => connection.state = ConnectionPhase::Closing,
                 Timeout::Answer => {
                     let before = connection.reply_bytes();
-                    connection.answer_in_time(now);
+                    connection.tell_session(|session, out| session.time_out(now, out));
                     connection.was_late = false;
+                    schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
                     self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
                 }
             }
@@ -392,14 +398,23 @@ impl Clients {
     fn close(&mut self, id: ConnectionId, code: ErrorCode, text: &str, gateway: &mut Gateway) {
         self.partial_frames.forget(id);
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
-        gateway.frame_error(id, Some(connection.unfinished.request_id().unwrap_or(0)), code, text);
-        connection.state = ConnectionPhase::Closing;
+        let request_id = connection.unfinished.request_id();
         connection.unfinished = PartialFrame::Nothing;
+        // A Redis session closes by itself, behind the replies that it still owes.
+        if connection.tell_session(|session, _| session.close(&format!("ERR {text}"))) {
+            connection.throttle();
+            return mark_dirty(&mut self.dirty, id, connection, true);
+        }
+        gateway.frame_error(id, Some(request_id.unwrap_or(0)), code, text);
+        connection.state = ConnectionPhase::Closing;
     }
 
     /// Queues replies. [`flush`](Clients::flush) sends them.
     pub fn queue(&mut self, output: &GatewayOutput) {
         for frame in &output.frames {
+            if frame.connection == ConnectionId::PROBE {
+                self.redis.cut_off.answered(frame);
+            }
             // The client may have disconnected.
             let Some(connection) = connection_mut(&mut self.slots, frame.connection) else { continue };
             let before = connection.reply_bytes();
@@ -527,7 +542,7 @@ fn take_requests(
                 }
                 None => true,
             },
-            Protocol::Unknown => match redis::Session::is_spoken(decoder.pending()) {
+            Protocol::Unknown => match redis::Session::detect(decoder.pending()) {
                 Some(is_redis) => {
                     connection.begin(id, is_redis && redis.is_enabled);
                     if is_redis && redis.is_enabled && connection.state == ConnectionPhase::Open {
@@ -538,31 +553,10 @@ fn take_requests(
                 }
                 None => true,
             },
-            Protocol::Redis(session) => {
-                let mut replies = Vec::new();
-                let find = |name: &str| gateway.find_namespace(name);
-                let (count, next) =
-                    session.next(now, decoder.pending(), &mut redis.facts, &find, &mut redis.scratch, &mut replies);
-                decoder.consume(count);
-                connection.replies().extend_from_slice(&replies);
-                let lacks_bytes = matches!(next, redis::Next::Bytes);
-                match next {
-                    redis::Next::Request(frame) => {
-                        note_request(now, connection, gateway.request(now, id, frame), intake);
-                    }
-                    redis::Next::Increments(request_id, request) => {
-                        note_request(now, connection, gateway.increment(now, id, request_id, request), intake);
-                    }
-                    redis::Next::Bytes => {}
-                    redis::Next::Answer => {
-                        connection.throttle();
-                        break;
-                    }
-                    redis::Next::Close => connection.state = ConnectionPhase::Closing,
-                }
-                connection.note_progress(now);
-                lacks_bytes
-            }
+            Protocol::Redis(_) => match take_commands(now, id, connection, decoder, gateway, redis, intake) {
+                ControlFlow::Continue(lacks_bytes) => lacks_bytes,
+                ControlFlow::Break(()) => break,
+            },
         };
         if lacks_bytes && (!receiving || !connection.receive(decoder)) {
             connection.no_frame_left(now, !decoder.is_empty());
@@ -570,6 +564,46 @@ fn take_requests(
         }
     }
     Ok(())
+}
+
+/// Lets the session of a Redis client take one step. Breaks if it waits for answers; otherwise says whether it lacks bytes.
+fn take_commands(
+    now: Micros,
+    id: ConnectionId,
+    connection: &mut Connection,
+    decoder: &mut Decoder,
+    gateway: &mut Gateway,
+    redis: &mut RedisFront,
+    intake: &mut Intake,
+) -> ControlFlow<(), bool> {
+    let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
+    let (count, next) = redis.next(now, session, decoder.pending(), gateway, out);
+    decoder.consume(count);
+    if count > 0 {
+        connection.note_progress(now);
+    }
+    let taken = match next {
+        redis::Next::Request(frame) => gateway.request(now, id, frame),
+        redis::Next::Increments(request_id, request) => gateway.increment(now, id, request_id, request),
+        redis::Next::Namespaces(request_id, request) => gateway.namespaces(now, id, request_id, request),
+        redis::Next::Again | redis::Next::Bytes => {
+            // Commands without requests take time, too.
+            if count > 0 || matches!(next, redis::Next::Again) {
+                intake.left.spend(count);
+            }
+            return ControlFlow::Continue(matches!(next, redis::Next::Bytes));
+        }
+        redis::Next::Answer => {
+            connection.throttle();
+            return ControlFlow::Break(());
+        }
+        redis::Next::Close => {
+            connection.state = ConnectionPhase::Closing;
+            return ControlFlow::Break(());
+        }
+    };
+    note_request(now, connection, taken, intake);
+    ControlFlow::Continue(false)
 }
 
 /// The gateway has taken a request.

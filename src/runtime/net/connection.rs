@@ -17,6 +17,10 @@ use crate::wire::frame::Decoder;
 const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
 /// How long a connection for which there is no place may take to say which protocol it speaks.
 const REFUSAL_MICROS_MAX: u64 = 1_000_000;
+/// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come.
+const DISMISSAL_PAUSE_MICROS: u64 = 100_000;
+/// If a Redis client never pauses that long, it is closed at the first chance after this time.
+const DISMISSAL_MICROS_MAX: u64 = 1_000_000;
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +44,8 @@ pub(super) enum Timeout {
     Idle,
     /// A Redis client must not wait longer for an answer.
     Answer,
+    /// The node is cut off, and has answered all commands of a Redis client.
+    Dismissal,
 }
 
 pub(super) struct Connection {
@@ -76,6 +82,8 @@ pub(super) struct Connection {
     pub(super) protocol: Protocol,
     /// There is no place for it. It is told so once it is known which protocol it speaks.
     pub(super) is_refused: bool,
+    /// Whether a Redis client has sent its last byte. The connection stays open until its commands are answered.
+    has_input_ended: bool,
 }
 
 /// What a client speaks.
@@ -108,6 +116,7 @@ impl Connection {
             socket,
             protocol: Protocol::Unknown,
             is_refused: false,
+            has_input_ended: false,
         }
     }
 
@@ -150,7 +159,12 @@ impl Connection {
         let frame = frame.map(|since| (since.plus(limits.frame_micros), Timeout::Frame));
         let reply = self.reply_since.map(|since| (since.plus(limits.reply_micros), Timeout::Reply));
         let answer = redis.and_then(|session| session.deadline()).map(|due| (due, Timeout::Answer));
-        [silence, frame, reply, answer].into_iter().flatten().min_by_key(|(due, _)| *due)
+        let has_more = || self.throttled || self.is_deferred || !self.unfinished.bytes().is_empty();
+        let dismissed_since = redis.and_then(|session| session.dismissed_since()).filter(|_| is_open && !has_more());
+        let dismissal = dismissed_since.map(|since| {
+            (self.active_at.plus(DISMISSAL_PAUSE_MICROS).min(since.plus(DISMISSAL_MICROS_MAX)), Timeout::Dismissal)
+        });
+        [silence, frame, reply, answer, dismissal].into_iter().flatten().min_by_key(|(due, _)| *due)
     }
 
     /// Since when it has unfinished bytes: since the first byte of a partial frame, or, if a limit was reached, since
@@ -182,7 +196,10 @@ impl Connection {
     pub(super) fn is_over(&self) -> bool {
         match self.state {
             ConnectionPhase::Open => false,
-            ConnectionPhase::Finishing | ConnectionPhase::Closing => self.waiting == 0 && self.reply_bytes() == 0,
+            // A Redis session has answered the requests that are still waiting, because they took too long.
+            ConnectionPhase::Finishing | ConnectionPhase::Closing => {
+                (self.waiting == 0 || matches!(self.protocol, Protocol::Redis(_))) && self.reply_bytes() == 0
+            }
             ConnectionPhase::Broken => true,
         }
     }
@@ -207,26 +224,32 @@ impl Connection {
         !(matches!(self.protocol, Protocol::Unknown) && decoder.is_empty())
     }
 
+    /// The session of a Redis client, and the queue for its replies.
+    pub(super) fn redis(&mut self) -> Option<(&mut redis::Session, &mut Vec<u8>)> {
+        if let Protocol::Redis(session) = &mut self.protocol { Some((session, self.socket.queue())) } else { None }
+    }
+
+    /// Tells the session of a Redis client something, and has the connection queued if the session can then go on. False
+    /// for other clients.
+    pub(super) fn tell_session(&mut self, tell: impl FnOnce(&mut redis::Session, &mut Vec<u8>)) -> bool {
+        let Some((session, out)) = self.redis() else { return false };
+        tell(session, out);
+        if session.is_ready() {
+            self.throttle();
+        }
+        true
+    }
+
     /// Queues an answer of the gateway.
     pub(super) fn reply(&mut self, frame: &[u8]) {
-        match &mut self.protocol {
-            Protocol::Redis(session) => session.answered(frame, self.socket.queue()),
-            _ => self.replies().extend_from_slice(frame),
+        if !self.tell_session(|session, out| session.answered(frame, out)) {
+            self.replies().extend_from_slice(frame);
         }
     }
 
     /// Queues the answer to increments that came without a frame.
     pub(super) fn reply_unencoded(&mut self, request_id: u64, reply: &IncrementReply) {
-        if let Protocol::Redis(session) = &mut self.protocol {
-            session.incremented(request_id, reply, self.socket.queue());
-        }
-    }
-
-    /// Answers the commands of a Redis client that have waited too long.
-    pub(super) fn answer_in_time(&mut self, now: Micros) {
-        if let Protocol::Redis(session) = &mut self.protocol {
-            session.time_out(now, self.socket.queue());
-        }
+        self.tell_session(|session, out| session.incremented(request_id, reply, out));
     }
 
     /// The queue for replies.
@@ -234,9 +257,10 @@ impl Connection {
         self.socket.queue()
     }
 
-    /// Bytes have come from a Redis client. It may read replies only after it has sent everything.
+    /// Commands of a Redis client were taken. It may read replies only after it has sent everything.
     pub(super) fn note_progress(&mut self, now: Micros) {
         self.reply_since = self.reply_since.map(|_| now);
+        self.frame_taken(now, 0);
     }
 
     /// Receives a small request now, for the next [`Connection::receive`]. Not before the client has spoken: until then
@@ -249,9 +273,14 @@ impl Connection {
 
     /// Receives once. False if there is nothing now; then the connection becomes ready when there is.
     pub(super) fn receive(&mut self, decoder: &mut Decoder) -> bool {
-        match self.socket.receive(decoder) {
+        let received = if self.has_input_ended { Received::End } else { self.socket.receive(decoder) };
+        match received {
             Received::Nothing => return false,
             Received::Some => {}
+            Received::End | Received::Broken if self.redis().is_some_and(|(session, _)| session.is_waiting()) => {
+                (self.has_input_ended, self.throttled) = (true, true);
+                return false;
+            }
             Received::End => self.state = ConnectionPhase::Finishing,
             Received::Broken => self.state = ConnectionPhase::Broken,
         }
@@ -264,8 +293,11 @@ impl Connection {
         let waiting = self.reply_bytes();
         let sent =
             if self.state == ConnectionPhase::Broken { Ok(true) } else { self.socket.send(CONNECTION_SEND_BYTES_MAX) };
-        if sent.is_err() {
-            self.state = ConnectionPhase::Broken;
+        match (&sent, &self.protocol) {
+            (Ok(_), _) => {}
+            // The client has gone, but its commands are still read and applied.
+            (Err(_), Protocol::Redis(_)) => self.socket.drop_queue(),
+            (Err(_), _) => self.state = ConnectionPhase::Broken,
         }
         if self.reply_bytes() == 0 {
             self.active_at = if waiting > 0 { now } else { self.active_at };

@@ -22,15 +22,20 @@
 //! - **Closing.** A connection ends when the client closes its side, when the gateway asks for it, or when a frame is
 //!   damaged. Requests accepted before are still answered. Then the server closes its side, and waits a moment for the
 //!   client to read the last reply: if it closed the socket with unread bytes, the kernel would discard that reply.
+//! - **Redis clients** may write commands and close without reading. All commands that have arrived are still applied. A
+//!   store that reaches no leader (`cut_off`) refuses commands at once, and closes once the client has stopped sending.
 
 mod buffered_socket;
 mod clients;
 mod connection;
+mod cut_off;
 mod listen;
 mod partial_frames;
+mod redis_front;
 #[cfg(test)]
 mod tests;
 
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};
 pub use clients::{Clients, TurnBudget, Visit};
 pub use listen::{ListenError, Listener, bind};
+pub use redis_front::RedisStatistics;

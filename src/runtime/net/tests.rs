@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{Clients, Listener, TurnBudget, bind};
+use super::{Clients, Listener, RedisStatistics, TurnBudget, bind};
 use crate::cluster::ClusterMap;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::clock::Clock;
@@ -80,7 +80,7 @@ fn drive(
     };
     let (clock, inbox) = (Clock::start(), Rc::new(Inbox::new().expect("a descriptor")));
     let mut listener = Listener::new(listener, &inbox, Source::ClientListener).expect("room");
-    let mut clients = Clients::new(inbox.clone(), limits);
+    let mut clients = Clients::new(inbox.clone(), limits, StoreId(0), Arc::new(RedisStatistics::new(1)));
     let (mut gateway, mut waiting) = (Gateway::new(config, clock.now()), Vec::new());
     while !is_over.load(Ordering::Relaxed) {
         inbox.wait(if inbox.is_empty() { SLEEP } else { Duration::ZERO });

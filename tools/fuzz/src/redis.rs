@@ -1,10 +1,11 @@
 //! The Redis protocol: whatever a client sends, the replies do not depend on how its bytes are sliced. Only a broken
 //! command may be noticed later when it comes in slices, because the session waits for as many bytes as it would need.
 
-use dkc::redis::facts::ServerFacts;
-use dkc::redis::{Next, Scratch, Session};
+use dkc::redis::facts::Statistics;
+use dkc::redis::{Next, Node, Progress, Scratch, Session};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Micros, NamespaceId};
+use dkc::types::ids::{FormatLevel, Micros, NamespaceId};
+use dkc::types::namespace::Namespace;
 use dkc::wire::client::Encoder;
 
 use crate::Fault;
@@ -29,37 +30,61 @@ pub fn redis(input: &[u8], fault: Fault) {
     }
 }
 
+/// A node that knows one set.
+struct OneSet(Namespace);
+
+impl Node for OneSet {
+    fn namespace(&self, name: &str) -> Option<&Namespace> {
+        Some(&self.0).filter(|set| set.name == name)
+    }
+
+    fn level(&self) -> FormatLevel {
+        FormatLevel::NEWEST
+    }
+
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+
+    fn statistics(&self) -> Statistics {
+        Statistics::default()
+    }
+}
+
 /// The replies, and whether the session closed the connection.
 fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
-    let (mut session, mut scratch, mut facts) = (Session::new(1), Scratch::default(), ServerFacts::default());
-    let find = |name: &str| (name == "views").then_some(NamespaceId(1));
+    let (mut session, mut scratch, mut progress) = (Session::new(1), Scratch::default(), Progress::default());
+    let node = OneSet(Namespace { id: NamespaceId(1), name: "views".into(), ..Namespace::default() });
     let (mut unread, mut out, mut encoder) = (Vec::new(), Vec::new(), Encoder::new());
     for bytes in input.chunks(slice) {
         unread.extend_from_slice(bytes);
         let mut requests = Vec::new();
         loop {
-            let (taken, next) = session.next(Micros(0), &unread, &mut facts, &find, &mut scratch, &mut out);
+            let (taken, next) = session.next(Micros(0), &unread, &node, &mut scratch, &mut progress);
+            unread.drain(..taken);
+            out.append(&mut progress.replies);
             match next {
                 Next::Request(frame) => requests.push(frame.request_id),
                 Next::Increments(id, request) => {
                     assert!(request.is_ok(), "the commands were checked: {request:?}");
                     requests.push(id);
                 }
+                Next::Namespaces(id, _) => requests.push(id),
+                Next::Again => {}
                 Next::Close => return (out, true),
                 Next::Bytes | Next::Answer if requests.is_empty() => {
                     assert!(!session.is_waiting(), "there is nothing to wait for");
-                    unread.drain(..taken);
                     break;
                 }
                 Next::Bytes | Next::Answer => {
-                    for id in requests.drain(..) {
+                    for id in requests.drain(..).rev() {
                         let mut frame = Vec::new();
-                        encoder.error(&mut frame, id, ErrorCode::Unavailable, "");
+                        // Not `Unavailable`: that ends a batch, and slices make other batches.
+                        encoder.error(&mut frame, id, ErrorCode::Overloaded, "");
                         session.answered(&frame, &mut out);
                     }
                 }
             }
-            unread.drain(..taken);
         }
     }
     (out, false)
@@ -75,6 +100,8 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         seed("numbered", b"dkc.session\r\nincrby a 1 idmp 1-1-5 7\r\ndkc.resolve 1-1-5 7\r\n"),
         seed("transaction", b"multi\r\nexec\r\nselect 1\r\nreset\r\ndkc.top 3\r\ndbsize\r\n"),
         seed("sorted-sets", b"zincrby views 2 a\r\nzincrby new 1 a\r\nzscore views a\r\nzmscore new a b\r\nzrevrange views 0 -1 withscores\r\nzcard new\r\nzrem views a\r\n"),
+        seed("escapes", b"ping\nincr \"a\\x41\\n\"\nincr 'it\\'s'\nincrby \"q\"5\nconfig get m[a-z]?m*\nexpire a 1\n"),
+        seed("oversized", b"incr a\n*200000\r\n$4\r\nMGET\r\n$1\r\na\r\n$2000000\r\nabc"),
         seed("http", b"POST / HTTP/1.1\r\nHost: a\r\n\r\nincr a\r\n"),
     ]
 }

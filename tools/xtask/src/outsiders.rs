@@ -24,7 +24,7 @@ const PYTHON_PACKAGES: [&str; 2] = ["redis==8.2.1", "mypy==2.5.0"];
 const NODE_PACKAGES: [&str; 4] = ["ioredis@6.2.0", "redis@6.4.0", "typescript@7.1.2", "@types/node@20"];
 
 /// Counts with redis-cli, redis-benchmark, redis-py, ioredis, node-redis and redigo, also while leaders are killed.
-/// Installs them on Debian.
+/// Compares random pipelines with redis-server. Installs these programs on Debian.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Numbered increments while leaders are killed, and as many plain ones.

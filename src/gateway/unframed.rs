@@ -1,0 +1,32 @@
+//! Requests that the server makes itself, for clients of the Redis protocol. They need no frames.
+
+use super::{Admission, Arrival, ConnectionId, Gateway};
+use crate::types::ids::{FormatLevel, Micros};
+use crate::wire::client::{NamespacesRequest, Request};
+use crate::wire::frame::FrameKind;
+
+impl ConnectionId {
+    /// Stands for the store itself, when it checks whether it reaches any shard.
+    pub const PROBE: ConnectionId = ConnectionId(u64::MAX);
+}
+
+impl Gateway {
+    /// The cluster's format level, as far as this node knows.
+    #[must_use]
+    pub fn level(&self) -> FormatLevel {
+        self.config.level.max(self.nodes.level())
+    }
+
+    /// Handles a request about namespaces. Its reply lists none, which would be slow with many: the caller finds them
+    /// with [`Gateway::namespace_named`].
+    pub fn namespaces(
+        &mut self,
+        now: Micros,
+        connection: ConnectionId,
+        id: u64,
+        request: NamespacesRequest,
+    ) -> Admission {
+        let arrival = Arrival { connection, id, kind: FrameKind::Namespaces as u8, bytes: 0, is_framed: false };
+        self.admit(now, (arrival, &[]), Ok(Request::Namespaces(request)))
+    }
+}

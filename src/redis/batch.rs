@@ -1,0 +1,352 @@
+//! A batch: the commands of a connection that were read together. Sends their requests, and writes their replies in order.
+//!
+//! The commands run wave by wave (`order`). Within a wave they run in *rounds*: each unfinished command makes its next
+//! call, equal calls share a request, and the next round begins when all are answered. Most commands need one round.
+//!
+//! **Memory.** A batch has a limited number of commands and keys. A reply is held while an earlier command has none, so a
+//! command whose reply can be long runs only when it is the oldest.
+//!
+//! **Failures.** If a request finds no leader or gets no answer, the commands that were not sent yet are refused.
+//! Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write could
+//! overtake one that is still under way.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+use std::ops::Range;
+
+use super::command::{Command, is_valid_key};
+use super::order::Waves;
+use super::reply::Failure;
+use super::request::{self, Call, RequestScratch};
+use super::task::{Arguments, Context, KeyResult, Outcome, Task, Work};
+use super::{Next, Node};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, Micros};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::wire::client::{IncrementReply, Reply};
+use crate::wire::resp::{Replies, RespVersion};
+
+/// Maximum number of commands in a batch.
+const COMMANDS_MAX: usize = 4_096;
+/// Maximum number of requests of a batch that wait for answers.
+const REQUESTS_MAX: usize = 128;
+
+/// What the gateway has answered to a request that did not fail as a whole.
+#[derive(Clone, Copy)]
+pub(super) enum Answer<'a> {
+    Written(&'a IncrementReply),
+    Other(&'a Reply),
+}
+
+impl Answer<'_> {
+    /// The result for the key at a position of the request.
+    fn of_key(self, position: usize) -> KeyResult {
+        let result = match self {
+            Answer::Written(reply) => reply.values.get(position).map(|value| (reply.outcome(position), *value)),
+            Answer::Other(Reply::Get(reply)) => reply
+                .found
+                .get(position)
+                .zip(reply.counts.get(position))
+                .map(|(found, count)| (if *found == 0 { ErrorCode::NoKey } else { ErrorCode::Ok }, *count)),
+            Answer::Other(_) => None,
+        };
+        let (code, value) = result.unwrap_or((ErrorCode::Unknown, 0));
+        KeyResult { code, value }
+    }
+}
+
+/// A command, or the replies of several.
+#[derive(Debug)]
+enum Entry {
+    Unfinished(Unfinished),
+    /// Replies that wait for those of earlier commands.
+    Finished(Vec<u8>),
+}
+
+#[derive(Debug)]
+struct Unfinished {
+    task: Task,
+    /// Where the name of its set and its keys are in `Batch::words`.
+    set: Option<u32>,
+    keys: Range<u32>,
+    version: RespVersion,
+    wave: u32,
+}
+
+impl Unfinished {
+    fn arguments<'a>(&self, words: &'a PackedKeys) -> Arguments<'a> {
+        Arguments { set: self.set.map(|at| words.key(at as usize)), words, keys: self.keys.clone() }
+    }
+}
+
+/// A call, and the positions of the commands that share it.
+#[derive(Debug)]
+struct Request {
+    call: Call,
+    commands: Vec<u32>,
+}
+
+/// The commands of a connection that were read together.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    entries: Vec<Entry>,
+    /// Keys and names of sets. One that cannot exist is empty.
+    words: PackedKeys,
+    /// Size of the replies that were known when their commands were read.
+    held_bytes: usize,
+    /// The oldest command whose reply is not written.
+    oldest: usize,
+    wave: u32,
+    /// Waves and positions of the commands that have not begun, the next one last. Those with long replies are left out.
+    planned: Vec<(u32, u32)>,
+    /// The commands of the next round.
+    continuing: Vec<u32>,
+    unsent: VecDeque<Request>,
+    /// By id, so the oldest comes first.
+    sent: BTreeMap<u64, (Micros, Request)>,
+    /// Whether the namespaces were looked up since the commands were read.
+    has_looked_up: bool,
+    /// Why no more requests are sent to shards.
+    abandoned: Option<Failure>,
+    /// The results of one command.
+    results: Vec<KeyResult>,
+}
+
+impl Batch {
+    pub(super) fn new(is_cut_off: bool) -> Batch {
+        Batch { abandoned: is_cut_off.then_some(Failure::CutOff), ..Batch::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Whether it takes this command, after `read_bytes` of others. All its keys together must fit into one request.
+    pub(super) fn has_room_for(&self, command: &Command<'_>, read_bytes: usize) -> bool {
+        let (keys, bytes) = match command {
+            Command::Add { key, .. } => (1, key.len()),
+            Command::Task { keys: Some(keys), .. } => (keys.len(), keys.clone().map(<[u8]>::len).sum()),
+            Command::Task { keys: None, .. } => (0, 0),
+            // Their size is limited by `held_bytes`.
+            Command::Nothing | Command::Local(_) | Command::Refused(_) => return true,
+        };
+        let fits = request::fits(self.words.len() + keys, self.words.bytes.len() + bytes);
+        self.is_empty() || (fits && self.entries.len() < COMMANDS_MAX && read_bytes < REQUEST_BYTES_MAX)
+    }
+
+    /// Adds a command.
+    pub(super) fn push<'a>(
+        &mut self,
+        set: Option<&[u8]>,
+        keys: impl Iterator<Item = &'a [u8]>,
+        work: Work,
+        version: RespVersion,
+    ) {
+        let set = set.map(|name| {
+            self.words.push(if name.len() <= NAMESPACE_NAME_BYTES_MAX { name } else { &[] });
+            self.words.len() as u32 - 1
+        });
+        let first = self.words.len() as u32;
+        keys.for_each(|key| self.words.push(if is_valid_key(key) { key } else { &[] }));
+        let keys = first..self.words.len() as u32;
+        self.entries.push(Entry::Unfinished(Unfinished { task: Task::new(work), set, keys, version, wave: 0 }));
+    }
+
+    /// Adds a reply that needs no request. It goes to `out` if no command is before it.
+    pub(super) fn reply(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        if matches!(self.entries.last(), Some(Entry::Unfinished(_))) {
+            self.entries.push(Entry::Finished(Vec::new()));
+        }
+        let Some(Entry::Finished(held)) = self.entries.last_mut() else { return write(out) };
+        let before = held.len();
+        write(held);
+        self.held_bytes += held.len() - before;
+    }
+
+    /// Assigns the waves, once all commands are added.
+    pub(super) fn plan(&mut self) {
+        let mut works = self.entries.iter().filter_map(|entry| match entry {
+            Entry::Unfinished(command) => Some(&command.task.work),
+            Entry::Finished(_) => None,
+        });
+        // The usual pipelines repeat one command, and need no locks.
+        let is_one_wave = works.next().is_none_or(|first| works.all(|work| work.never_conflicts_with(first)));
+        let mut waves = Waves::default();
+        for (position, entry) in self.entries.iter_mut().enumerate() {
+            let Entry::Unfinished(command) = entry else { continue };
+            if !is_one_wave {
+                command.wave = waves.assign(&command.task.work, &command.arguments(&self.words));
+            }
+            if !command.task.work.has_long_reply() {
+                self.planned.push((command.wave, position as u32));
+            }
+        }
+        self.planned.sort_unstable_by(|one, other| other.cmp(one));
+    }
+
+    /// The next request, or [`Next::Again`] after replies without one. `None` if it waits for answers, or is done.
+    pub(super) fn next_request<'s>(
+        &mut self,
+        now: Micros,
+        node: &impl Node,
+        last_request: &mut u64,
+        scratch: &'s mut RequestScratch,
+        out: &mut Vec<u8>,
+    ) -> Option<Next<'s>> {
+        if !self.is_ready() {
+            return None;
+        }
+        if self.unsent.is_empty() {
+            self.begin_round(node, out);
+        }
+        while let Some(request) = self.unsent.pop_front() {
+            // The status of this node needs no shard.
+            if let Some(failure) = self.abandoned.clone().filter(|_| request.call != Call::Status) {
+                self.deliver(&request, &Err(failure), out);
+                continue;
+            }
+            scratch.clear();
+            for position in request.commands.iter().filter(|_| request.call.has_keys()) {
+                let Entry::Unfinished(command) = &self.entries[*position as usize] else { continue };
+                let delta = command.task.work.delta();
+                command.arguments(&self.words).valid_keys().for_each(|key| scratch.push(key, delta));
+            }
+            *last_request += 1;
+            let next = scratch.encode(*last_request, &request.call);
+            self.sent.insert(*last_request, (now, request));
+            return Some(next);
+        }
+        self.is_ready().then_some(Next::Again)
+    }
+
+    /// Lets each command of the round make its call.
+    fn begin_round(&mut self, node: &impl Node, out: &mut Vec<u8>) {
+        let context = Context { node, has_looked_up: self.has_looked_up || node.level() < FormatLevel::TIMES };
+        let mut shared: BTreeMap<Call, usize> = BTreeMap::new();
+        for position in self.round() {
+            let mut has_keys = false;
+            let call = self.step(position, out, |task, arguments, replies| {
+                has_keys = arguments.valid_keys().next().is_some();
+                task.call(&arguments, &context, replies)
+            });
+            let Some(call) = call else { continue };
+            if call.has_keys() && !has_keys {
+                let nothing = IncrementReply::default();
+                self.deliver(&Request { call, commands: vec![position] }, &Ok(Answer::Written(&nothing)), out);
+                continue;
+            }
+            let next = self.unsent.len();
+            let at = if call.is_shared() { *shared.entry(call.clone()).or_insert(next) } else { next };
+            match self.unsent.get_mut(at) {
+                Some(request) => request.commands.push(position),
+                None => self.unsent.push_back(Request { call, commands: vec![position] }),
+            }
+        }
+    }
+
+    /// The commands of the next round, in their order.
+    fn round(&mut self) -> Vec<u32> {
+        let mut round = mem::take(&mut self.continuing);
+        let long = match self.entries.get(self.oldest) {
+            Some(Entry::Unfinished(oldest)) if oldest.task.work.has_long_reply() => Some(oldest.wave),
+            _ => None,
+        };
+        if round.is_empty() {
+            self.wave = self.planned.last().map(|(wave, _)| *wave).into_iter().chain(long).min().unwrap_or(self.wave);
+            while let Some((_, position)) = self.planned.pop_if(|(wave, _)| *wave == self.wave) {
+                round.push(position);
+            }
+        }
+        if long == Some(self.wave) {
+            round.push(self.oldest as u32);
+        }
+        round.sort_unstable();
+        round.dedup();
+        round
+    }
+
+    /// Runs a step of a command. If that returns `None`, it has written the reply, and the command is finished.
+    fn step<T>(
+        &mut self,
+        position: u32,
+        out: &mut Vec<u8>,
+        step: impl FnOnce(&mut Task, Arguments<'_>, &mut Replies<'_>) -> Option<T>,
+    ) -> Option<T> {
+        let Entry::Unfinished(command) = &mut self.entries[position as usize] else { return None };
+        let mut held = Vec::new();
+        let target = if position as usize == self.oldest { &mut *out } else { &mut held };
+        let (arguments, version) = (command.arguments(&self.words), command.version);
+        let result = step(&mut command.task, arguments, &mut Replies { out: target, version });
+        if result.is_none() {
+            self.entries[position as usize] = Entry::Finished(held);
+            while let Some(Entry::Finished(reply)) = self.entries.get_mut(self.oldest) {
+                out.extend_from_slice(&mem::take(reply));
+                self.oldest += 1;
+            }
+        }
+        result
+    }
+
+    /// Handles the answer to a request, unless it has had one.
+    pub(super) fn answered(&mut self, id: u64, answer: &Result<Answer<'_>, Failure>, out: &mut Vec<u8>) {
+        let Some((_, request)) = self.sent.remove(&id) else { return };
+        let is_stalled = |code: ErrorCode| matches!(code, ErrorCode::Unavailable | ErrorCode::Unknown);
+        let has_stalled = match answer {
+            Err(Failure::Code(code)) => is_stalled(*code),
+            Ok(Answer::Written(reply)) => (0..reply.outcomes.len()).any(|at| is_stalled(reply.outcome(at))),
+            Err(_) | Ok(Answer::Other(_)) => false,
+        };
+        if has_stalled {
+            self.abandoned.get_or_insert(Failure::Skipped);
+        }
+        self.has_looked_up |= request.call == Call::Lookup && answer.is_ok();
+        self.deliver(&request, answer, out);
+    }
+
+    /// Gives each command of a request its share of the answer.
+    fn deliver(&mut self, request: &Request, answer: &Result<Answer<'_>, Failure>, out: &mut Vec<u8>) {
+        let mut results = mem::take(&mut self.results);
+        let mut key_positions = 0..;
+        for position in &request.commands {
+            let continues = self.step(*position, out, |task, arguments, replies| {
+                let outcome = match *answer {
+                    Err(ref failure) => Outcome::Failed(failure),
+                    Ok(answer) if request.call.has_keys() => {
+                        let of_key = |key: &[u8]| {
+                            let position = if key.is_empty() { None } else { key_positions.next() };
+                            position.map_or(KeyResult::MISSING, |position| answer.of_key(position))
+                        };
+                        results.clear();
+                        results.extend(arguments.keys().map(of_key));
+                        Outcome::Keys(&results, if let Answer::Written(reply) = answer { reply.limit } else { None })
+                    }
+                    Ok(Answer::Other(reply)) => Outcome::Reply(reply),
+                    Ok(Answer::Written(_)) => Outcome::Failed(&Failure::Code(ErrorCode::Unknown)),
+                };
+                task.take(&request.call, outcome, &arguments, replies).is_continue().then_some(*position)
+            });
+            self.continuing.extend(continues);
+        }
+        self.results = results;
+    }
+
+    /// The id of the oldest request without an answer, and when it was sent.
+    pub(super) fn oldest_request(&self) -> Option<(u64, Micros)> {
+        self.sent.first_key_value().map(|(id, (since, _))| (*id, *since))
+    }
+
+    /// Whether it can go on without another answer.
+    pub(super) fn is_ready(&self) -> bool {
+        if self.unsent.is_empty() { self.sent.is_empty() && !self.is_done() } else { self.sent.len() < REQUESTS_MAX }
+    }
+
+    /// Whether all replies are written.
+    pub(super) fn is_done(&self) -> bool {
+        self.oldest == self.entries.len()
+    }
+}

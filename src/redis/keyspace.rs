@@ -1,0 +1,177 @@
+//! `DEL` and `EXISTS`, whose keys may name counters or sorted sets.
+//!
+//! A name means its counter if there is one, and else its set. As in Redis, a set without members does not exist; `DEL`
+//! still drops its namespace, which frees the place. A set with periods or bounds belongs to an operator. `DEL` refuses it
+//! before it deletes any key, and the meta shard checks that again.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use super::reply::{self, Effect, Failure};
+use super::request::Call;
+use super::task::{Arguments, Context, KeyResult, Outcome};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, NamespaceId};
+use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
+use crate::types::namespace::Namespace;
+use crate::types::update::Update;
+use crate::wire::client::Reply;
+use crate::wire::resp::Replies;
+
+/// The progress of a `DEL` or an `EXISTS`.
+#[derive(Debug)]
+pub(super) struct Keyspace {
+    pub(super) deletes: bool,
+    /// Whether a counter or a set was deleted.
+    has_deleted: bool,
+    stage: Stage,
+    /// How many of the keys were found.
+    found: u32,
+    /// Positions of the keys that have no counter, and may be sets.
+    unmatched: Vec<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// If any key names a set that cannot be deleted, reads which keys have counters.
+    Check,
+    /// Refuses if such a key has no counter.
+    Verify,
+    Counters,
+    /// Reads the size of the next set.
+    Sets,
+    Drop(NamespaceId),
+}
+
+impl Keyspace {
+    pub(super) fn exists() -> Keyspace {
+        Keyspace { deletes: false, has_deleted: false, stage: Stage::Counters, found: 0, unmatched: Vec::new() }
+    }
+
+    /// With a single key, nothing is deleted before its set is looked at. So it needs no check.
+    pub(super) fn delete(keys: usize) -> Keyspace {
+        Keyspace { deletes: true, stage: if keys > 1 { Stage::Check } else { Stage::Counters }, ..Keyspace::exists() }
+    }
+
+    /// The next call. `None` if it has written its reply instead.
+    pub(super) fn call(
+        &mut self,
+        arguments: &Arguments<'_>,
+        context: &Context<'_>,
+        replies: &mut Replies<'_>,
+    ) -> Option<Call> {
+        let refusal_of = |key: &[u8]| context.set(key).and_then(|set| refusal(set, context));
+        let counters = match self.deletes {
+            true => Call::Write(NamespaceId::DEFAULT, Update::Delete),
+            false => Call::Read(NamespaceId::DEFAULT),
+        };
+        match self.stage {
+            Stage::Check if !context.has_looked_up => return Some(Call::Lookup),
+            Stage::Check if arguments.keys().any(|key| refusal_of(key).is_some()) => {
+                return Some(Call::Read(NamespaceId::DEFAULT));
+            }
+            Stage::Verify
+                if let Some(why) = self.unmatched.iter().find_map(|at| refusal_of(arguments.key(*at as usize))) =>
+            {
+                self.fail(&Failure::Refused(why), replies);
+                return None;
+            }
+            Stage::Check | Stage::Verify | Stage::Counters => {
+                self.stage = Stage::Counters;
+                return Some(counters);
+            }
+            Stage::Drop(namespace) => return Some(Call::Drop(namespace)),
+            Stage::Sets if !context.has_looked_up => return Some(Call::Lookup),
+            Stage::Sets => {}
+        }
+        while let Some(position) = self.unmatched.pop() {
+            let Some(set) = context.set(arguments.key(position as usize)) else { continue };
+            let Some(why) = refusal(set, context).filter(|_| self.deletes) else { return Some(Call::size_of(set.id)) };
+            self.fail(&Failure::Refused(why), replies);
+            return None;
+        }
+        replies.integer(self.found.into());
+        None
+    }
+
+    /// Takes the outcome of its call. Breaks if it has written its reply.
+    pub(super) fn take(
+        &mut self,
+        call: &Call,
+        outcome: Outcome<'_>,
+        arguments: &Arguments<'_>,
+        replies: &mut Replies<'_>,
+    ) -> ControlFlow<()> {
+        match (call, outcome) {
+            (Call::Lookup, Outcome::Reply(_)) => return ControlFlow::Continue(()),
+            (_, Outcome::Keys(results, _)) if self.stage == Stage::Check => {
+                (self.unmatched, self.stage) = (unmatched(results, arguments), Stage::Verify);
+            }
+            (_, Outcome::Keys(results, _)) => match reply::deleted(results) {
+                Ok(found) => {
+                    (self.found, self.has_deleted) = (found as u32, self.deletes && found > 0);
+                    (self.unmatched, self.stage) = (unmatched(results, arguments), Stage::Sets);
+                }
+                Err(text) => {
+                    replies.error(&text);
+                    return ControlFlow::Break(());
+                }
+            },
+            (Call::Top { namespace, .. }, Outcome::Reply(Reply::TopK(top))) => {
+                self.found += u32::from(!top.counts.is_empty());
+                self.stage = if self.deletes { Stage::Drop(*namespace) } else { Stage::Sets };
+            }
+            // Another client has deleted the set.
+            (Call::Top { .. }, Outcome::Failed(Failure::Code(ErrorCode::NoNamespace))) => {}
+            (Call::Drop(_), Outcome::Reply(_)) => (self.has_deleted, self.stage) = (true, Stage::Sets),
+            (_, outcome) => {
+                let failure = if let Outcome::Failed(failure) = outcome { failure } else { &Failure::Late };
+                // A drop takes two steps, and the first may have been done.
+                self.has_deleted |= matches!((call, failure), (Call::Drop(_), Failure::Code(_)));
+                let is_read = !matches!(call, Call::Write(..) | Call::Drop(_));
+                let is_late = is_read && matches!(failure, Failure::Code(ErrorCode::Unknown));
+                self.fail(if is_late { &Failure::Late } else { failure }, replies);
+                return ControlFlow::Break(());
+            }
+        }
+        if self.stage == Stage::Sets && self.unmatched.is_empty() {
+            replies.integer(self.found.into());
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn fail(&self, failure: &Failure, replies: &mut Replies<'_>) {
+        replies.error(&match (self.has_deleted, self.deletes) {
+            (true, _) => reply::partly_deleted(failure),
+            (false, true) => failure.text(Effect::Deletes),
+            (false, false) => failure.text(Effect::Reads),
+        });
+    }
+}
+
+/// The positions of the keys that have no counter, and may be sets. A key may be there twice, and found only once.
+fn unmatched(results: &[KeyResult], arguments: &Arguments<'_>) -> Vec<u32> {
+    let with = |code| (0..results.len()).filter(move |at| results[*at].code == code);
+    let counters: BTreeSet<&[u8]> = with(ErrorCode::Ok).map(|at| arguments.key(at)).collect();
+    let may_be_set = |key: &[u8]| (1..=NAMESPACE_NAME_BYTES_MAX).contains(&key.len()) && !counters.contains(key);
+    with(ErrorCode::NoKey).filter(|at| may_be_set(arguments.key(*at))).map(|at| at as u32).collect()
+}
+
+/// Why `DEL` cannot delete a set.
+fn refusal(set: &Namespace, context: &Context<'_>) -> Option<String> {
+    let name = &set.name;
+    if !set.is_plain() {
+        Some(format!(
+            "this is a sorted set with periods or limits, which DEL does not delete: '{name}'; use ZREM, `dkc namespace \
+             clear` or `dkc namespace drop`"
+        ))
+    } else if context.node.level() < FormatLevel::RETENTION {
+        Some(format!(
+            "this is a sorted set, which DEL deletes only once the upgrade is finished: '{name}'; run `dkc cluster \
+             finalize`"
+        ))
+    } else {
+        None
+    }
+}

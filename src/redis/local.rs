@@ -1,0 +1,127 @@
+//! The state of a connection, and the commands that concern nothing else.
+
+use super::command::Command;
+use super::facts::REDIS_VERSION;
+use super::reply::{Effect, Failure};
+use crate::types::limits::CLIENT_NAME_BYTES_MAX;
+use crate::wire::resp::{Replies, RespVersion};
+
+const NO_TRANSACTIONS: &str = "MULTI is not supported, nothing was applied; send a pipeline without MULTI (redis-py: pipeline(transaction=False))";
+const NO_DATABASES: &str =
+    "ERR another database was selected, but only 0 exists; send SELECT 0, and use a prefix for your keys instead";
+
+/// A command that concerns only the connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Local<'a> {
+    Ping(Option<&'a [u8]>),
+    Echo(&'a [u8]),
+    /// `OK`, for commands without any effect here.
+    Fine,
+    Quit,
+    Reset,
+    Select(i64),
+    Multi,
+    Exec,
+    Discard,
+    Hello {
+        version: Option<RespVersion>,
+        name: Option<&'a [u8]>,
+    },
+    SetName(&'a [u8]),
+    GetName,
+    Id,
+}
+
+/// What the commands of a connection have set.
+#[derive(Debug, Default)]
+pub(super) struct ConnectionState {
+    id: u64,
+    pub(super) version: RespVersion,
+    /// The client's name, cut to [`CLIENT_NAME_BYTES_MAX`].
+    name: Vec<u8>,
+    /// `SELECT` has failed, because only database 0 exists. Some clients ignore that error, so their commands are refused.
+    has_other_database: bool,
+    /// Within `MULTI`. Nothing is applied.
+    is_in_transaction: bool,
+}
+
+impl ConnectionState {
+    pub(super) fn new(id: u64) -> ConnectionState {
+        ConnectionState { id, ..ConnectionState::default() }
+    }
+
+    pub(super) fn may_count(&self) -> bool {
+        !(self.has_other_database || self.is_in_transaction)
+    }
+
+    /// The command, or a refusal if nothing may be counted in this state.
+    pub(super) fn admitted<'a>(&self, command: Command<'a>) -> Command<'a> {
+        let is_allowed = matches!(
+            &command,
+            Command::Nothing | Command::Local(Local::Exec | Local::Discard | Local::Multi | Local::Reset | Local::Quit)
+        );
+        if self.is_in_transaction && !is_allowed {
+            return Command::Refused(format!("UNSUPPORTED {NO_TRANSACTIONS}").into());
+        }
+        if self.has_other_database && command.has_keys() {
+            return Command::Refused(NO_DATABASES.into());
+        }
+        command
+    }
+
+    /// Runs a command, and writes its reply.
+    pub(super) fn run(&mut self, local: Local<'_>, is_cut_off: bool, out: &mut Vec<u8>) {
+        let was_in_transaction = self.is_in_transaction;
+        match local {
+            Local::Reset => *self = ConnectionState::new(self.id),
+            Local::Select(database) => self.has_other_database = database != 0,
+            Local::Multi => self.is_in_transaction = true,
+            Local::Exec | Local::Discard => self.is_in_transaction = false,
+            Local::Hello { version: Some(version), .. } => self.version = version,
+            _ => {}
+        }
+        if let Local::SetName(name) | Local::Hello { name: Some(name), .. } = local {
+            self.name = name[..name.len().min(CLIENT_NAME_BYTES_MAX)].to_vec();
+        }
+        let mut replies = Replies { out, version: self.version };
+        match local {
+            // Pools and proxies check a node's health with it.
+            Local::Ping(_) if is_cut_off => replies.error(&Failure::CutOff.text(Effect::Reads)),
+            Local::Ping(None) => replies.simple("PONG"),
+            Local::Ping(Some(text)) | Local::Echo(text) => replies.string(text),
+            Local::Select(database) if database != 0 => replies.error("ERR DB index is out of range: there is only 0"),
+            Local::Multi if was_in_transaction => replies.error("ERR MULTI calls can not be nested"),
+            Local::Exec if was_in_transaction => {
+                replies
+                    .error(&format!("EXECABORT Transaction discarded because of previous errors: {NO_TRANSACTIONS}"));
+            }
+            Local::Exec => replies.error("ERR EXEC without MULTI"),
+            Local::Discard if !was_in_transaction => replies.error("ERR DISCARD without MULTI"),
+            Local::Reset => replies.simple("RESET"),
+            Local::Fine | Local::Quit | Local::Select(_) | Local::Multi | Local::Discard | Local::SetName(_) => {
+                replies.simple("OK");
+            }
+            Local::GetName if self.name.is_empty() => replies.nil(),
+            Local::GetName => replies.string(&self.name),
+            Local::Id => replies.integer(self.id as i64),
+            Local::Hello { .. } => self.hello(&mut replies),
+        }
+    }
+
+    fn hello(&self, replies: &mut Replies<'_>) {
+        let version = if self.version == RespVersion::Three { 3 } else { 2 };
+        replies.map(7);
+        for (field, value) in
+            [("server", "redis"), ("version", REDIS_VERSION), ("mode", "standalone"), ("role", "master")]
+        {
+            replies.string(field.as_bytes());
+            replies.string(value.as_bytes());
+        }
+        for (field, value) in [("proto", version), ("id", self.id as i64)] {
+            replies.string(field.as_bytes());
+            replies.integer(value);
+        }
+        replies.string(b"modules");
+        replies.array(0);
+    }
+}

@@ -1,0 +1,156 @@
+//! The requests that commands need, and their encoding.
+
+use std::ops::Range;
+
+use super::Next;
+use crate::types::consistency::ReadConsistency::Linearizable;
+use crate::types::ids::{NamespaceId, Sequence};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
+use crate::types::namespace::{Namespace, Scope};
+use crate::types::session::Credentials;
+use crate::types::update::Update;
+use crate::wire::client::{Encoder, Hello, IncrementRequest, NamespacesRequest, PROTOCOL_VERSION, SessionStamp};
+use crate::wire::frame::Frame;
+
+/// How many numbered increments of a session can be under way. A repeated one that is older may get `UNKNOWN`.
+pub(super) const NUMBERED_MAX: usize = 64;
+/// Bytes of a request besides its keys and deltas, at most.
+const REQUEST_OVERHEAD_BYTES: usize = 1_024;
+/// Bytes that a key takes in a request besides its own.
+const KEY_OVERHEAD_BYTES: usize = 12;
+
+/// Whether one request can have this many keys, with this many bytes together.
+pub(super) fn fits(keys: usize, bytes: usize) -> bool {
+    keys <= BATCH_KEYS_MAX && bytes + keys * KEY_OVERHEAD_BYTES + REQUEST_OVERHEAD_BYTES <= REQUEST_BYTES_MAX
+}
+
+/// A request without its keys. Commands with equal calls can share a request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Call {
+    Read(NamespaceId),
+    Write(NamespaceId, Update),
+    Numbered(Credentials, u64),
+    Top {
+        namespace: NamespaceId,
+        k: u32,
+        last_seconds: Option<u32>,
+    },
+    OpenSession,
+    Resolve(Credentials, u64),
+    Status,
+    /// Brings the node's knowledge of the namespaces up to date.
+    Lookup,
+    Create(String),
+    /// Drops a namespace, unless it has periods or bounds.
+    Drop(NamespaceId),
+}
+
+impl Call {
+    /// The call for the number of keys in a namespace.
+    pub(super) fn size_of(namespace: NamespaceId) -> Call {
+        Call::Top { namespace, k: 1, last_seconds: None }
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        matches!(self, Call::Read(_) | Call::Write(..) | Call::Numbered(..))
+    }
+
+    /// Whether one request can serve several commands.
+    pub(super) fn is_shared(&self) -> bool {
+        !matches!(self, Call::Numbered(..) | Call::OpenSession)
+    }
+}
+
+/// The request that is being gathered.
+#[derive(Debug, Default)]
+pub(super) struct RequestScratch {
+    encoder: Encoder,
+    keys: PackedKeys,
+    /// The other columns of increments, as a frame would have them.
+    key_ends: Vec<[u8; 4]>,
+    deltas: Vec<[u8; 8]>,
+    frame: Vec<u8>,
+}
+
+impl RequestScratch {
+    pub(super) fn clear(&mut self) {
+        self.keys.bytes.clear();
+        self.keys.ends.clear();
+        self.key_ends.clear();
+        self.deltas.clear();
+        self.frame.clear();
+    }
+
+    /// Number of keys.
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(super) fn has_room_for(&self, key: &[u8]) -> bool {
+        fits(self.keys.len() + 1, self.keys.bytes.len() + key.len())
+    }
+
+    pub(super) fn push(&mut self, key: &[u8], delta: i64) {
+        self.keys.push(key);
+        self.key_ends.push((self.keys.bytes.len() as u32).to_le_bytes());
+        self.deltas.push(delta.to_le_bytes());
+    }
+
+    /// The first request of a connection. Its id is 0.
+    pub(super) fn hello(&mut self) -> Next<'_> {
+        let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
+        let hello = Hello { protocol_min, protocol_max, cluster_id: None, client_name: "Redis protocol" };
+        self.clear();
+        self.encoder.hello(&mut self.frame, 0, &hello);
+        Next::Request(whole(&self.frame))
+    }
+
+    /// The request that adds the deltas to the keys.
+    pub(super) fn increments(&self, id: u64, namespace: NamespaceId) -> Next<'_> {
+        let scope = Scope { namespace, at: None };
+        Next::Increments(id, IncrementRequest::of_columns(&self.keys.bytes, &self.key_ends, &self.deltas, scope))
+    }
+
+    /// The request for a call, with the keys that were gathered.
+    pub(super) fn encode(&mut self, id: u64, call: &Call) -> Next<'_> {
+        let namespace = match *call {
+            Call::Read(namespace) | Call::Write(namespace, _) | Call::Top { namespace, .. } => namespace,
+            _ => NamespaceId::DEFAULT,
+        };
+        let deltas = || -> Vec<i64> { self.deltas.iter().copied().map(i64::from_le_bytes).collect() };
+        let stamp = |credentials, number: u64, unacknowledged| {
+            let acked_up_to = Sequence(number.saturating_sub(unacknowledged));
+            SessionStamp { credentials, sequence: Sequence(number), acked_up_to }
+        };
+        let (encoder, frame) = (self.encoder.within(Scope { namespace, at: None }), &mut self.frame);
+        match *call {
+            Call::Write(_, Update::Add) => return self.increments(id, namespace),
+            Call::Lookup => return Next::Namespaces(id, NamespacesRequest::List),
+            Call::Drop(namespace) => return Next::Namespaces(id, NamespacesRequest::DropPlain(namespace)),
+            Call::Create(ref name) => {
+                let namespace = Namespace { name: name.clone(), ..Namespace::default() };
+                return Next::Namespaces(id, NamespacesRequest::Create(namespace));
+            }
+            Call::Read(_) => encoder.get(frame, id, &self.keys, Linearizable),
+            Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
+            Call::Numbered(credentials, number) => {
+                let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
+                encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
+            }
+            Call::Top { k, last_seconds: None, .. } => encoder.top_k(frame, id, k, Linearizable),
+            Call::Top { k, last_seconds: Some(seconds), .. } => encoder.top_recent(frame, id, k, seconds, Linearizable),
+            Call::OpenSession => encoder.open_session(frame, id, None),
+            Call::Resolve(credentials, number) => encoder.resolve(frame, id, &stamp(credentials, number, 1), None),
+            Call::Status => encoder.status(frame, id),
+        }
+        Next::Request(whole(&self.frame))
+    }
+}
+
+/// A frame that this process has encoded.
+pub(super) fn whole(bytes: &[u8]) -> Frame<'_> {
+    const ID: Range<usize> = 16..24;
+    let request_id = u64::from_le_bytes(bytes[ID].try_into().expect("eight bytes"));
+    Frame { kind: bytes[5], request_id, payload: &bytes[ID.end..] }
+}

@@ -1,0 +1,344 @@
+//! What single commands do and reply.
+
+use super::{Subject, Table, array, named, talk};
+use crate::redis::{command_table, unsupported};
+use crate::types::ids::FormatLevel;
+use crate::types::limits::{CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX, TOP_KEYS_MAX};
+use crate::types::namespace::{Namespace, Periods};
+use crate::types::update::Bounds;
+
+#[test]
+fn counts_are_what_redis_would_answer() {
+    let said = talk(&[
+        "incr hello",
+        "INCRBY hello 41",
+        "decr hello",
+        "decrby hello -2",
+        "get hello",
+        "get nothing",
+        "mget hello nothing hello",
+        "exists hello hello nothing",
+        "dbsize",
+        "incrby hello 9223372036854775807",
+        "dkc.top 5",
+        "del hello nothing",
+        "get hello",
+    ]);
+    let expected = [
+        ":1 ",
+        ":42 ",
+        ":41 ",
+        ":43 ",
+        "$2 43 ",
+        "$-1 ",
+        "*3 $2 43 $-1 $2 43 ",
+        ":2 ",
+        ":1 ",
+        "-ERR increment or decrement would overflow ",
+        "*2 $5 hello :43 ",
+        ":1 ",
+        "$-1 ",
+    ];
+    assert_eq!(said, expected);
+}
+
+/// What `redis-server` 7 answers to the same commands.
+#[test]
+fn sorted_sets_are_namespaces() {
+    let said = talk(&[
+        "zscore views a",
+        "zrevrange views 0 -1",
+        "zincrby views 2 a",
+        "zincrby views 3.0 b",
+        "zincrby views 2 c",
+        "zincrby other -1 a",
+        "zscore views a",
+        "zmscore views a nothing",
+        "zrevrange views 0 9 withscores",
+        "zrevrange views 1 1",
+        "zrange views -2 -1 rev",
+        "zrevrange views 3 9",
+        "zcard views",
+        "zrem views a nothing",
+        "zcard views",
+        "zcard nothing",
+        "get a",
+    ]);
+    let expected = [
+        "$-1 ",
+        "*0 ",
+        "$1 2 ",
+        "$1 3 ",
+        "$1 2 ",
+        "$2 -1 ",
+        "$1 2 ",
+        "*2 $1 2 $-1 ",
+        "*6 $1 b $1 3 $1 c $1 2 $1 a $1 2 ",
+        "*1 $1 c ",
+        "*2 $1 c $1 a ",
+        "*0 ",
+        ":3 ",
+        ":1 ",
+        ":2 ",
+        ":0 ",
+        "$-1 ",
+    ];
+    assert_eq!(said, expected);
+}
+
+#[test]
+fn scores_are_floats_in_resp_3() {
+    let said =
+        talk(&["hello 3", "zincrby views 2 a", "zscore views a", "zrevrange views 0 0 withscores", "zscore b b"]);
+    assert_eq!(said[1..], [",2 ", ",2 ", "*1 *2 $1 a ,2 ", "_ "]);
+}
+
+/// Redis returns equal scores in descending order of the members, so all of them have to be known.
+#[test]
+fn equal_scores_are_read_to_their_end() {
+    let mut subject = Subject::new();
+    let member = |number: usize| format!("{number:05}").into_bytes();
+    let mut views: Table = (0..500).map(|number| (member(number), 1)).collect();
+    views.insert(b"first".to_vec(), 2);
+    *subject.create(named("views")) = views;
+    let said = subject.ask(b"zrevrange views 0 2\n").replace("\r\n", " ");
+    assert_eq!(said, "*3 $5 first $5 00499 $5 00498 ");
+    subject.set("views").expect("created").extend((500..TOP_KEYS_MAX).map(|number| (member(number), 1)));
+    assert_eq!(subject.ask(b"zrevrange views 0 0\n").replace("\r\n", " "), "*1 $5 first ");
+    let said = subject.ask(b"zrevrange views 0 2\n").replace("\r\n", " ");
+    assert_eq!(said, "*3 $5 first $5 00000 $5 00001 ", "there are more than can be read");
+    assert!(subject.ask(b"zrevrange views 0 -1\n").starts_with("-ERR only the 10,000 highest"));
+}
+
+#[test]
+fn bounds_answer_the_count_and_what_was_added() {
+    let said = talk(&[
+        "increx stock byint 3 lbound 0",
+        "increx stock byint -5 lbound 0",
+        "increx stock byint -5 lbound 0 saturate",
+        "increx stock",
+        "increx stock byint 7 ubound 5 saturate",
+    ]);
+    assert_eq!(said, ["*2 :3 :3 ", "*2 :3 :0 ", "*2 :0 :-3 ", "*2 :1 :1 ", "*2 :5 :4 "]);
+    let mut subject = Subject::new();
+    assert!(
+        subject
+            .ask(b"*4\r\n$6\r\nINCREX\r\n$1\r\na\r\n$2\r\nEX\r\n$2\r\n60\r\n")
+            .starts_with("-UNSUPPORTED counts do not expire")
+    );
+    assert!(subject.counts.is_empty() && !subject.is_closed);
+}
+
+#[test]
+fn a_transaction_applies_nothing() {
+    let mut subject = Subject::new();
+    let all: String = ["MULTI", "INCR a", "GET a", "EXEC", "GET a"].map(array).concat();
+    let replies = subject.ask(all.as_bytes());
+    let starts: Vec<&str> = replies.lines().map(|line| line.split(' ').next().unwrap_or_default()).collect();
+    assert_eq!(starts, ["+OK", "-UNSUPPORTED", "-UNSUPPORTED", "-EXECABORT", "$-1"]);
+    assert!(replies.matches("pipeline(transaction=False)").count() == 3 && subject.counts.is_empty());
+}
+
+#[test]
+fn another_database_counts_nothing() {
+    let mut subject = Subject::new();
+    assert!(subject.ask(array("SELECT 1")).starts_with("-ERR DB index"));
+    assert!(subject.ask(array("INCR a")).starts_with("-ERR another database"));
+    assert_eq!(subject.ask(array("SELECT 0")), "+OK\r\n");
+    assert_eq!(subject.ask(array("INCR a")), ":1\r\n");
+}
+
+#[test]
+fn what_libraries_say_first_is_answered() {
+    let said = talk(&[
+        "hello 3 auth default any setname me",
+        "client getname",
+        "get nothing",
+        "client setinfo lib-name redis-py",
+        "client id",
+        "config get save",
+        "command docs nothing",
+        "reset",
+        "get nothing",
+        "info server",
+    ]);
+    assert!(said[0].starts_with("%7 $6 server $5 redis $7 version $5 7.4.0") && said[0].contains("proto :3 $2 id :7"));
+    assert_eq!(said[1..9], ["$2 me ", "_ ", "+OK ", ":7 ", "%1 $4 save $0  ", "%0 ", "+RESET ", "$-1 "]);
+    assert!(said[9].contains("redis_version:7.4.0") && !said[9].contains("# Clients"));
+    let said = talk(&["hello 4"]);
+    assert!(said[0].starts_with("-NOPROTO"));
+}
+
+#[test]
+fn commands_are_described() {
+    let said = talk(&["command count", "command", "command info MGET nothing", "command docs get nothing"]);
+    let count = command_table::COMMANDS.len();
+    assert_eq!(said[0], format!(":{count} "));
+    assert!(said[1].starts_with(&format!("*{count} *10 $4 incr :2 *1 +write :1 :1 :1 ")), "{}", said[1]);
+    assert_eq!(said[2], "*2 *10 $4 mget :-2 *1 +readonly :1 :-1 :1 *0 *0 *0 *0 $-1 ");
+    let key = "*6 $4 name $3 key $4 type $3 key $5 flags *0";
+    assert_eq!(
+        said[3],
+        format!("*2 $3 get *6 $7 summary $16 Returns a count. $5 group $6 string $9 arguments *1 {key} ")
+    );
+    assert!(talk(&["hello 3", "command docs"])[1].starts_with(&format!("%{count} $4 incr %3 ")));
+    assert!(talk(&["command getkeys get a"])[0].starts_with("-ERR COMMAND has"));
+    assert!(talk(&["topk.add views a"])[0].contains("ZINCRBY and ZREVRANGE"));
+}
+
+#[test]
+fn the_table_of_commands_agrees_with_the_parser() {
+    for entry in command_table::COMMANDS {
+        let said = |words: u64| talk(&[&format!("{}{}", entry.name, " 1".repeat(words as usize - 1))]).remove(0);
+        let (words, wrong) = (entry.arity.unsigned_abs(), "-ERR wrong number");
+        assert!(!said(words).starts_with(wrong), "{entry:?}");
+        assert!(words == 1 || said(words - 1).starts_with("-ERR"), "{entry:?}");
+        assert!(entry.arity < 0 || said(words + 1).starts_with(wrong), "{entry:?}");
+    }
+}
+
+/// Some libraries turn `ERR` into `false`, so what is not offered has another first word.
+#[test]
+fn refusals_say_why_and_are_counted_by_name() {
+    let mut subject = Subject::new();
+    let long_name = format!("ZINCRBY {} 1 a", "x".repeat(129));
+    for (command, name, refusal) in [
+        ("EXPIRE a 60", "expire", "UNSUPPORTED EXPIRE is not supported: counts do not expire"),
+        ("set a 1", "set", "UNSUPPORTED set is not supported"),
+        ("EVALSHA 1 0", "evalsha", "UNSUPPORTED EVALSHA is not supported"),
+        ("HINCRBY h f 1", "hincrby", "UNSUPPORTED HINCRBY is not supported: there are no hashes; use INCRBY key:field"),
+        ("LPUSH l a", "lpush", "UNSUPPORTED"),
+        ("ZADD views 1 a", "zadd", "UNSUPPORTED ZADD is not supported: sorted sets have ZINCRBY"),
+        ("ZRANGE views 0 1", "zrange", "UNSUPPORTED members are read from the highest score on"),
+        ("ZRANGE views +inf -inf BYSCORE REV", "zrange", "UNSUPPORTED BYSCORE is not supported"),
+        ("INCREX a BYFLOAT 1.5", "increx", "UNSUPPORTED"),
+        ("CLUSTER SLOTS", "cluster", "ERR CLUSTER is not supported"),
+        ("CLIENT TRACKING on", "client", "ERR unknown subcommand"),
+        ("secret-word", unsupported::UNKNOWN_NAME, "ERR unknown command"),
+        ("INCRBY a 1.5", "incrby", "ERR value is not an integer"),
+        ("INCREX a UBOUND 1 UBOUND 100", "increx", "ERR syntax error"),
+        ("INCREX a SATURATE SATURATE", "increx", "ERR syntax error"),
+        ("ZINCRBY views 0.5 a", "zincrby", "ERR scores are whole numbers"),
+        ("ZINCRBY views 9223372036854775808 a", "zincrby", "ERR scores are whole numbers"),
+        ("ZINCRBY views -9223372036854775809 a", "zincrby", "ERR scores are whole numbers"),
+        ("ZINCRBY views nan a", "zincrby", "ERR value is not a valid float"),
+        ("ZCARD", "zcard", "ERR wrong number of arguments"),
+        ("CLIENT SETNAME a\nb", "client", "ERR Client names cannot contain"),
+        ("HELLO 3 SETNAME é", "hello", "ERR Client names cannot contain"),
+        (&long_name, "zincrby", "ERR the name of a sorted set has from 1 to 128 bytes, not 129"),
+    ] {
+        let said = subject.ask(array(command));
+        assert!(said.starts_with(&format!("-{refusal}")), "{command}: {said}");
+        assert_eq!(std::mem::take(&mut subject.progress.refused), [name]);
+    }
+    assert!(subject.sets.is_empty() && subject.counts.is_empty());
+}
+
+#[test]
+fn numbers_may_be_written_in_other_ways() {
+    let said = talk(&["incrby a 007", "incrby a -0", "zincrby s 1e17 m"]);
+    assert_eq!(said, [":7 ", ":7 ", "$18 100000000000000000 "]);
+}
+
+#[test]
+fn keys_that_cannot_exist_are_missing() {
+    let mut subject = Subject::new();
+    subject.ask("incr a\nzincrby s 2 a\n");
+    let long = "k".repeat(KEY_BYTES_MAX + 1);
+    let said = subject.say(format!("mget '' a {long} a\nget ''\nexists {long} a\nzmscore s '' a\nzscore {long} a\n"));
+    assert_eq!(said, "*4 $-1 $1 1 $-1 $1 1 $-1 :1 *2 $-1 $1 2 $-1 ");
+    assert_eq!(subject.say(format!("del ''\nzrem s {long}\ndel '' a {long}\nzrem s '' a\n")), ":0 :0 :1 :1 ");
+    assert!(subject.say("incr ''\n").starts_with("-ERR the key is empty"));
+}
+
+#[test]
+fn a_long_client_name_is_cut() {
+    let name = "n".repeat(CLIENT_NAME_BYTES_MAX);
+    let said = talk(&[
+        &format!("client setname {name}x"),
+        "client getname",
+        &format!("hello 2 setname x{name}"),
+        "client getname",
+    ]);
+    assert_eq!(said[..2], ["+OK ".to_owned(), format!("$64 {name} ")]);
+    assert_eq!(said[3], format!("$64 x{} ", &name[1..]));
+}
+
+#[test]
+fn settings_are_found_by_patterns() {
+    for (patterns, expected) in [
+        ("*", "appendfsync appendonly databases maxmemory maxmemory-policy save timeout"),
+        ("MAXMEMORY", "maxmemory"),
+        ("maxmem* *only", "appendonly maxmemory maxmemory-policy"),
+        ("sav? save", "save"),
+        ("[r-t]*[^e]", "timeout"),
+        ("*a*a*a* \\save", "databases save"),
+        ("save? save?* [ [^ ave", ""),
+    ] {
+        let said = talk(&[&format!("config get {patterns}")]).remove(0);
+        let names: Vec<&str> = said.split(' ').skip(2).step_by(4).collect();
+        assert_eq!(names.join(" "), expected, "{patterns}");
+    }
+}
+
+#[test]
+fn info_has_several_sections_and_agrees_with_dbsize() {
+    let said = talk(&["incr a", "zincrby s 1 b", "zincrby s 1 c", "info keyspace STATS commandstats", "info nothing"]);
+    for field in ["db0:keys=1,", "total_commands_processed:9", "total_commands_refused:50", "cmdstat_expire:calls=0,"] {
+        assert!(said[3].contains(field) && !said[3].contains("# Server"), "{}", said[3]);
+    }
+    assert_eq!(said[4], "$0  ");
+}
+
+/// Another node has changed it, and this node has not heard of that yet.
+#[test]
+fn a_set_that_this_node_knows_wrongly_is_looked_up() {
+    for (command, expected) in [
+        ("zscore views a", "$1 7 "),
+        ("zincrby views 1 a", "$1 8 "),
+        ("zrem views a b", ":1 "),
+        ("zrevrange views 0 0", "*1 $1 a "),
+        ("exists views", ":1 "),
+        ("del views", ":1 "),
+    ] {
+        for was_known in [false, true] {
+            let mut subject = Subject::new();
+            if was_known {
+                subject.ask("zincrby views 1 old\n");
+                subject.sets.clear();
+            }
+            subject.create(named("views")).insert(b"a".to_vec(), 7);
+            assert_eq!(subject.say(format!("{command}\n")), expected, "{command}");
+        }
+    }
+}
+
+#[test]
+fn del_and_exists_see_sets() {
+    let mut subject = Subject::new();
+    subject
+        .ask("zincrby s1 1 a\nzincrby s2 1 a\nzincrby empty 1 a\nzrem empty a\nincr c\nzincrby both 1 a\nincr both\n");
+    assert_eq!(subject.say("exists s1 s1 c nothing empty both\n"), ":4 ");
+    assert_eq!(subject.say("del empty\nunlink s1 c s2 s1 nothing\nexists s1 s2\n"), ":0 :3 :0 ");
+    assert_eq!(subject.sets.len(), 1, "an empty set frees its place, too");
+    assert_eq!(subject.say("del both both\nzcard both\ndel both\nzincrby both 5 a\n"), ":1 :1 :1 $1 5 ");
+}
+
+#[test]
+fn del_refuses_a_set_with_settings_before_it_deletes_anything() {
+    let limited = Namespace { bounds: Bounds::from(..=5), ..named("kept") };
+    let daily = Namespace { periods: Some(Periods { seconds: 86_400, kept: 1 }), ..named("kept") };
+    for (namespace, level) in
+        [(limited, FormatLevel::NEWEST), (daily, FormatLevel::NEWEST), (named("kept"), FormatLevel::TIMES)]
+    {
+        let mut subject = Subject::new();
+        subject.view.level = level;
+        subject.ask("incr c\n");
+        subject.create(namespace);
+        for command in ["del c kept\n", "del kept c\n", "del kept\n"] {
+            assert!(subject.ask(command).starts_with("-ERR this is a sorted set"), "{command}");
+        }
+        assert_eq!(subject.say("incr kept\ndel c kept\n"), ":1 :2 ", "a counter of that name goes first");
+        assert_eq!(subject.sets.len(), 1);
+    }
+}

@@ -1,0 +1,141 @@
+//! Requests that fail or get no answer, and a node that is cut off.
+
+use super::Subject;
+use crate::redis::ANSWER_MICROS_MAX;
+use crate::types::error::ErrorCode;
+use crate::types::ids::Micros;
+
+fn first_words(replies: &str) -> Vec<&str> {
+    replies.lines().map(|line| line.split(' ').next().unwrap_or_default()).collect()
+}
+
+impl Subject {
+    fn time_out(&mut self) {
+        self.now = self.session.deadline().expect("it waits");
+        self.session.time_out(self.now, &mut self.out);
+        self.run();
+    }
+}
+
+/// Libraries would send the command again, and it might count twice.
+#[test]
+fn plain_commands_get_errors_that_no_library_repeats() {
+    let is_repeated = ["-LOADING", "-TRYAGAIN", "-CLUSTERDOWN", "-MOVED", "-ASK", "-READONLY", "-MASTERDOWN", "-BUSY"];
+    let mut subject = Subject::new();
+    for code in (0..=u8::MAX).filter_map(ErrorCode::from_u8).filter(|code| *code != ErrorCode::Ok) {
+        for command in ["incr a\n", "increx a\n", "zincrby s 1 a\n", "del a\n", "get a\n"] {
+            subject.send(command);
+            while !subject.requests.is_empty() {
+                subject.answer(Some(code));
+                subject.run();
+            }
+            let said = subject.take();
+            assert!(said.starts_with('-') && !is_repeated.iter().any(|word| said.starts_with(word)), "{said}");
+        }
+    }
+}
+
+#[test]
+fn a_pipeline_waits_only_once_for_a_shard_that_does_not_answer() {
+    for is_plain in [false, true] {
+        let mut subject = Subject::new();
+        subject.ask("ping\n");
+        subject.send(if is_plain { "incr a\nincr b\n" } else { "incr a\nget a\nincr b\nincr a\ndbsize\nping\n" });
+        subject.time_out();
+        assert_eq!((subject.now, subject.requests.len()), (Micros(ANSWER_MICROS_MAX), 1), "nothing overtakes it");
+        let expected: &[&str] = match is_plain {
+            true => &["-UNKNOWN", "-UNKNOWN"],
+            false => &["-UNKNOWN", "-UNAVAILABLE", "-UNKNOWN", "-UNAVAILABLE", "-UNAVAILABLE", "+PONG"],
+        };
+        assert_eq!(first_words(&subject.take()), expected);
+        // The late answer is not taken for that of the next command.
+        assert_eq!(subject.say("incrby b 10\n"), ":11 ");
+    }
+}
+
+#[test]
+fn a_set_that_is_not_found_in_time_counts_nothing() {
+    let mut subject = Subject::new();
+    subject.send("zincrby views 1 a\nincr b\n");
+    subject.requests.pop_front();
+    subject.answer(None);
+    subject.time_out();
+    let replies = subject.say("");
+    assert_eq!(replies, "-UNAVAILABLE no answer in time; this attempt was not counted :1 ");
+    assert!(subject.sets.is_empty());
+}
+
+#[test]
+fn numbered_increments_go_together_and_may_be_sent_again() {
+    let mut subject = Subject::new();
+    let session = subject.ask("dkc.session\n").lines().nth(1).expect("a token").to_owned();
+    subject.send(format!("incrby a 1 idmp {session} 1\nincrby b 1 idmp {session} 2\nincrby a 1 idmp {session} 3\n"));
+    assert_eq!(subject.requests.len(), 2, "the third waits for the first");
+    subject.requests.swap(0, 1);
+    subject.answer(None);
+    assert_eq!(subject.take(), "", "the first one is not answered yet");
+    subject.answer(Some(ErrorCode::Unavailable));
+    assert_eq!(first_words(&subject.ask("")), ["-LOADING", ":1", "-LOADING"]);
+    assert!(subject.ask("incrby a 1 idmp nonsense 1\n").starts_with("-ERR no session"));
+}
+
+#[test]
+fn a_delete_that_fails_in_part_does_not_say_that_nothing_was_deleted() {
+    for (write, delete) in [("incr a\n", "del"), ("zincrby s 1 a\n", "zrem s")] {
+        for (code, keys, expected) in [
+            (ErrorCode::Unavailable, "stuck a", "-UNKNOWN some keys may have been deleted"),
+            (ErrorCode::DiskFull, "a stuck", "-UNKNOWN some keys may have been deleted"),
+            (ErrorCode::Unknown, "nothing stuck", "-UNKNOWN some keys may have been deleted"),
+            (ErrorCode::Unavailable, "nothing stuck", "-UNAVAILABLE the shard has no leader"),
+        ] {
+            let mut subject = Subject::new();
+            subject.ask(write);
+            subject.failing_key = Some((b"stuck", code));
+            let said = subject.ask(format!("{delete} {keys}\n"));
+            assert!(said.starts_with(expected), "{delete} {keys}: {said}");
+        }
+    }
+}
+
+/// The calls are: lookup, counters, size of the set, drop.
+#[test]
+fn a_del_of_a_counter_and_a_set_says_how_far_it_came() {
+    for (answered, expected) in [(0, "-UNAVAILABLE"), (1, "-UNAVAILABLE"), (2, "-UNKNOWN"), (3, "-UNKNOWN")] {
+        let mut subject = Subject::new();
+        subject.ask("incr c\nzincrby s 1 a\n");
+        subject.send("del c s\n");
+        for step in 0..=answered {
+            subject.answer((step == answered).then_some(ErrorCode::Unavailable));
+            subject.run();
+        }
+        assert_eq!(first_words(&subject.take()), [expected]);
+        assert_eq!(subject.counts.is_empty(), expected == "-UNKNOWN");
+    }
+}
+
+#[test]
+fn a_resolve_without_an_answer_gives_no_verdict() {
+    for code in [ErrorCode::Unavailable, ErrorCode::Unknown, ErrorCode::Overloaded, ErrorCode::ShuttingDown] {
+        let mut subject = Subject::new();
+        subject.send("dkc.resolve a-1-5 7\n");
+        subject.answer(Some(code));
+        let said = subject.take();
+        assert!(said.starts_with("-UNAVAILABLE no answer; ask again") && !said.contains("counted"), "{said}");
+    }
+}
+
+#[test]
+fn a_node_that_is_cut_off_refuses_at_once() {
+    let mut subject = Subject::new();
+    subject.ask("incr a\n");
+    (subject.view.is_cut_off, subject.now) = (true, Micros(5));
+    assert!(subject.ask("info\n").contains("redis_version") && subject.session.dismissed_since().is_none());
+    subject.send("incr a\n");
+    subject.send("get a\nping\nzincrby s 1 a\ndel a\nincrby a 1 idmp a-1-5 1\necho x\n");
+    assert!(subject.requests.is_empty() && !subject.is_closed);
+    let refused = "-UNAVAILABLE";
+    assert_eq!(first_words(&subject.take()), [refused, refused, refused, refused, refused, "-LOADING", "$1", "x"]);
+    assert_eq!(subject.session.dismissed_since(), Some(Micros(5)));
+    subject.view.is_cut_off = false;
+    assert_eq!((subject.say("incr a\n").as_str(), subject.session.dismissed_since()), (":2 ", None));
+}

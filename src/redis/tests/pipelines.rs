@@ -1,0 +1,216 @@
+//! Pipelines: their order, their log writes, their memory, and bad commands within them.
+
+use std::collections::BTreeSet;
+
+use super::{Subject, array};
+use crate::redis::{REPLY_BYTES_AHEAD_MAX, command_table};
+use crate::types::limits::BATCH_KEYS_MAX;
+use crate::types::prng::Prng;
+use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX};
+
+const SESSION: &str = "a-1-5";
+
+/// A command about few keys, so that many depend on each other. Sets and counters have the same names.
+fn random_command(prng: &mut Prng, number: usize) -> String {
+    let [key, other, member] = [(); 3].map(|()| format!("k{}", prng.below(5)));
+    match prng.below(24) {
+        0..=3 => format!("INCRBY {key} {}", prng.below(9)),
+        4..=7 => format!("ZINCRBY {key} {} {member}", prng.below(9)),
+        8 => format!("GET {key}"),
+        9 => format!("MGET {key} '' {other}"),
+        10 => format!("EXISTS {key} {other}"),
+        11 => format!("DEL {key}"),
+        12 => format!("DEL {key} {other}"),
+        13 => format!("INCREX {key} UBOUND {}", 10 * prng.below(3)),
+        14 => format!("INCRBY {key} 1 IDMP {SESSION} {number}"),
+        15 => format!("ZMSCORE {key} {member} {other}"),
+        16 => format!("ZREM {key} {member} {other}"),
+        17 => format!("ZCARD {key}"),
+        18 => format!("ZREVRANGE {key} 0 -1 WITHSCORES"),
+        19 => "DBSIZE".into(),
+        20 => "DKC.TOP 3".into(),
+        21 => format!("HELLO {}", 2 + prng.below(2)),
+        22 => "COMMAND COUNT".into(),
+        _ => format!("EXPIRE {key} 1"),
+    }
+}
+
+/// Redirects and retries can make requests that are under way together take effect in any order.
+#[test]
+fn a_pipeline_gets_the_replies_of_single_commands_however_its_requests_are_reordered() {
+    for seed in 0..100 {
+        let mut prng = Prng::new(seed);
+        let commands: Vec<String> = (1..=100).map(|number| random_command(&mut prng, number) + "\n").collect();
+        let mut single = Subject::new();
+        let expected: String = commands.iter().map(|command| single.ask(command)).collect();
+        let mut pipelined = Subject::new();
+        pipelined.send(commands.concat());
+        while !pipelined.requests.is_empty() {
+            let first = prng.below(pipelined.requests.len() as u64);
+            pipelined.requests.swap(0, first as usize);
+            pipelined.answer(None);
+            pipelined.run();
+        }
+        assert_eq!(pipelined.take(), expected, "seed {seed}");
+        assert_eq!(pipelined.counts, single.counts, "seed {seed}");
+    }
+}
+
+#[test]
+fn commands_that_overtake_others_are_noticed() {
+    for mutant in ["pipelined-writes-pass-table-reads", "pipelined-updates-of-a-key-race"] {
+        let test = a_pipeline_gets_the_replies_of_single_commands_however_its_requests_are_reordered;
+        crate::mutant::assert_caught(mutant, test);
+    }
+}
+
+/// The log writes of a pipeline, if all requests that are under way together share one.
+fn log_writes(commands: impl Iterator<Item = String>) -> usize {
+    let mut subject = Subject::new();
+    subject.send(commands.take(2_000).map(|command| array(&command)).collect::<String>());
+    let mut log_writes = 0;
+    while !subject.requests.is_empty() {
+        let before = subject.writes;
+        (0..subject.requests.len()).for_each(|_| subject.answer(None));
+        log_writes += usize::from(subject.writes > before);
+        subject.run();
+    }
+    assert_eq!((subject.progress.commands, subject.session.is_waiting()), (2_000, false));
+    log_writes
+}
+
+/// Repeats the commands, each time with another number for `#`.
+fn repeated<'a>(commands: &'a [&str]) -> impl Iterator<Item = String> + 'a {
+    (1..).flat_map(move |number: u32| commands.iter().map(move |command| command.replace('#', &number.to_string())))
+}
+
+#[test]
+fn commands_on_different_keys_share_log_writes() {
+    for (commands, expected) in [
+        (&["INCR k#"][..], 1),
+        (&["INCR k"], 1),
+        (&["INCR k#", "ZINCRBY s 1 m#"], 3),
+        (&["ZINCRBY s 1 m#", "ZINCRBY t 1 m#"], 2),
+        (&["INCR k#", "GET k#"], 1),
+        (&["DEL k#"], 1),
+        (&["INCR k#", "DEL k# other#"], 2),
+        (&["INCR k#", "EXPIRE k# 60", "PING"], 1),
+        (&["INCR k#", "ZREVRANGE s 0 -1"], 1),
+        (&["INCREX k# UBOUND 5"], 1),
+        (&["INCREX k# UBOUND #"], 16),
+        (&["INCRBY k# 1 IDMP a-1-5 #"], 32),
+        (&["INCR k#", "ZINCRBY s# 1 m", "ZCARD s#", "DEL s#"], 14),
+    ] {
+        assert_eq!(log_writes(repeated(commands)), expected, "{commands:?}");
+    }
+}
+
+#[test]
+fn all_commands_in_turns_take_one_log_write_for_ten() {
+    let offered = "INCR a#,INCRBY b# 2,INCRBY c# 1 IDMP a-1-5 #,DECR d#,DECRBY e# 2,INCREX f# UBOUND #,GET a#,\
+        MGET b# d#,EXISTS e# x#,DEL a#,UNLINK b# d#,ZINCRBY s 1 m#,ZSCORE s m#,ZMSCORE s m# n#,ZREM s n#,ZCARD s,\
+        ZREVRANGE s 0 9,ZRANGE s 0 -1 REV,DBSIZE,DKC.TOP 5,DKC.SESSION,DKC.RESOLVE a-1-5 #,INFO,CONFIG GET save,\
+        COMMAND COUNT,PING,ECHO #,RESET,SELECT 0,HELLO 3,AUTH default x,CLIENT ID,READONLY,READWRITE,ASKING,MULTI,\
+        DISCARD,EXEC";
+    let names: BTreeSet<String> = offered.split(',').map(|one| one.split(' ').next().unwrap().to_lowercase()).collect();
+    assert!(command_table::COMMANDS.iter().all(|entry| names.contains(entry.name) || entry.name == "quit"));
+    let commands: Vec<&str> = offered.split(',').flat_map(|command| [command, "EXPIRE a# 60"]).collect();
+    let count = log_writes(repeated(&commands));
+    assert!(count <= 200, "{count}");
+}
+
+#[test]
+fn plain_increments_become_requests_of_the_largest_size() {
+    let mut subject = Subject::new();
+    subject.ask("ping\n");
+    let replies = subject.ask("incr a\n".repeat(BATCH_KEYS_MAX + 5));
+    assert_eq!((replies.lines().count(), subject.counts[&b"a"[..]]), (BATCH_KEYS_MAX + 5, BATCH_KEYS_MAX as i64 + 5));
+    assert_eq!(subject.batches, [BATCH_KEYS_MAX, 5]);
+    let mget = |keys| format!("mget{}\n", " a".repeat(keys));
+    assert!(subject.ask(mget(BATCH_KEYS_MAX + 1)).starts_with("-ERR too many keys"));
+    subject.ask(mget(BATCH_KEYS_MAX) + &mget(1));
+    assert_eq!(subject.batches[2..], [BATCH_KEYS_MAX, 1]);
+}
+
+#[test]
+fn a_command_may_come_in_any_pieces() {
+    let commands = b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n*3\r\n$6\r\nINCRBY\r\n$1\r\na\r\n$1\r\n5\r\nget a\r\n";
+    for cut in 0..commands.len() {
+        let mut subject = Subject::new();
+        let replies = subject.ask(&commands[..cut]) + &subject.ask(&commands[cut..]);
+        assert_eq!(replies, ":1\r\n:6\r\n$1\r\n6\r\n", "cut at {cut}");
+    }
+}
+
+/// While the first command waits, neither long replies nor many short ones pile up behind it.
+#[test]
+fn a_pipeline_holds_little_memory() {
+    for command in ["command docs\n", "dkc.top 10000\n", "zrevrange s 0 -1\n", "info\n"] {
+        let mut subject = Subject::new();
+        subject.send(format!("incr a\n{}", command.repeat(100)));
+        assert_eq!(subject.requests.len(), 1, "{command}");
+        subject.answer(None);
+        let (_, next) =
+            subject.session.next(subject.now, &[], &subject.view, &mut subject.scratch, &mut subject.progress);
+        assert!(subject.progress.replies.len() < 20_000, "one at a time: {command} {next:?}");
+    }
+    let mut subject = Subject::new();
+    subject.send(format!("incr a\n{}", "x\n".repeat(REPLY_BYTES_AHEAD_MAX / 10)));
+    assert!(subject.progress.commands < REPLY_BYTES_AHEAD_MAX as u64 / 20);
+    assert_eq!(subject.ask("").lines().count(), 1 + REPLY_BYTES_AHEAD_MAX / 10);
+}
+
+#[test]
+fn an_oversized_command_gets_one_error_and_is_never_held() {
+    for (command, limit) in [
+        (array(&format!("MGET{}", " user:00000000000000000001".repeat(40_000))), COMMAND_BYTES_MAX),
+        (array(&format!("MGET{}", " ".repeat(200_000))), COMMAND_BYTES_MAX),
+        (array(&format!("MGET {}", "k".repeat(3 * COMMAND_BYTES_MAX))), COMMAND_BYTES_MAX),
+        (format!("MGET{}\r\n", " a".repeat(2 * INLINE_BYTES_MAX)), INLINE_BYTES_MAX),
+    ] {
+        let (mut subject, mut replies) = (Subject::new(), String::new());
+        for slice in format!("incr hits\n{command}incr after\n").as_bytes().chunks(50_001) {
+            replies += &subject.ask(slice);
+            assert!(subject.unread.len() <= limit);
+        }
+        let [":1", error, ":1"] = replies.lines().collect::<Vec<_>>()[..] else { panic!("{replies}") };
+        assert!(error.starts_with("-ERR") && error.contains(&limit.to_string()) && !subject.is_closed, "{error}");
+        assert_eq!(subject.progress.refused, ["mget"]);
+    }
+}
+
+#[test]
+fn a_bad_line_does_not_end_a_mass_insertion() {
+    for bad in ["INCRBY a 1.5", "INCRBY \"q\"5", "nonsense", "EXPIRE a 1", "GET / HTTP/1.1", "\u{1}\u{2}"] {
+        let mut subject = Subject::new();
+        let replies = subject.ask(format!("INCR a\n{bad}\nINCR \"caf\\xc3\\xa9\"\n"));
+        assert!(replies.starts_with(":1\r\n-") && replies.ends_with("\r\n:1\r\n") && !subject.is_closed, "{replies}");
+        assert_eq!(subject.counts.keys().collect::<Vec<_>>(), [&b"a"[..], "café".as_bytes()]);
+    }
+    let first_lines = ["ZINCRBY protocols 1 HTTP/1.1\n", "ZSCORE protocols HTTP/1.1\n", "SET a 0\n"];
+    assert!(first_lines.iter().all(|line| Subject::new().ask(format!("{line}INCR a\n")).ends_with(":1\r\n")));
+}
+
+#[test]
+fn a_web_page_counts_nothing() {
+    let long = format!("POST /{} HTTP/1.1\r\n", "a".repeat(INLINE_BYTES_MAX));
+    for start in
+        ["POST / HTTP/1.1\r\n", "DEL /a HTTP/1.1\r\n", "POST /' HTTP/1.1\r\n", &long, "PUT /'\r\nhost: it's\r\n"]
+    {
+        let mut subject = Subject::new();
+        let reply = subject.ask(format!("{start}\r\nINCR a\r\n"));
+        assert!(subject.is_closed && subject.writes == 0 && reply.contains("HTTP/1.1 400"), "{reply}");
+    }
+}
+
+#[test]
+fn the_connection_closes_behind_the_replies_that_are_owed() {
+    for (end, farewell) in [("*1\r\n:5\r\n", "the commands from here on were not applied "), ("QUIT\r\n", "+OK ")] {
+        let mut subject = Subject::new();
+        subject.send(format!("incr a\nget a\nincr a\n{end}incr a\n"));
+        assert!(!subject.is_closed);
+        let replies = subject.say("");
+        assert!(replies.starts_with(":1 $1 1 :2 ") && replies.ends_with(farewell), "{replies}");
+        assert!(subject.is_closed && subject.counts[&b"a"[..]] == 2);
+    }
+}

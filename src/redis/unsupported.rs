@@ -1,0 +1,117 @@
+//! The commands of Redis that are not offered, and what to use instead.
+//!
+//! Their errors begin with `UNSUPPORTED`. Some libraries turn `ERR` into `false`, and a rate limiter would then let
+//! everybody in. Commands with which clients probe a server keep `ERR`, and so do unknown names.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use super::command::{NAME_BYTES_MAX, Refusal, readable};
+use super::command_table;
+
+/// Stands for all unknown names in metrics. Otherwise clients could create labels without limit.
+pub const UNKNOWN_NAME: &str = "unknown";
+
+/// Commands that are refused for the same reason.
+struct Family {
+    code: &'static str,
+    /// Separated by spaces.
+    names: &'static str,
+    advice: &'static str,
+}
+
+const fn data(names: &'static str, advice: &'static str) -> Family {
+    Family { code: "UNSUPPORTED", names, advice }
+}
+
+pub(super) const NO_EXPIRY: &str = "counts do not expire; put the time into the key, such as hits:2026-12-22, or use a \
+                                    namespace that resets (dkc namespace create --every)";
+
+const FAMILIES: &[Family] = &[
+    data("expire pexpire expireat pexpireat ttl pttl persist expiretime pexpiretime getex", NO_EXPIRY),
+    data(
+        "set setnx setex psetex getset getdel mset msetnx msetex append incrbyfloat setrange getrange substr strlen lcs \
+         delex digest",
+        "counts are changed by INCRBY, and deleted by DEL",
+    ),
+    data("eval evalsha eval_ro evalsha_ro script function fcall fcall_ro", "there are no scripts"),
+    data(
+        "hincrby hincrbyfloat hget hmget hgetall hset hmset hsetnx hdel hexists hkeys hvals hlen hscan hstrlen \
+         hrandfield hgetdel hgetex hsetex hexpire hexpireat hexpiretime hpexpire hpexpireat hpexpiretime hpersist httl \
+         hpttl",
+        "there are no hashes; use INCRBY key:field, or ZINCRBY key increment field to read the highest fields together",
+    ),
+    data(
+        "zadd zrank zrevrank zcount zlexcount zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore \
+         zremrangebyscore zremrangebyrank zremrangebylex zpopmax zpopmin zmpop bzpopmax bzpopmin bzmpop zscan zrandmember \
+         zunion zunionstore zinter zintercard zinterstore zdiff zdiffstore",
+        "sorted sets have ZINCRBY, ZSCORE, ZMSCORE, ZREVRANGE, ZCARD and ZREM",
+    ),
+    data("scan keys randomkey", "DKC.TOP returns the highest counts, and `dkc list` all keys"),
+    data("wait waitaof", "what is answered is durable on a majority already"),
+    data("watch unwatch", "INCREX with LBOUND and UBOUND compares and adds in one step"),
+    data(
+        "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor",
+        "there are no messages, only counts",
+    ),
+    data(
+        "topk.reserve topk.add topk.incrby topk.query topk.count topk.list topk.info cms.initbydim cms.initbyprob \
+         cms.incrby cms.query cms.merge cms.info",
+        "the highest counts are exact here; use ZINCRBY and ZREVRANGE, or INCRBY and DKC.TOP",
+    ),
+    data("flushdb flushall", "delete keys with DEL, or with `dkc delete --prefix`"),
+    data(
+        "type rename renamenx copy move swapdb touch object sort sort_ro dump restore migrate",
+        "keys can be counted, read and deleted; `dkc export` and `dkc import` copy them",
+    ),
+    data(
+        "sadd srem scard sismember smismember smembers smove spop srandmember sscan sdiff sdiffstore sinter sintercard \
+         sinterstore sunion sunionstore pfadd pfcount pfmerge",
+        "there are only counters and sorted sets; ZINCRBY and ZCARD count distinct members exactly",
+    ),
+    data(
+        "lpush rpush lpushx rpushx lpop rpop blpop brpop lmpop blmpop lmove blmove rpoplpush brpoplpush llen lrange ltrim \
+         lindex linsert lpos lrem lset setbit getbit bitcount bitfield bitfield_ro bitop bitpos xadd xlen xrange \
+         xrevrange xread xreadgroup xack xdel xtrim xgroup xinfo xpending xclaim xautoclaim xsetid geoadd geodist \
+         geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
+        "there are only counters and sorted sets",
+    ),
+    Family { code: "ERR", names: "cluster sentinel", advice: "any node takes any request, so use the plain client" },
+];
+
+/// The family of a command, and its name in lower case.
+fn find(name: &[u8]) -> Option<(&'static Family, &'static str)> {
+    static BY_NAME: LazyLock<BTreeMap<&str, &Family>> = LazyLock::new(|| {
+        FAMILIES.iter().flat_map(|family| family.names.split(' ').map(move |name| (name, family))).collect()
+    });
+    let name = std::str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX)?.to_ascii_lowercase();
+    BY_NAME.get_key_value(name.as_str()).map(|(name, family)| (*family, *name))
+}
+
+/// The error for a command that is not offered.
+pub(super) fn refusal(name: &[u8]) -> Refusal {
+    match find(name) {
+        Some((Family { code, advice, .. }, _)) => {
+            format!("{code} {} is not supported: {advice}", readable(name)).into()
+        }
+        None => format!("ERR unknown command '{}'", readable(name)).into(),
+    }
+}
+
+/// The name of a command in lower case, or [`UNKNOWN_NAME`].
+pub(super) fn known_name(name: &[u8]) -> &'static str {
+    let offered = command_table::find(name).map(|entry| entry.name);
+    offered.or_else(|| find(name).map(|(_, name)| name)).unwrap_or(UNKNOWN_NAME)
+}
+
+/// What to use instead of a command that is not offered.
+#[must_use]
+pub fn advice(name: &str) -> Option<&'static str> {
+    find(name.as_bytes()).map(|(family, _)| family.advice)
+}
+
+/// Whether libraries and tools send this command to find out what a server offers. Its refusal is then no problem.
+#[must_use]
+pub fn is_probe(name: &str) -> bool {
+    ["client", "cluster", "command", "config", "hello", "sentinel", UNKNOWN_NAME].contains(&name)
+}

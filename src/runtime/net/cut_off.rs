@@ -1,0 +1,87 @@
+//! Detects that a store reaches no leader at all, so that its Redis clients can be sent to other nodes.
+//!
+//! Contact of any replica with its leader is enough. A store may have no replica, or only some whose shards are down. So
+//! after a while without contact it reads a key through its gateway, each time from a random shard. Checks are counted
+//! instead of time, so a pause of the process does not look like a partition.
+
+use crate::gateway::{ConnectionId, Gateway, ReplyFrame};
+use crate::types::consistency::ReadConsistency;
+use crate::types::ids::Micros;
+use crate::types::keys::PackedKeys;
+use crate::types::limits::REQUEST_BYTES_MAX;
+use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION};
+use crate::wire::frame::{Decoder, FrameKind};
+
+/// Shortest time between two checks.
+const CHECK_MICROS: u64 = 200_000;
+/// A replica has contact if it has heard its leader within this time.
+const CONTACT_MICROS_MAX: u64 = 1_000_000;
+/// After this many checks without contact, each check sends a probe.
+const PROBE_AFTER_CHECKS: u32 = 4;
+/// After this many checks without contact, the store is cut off. An election takes a fraction of that time.
+const CUT_OFF_AFTER_CHECKS: u32 = 12;
+
+/// Whether a store is cut off.
+#[derive(Default)]
+pub(super) struct CutOffDetector {
+    check_at: Micros,
+    failed_checks: u32,
+    probes: u64,
+}
+
+impl CutOffDetector {
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.failed_checks >= CUT_OFF_AFTER_CHECKS
+    }
+
+    /// Checks the contact if that is due. `last_contact` says when any replica last heard its leader.
+    pub(super) fn check(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
+        if now < self.check_at {
+            return;
+        }
+        self.check_at = now.plus(CHECK_MICROS);
+        if last_contact().is_some_and(|at| now <= at.plus(CONTACT_MICROS_MAX)) {
+            return self.note_contact();
+        }
+        self.failed_checks = self.failed_checks.saturating_add(1);
+        if self.failed_checks == CUT_OFF_AFTER_CHECKS {
+            tracing::warn!(
+                "this store reaches no leader: its Redis clients are refused and disconnected until it does"
+            );
+        }
+        if self.failed_checks >= PROBE_AFTER_CHECKS {
+            self.probe(now, gateway);
+        }
+    }
+
+    /// Handles the gateway's answer to a probe.
+    pub(super) fn answered(&mut self, frame: &ReplyFrame) {
+        if frame.asked.kind == FrameKind::Get as u8 && frame.refused.is_none() {
+            self.note_contact();
+        }
+    }
+
+    fn note_contact(&mut self) {
+        if self.is_cut_off() {
+            tracing::info!("this store reaches a leader again, and serves Redis clients");
+        }
+        self.failed_checks = 0;
+    }
+
+    fn probe(&mut self, now: Micros, gateway: &mut Gateway) {
+        let (mut encoder, mut bytes, mut keys) = (Encoder::new(), Vec::new(), PackedKeys::default());
+        if self.probes == 0 {
+            let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
+            encoder.hello(&mut bytes, 0, &Hello { protocol_min, protocol_max, cluster_id: None, client_name: "probe" });
+        }
+        self.probes += 1;
+        keys.push(&self.probes.to_le_bytes());
+        encoder.get(&mut bytes, self.probes, &keys, ReadConsistency::Linearizable);
+        let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
+        decoder.space(bytes.len())[..bytes.len()].copy_from_slice(&bytes);
+        decoder.filled(bytes.len());
+        while let Ok(Some(frame)) = decoder.next_frame() {
+            gateway.request(now, ConnectionId::PROBE, frame);
+        }
+    }
+}

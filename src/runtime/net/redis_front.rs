@@ -1,0 +1,147 @@
+//! What the connections that speak the Redis protocol share: within a store, and within the node.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::cut_off::CutOffDetector;
+use crate::gateway::Gateway;
+use crate::redis::facts::Statistics;
+use crate::redis::{self, Next, Progress, Scratch, Session, unsupported};
+use crate::types::ids::{FormatLevel, Micros, StoreId};
+use crate::types::namespace::Namespace;
+
+/// Capacity that the buffer for replies keeps, bytes.
+const REPLY_BYTES_KEPT: usize = 64 << 10;
+
+/// The statistics of all stores of a node. A client may be served by any of them, so `INFO` shows their sum.
+#[derive(Debug)]
+pub struct RedisStatistics {
+    stores: Vec<StoreCounts>,
+    refused: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+/// Only its own store writes it. It has a cache line of its own, because it changes with each request.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct StoreCounts {
+    commands: AtomicU64,
+    connections: AtomicU64,
+}
+
+impl RedisStatistics {
+    /// For a node with this many stores.
+    #[must_use]
+    pub fn new(stores: usize) -> RedisStatistics {
+        RedisStatistics { stores: (0..stores).map(|_| StoreCounts::default()).collect(), refused: Mutex::default() }
+    }
+
+    fn refused(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts refused commands. Libraries may hide the error, so the first of each name is logged.
+    fn count_refused(&self, names: impl Iterator<Item = &'static str>) {
+        let mut refused = self.refused();
+        for command in names {
+            let count = refused.entry(command).or_default();
+            *count += 1;
+            if *count > 1 {
+                continue;
+            }
+            let advice = unsupported::advice(command).unwrap_or("the client's error says why");
+            let text =
+                format!("refused a Redis command: {advice}; dkc_redis_commands_refused_total counts further ones");
+            match unsupported::is_probe(command) {
+                true => tracing::info!(command, "{text}"),
+                false => tracing::warn!(command, "{text}"),
+            }
+        }
+    }
+
+    fn sum(&self) -> Statistics {
+        let sum =
+            |of: fn(&StoreCounts) -> &AtomicU64| self.stores.iter().map(|one| of(one).load(Ordering::Relaxed)).sum();
+        let refused = self.refused().clone();
+        Statistics { commands: sum(|store| &store.commands), connections: sum(|store| &store.connections), refused }
+    }
+}
+
+/// Adds to a count that no other thread writes.
+fn add(count: &AtomicU64, more: u64) {
+    count.store(count.load(Ordering::Relaxed) + more, Ordering::Relaxed);
+}
+
+/// What the Redis connections of a store share.
+pub(super) struct RedisFront {
+    /// Whether they are served. Otherwise they get an error in frames, like any other protocol.
+    pub(super) is_enabled: bool,
+    pub(super) cut_off: CutOffDetector,
+    scratch: Scratch,
+    progress: Progress,
+    statistics: Arc<RedisStatistics>,
+    store: usize,
+}
+
+impl RedisFront {
+    pub(super) fn new(is_enabled: bool, store: StoreId, statistics: Arc<RedisStatistics>) -> RedisFront {
+        let (cut_off, scratch, progress) = Default::default();
+        RedisFront { is_enabled, cut_off, scratch, progress, statistics, store: store.0.into() }
+    }
+
+    pub(super) fn count_connection(&self) {
+        add(&self.statistics.stores[self.store].connections, 1);
+    }
+
+    /// The refused commands of the whole node, by name.
+    pub(super) fn refused(&self) -> BTreeMap<&'static str, u64> {
+        self.statistics.refused().clone()
+    }
+
+    /// Calls [`Session::next`], appends its replies to `out`, and counts its commands.
+    pub(super) fn next(
+        &mut self,
+        now: Micros,
+        session: &mut Session,
+        bytes: &[u8],
+        gateway: &Gateway,
+        out: &mut Vec<u8>,
+    ) -> (usize, Next<'_>) {
+        let node = NodeView { gateway, is_cut_off: self.cut_off.is_cut_off(), statistics: &self.statistics };
+        let next = session.next(now, bytes, &node, &mut self.scratch, &mut self.progress);
+        let Progress { replies, commands, refused } = &mut self.progress;
+        add(&self.statistics.stores[self.store].commands, std::mem::take(commands));
+        if !replies.is_empty() {
+            out.append(replies);
+            replies.shrink_to(REPLY_BYTES_KEPT);
+        }
+        if !refused.is_empty() {
+            self.statistics.count_refused(refused.drain(..));
+        }
+        next
+    }
+}
+
+struct NodeView<'a> {
+    gateway: &'a Gateway,
+    is_cut_off: bool,
+    statistics: &'a RedisStatistics,
+}
+
+impl redis::Node for NodeView<'_> {
+    fn namespace(&self, name: &str) -> Option<&Namespace> {
+        self.gateway.namespace_named(name)
+    }
+
+    fn level(&self) -> FormatLevel {
+        self.gateway.level()
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+
+    fn statistics(&self) -> Statistics {
+        self.statistics.sum()
+    }
+}
