@@ -5,9 +5,11 @@
 //! - A leader is cut off. Every gateway must learn that it was replaced, without losing a request to it.
 
 use super::World;
+use crate::gateway::ConnectionId;
+use crate::raft::Group;
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::store::peer::detours::RELAY_LEVEL;
-use crate::types::cluster::{ClusterChange, NodeState};
+use crate::types::cluster::{ClusterChange, ClusterSettings, NodeState};
 use crate::types::ids::{NodeId, ShardId};
 use crate::types::update::Update;
 use crate::wire::client::Reply;
@@ -47,9 +49,24 @@ impl World {
     }
 
     fn cut_off_a_leader(&mut self, nodes: &[NodeId]) -> Result<(), String> {
+        if nodes.len() == 3 {
+            return Ok(());
+        }
+        // So some node has no replica of the shard. Its gateway learns the present leader from a request.
+        let settings = ClusterSettings { copies: 3, ..ClusterSettings::default() };
+        self.copies_least = self.copies_least.min(3);
+        self.ask_and_wait(Some(ClusterChange::Configure(settings)))?;
+        self.settle()?;
+        self.come_to_rest()?;
+        self.sites_of(nodes).into_iter().try_for_each(|site| self.check_serves(site))?;
         let shard = ShardId(1);
-        let is_replicated = |(_, group): &(_, &crate::raft::Group)| group.configuration().1.members().len() >= 3;
-        let Some((store, _)) = self.leader_of(shard).filter(is_replicated) else { return Ok(()) };
+        let has_three_voters = |group: &Group| {
+            let members = group.configuration().1.members();
+            members.len() == 3 && members.iter().all(|member| member.incoming)
+        };
+        let Some((store, _)) = self.leader_of(shard).filter(|(_, group)| has_three_voters(group)) else {
+            return Ok(());
+        };
         let leader = store.location().node;
         let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != leader).collect();
         self.note(&format!("node {leader} is cut off"));
@@ -94,7 +111,7 @@ impl World {
 
     /// A client of this store must be able to increment and to read keys of all shards.
     fn check_serves(&mut self, site: usize) -> Result<(), String> {
-        (self.raw_clients[0].store, self.raw_clients[0].connection) = (site, crate::gateway::ConnectionId(0));
+        (self.raw_clients[0].store, self.raw_clients[0].connection) = (site, ConnectionId(0));
         self.connect_raw_clients();
         let keys: Vec<Vec<u8>> = (0..KEYS).map(|key| format!("link {key}").into_bytes()).collect();
         let items = keys.iter().map(|key| (key.clone(), 1)).collect();
@@ -115,6 +132,6 @@ impl World {
                 _ => {}
             }
         }
-        Err(format!("with one link down, store {} replies {reply:?}", self.raw_clients[0].store))
+        Err(format!("store {} reaches a majority, and replies {reply:?}", self.raw_clients[0].store))
     }
 }

@@ -3,7 +3,9 @@
 use super::*;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::peer::detours::RELAY_LEVEL;
+use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
+use crate::types::keys::PackedKeys;
 
 /// How much time passes in each round.
 const ROUND_MICROS: u64 = 10_000;
@@ -101,9 +103,9 @@ fn change() -> PartBody {
 fn a_large_part_and_its_reply_take_the_detour() {
     let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
     assert_eq!(cluster.run_until(|cluster| cluster.path()), Path::Via(cluster.peers[2].at));
-    let mut keys = crate::types::keys::PackedKeys::default();
+    let mut keys = PackedKeys::default();
     (0..2_000).for_each(|key| keys.push(format!("{key:0500}").as_bytes()));
-    let part = cluster.send_part(PartBody::Get { keys, reading: crate::types::consistency::ReadConsistency::Local });
+    let part = cluster.send_part(PartBody::Get { keys, reading: ReadConsistency::Local });
     cluster.reply(&part);
     assert_eq!(cluster.next_reply(), PartAnswer::NamespacesLearned);
     assert_eq!(cluster.peers[0].links.detours(), 1);
