@@ -8,6 +8,7 @@ mod catch_up;
 mod chaos;
 mod cluster;
 mod count;
+mod drain;
 mod exact;
 mod exports;
 mod failover;
