@@ -12,6 +12,7 @@ use super::proxy::LinkFault;
 use super::server::{Server, TEST_TIMEOUT, stdout, variable};
 
 const README: &str = include_str!("../../README.md");
+const REDIS_README: &str = include_str!("../../src/redis/README.md");
 /// What the programs that count print: the first increment, one by 4, the count, the last of 1,000 more, and the number
 /// of deleted keys.
 const COUNTED: &str = "1 5 5 1005 1\n";
@@ -79,15 +80,18 @@ fn redis_cli_counts_nothing_in_another_database() {
     assert_eq!(server.connect().get(&["x"]), Ok(vec![None]), "another database counts nothing");
 }
 
-/// The lines of Python in the README.
+/// The lines of Python in a page.
+fn python_in(page: &str) -> String {
+    page.split("```python\n").skip(1).map(|block| block.split("```").next().expect("a block ends")).collect()
+}
+
 #[test]
 #[ignore = "it needs Redis clients: cargo xtask outsiders"]
 fn the_readme_is_right_about_python() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &[]);
     server.connect().increment(&[("apples", 3)]).expect("counted");
-    let blocks = README.split("```python\n").skip(1).map(|block| block.split("```").next().expect("a block ends"));
-    let script: String = blocks.map(|block| block.replace("7400", port(&server))).collect();
+    let script = (python_in(README) + &python_in(REDIS_README)).replace("7400", port(&server));
     assert_eq!(run(python().args(["-c", &format!("{script}\nprint(count('a'), count('a', 2))")])), "b'5'\n1 3\n");
 }
 
@@ -117,9 +121,14 @@ fn numbered_increments_are_exact_while_leaders_are_killed() {
 #[ignore = "it needs Redis clients: cargo xtask outsiders"]
 fn a_client_with_a_list_of_nodes_leaves_one_that_is_cut_off() {
     let cluster = Cluster::start(Setup { proxied: true, ..Setup::default() });
+    let nodes =
+        format!("[(host, int(port)) for host, port in (node.split(':') for node in {:?})]", cluster.endpoints());
+    let recipe = python_in(REDIS_README).replace(r#"[("localhost", 7400)]"#, &nodes);
+    assert!(!recipe.contains("localhost"), "the recipe has the nodes of this test");
+    let script = recipe + "import sys\nfor line in sys.stdin: print(count(line.strip()), flush=True)";
     let start = || {
         let mut command = python();
-        command.args(["failover.py", &cluster.endpoints().join(",")]).current_dir(folder());
+        command.args(["-c", &script]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it is installed");
         let counts = BufReader::new(child.stdout.take().expect("piped")).lines();
         (child, counts)

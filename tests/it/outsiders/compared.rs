@@ -8,7 +8,7 @@ use dkc::types::prng::Prng;
 
 use crate::cluster::{Cluster, Setup};
 use crate::redis_client::{RedisClient, array};
-use crate::server::{Server, await_that, variable};
+use crate::server::{Server, TEST_TIMEOUT, await_that, variable};
 
 const PIPELINE_COMMANDS_MAX: u64 = 3_000;
 
@@ -119,13 +119,17 @@ impl Generator {
     }
 }
 
-/// Sends each pipeline to the next address, so that it meets a store that has not seen the last changes of sets.
-fn compare(addresses: &[String], total: usize, seed: u64) {
+/// Sends each pipeline to the next address, so that it meets a store that has not seen the last changes of sets. Returns the
+/// first reply that says that a shard did not answer.
+fn compare(addresses: &[String], total: usize, seed: u64) -> Result<(), String> {
     let redis = Redis::start();
     let has_increx = !redis.connect().ask("INCREX").starts_with("-ERR unknown command");
     let mut generator = Generator { prng: Prng::new(seed), has_increx, has_sets: false };
     let mut sent = 0;
     for address in addresses.iter().cycle() {
+        if sent >= total {
+            break;
+        }
         generator.has_sets = sent > total / 5;
         let depth = 1 + generator.prng.below(PIPELINE_COMMANDS_MAX);
         let commands: Vec<Vec<u8>> = (0..depth).map(|_| generator.command()).collect();
@@ -135,6 +139,9 @@ fn compare(addresses: &[String], total: usize, seed: u64) {
         for ((command, expected), reply) in
             commands.iter().zip(theirs.pipeline(&commands)).zip(ours.pipeline(&commands))
         {
+            if reply.starts_with("-UNKNOWN") || reply.starts_with("-UNAVAILABLE") {
+                return Err(reply);
+            }
             // Redis goes on to list the arguments.
             let is_unknown = reply.starts_with("-ERR unknown command") && expected.starts_with(&reply);
             assert!(
@@ -144,10 +151,9 @@ fn compare(addresses: &[String], total: usize, seed: u64) {
             );
         }
         sent += commands.len();
-        if sent >= total {
-            return println!("{sent} commands got the same replies; with INCREX: {has_increx}");
-        }
     }
+    println!("{sent} commands got the same replies; with INCREX: {has_increx}");
+    Ok(())
 }
 
 #[test]
@@ -155,14 +161,26 @@ fn compare(addresses: &[String], total: usize, seed: u64) {
 fn deep_pipelines_get_the_replies_of_redis() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
-    compare(std::slice::from_ref(&server.address), 50_000, variable("DKC_SEED", 1));
+    compare(std::slice::from_ref(&server.address), 50_000, variable("DKC_SEED", 1)).expect("a single server answers");
 }
 
+/// A leader may change on a busy machine, and leave commands without a result. Only then the test starts again.
 #[test]
 #[ignore = "it needs redis-server: cargo xtask outsiders"]
 fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
-    let cluster = Cluster::start(Setup::default());
-    compare(&cluster.endpoints(), 10_000, variable("DKC_SEED", 2));
+    for _ in 0..3 {
+        let cluster = Cluster::start(Setup::default());
+        let terms = || -> Vec<_> {
+            let stores = cluster.statuses().into_iter().flat_map(|node| node.stores);
+            stores.flat_map(|store| store.shards).map(|shard| shard.term).collect()
+        };
+        cluster.client(TEST_TIMEOUT).namespaces().expect("the cluster serves");
+        let before = terms();
+        let Err(error) = compare(&cluster.endpoints(), 10_000, variable("DKC_SEED", 2)) else { return };
+        assert_ne!(terms(), before, "without an election: {error}");
+        println!("after an election: {error}");
+    }
+    panic!("leaders change all the time");
 }
 
 /// Redis closes the connection after unbalanced quotes, so these lines are sent one at a time.
