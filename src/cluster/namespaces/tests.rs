@@ -1,3 +1,5 @@
+//! Tests of changes of namespaces in the meta shard.
+
 use crate::cluster::namespaces::*;
 use crate::mutant::assert_caught;
 use crate::types::cluster::ClusterChange::{

@@ -25,7 +25,8 @@ fn noon(day: u64) -> Option<UnixSeconds> {
 }
 
 fn count(tables: &mut NamespaceTables, scope: PartScope, time: Option<UnixSeconds>) {
-    let table = tables.enter(scope, Index(1), time);
+    let last = tables.iter().map(|(_, table)| table.born).max().unwrap_or_default();
+    let table = tables.enter(scope, Index(last.0 + 1), time);
     let increment = Increment { hash: KeyHash::of(scope.namespace.routing_seed(7), b"a"), key: b"a", delta: 1 };
     let mut outcomes = Vec::new();
     table.counters.update(Update::Add, &[increment], &mut outcomes);

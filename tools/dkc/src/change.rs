@@ -68,17 +68,16 @@ impl AtLimit {
 /// # Errors
 /// The bounds contradict each other.
 pub(crate) fn update_of(min: Option<i64>, max: Option<i64>, saturates: bool, delta: i64) -> Result<Update, UsageError> {
-    let with = |own: Bounds| Bounds { minimum: min.unwrap_or(own.minimum), maximum: max.unwrap_or(own.maximum) };
-    let bounds = with(namespace::bounds());
-    if bounds.minimum > bounds.maximum {
-        return Err(UsageError("--min is above --max".to_owned()));
+    // The bounds of the namespace allow a step towards them.
+    let inherited = if saturates { namespace::bounds() } else { namespace::bounds().ahead_of(delta) };
+    let bounds = Bounds { minimum: min.unwrap_or(inherited.minimum), maximum: max.unwrap_or(inherited.maximum) };
+    match (min, max) {
+        _ if bounds.minimum > bounds.maximum => Err(UsageError("--min is above --max".to_owned())),
+        _ if saturates => Ok(Update::Saturate(bounds)),
+        // The cluster applies the bounds that the namespace has at that moment.
+        (None, None) => Ok(Update::Add),
+        _ => Ok(Update::AddWithin(bounds)),
     }
-    Ok(match (min, max) {
-        _ if saturates => Update::Saturate(bounds),
-        // The cluster applies the bounds of the namespace.
-        (None, None) => Update::Add,
-        _ => Update::AddWithin(with(namespace::bounds().ahead_of(delta))),
-    })
 }
 
 /// Adds to a count. Returns the new count, or the limit that has refused it.

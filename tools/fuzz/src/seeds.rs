@@ -8,7 +8,7 @@ use dkc::peer_wire::{self, PeerHello};
 use dkc::raft::heartbeats::Beat;
 use dkc::raft::{self, Entry, Envelope};
 use dkc::sessions::token::SessionSecret;
-use dkc::store::command::{self, Original};
+use dkc::store::command::{self, BoundsFrom, ExpiredPeriods, Original};
 use dkc::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use dkc::store::peer::PeerMessage;
 use dkc::store::starts::Start;
@@ -16,12 +16,14 @@ use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeSta
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{
-    AppendNumber, ClusterId, EntryId, FormatLevel, Index, KeyHash, Lsn, NodeId, NodeNumber, OpeningId, ReadNumber,
-    ReplicaId, Round, SegmentEpoch, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId, StoreId, Term,
+    AppendNumber, ClusterId, EntryId, FormatLevel, Index, KeyHash, Lsn, NamespaceId, NodeId, NodeNumber, OpeningId,
+    ReadNumber, ReplicaId, Revision, Round, SegmentEpoch, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId,
+    StoreId, Term, UnixSeconds,
 };
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::FRAME_HEADER_BYTES;
 use dkc::types::location::{ShardRange, StoreAddress, StoreLocation};
+use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods};
 use dkc::types::operator::{ClusterPlan, Invitation, PlannedNode};
 use dkc::types::session::{Credentials, Opened};
 use dkc::types::status::{ShardStatus, StoreStatus};
@@ -31,8 +33,8 @@ use dkc::wal::GroupState;
 use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use dkc::wal::segment::{SegmentEnd, SegmentHeader};
 use dkc::wire::client::{
-    AttachReply, Encoder, GetReply, Hello, IncrementReply, Part, Resolution, ResolveReply, ResolvedPart, ScanReply,
-    ScanRequest, SessionStamp, Status, TopKReply, Welcome,
+    AttachReply, Encoder, GetReply, Hello, IncrementReply, NamespacesRequest, Part, Resolution, ResolveReply,
+    ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
 };
 use dkc::wire::frame::Decoder;
 use std::rc::Rc;
@@ -106,6 +108,11 @@ fn peer_frame() -> Vec<(String, Vec<u8>)> {
             encoder.part(out, &part(PartBody::TopK { k: 100, reading: ReadConsistency::Linearizable }));
         }),
         frame("elsewhere", &|encoder, out| encoder.reply(out, &PartReply { ticket, shard, body: elsewhere.clone() })),
+        frame("learn-namespaces", &|encoder, out| encoder.part(out, &part(PartBody::LearnNamespaces(namespaces())))),
+        frame("set-namespace", &|encoder, out| {
+            let change = ClusterChange::SetNamespace { id: NamespaceId(1), change: CHANGE, nonce: 7 };
+            encoder.part(out, &part(PartBody::ChangeCluster(change)));
+        }),
         frame("change-cluster", &|encoder, out| encoder.part(out, &part(PartBody::ChangeCluster(join.clone())))),
         frame("cluster", &|encoder, out| {
             encoder.reply(out, &PartReply { ticket, shard, body: PartAnswer::Cluster(Box::new(cluster.clone())) });
@@ -165,6 +172,10 @@ fn requests() -> Vec<Message> {
             e.update(out, 19, (&few, &[3; 3]), Update::AddWithin(bounds), Some(&stamp()));
         }),
         message("delete", |e, out| e.update(out, 20, (&few, &[0; 3]), Update::Delete, None)),
+        message("set-namespace", |e, out| {
+            e.namespaces(out, 21, &NamespacesRequest::Set { id: NamespaceId(1), change: CHANGE, nonce: 7 });
+        }),
+        message("drop-plain", |e, out| e.namespaces(out, 22, &NamespacesRequest::DropPlain(NamespaceId(1)))),
         message("resolve-keys", |e, out| e.resolve(out, 9, &stamp(), Some(&few))),
         message("cluster-status", |e, out| e.cluster_status(out, 15)),
         message("change-cluster", |e, out| {
@@ -346,6 +357,9 @@ fn wal_record() -> Vec<(String, Vec<u8>)> {
     batch.extend(command::attach_part(SessionId(300), SessionEpoch(2)));
     batch.extend(command::resolve_part(&stamp));
     seed("batch", ENTRY, &batch);
+    seed("namespace-batch", ENTRY, &namespace_batch());
+    let periods = vec![(NamespaceId(1), 300)];
+    seed("periods", ENTRY, &ExpiredPeriods { time: UnixSeconds(86_400), revision: Revision(3), periods }.entry());
     let mut meta = Vec::new();
     command::begin_meta(&mut meta, 1_000);
     meta.extend(command::open_part(b"", OpeningId(0), false));
@@ -390,4 +404,30 @@ fn recovery() -> Vec<(String, Vec<u8>)> {
         steps.iter().map(move |(step, bytes)| (format!("{log}-{step}"), [&[which][..], bytes].concat()))
     });
     all.chain(logs.iter().map(|&(log, which)| (log.to_owned(), vec![which]))).collect()
+}
+
+const CHANGE: NamespaceChange = NamespaceChange { minimum: None, maximum: Some(5), kept: Some(3) };
+const MINUTES: Option<Periods> = Some(Periods { seconds: 60, kept: 3 });
+
+/// A list of format level 4.
+fn namespaces() -> NamespaceList {
+    let id = NamespaceId(1);
+    let settings = NamespaceSettings { id, periods: MINUTES, bounds: (..=5).into(), first_kept: Some(1) };
+    NamespaceList { revision: Revision(3), last: id, existing: vec![(id, Revision(2))], settings: Some(vec![settings]) }
+}
+
+/// An entry with that list, and with increments in its namespace.
+fn namespace_batch() -> Vec<u8> {
+    let mut batch = Vec::new();
+    command::begin_batch(&mut batch, ShardEpoch(1), Some(UnixSeconds(86_400)));
+    batch.extend(command::namespaces_part(&namespaces()));
+    for (from, update) in
+        [(BoundsFrom::Namespace, Update::Add), (BoundsFrom::Request, Update::Saturate((0..=9).into()))]
+    {
+        command::push_bounds_from(&mut batch, from);
+        command::push_scope(&mut batch, PartScope { namespace: NamespaceId(1), periods: MINUTES, period: 1_440 });
+        command::begin_part(&mut batch, update, 1, None);
+        command::push_increment(&mut batch, b"key", 5);
+    }
+    batch
 }

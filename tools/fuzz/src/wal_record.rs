@@ -11,6 +11,7 @@
 
 use dkc::cluster::ClusterMap;
 use dkc::cluster::codec::Encode;
+use dkc::cluster::state::ClusterCommand;
 use dkc::raft::configuration::Configuration;
 use dkc::store::command::{self, Batch, Command, CommandError, CommandPart, MetaBatch, MetaPart, Original, Stamped};
 use dkc::types::ids::{SegmentEpoch, ShardId, StoreId};
@@ -221,7 +222,12 @@ fn check_meta(batch: MetaBatch<'_>) {
             MetaPart::Level(level) => command::level_part(level),
             MetaPart::Close { session, epoch, progress } => command::close_part(session, epoch, progress),
             MetaPart::Expire(mark) => command::expire_part(mark),
-            MetaPart::Cluster(change) => command::cluster_part(change),
+            MetaPart::Cluster(change) => {
+                if let Ok(decoded) = ClusterCommand::decode(change) {
+                    assert_eq!(ClusterCommand::decode(&decoded.encode()), Ok(decoded));
+                }
+                command::cluster_part(change)
+            }
         });
     }
     let Ok(Command::Meta(written)) = command::decode(&again) else { panic!("a meta entry is none any more") };
