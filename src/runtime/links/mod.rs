@@ -75,7 +75,7 @@ use crate::wire::frame::Decoder;
 use handshake::{Handshake, LinkError, RecentStarts};
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
-use relay::Tunnel;
+use relay::{TUNNELS_MAX, Tunnel};
 use transport::set_options;
 
 /// Maximum number of incoming connections from other stores that have not sent `PeerHello` yet. When there are more,
@@ -496,6 +496,34 @@ impl Links {
             latest.into_iter().for_each(|latest| *latest = id.max(*latest));
         }
         self.dirty_incoming.insert(id);
+    }
+
+    /// An incoming connection has asked to be relayed: it becomes a tunnel with the same id.
+    fn begin_tunnel(&mut self, now: Micros, id: LinkId, hello: &PeerHello) {
+        let Some((origin, received)) = self.incoming.remove(&id).map(Incoming::into_parts) else { return };
+        if self.tunnels.len() >= TUNNELS_MAX {
+            return tracing::debug!(link = id.0, limit = TUNNELS_MAX, "cannot relay more connections");
+        }
+        let Some(found) = self.addresses.find(now, hello.to, false) else { return };
+        let mut greeting = Vec::new();
+        self.encoder.hello(&mut greeting, hello);
+        greeting.extend(received);
+        self.tunnels.insert(id, Tunnel::new(origin, found, greeting));
+        self.inbox.wake(Source::LinkFrom(id));
+    }
+
+    /// Handles a tunnel of which a socket is ready, or whose deadline has passed.
+    fn visit_tunnel(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
+        let Some(tunnel) = self.tunnels.get_mut(&id) else { return };
+        let source = Source::LinkFrom(id);
+        match tunnel.visit(now, (&self.inbox, source), &mut self.tunnel_buffer, allowance) {
+            Ok(true) => self.inbox.wake(source),
+            Ok(false) => tunnel.deadline().into_iter().for_each(|until| self.schedule_tick(until)),
+            Err(error) => {
+                tracing::debug!(link = id.0, %error, "relayed connection closed");
+                self.tunnels.remove(&id);
+            }
+        }
     }
 
     /// Another store has introduced itself on a new connection. If it now has too many, it has given up an earlier one,

@@ -11,8 +11,8 @@
 //! so there are no loops.
 
 use std::io;
+use std::net::SocketAddr;
 
-use super::Links;
 use super::dialler::Dialler;
 use super::handshake::Handshake;
 use super::peer_identities::IdentityCheck;
@@ -20,13 +20,13 @@ use super::transport::set_options;
 use crate::peer_wire::PeerHello;
 use crate::runtime::inbox::Inbox;
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
-use crate::runtime::source::{LinkId, Source};
+use crate::runtime::source::Source;
 use crate::types::ids::Micros;
 use crate::types::limits::CONNECTION_SEND_BYTES_MAX;
 use crate::wire::frame::Decoder;
 
 /// Maximum number of connections that a store relays. Further ones are closed, and try another relay.
-const TUNNELS_MAX: usize = 512;
+pub(super) const TUNNELS_MAX: usize = 512;
 /// How many bytes a tunnel reads at once. It reads no more until the other side has taken them (backpressure).
 const TUNNEL_READ_BYTES: usize = 64 << 10;
 
@@ -43,6 +43,11 @@ enum Destination {
 }
 
 impl Tunnel {
+    /// Begins to connect to the destination, which first gets `greeting`.
+    pub(super) fn new(origin: BufferedSocket, addresses: io::Result<Vec<SocketAddr>>, greeting: Vec<u8>) -> Tunnel {
+        Tunnel { origin, destination: Destination::Dialling(Box::new(Dialler::new(addresses, None, false)), greeting) }
+    }
+
     /// When connecting to the destination times out.
     pub(super) fn deadline(&self) -> Option<Micros> {
         match &self.destination {
@@ -52,7 +57,7 @@ impl Tunnel {
     }
 
     /// Goes on connecting, and then copies bytes. Returns whether there is more than the allowance permits.
-    fn visit(
+    pub(super) fn visit(
         &mut self,
         now: Micros,
         (inbox, source): (&Inbox, Source),
@@ -112,37 +117,6 @@ impl Handshake {
         match self.peer_identities.check_identity(hello.from.node, hello.incarnation, &self.events) {
             IdentityCheck::Known => Ok(()),
             other => Err(format!("it asks for a relay, and its identity is {other:?}")),
-        }
-    }
-}
-
-impl Links {
-    /// An incoming connection has asked to be relayed: it becomes a tunnel with the same id.
-    pub(super) fn begin_tunnel(&mut self, now: Micros, id: LinkId, hello: &PeerHello) {
-        let Some((origin, received)) = self.incoming.remove(&id).map(super::Incoming::into_parts) else { return };
-        if self.tunnels.len() >= TUNNELS_MAX {
-            return tracing::debug!(link = id.0, limit = TUNNELS_MAX, "cannot relay more connections");
-        }
-        let Some(found) = self.addresses.find(now, hello.to, false) else { return };
-        let mut greeting = Vec::new();
-        self.encoder.hello(&mut greeting, hello);
-        greeting.extend(received);
-        let destination = Destination::Dialling(Box::new(Dialler::new(found, None, false)), greeting);
-        self.tunnels.insert(id, Tunnel { origin, destination });
-        self.inbox.wake(Source::LinkFrom(id));
-    }
-
-    /// Handles a tunnel of which a socket is ready, or whose deadline has passed.
-    pub(super) fn visit_tunnel(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
-        let Some(tunnel) = self.tunnels.get_mut(&id) else { return };
-        let source = Source::LinkFrom(id);
-        match tunnel.visit(now, (&self.inbox, source), &mut self.tunnel_buffer, allowance) {
-            Ok(true) => self.inbox.wake(source),
-            Ok(false) => tunnel.deadline().into_iter().for_each(|until| self.schedule_tick(until)),
-            Err(error) => {
-                tracing::debug!(link = id.0, %error, "relayed connection closed");
-                self.tunnels.remove(&id);
-            }
         }
     }
 }
