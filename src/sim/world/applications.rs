@@ -121,7 +121,7 @@ impl World {
             (Some(_), Some(_)) if self.prng.chance(2, 3) => self.ask_numbered(position),
             _ => {
                 let asks_namespaces = self.has_namespaces() && {
-                    let odds = if self.namespaces.is_empty() { 3 } else { 16 };
+                    let odds = if self.namespaces.is_empty() || self.is_about_namespaces { 3 } else { 16 };
                     self.prng.chance(1, odds)
                 };
                 let (counters, ask) = match asks_namespaces {

@@ -126,6 +126,8 @@ pub struct World {
     namespaces: Vec<Namespace>,
     /// How many changes of their settings clients have asked for.
     settings_changed: u64,
+    /// Whether most requests are about one namespace, which is changed often.
+    is_about_namespaces: bool,
     model: Model,
     ledger: Ledger,
     encoder: Encoder,
@@ -248,6 +250,7 @@ impl World {
             workload,
             namespaces: Vec::new(),
             settings_changed: 0,
+            is_about_namespaces: false,
             model: Model::default(),
             ledger: Ledger::default(),
             encoder: Encoder::new(),

@@ -26,6 +26,7 @@ impl World {
 
     /// In most worlds there are namespaces before the first fault.
     pub(super) fn begin_with_namespaces(&mut self) -> Result<(), String> {
+        self.is_about_namespaces = self.has_namespaces() && self.prng.chance(1, 4);
         if self.levels.present < FormatLevel::TIMES || self.prng.chance(1, 4) {
             return Ok(());
         }
@@ -48,7 +49,7 @@ impl World {
         if known == 0 || self.prng.chance(1, 3) {
             return create(name);
         }
-        let one = &self.namespaces[self.prng.below(known) as usize];
+        let one = self.choose_namespace();
         match self.prng.below(12) {
             0 => NamespacesRequest::List,
             1 => NamespacesRequest::Drop(one.id),
@@ -60,7 +61,7 @@ impl World {
                 let nonce = self.settings_changed;
                 let maximum = (nonce * 389 % 1_009 + nonce / 1_009 * 1_009) as i64;
                 let change = NamespaceChange {
-                    minimum: self.prng.chance(1, 2).then(|| [i64::MIN, 0, -200][self.prng.below(3) as usize]),
+                    minimum: self.prng.chance(1, 2).then(|| [i64::MIN, -200, maximum / 2][self.prng.below(3) as usize]),
                     maximum: Some(maximum),
                     kept: one.periods.filter(|_| self.prng.chance(1, 2)).map(|_| self.prng.below(6) as u32),
                 };
@@ -69,13 +70,19 @@ impl World {
         }
     }
 
+    /// One of the namespaces that clients know.
+    fn choose_namespace(&mut self) -> Namespace {
+        let among = if self.is_about_namespaces && self.prng.chance(3, 4) { 1 } else { self.namespaces.len() };
+        self.namespaces[self.prng.below(among as u64) as usize].clone()
+    }
+
     /// The counters of a client's next request. Some namespaces were dropped since the client has heard of them. With
     /// `is_repeatable`, the same request can be sent much later.
     pub(super) fn choose_counters(&mut self, is_repeatable: bool) -> CountersAsked {
-        if self.namespaces.is_empty() || self.prng.chance(1, 2) {
+        if self.namespaces.is_empty() || self.prng.chance(1, if self.is_about_namespaces { 10 } else { 2 }) {
             return CountersAsked::default();
         }
-        let Namespace { id, periods, .. } = self.namespaces[self.prng.below(self.namespaces.len() as u64) as usize];
+        let Namespace { id, periods, .. } = self.choose_namespace();
         let plain = CountersAsked { namespace: id, period: Some(0), scope: Scope { namespace: id, at: None } };
         let Some(periods) = periods else { return plain };
         if is_repeatable {
