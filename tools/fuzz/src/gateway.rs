@@ -25,7 +25,7 @@ use dkc::store::input::Input;
 use dkc::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{ClusterId, FormatLevel, Micros, NodeId, StoreId};
-use dkc::types::limits::{REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
+use dkc::types::limits::{LEADER_WAIT_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
 use dkc::types::location::{StoreAddress, StoreLocation};
 use dkc::wal::WalConfig;
 use dkc::wire::client::{Encoder, Hello, PROTOCOL_VERSION, decode_reply};
@@ -245,6 +245,7 @@ impl Node {
 
     /// Delivers everything that is under way, and checks that every request was answered.
     fn finish(&mut self) {
+        let mut has_waited = false;
         loop {
             while !self.parts.is_empty() {
                 self.part_arrives(0);
@@ -253,7 +254,11 @@ impl Node {
             while !self.answers.is_empty() {
                 self.answer_arrives(0);
             }
-            // An answer may make the gateway ask again.
+            // An answer may make the gateway ask again, at once or after a pause.
+            if self.parts.is_empty() && self.gateway.in_flight() > 0 && !std::mem::replace(&mut has_waited, true) {
+                self.time_passes(LEADER_WAIT_MICROS_MAX);
+                continue;
+            }
             if self.parts.is_empty() {
                 break;
             }

@@ -13,7 +13,9 @@ use dkc::cluster::ClusterMap;
 use dkc::cluster::codec::Encode;
 use dkc::cluster::state::ClusterCommand;
 use dkc::raft::configuration::Configuration;
-use dkc::store::command::{self, Batch, Command, CommandError, CommandPart, MetaBatch, MetaPart, Original, Stamped};
+use dkc::store::command::{
+    self, Batch, Command, CommandError, CommandPart, ExpiredPeriods, MetaBatch, MetaPart, Original, Stamped,
+};
 use dkc::types::ids::{SegmentEpoch, ShardId, StoreId};
 use dkc::types::namespace::{NamespaceList, PartScope};
 use dkc::types::session::RequestSeq;
@@ -105,8 +107,13 @@ fn check_records(chain: Chain, stream: &[u8], fault: Fault) {
 
 fn check_entry(entry: &[u8]) {
     let (command, peak) = peak_of(|| command::decode(entry));
-    // Only the few members of a configuration are collected, to check them.
-    let allowed = if Configuration::decode(entry).is_some() { 1_024 } else { 0 };
+    // Only the few members of a configuration are collected, to check them, and the periods that an entry deletes.
+    let no_periods = ExpiredPeriods { time: Default::default(), revision: Default::default(), periods: Vec::new() };
+    let allowed = match Configuration::decode(entry) {
+        Some(_) => 1_024,
+        None if entry.starts_with(&no_periods.entry()[..2]) => 32 * ExpiredPeriods::PERIODS_MAX,
+        None => 0,
+    };
     assert!(peak <= allowed, "an entry is read in place");
     match command {
         Ok(Command::NoOp) => assert_eq!(entry, command::no_op()),
