@@ -101,7 +101,7 @@ fn zipf(keys: u64, exponent: f64, count: usize) -> Stream {
 /// Memory as a store of the server allocates it.
 #[cfg(feature = "server")]
 fn store_pool() -> Pool {
-    dkc::runtime::memory::pool(true)
+    dkc::runtime::os::memory::pool(true)
 }
 
 #[cfg(not(feature = "server"))]
@@ -262,7 +262,7 @@ fn one_table(c: &mut Criterion, scale: &Scale, name: &str, keys: u64, length: us
 /// pages.
 #[cfg(feature = "server")]
 fn pool(_: &mut Criterion) {
-    use dkc::runtime::memory;
+    use dkc::runtime::os::memory;
     if !is_selected("pool") {
         return;
     }

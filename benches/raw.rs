@@ -41,7 +41,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use dkc::runtime::disk::Disk;
-use dkc::runtime::segment_dir::LogDirectory;
+use dkc::runtime::disk::segment_dir::LogDirectory;
 use dkc::types::ids::{SegmentEpoch, StoreId};
 use dkc::wal::{AlignedBuffer, DiskAction, DiskDone, DiskOp, DiskOpId, segment_file_name};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};

@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
+use dkc::runtime::commands::{invite, local, verify};
 use dkc::runtime::config::commands::ServerCommand;
 use dkc::runtime::config::{Config, Invocation};
-use dkc::runtime::{invite, local, server, verify};
+use dkc::runtime::server;
 
 fn main() -> ExitCode {
     // By default a panic would end the thread of one store and leave the others running. The process exits instead: a

@@ -7,6 +7,7 @@
 
 pub mod commands;
 mod layers;
+pub mod logs;
 mod values;
 
 use std::ffi::OsString;
@@ -17,7 +18,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
-use super::{executors, memory};
+use crate::runtime::os::{executors, memory};
 use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{
     CLIENT_PORT_DEFAULT, CONNECTION_TIMEOUT_MICROS_MAX, CONNECTION_TIMEOUT_MICROS_MIN, SESSION_AGE_MICROS_MAX,

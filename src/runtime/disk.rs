@@ -32,10 +32,13 @@
 //! Errors of the disk are returned in [`DiskDone`]. If the ring itself fails, every operation under way is
 //! reported as failed, although its outcome is unknown, every later one is refused, and nothing is retried.
 
+pub mod checkpoint_dir;
 mod checkpoint_ops;
 mod fill_pace;
 mod freeing;
 mod log_ops;
+pub(crate) mod recovery_progress;
+pub mod segment_dir;
 mod sync_method;
 
 #[cfg(test)]
@@ -57,16 +60,16 @@ use self::fill_pace::FillPace;
 use self::freeing::{FreeStep, Freeing};
 use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, answer, opened};
 use self::sync_method::{SyncMethod, SyncMethodChooser};
-use super::checkpoint_dir::CheckpointDirectory;
-use super::file_system::FileSystem;
-use super::metrics::DurationHistogram;
-use super::segment_dir::LogDirectory;
+use crate::runtime::os::file_system::FileSystem;
+use crate::runtime::reactor::metrics::DurationHistogram;
 use crate::store::checkpoint::{FileDone, FileOp, FileOpId};
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::{DISK_OPERATIONS_MAX, WAL_WRITE_BYTES_MAX, WAL_ZERO_BYTES_MAX};
 use crate::wal::{
     AlignedBuffer, DiskAction, DiskDone, DiskError, DiskOp, DiskOpId, segment_file_name, unfinished_file_name,
 };
+use checkpoint_dir::CheckpointDirectory;
+use segment_dir::LogDirectory;
 
 /// Largest log write that may be made durable by a flag of its own (`RWF_DSYNC`), where that is faster than an
 /// fdatasync after it.

@@ -4,30 +4,30 @@
 //! what the engine decided. Nothing inside a turn waits: a store sleeps only between two turns, in `Driver::sleep`.
 //! `Driver::run_engine` defines the order of the effects.
 
+mod shard_events;
+mod warning_log;
+
 use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use super::clock::Clock;
-use super::config::LogFormat;
-use super::disk::Disk;
-use super::fair_scheduler::FairScheduler;
-use super::inbox::Inbox;
-use super::lifecycle::{Lifecycle, Phase, ServerEvent};
-use super::links::{LinkEvent, Links};
-use super::logs;
-use super::mailbox::{Mail, Mailbox, MeshMessage};
-use super::mesh::Mesh;
-use super::metrics::{Metrics, StoreReport};
-use super::net::{Clients, Listener, TurnBudget};
-use super::node::AdoptedLevel;
-use super::shard_events::{log_checkpoint_notice, log_replica_event};
-use super::source::Source;
-use super::warning_log::WarningLog;
 use crate::gateway::Gateway;
 use crate::raft::Message;
+use crate::runtime::config::{LogFormat, logs};
+use crate::runtime::data_dir::node::AdoptedLevel;
+use crate::runtime::disk::Disk;
+use crate::runtime::links::{LinkEvent, Links};
+use crate::runtime::net::{Clients, Listener, TurnBudget};
+use crate::runtime::os::clock::Clock;
+use crate::runtime::reactor::fair_scheduler::FairScheduler;
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
+use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage};
+use crate::runtime::reactor::mesh::Mesh;
+use crate::runtime::reactor::metrics::{Metrics, StoreReport};
+use crate::runtime::reactor::source::Source;
 use crate::store::Store;
 use crate::store::checkpoint::FileDone;
 use crate::store::input::Input;
@@ -40,6 +40,8 @@ use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, SUSPENDED_MICROS_MIN};
 use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
 use crate::wal::DiskDone;
+use shard_events::{log_checkpoint_notice, log_replica_event};
+use warning_log::WarningLog;
 
 /// Everything that belongs to a store, on the thread that owns it.
 pub struct Driver {

@@ -13,6 +13,14 @@
 //! A new node asks the cluster to admit it when its ports are bound (`join.rs`). A node that was removed from the cluster
 //! writes that down, ends with code 0, and never serves again.
 
+pub mod checks;
+mod join;
+mod network_wait;
+mod ports;
+mod save_attempts;
+pub(crate) mod serve_error;
+pub(crate) mod startup_message;
+
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -21,36 +29,31 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::admin::Admin;
-use super::checkpoint_dir::StoreDirectory;
-use super::checks;
-use super::clock::Clock;
-use super::config::{ClientLimits, Config, LogFormat};
-use super::disk::Disk;
-use super::driver::Driver;
-use super::inbox::Inbox;
-use super::lifecycle::{Lifecycle, Phase, ServerEvent};
-use super::links::{Links, PeerAddresses, PeerIdentities};
-use super::lock::DirectoryLock;
-use super::mailbox::Mailbox;
-use super::members::ClusterMember;
-use super::mesh::Mesh;
-use super::net::{Clients, RedisStatistics};
-use super::network_wait::NetworkWait;
-use super::node::{AdoptedLevel, Node, NodeError};
-use super::ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
-use super::recovery_progress::{self, RecoveryProgress};
-use super::save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
-use super::sd_notify::ServiceManager;
-use super::serve_error::ServeError;
-use super::signals::handle_signals;
-use super::starts_file::PeersFile;
-use super::startup_message::{ListenAddresses, print_startup_message};
-use super::{executors, join, logs, memory, nodes_file, starts_file};
 use crate::cluster::state::ClusterState;
 use crate::counters::HashSecret;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::peer_wire::{PEER_VERSION, PeerHello};
+use crate::runtime::admin::Admin;
+use crate::runtime::config::{ClientLimits, Config, LogFormat, logs};
+use crate::runtime::data_dir::lock::DirectoryLock;
+use crate::runtime::data_dir::members::ClusterMember;
+use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError};
+use crate::runtime::data_dir::nodes_file;
+use crate::runtime::disk::Disk;
+use crate::runtime::disk::checkpoint_dir::StoreDirectory;
+use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
+use crate::runtime::driver::Driver;
+use crate::runtime::links::starts_file::{self, PeersFile};
+use crate::runtime::links::{Links, PeerAddresses, PeerIdentities};
+use crate::runtime::net::{Clients, RedisStatistics};
+use crate::runtime::os::clock::Clock;
+use crate::runtime::os::sd_notify::ServiceManager;
+use crate::runtime::os::signals::handle_signals;
+use crate::runtime::os::{executors, memory};
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
+use crate::runtime::reactor::mailbox::Mailbox;
+use crate::runtime::reactor::mesh::Mesh;
 use crate::sessions::token::SessionSecret;
 use crate::store::starts::{Start, StartHistory};
 use crate::store::{Store, StoreConfig};
@@ -58,6 +61,11 @@ use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
 use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX, TOP_FIRST_MARGIN};
 use crate::types::location::{StoreAddress, StoreLocation};
+use network_wait::NetworkWait;
+use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
+use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
+use serve_error::ServeError;
+use startup_message::{ListenAddresses, print_startup_message};
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
 const STOP_MICROS_MAX: u64 = 1_000_000;
@@ -683,8 +691,8 @@ impl StoreSetup {
 
 #[cfg(test)]
 mod tests {
-    use crate::runtime::cluster_file::ClusterFile;
     use crate::runtime::config::Invocation;
+    use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::server::*;
 
     #[test]

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use dkc::client::blocking::{Client, Connection};
 use dkc::client::core::Config;
-use dkc::runtime::cluster_file::ClusterFile;
 use dkc::runtime::config::RequestedShape;
-use dkc::runtime::members::ClusterMember;
-use dkc::runtime::node::Node;
-use dkc::runtime::segment_dir::LogDirectory;
+use dkc::runtime::data_dir::cluster_file::ClusterFile;
+use dkc::runtime::data_dir::members::ClusterMember;
+use dkc::runtime::data_dir::node::Node;
+use dkc::runtime::disk::segment_dir::LogDirectory;
 use dkc::types::ids::{Index, NodeId, ReplicaId, ShardId, StoreId, Term};
 use dkc::types::operator::OperatorKey;
 use dkc::wal::{Record, WalConfig, WalIdentity, recover};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use dkc::client::batch::Batch;
-use dkc::runtime::lock::DirectoryLock;
+use dkc::runtime::data_dir::lock::DirectoryLock;
 use dkc::wire::client::Reply;
 use rustix::process::Signal;
 

@@ -249,6 +249,19 @@ fn no_files_of_the_runtime_import_each_other_in_a_circle() {
 }
 
 #[test]
+fn a_folder_of_the_runtime_imports_only_the_folders_above_it() {
+    let page = read("src/runtime/mod.rs");
+    let order: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next()).collect();
+    let rank = |module: &str| order.iter().position(|name| Some(*name) == module.strip_prefix("runtime::"));
+    let found = imports::imports(&sources(), 2).into_iter();
+    let within = found.filter(|((from, to), _)| from.starts_with("runtime::") && to.starts_with("runtime::"));
+    let is_allowed = |from: &str, to: &str| rank(from).zip(rank(to)).is_some_and(|(from, to)| to < from);
+    check(within.filter(|((from, to), _)| !is_allowed(from, to)).map(|((from, to), at)| {
+        format!("{at}: `{from}` imports `{to}`, which is not above it in the table of src/runtime/mod.rs")
+    }));
+}
+
+#[test]
 fn the_table_of_modules_shows_what_each_may_import() {
     let page = read("ARCHITECTURE.md");
     // Nearly all modules import these two, so the table leaves them out.

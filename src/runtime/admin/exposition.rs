@@ -3,8 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt::{self, Display, Write};
 
-use crate::runtime::metrics::DurationHistogram;
-use crate::runtime::metrics::StoreReport;
+use crate::runtime::reactor::metrics::{DurationHistogram, StoreReport};
 use crate::types::ids::{ClusterId, Micros, NodeId};
 use crate::types::status::{NamespaceSize, PeerStatus, ShardStatus, StoreStatus};
 use crate::types::warning::WarningKind;

@@ -2,8 +2,8 @@
 //! (`/readyz`).
 
 use super::http::Response;
-use crate::runtime::lifecycle::Phase;
-use crate::runtime::metrics::StoreReport;
+use crate::runtime::reactor::lifecycle::Phase;
+use crate::runtime::reactor::metrics::StoreReport;
 use crate::types::limits::{LOG_STALL_MICROS_MAX, READY_LEADER_CONTACT_MICROS_MAX};
 use crate::types::status::{ShardStatus, StoreStatus};
 

@@ -12,10 +12,10 @@ use std::net::TcpListener;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use super::clock::Clock;
-use super::lifecycle::{Lifecycle, Phase};
-use super::mailbox::Mailbox;
-use super::metrics::StoreReport;
+use crate::runtime::os::clock::Clock;
+use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
+use crate::runtime::reactor::mailbox::Mailbox;
+use crate::runtime::reactor::metrics::StoreReport;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_ANSWER_MICROS_MAX, ADMIN_CONNECTIONS_MAX};
 use crate::wire::client::Status;

@@ -26,8 +26,8 @@ use rustix::fs::{FallocateFlags, OFlags};
 
 use super::freeing::Freeing;
 use super::log_ops::{answer, has_room, is_gone, opened};
-use crate::runtime::checkpoint_dir::CheckpointDirectory;
-use crate::runtime::segment_dir::{FILE_MODE, disk_error};
+use crate::runtime::disk::checkpoint_dir::CheckpointDirectory;
+use crate::runtime::disk::segment_dir::{FILE_MODE, disk_error};
 use crate::store::checkpoint::{FileAction, RESERVE_FILE_NAME};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, CheckpointFile, DiskError};

@@ -30,7 +30,7 @@ use rustix::io::ReadWriteFlags;
 
 use super::fill_pace::{FillPace, PAUSE};
 use super::sync_method::SyncMethod;
-use crate::runtime::segment_dir::{FILE_MODE, disk_error};
+use crate::runtime::disk::segment_dir::{FILE_MODE, disk_error};
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, DiskError, segment_file_name, unfinished_file_name};

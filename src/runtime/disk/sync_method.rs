@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::runtime::file_system::FileSystem;
+use crate::runtime::os::file_system::FileSystem;
 use crate::types::limits::{APPEND_TRIAL_EVERY_MAX, APPEND_TRIAL_EVERY_MIN, APPEND_TRIAL_LENGTH};
 
 /// An append is slow if it takes this many times longer than usual.

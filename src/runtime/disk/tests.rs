@@ -7,9 +7,9 @@ use std::path::Path;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{Mode, OFlags, fcntl_setfl};
 
-use crate::runtime::checkpoint_dir::StoreDirectory;
+use crate::runtime::disk::checkpoint_dir::StoreDirectory;
 use crate::runtime::disk::*;
-use crate::runtime::file_system::FileSystem;
+use crate::runtime::os::file_system::FileSystem;
 use crate::store::checkpoint::{CheckpointDir, FileAction, RESERVE_FILE_NAME};
 use crate::types::ids::{CheckpointNumber, ShardId, StoreId};
 use crate::types::limits::{APPEND_TRIAL_EVERY_MIN, WAL_BLOCK_BYTES, WAL_SEGMENT_BYTES_MIN, WAL_WRITE_BYTES_MAX};

@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
-use crate::runtime::source::{Lane, Route};
+use crate::runtime::reactor::source::{Lane, Route};
 use crate::store::peer::detours::Path;
 use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;

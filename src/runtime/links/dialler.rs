@@ -7,9 +7,9 @@ use std::vec::IntoIter;
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 
-use crate::runtime::inbox::Inbox;
 use crate::runtime::net::BufferedSocket;
-use crate::runtime::source::Source;
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::source::Source;
 use crate::types::ids::Micros;
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 

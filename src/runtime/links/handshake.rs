@@ -8,7 +8,7 @@ use std::sync::mpsc::Sender;
 use super::peer_identities::{IdentityCheck, PeerIdentities};
 use crate::mutant::mutant;
 use crate::peer_wire::{PEER_VERSION, PeerHello, PeerWelcome};
-use crate::runtime::lifecycle::ServerEvent;
+use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::store::starts::{Start, StartHistory};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NodeId};

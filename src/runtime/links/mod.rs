@@ -41,6 +41,7 @@ mod peer_addresses;
 mod peer_identities;
 mod probes;
 mod relay;
+pub(crate) mod starts_file;
 mod transport;
 
 pub use peer_addresses::PeerAddresses;
@@ -54,15 +55,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use super::inbox::Inbox;
-use super::lifecycle::ServerEvent;
-use super::net::{BufferedSocket, TurnBudget};
-use super::source::{Lane, LinkId, Route, Source};
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::peer_wire::{Encoder, PeerHello};
 use crate::raft::Message;
+use crate::runtime::net::{BufferedSocket, TurnBudget};
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::lifecycle::ServerEvent;
+use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
 use crate::store::part::{PartReply, PartRequest, Ticket};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};

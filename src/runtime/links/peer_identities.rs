@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
-use crate::runtime::lifecycle::ServerEvent;
+use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::store::starts::{KnownStarts, Start};
 use crate::types::cluster::NodeState;
 use crate::types::ids::{Lsn, NodeId};

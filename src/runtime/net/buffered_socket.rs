@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 
-use crate::runtime::epoll::EpollRegistration;
-use crate::runtime::inbox::Inbox;
-use crate::runtime::source::Source;
+use crate::runtime::reactor::epoll::EpollRegistration;
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::source::Source;
 use crate::types::limits::CONNECTION_RECEIVE_BYTES;
 use crate::wire::frame::Decoder;
 

@@ -10,10 +10,10 @@ use rustix::net::{SocketFlags, accept_with};
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use thiserror::Error;
 
-use crate::runtime::clock::Clock;
-use crate::runtime::epoll::EpollRegistration;
-use crate::runtime::inbox::Inbox;
-use crate::runtime::source::Source;
+use crate::runtime::os::clock::Clock;
+use crate::runtime::reactor::epoll::EpollRegistration;
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::source::Source;
 use crate::types::ids::Micros;
 use crate::types::limits::ACCEPT_RETRY_MICROS;
 

@@ -5,21 +5,22 @@
 //! do not count twice. The run stops at the first request that fails; the report then distinguishes acknowledged,
 //! refused and unknown increments.
 //!
-//! How keys are sent, and how a later run continues, depends on the session: see [`crate::unnamed`] and
-//! [`crate::named`].
+//! How keys are sent, and how a later run continues, depends on the session: see [`crate::count::unnamed`] and
+//! [`crate::count::named`].
+
+pub(crate) mod named;
+pub(crate) mod report;
+pub(crate) mod unnamed;
 
 use crate::args::CountArgs;
-use crate::decode::{CONVERT, Decoded, refuse_brotli};
+use crate::commands::namespace::{is_at_relative, session_name};
+use crate::input::decode::{CONVERT, Decoded, refuse_brotli};
+use crate::input::key_reader::{KeyCounts, KeyReader, ReadState};
+use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Stopped};
+use crate::input::source::{PausableReader, Source, shown};
+use crate::input::split::{FieldOptions, SplitEvent, Splitter, Unit};
 use crate::interrupt::Interrupt;
-use crate::key_reader::{KeyCounts, KeyReader, ReadState};
-use crate::named::{Tracked, Untracked};
-use crate::namespace::{is_at_relative, session_name};
-use crate::periods::advise_absolute_time;
-use crate::report::{InputStats, Report, Rest, field_options};
-use crate::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Stopped};
-use crate::source::{PausableReader, Source, shown};
-use crate::split::{FieldOptions, SplitEvent, Splitter, Unit};
-use crate::unnamed::Unnamed;
+use crate::requests::periods::advise_absolute_time;
 use crate::warn;
 use anyhow::Context;
 use dkc::client::ClientError;
@@ -28,12 +29,15 @@ use dkc::client::core::{Answer, Op};
 use dkc::types::limits::KEY_BYTES_MAX;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use memchr::{memchr, memrchr};
+use named::{Tracked, Untracked};
+use report::{InputStats, Report, Rest, field_options};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+use unnamed::Unnamed;
 
 /// Bytes of input per read, at most.
 const CHUNK_BYTES: usize = 256 << 10;

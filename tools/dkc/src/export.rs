@@ -14,11 +14,14 @@ mod spool;
 pub(crate) use atomic_file::AtomicFile;
 
 use crate::args::{ExportArgs, Format};
-use crate::keys::escape;
+use crate::backup;
+use crate::commands::namespace;
+use crate::output::keys::escape;
+use crate::output::spreadsheet::tsv_key;
 use crate::output::{Row, write_line};
-use crate::periods::in_one_period;
-use crate::spreadsheet::tsv_key;
-use crate::{backup, namespace, scan, warn};
+use crate::requests::periods::in_one_period;
+use crate::requests::scan;
+use crate::warn;
 use anyhow::{Context, anyhow};
 use dkc::client::Scope;
 use dkc::client::blocking::Client;

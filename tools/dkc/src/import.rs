@@ -6,15 +6,15 @@
 mod target;
 
 use crate::args::{Format, ImportArgs};
+use crate::count::named::{Tracked, Untracked, successor};
+use crate::count::report::Report;
 use crate::count::{Input, SessionKind, call, progress};
+use crate::input::records::{Findings, ReadError, ReadOptions, read};
+use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
+use crate::input::source::{PausableReader, Source, shown};
 use crate::interrupt::Interrupt;
-use crate::named::{Tracked, Untracked, successor};
 use crate::output::{Row, write_line};
-use crate::periods::{advise_absolute_time, in_scope};
-use crate::records::{Findings, ReadError, ReadOptions, read};
-use crate::report::Report;
-use crate::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
-use crate::source::{PausableReader, Source, shown};
+use crate::requests::periods::{advise_absolute_time, in_scope};
 use crate::{EXIT_OTHER, backup, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::ClientError;

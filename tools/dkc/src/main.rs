@@ -7,59 +7,35 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads files and clocks")]
 
 mod backup;
-mod batch;
-mod change;
-mod cluster;
-mod columns;
+mod commands;
 mod count;
-mod decode;
 mod export;
 mod import;
+mod input;
 mod inspect;
+mod interactive;
 mod interrupt;
-mod key_reader;
-mod keys;
-mod named;
-mod namespace;
-mod nodes;
-mod operator;
 mod output;
-mod periods;
-mod prompt;
-mod recent;
-mod records;
-mod report;
 mod requests;
-mod resolve;
-mod scan;
-mod session;
-mod shell;
-mod sink;
-mod source;
-mod split;
-mod spreadsheet;
-mod status;
-mod terminal;
-mod time_left;
-mod unnamed;
-mod usage;
 
 use args::{Args, Command, Format, SessionCommand, UsageError};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
+use commands::{change, cluster, namespace, operator, resolve, session, status};
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, survey};
 use dkc::client::core::Config;
 use dkc::types::totals::Totals;
 use dkc_cli::args;
 use indicatif::HumanCount;
+use interactive::{batch, prompt, usage};
 use interrupt::Interrupt;
-use output::Row;
+use output::terminal::JsonEscaper;
+use output::{Row, keys, recent, terminal};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
-use terminal::JsonEscaper;
 
 /// Timeout for a node's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

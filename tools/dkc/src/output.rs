@@ -1,17 +1,25 @@
 //! Prints keys and counts.
 
+pub(crate) mod keys;
+pub(crate) mod nodes;
+pub(crate) mod recent;
+pub(crate) mod shell;
+pub(crate) mod spreadsheet;
+pub(crate) mod terminal;
+pub(crate) mod time_left;
+
 use crate::args::Format;
-use crate::keys::escape;
-pub(crate) use crate::spreadsheet::csv_field;
-use crate::spreadsheet::csv_key;
-use crate::terminal::JsonEscaper;
+pub(crate) use crate::output::spreadsheet::csv_field;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
 use dkc::wire::client::{Resolution, ResolvedPart};
+use keys::escape;
 use serde_json::{Value, json};
+use spreadsheet::csv_key;
 use std::io::{self, Write};
+use terminal::JsonEscaper;
 
 /// A key and its count; `None` if it does not exist.
 pub(crate) struct Row<'a> {

@@ -1,8 +1,11 @@
 //! Splits any number of keys into requests. A request has a limit of keys and a limit of bytes.
 
-use crate::periods::in_one_period;
+pub(crate) mod periods;
+pub(crate) mod scan;
+
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;
+use periods::in_one_period;
 
 /// The keys of each request, in order. An invalid key stays among them, so that the client reports it.
 pub(crate) fn split<K: AsRef<[u8]>>(mut keys: &[K]) -> impl Iterator<Item = &[K]> {

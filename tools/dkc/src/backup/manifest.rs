@@ -11,10 +11,10 @@
 //!
 //! Release 2b067a5 wrote only the first three rows of this table. It ignores the other fields, so it can still restore.
 
+use crate::commands::namespace::{of_settings, settings_of};
 use crate::import::Content;
-use crate::keys::escape;
-use crate::namespace::{of_settings, settings_of};
-use crate::recent::utc;
+use crate::output::keys::escape;
+use crate::output::recent::utc;
 use anyhow::{Context, bail, ensure};
 use dkc::client::Namespace;
 use dkc::types::ids::UnixSeconds;

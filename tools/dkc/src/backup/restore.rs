@@ -3,12 +3,12 @@
 use super::manifest::{self, Summary, Table};
 use super::note_unused_scope;
 use crate::args::{Format, ImportArgs};
+use crate::commands::namespace::settings_of;
 use crate::import::{self, Content};
-use crate::keys::escape;
-use crate::namespace::settings_of;
 use crate::output::csv_field;
-use crate::periods::{Retention, in_scope};
-use crate::terminal::JsonEscaper;
+use crate::output::keys::escape;
+use crate::output::terminal::JsonEscaper;
+use crate::requests::periods::{Retention, in_scope};
 use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::blocking::Client;

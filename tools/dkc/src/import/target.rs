@@ -10,10 +10,11 @@
 //! A command without `--at`, or with a time such as `1d`, means another period later. So before it begins a new
 //! session, it looks for an unfinished one of the same file.
 
-use crate::namespace::{is_at_relative, session_name};
-use crate::periods::{Retention, at_option, selected_namespace};
-use crate::recent::utc;
-use crate::{session, warn};
+use crate::commands::namespace::{is_at_relative, session_name};
+use crate::commands::session;
+use crate::output::recent::utc;
+use crate::requests::periods::{Retention, at_option, selected_namespace};
+use crate::warn;
 use anyhow::bail;
 use dkc::client::Namespace;
 use dkc::client::blocking::Client;

@@ -3,8 +3,8 @@
 use super::folder::{self, CHECKPOINTS, LOG, ReadOnlyDir};
 use super::node_file::NodeFile;
 use crate::args::{Format, InspectCheckpointArgs, UsageError};
-use crate::keys::escape;
 use crate::output::csv_field;
+use crate::output::keys::escape;
 use dkc::archive::CheckpointHeader;
 use dkc::cluster::ClusterMap;
 use dkc::counters::Pool;

@@ -3,7 +3,7 @@
 use super::folder::{self, ReadOnlyDir};
 use super::node_file::NodeFile;
 use crate::args::{Format, InspectWalArgs, UsageError};
-use crate::keys::escape;
+use crate::output::keys::escape;
 use crate::output::{add_bytes, csv_field};
 use dkc::store::command::{self, Batch, Command, CommandError, CommandPart, MetaBatch};
 use dkc::types::ids::{Index, ShardId, StoreId, Term};

@@ -16,7 +16,7 @@ mod log;
 mod node_file;
 
 use crate::args::{Format, Inspect};
-use crate::terminal::JsonEscaper;
+use crate::output::terminal::JsonEscaper;
 use std::io::{self, Write};
 
 /// Runs the command. Returns the exit code.

@@ -1,5 +1,5 @@
 //! Reads `node.toml`, the node file of a data directory: the shape of the cluster, and whether the node was ever used.
-//! The server's own reader (`dkc::runtime::node`) needs the crates of the server, which this program does without.
+//! The server's own reader (`dkc::runtime::data_dir::node`) needs the crates of the server, which this program does without.
 
 use anyhow::{Context, bail, ensure};
 use dkc::cluster::ClusterMap;

@@ -1,0 +1,504 @@
+//! The commands that make clusters: `new-cluster` writes the cluster file, `format` makes a node's data directory, and
+//! `local` runs a whole cluster on this machine, with one process of this program per node.
+//!
+//! The processes of a local cluster end with the one that started them, however that ends. If one of them ends alone,
+//! it is started again after a moment, as a service manager would do. A node whose directory was removed is lost: it
+//! has forgotten its votes, so the others would refuse it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, OpenOptions};
+use std::io::{self, BufRead, BufReader};
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+
+use crate::runtime::config::RequestedShape;
+use crate::runtime::config::commands::{Format, Local, NewCluster, shards_for};
+use crate::runtime::data_dir::cluster_file::ClusterFile;
+use crate::runtime::data_dir::lock::DirectoryLock;
+use crate::runtime::data_dir::members::peers_above;
+use crate::runtime::data_dir::node::{self, Node, NodeError};
+use crate::runtime::os::clock::Clock;
+use crate::runtime::os::memory;
+use crate::runtime::os::sd_notify::{SOCKET_VARIABLE, ServiceManager};
+use crate::runtime::os::signals::handle_signals;
+use crate::runtime::server::serve_error::ServeError;
+use crate::runtime::server::startup_message::{first_command, print_to_stdout};
+use crate::types::ids::Micros;
+use crate::types::limits::{
+    ADMIN_PORTS_ABOVE, CLIENT_PORT_DEFAULT, MEMORY_BYTES_MIN, PEER_PORTS_ABOVE, SHUTDOWN_MICROS_MAX,
+};
+
+/// How long after its death a node of a local cluster is restarted.
+const LOCAL_RESTART_MICROS: u64 = 2_000_000;
+
+/// The environment variable with the process id of the parent, with which a node of a local cluster ends.
+const PARENT_VARIABLE: &str = "DKC_PARENT";
+/// Settings that each node has for itself, or that were fixed when it was formatted. It inherits the others from this
+/// process's environment.
+const NODE_VARIABLES: [&str; 8] = [
+    "DKC_CONFIG",
+    "DKC_LISTEN",
+    "DKC_PEER_LISTEN",
+    "DKC_ADMIN_LISTEN",
+    "DKC_ADVERTISE",
+    "DKC_STORES",
+    "DKC_SHARDS",
+    "DKC_WAL_SEGMENT",
+];
+
+/// Memory for a node's counters. If it is not set, the nodes share the machine's memory.
+const MEMORY_VARIABLE: &str = "DKC_MEMORY_MAX";
+
+/// Writes the file of a new cluster.
+///
+/// # Errors
+/// If such a cluster is impossible, or the file cannot be written.
+pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
+    let impossible = |what: String| ServeError::Node(NodeError::Impossible(what));
+    let peers = match &wanted.peers[..] {
+        [] => wanted.nodes.iter().map(|clients| peers_above(clients).ok_or(clients)).collect::<Result<Vec<_>, _>>(),
+        peers => Ok(peers.to_vec()),
+    };
+    let peers = peers.map_err(|clients| {
+        impossible(format!(
+            "{clients} must be a HOST:PORT, such as db1:7400. If there is no port {PEER_PORTS_ABOVE} above it, set --peers, too"
+        ))
+    })?;
+    if peers.len() != wanted.nodes.len() {
+        return Err(impossible(format!("--peers names {} addresses for {} nodes", peers.len(), wanted.nodes.len())));
+    }
+    let count = wanted.nodes.len();
+    let addresses: Vec<_> = wanted.nodes.iter().cloned().zip(peers).collect();
+    let shards = wanted.shards.unwrap_or_else(|| shards_for(count * usize::from(wanted.stores)));
+    let copies = wanted.copies.unwrap_or(count.min(3) as u8);
+    let file = ClusterFile::new(&addresses, wanted.stores, shards, copies)?;
+    file.write(&wanted.cluster_file)?;
+    let path = wanted.cluster_file.display();
+    if copies == 2 {
+        print_to_stdout(
+            "two replicas tolerate no failure: a shard stops when either of its nodes is down; three tolerate one\n",
+        );
+    }
+    print_to_stdout(&format!(
+        "{path}: a cluster of {count} nodes, {shards} shards, {copies} replicas of each\n\
+         on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server  (with --insecure, if the network is trusted: there is no TLS yet)\n"
+    ));
+    Ok(())
+}
+
+/// Formats a node's data directory.
+///
+/// # Errors
+/// If the cluster file is invalid, or the directory is in use or not empty.
+pub fn format(wanted: &Format) -> Result<(), ServeError> {
+    let node = ClusterFile::read(&wanted.cluster_file)?.node(wanted.node, wanted.wal_segment)?;
+    let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
+    node.format(&wanted.data_dir)?;
+    print_to_stdout(&format!("{} is node {} of the cluster\n", wanted.data_dir.display(), wanted.node));
+    Ok(())
+}
+
+/// Events while a local cluster runs.
+enum NodeEvent {
+    Ready(usize),
+    Ended(usize, io::Result<ExitStatus>),
+    Signal,
+}
+
+/// Runs a cluster until a signal comes.
+///
+/// # Errors
+/// If the cluster cannot be made, or a node does not start.
+pub fn run(wanted: &Local) -> Result<(), ServeError> {
+    let (events, event_receiver) = mpsc::channel();
+    let signals = events.clone();
+    // The receiver is gone only when the main thread has ended, and the process with it.
+    let tell = move |_| drop(signals.send(NodeEvent::Signal));
+    handle_signals(tell).map_err(|error| ServeError::Process("listen for signals", error))?;
+    let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
+    let cluster = prepare(wanted)?;
+    let count = cluster.nodes.len();
+    let share = memory::default_for_counters(memory::process_limit() / count as u64, cluster.nodes[0].stores)
+        .max(MEMORY_BYTES_MIN);
+    let memory_bytes = std::env::var_os(MEMORY_VARIABLE).is_none_or(|said| said.is_empty()).then_some(share);
+    let mut nodes = Nodes { folder: wanted.data_dir.clone(), memory_bytes, events, pids: BTreeMap::new() };
+    let is_there = |number: &usize| !nodes.is_removed(*number) && !nodes.is_lost(*number);
+    let present: Vec<usize> = (1..=count).filter(is_there).collect();
+    for number in &present {
+        nodes.start(*number)?;
+    }
+    if !nodes.wait_until_ready(&event_receiver, present.len())? {
+        return nodes.stop(&event_receiver);
+    }
+    print_to_stdout(&greeting(&cluster, &nodes));
+    let manager = ServiceManager::from_process();
+    manager.notify_ready();
+    nodes.supervise(&event_receiver);
+    manager.notify_stopping();
+    nodes.stop(&event_receiver)
+}
+
+/// Reads the cluster in a directory. Makes it if there is none.
+fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
+    let path = wanted.data_dir.join("cluster.toml");
+    if !path.exists() {
+        let stores = wanted.stores.unwrap_or(1);
+        let count = usize::from(wanted.nodes);
+        let shards = wanted.shards.unwrap_or_else(|| shards_for(count * usize::from(stores)));
+        let listen = wanted.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)));
+        ClusterFile::new(&addresses(listen, count, stores)?, stores, shards, count.min(3) as u8)?.write(&path)?;
+    }
+    let cluster = ClusterFile::read(&path)?;
+    if let Some(other) = difference(&cluster, wanted) {
+        let path = wanted.data_dir.display();
+        return Err(
+            NodeError::Impossible(format!("the cluster in {path} has {other}; choose another --data-dir")).into()
+        );
+    }
+    for number in (1..=cluster.nodes.len()).filter(|number| !is_lost(&wanted.data_dir, *number)) {
+        let folder = node_folder(&wanted.data_dir, number);
+        // Taking the lock creates the directory. If formatting was interrupted before, it is repeated.
+        let _lock = DirectoryLock::acquire(&folder)?;
+        match cluster.node(number, wanted.wal_segment)?.format(&folder) {
+            Ok(()) | Err(NodeError::Formatted { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(cluster)
+}
+
+/// How an existing cluster differs from the requested one, if it does.
+fn difference(cluster: &ClusterFile, wanted: &Local) -> Option<String> {
+    let first = cluster.nodes.first()?;
+    let differs = |what: &str, there: String, wanted: Option<String>| {
+        wanted.filter(|wanted| *wanted != there).map(|wanted| format!("{there} {what}, not {wanted}"))
+    };
+    let listen = wanted.listen.filter(|listen| listen.port() != 0).map(|listen| listen.to_string());
+    let stores = wanted.stores.map(|stores| stores.to_string());
+    let shards = wanted.shards.map(|shards| shards.to_string());
+    differs("nodes", cluster.nodes.len().to_string(), Some(wanted.nodes.to_string()))
+        .or_else(|| differs("stores a node", first.stores.to_string(), stores))
+        .or_else(|| differs("shards", cluster.shards.to_string(), shards))
+        .or_else(|| differs("as its first address", first.clients.clone(), listen))
+}
+
+fn node_folder(folder: &Path, number: usize) -> PathBuf {
+    folder.join(format!("node-{number}"))
+}
+
+/// Whether the directory of a node that was started before is gone.
+fn is_lost(folder: &Path, number: usize) -> bool {
+    node_log(folder, number).exists() && !node_folder(folder, number).join(node::FILE).exists()
+}
+
+/// The file with a node's standard error.
+fn node_log(folder: &Path, number: usize) -> PathBuf {
+    folder.join(format!("node-{number}.log"))
+}
+
+/// The addresses of each node, for clients and for other nodes.
+fn addresses(listen: SocketAddr, count: usize, stores: u16) -> Result<Vec<(String, String)>, ServeError> {
+    let ip = listen.ip();
+    let address = |port: u16| SocketAddr::new(ip, port).to_string();
+    if listen.port() == 0 {
+        let ports = free_ports(ip, 2 * count, stores).map_err(|error| ServeError::Process("find free ports", error))?;
+        return Ok(ports.chunks_exact(2).map(|pair| (address(pair[0]), address(pair[1]))).collect());
+    }
+    let nodes = (0..count as u16).map(|node| {
+        let clients = listen.port().checked_add(node * stores)?;
+        Some((address(clients), address(clients.checked_add(PEER_PORTS_ABOVE)?)))
+    });
+    let addresses: Option<Vec<_>> = nodes.collect();
+    let too_high = || NodeError::Impossible(format!("there are not enough ports above {}", listen.port()));
+    Ok(addresses.ok_or_else(too_high)?)
+}
+
+/// Finds free ports, each followed by enough others for all stores of a node. None of them may be the default admin
+/// port of another node.
+fn free_ports(ip: IpAddr, count: usize, stores: u16) -> io::Result<Vec<u16>> {
+    let (mut ports, mut held) = (Vec::new(), Vec::new());
+    while ports.len() < count {
+        let first = TcpListener::bind((ip, 0))?;
+        let port = first.local_addr()?.port();
+        let others = (1..stores).map(|store| TcpListener::bind((ip, port.saturating_add(store))));
+        let others: io::Result<Vec<TcpListener>> = others.collect();
+        let answers_at = |one: u16, other: u16| {
+            (other..=other.saturating_add(stores)).contains(&one.saturating_add(ADMIN_PORTS_ABOVE))
+        };
+        let is_apart = |other: &u16| !answers_at(port, *other) && !answers_at(*other, port);
+        if let Ok(others) = others
+            && ports.iter().all(is_apart)
+        {
+            ports.push(port);
+            held.extend(others);
+        }
+        held.push(first);
+    }
+    Ok(ports)
+}
+
+fn greeting(cluster: &ClusterFile, nodes: &Nodes) -> String {
+    let mut text = format!("a cluster of {} nodes in {}\n", cluster.nodes.len(), nodes.folder.display());
+    let mut endpoints: Vec<SocketAddr> = Vec::new();
+    for (&number, pid) in &nodes.pids {
+        let clients = &cluster.nodes[number - 1].clients;
+        text.push_str(&format!("  node {number}  {clients}  pid {}\n", pid.as_raw_nonzero()));
+        endpoints.extend(clients.parse::<SocketAddr>().ok());
+    }
+    text.push_str(&format!("  try     {}\n", first_command(&endpoints)));
+    if let Some(first) = endpoints.first() {
+        text.push_str(&format!("ready {first}\n"));
+    }
+    text
+}
+
+/// The processes of a local cluster.
+struct Nodes {
+    folder: PathBuf,
+    /// Memory for the counters of each node, unless the environment sets it.
+    memory_bytes: Option<u64>,
+    events: Sender<NodeEvent>,
+    pids: BTreeMap<usize, Pid>,
+}
+
+impl Nodes {
+    fn start(&mut self, number: usize) -> Result<(), ServeError> {
+        let failed = |action| move |error| ServeError::Process(action, error);
+        let log = node_log(&self.folder, number);
+        let log = OpenOptions::new().append(true).create(true).open(log).map_err(failed("open a node's log"))?;
+        let program = std::env::current_exe().map_err(failed("find this program"))?;
+        let mut command = Command::new(program);
+        command.arg("--data-dir").arg(node_folder(&self.folder, number));
+        command.env(PARENT_VARIABLE, std::process::id().to_string());
+        for variable in NODE_VARIABLES.into_iter().chain([SOCKET_VARIABLE]) {
+            command.env_remove(variable);
+        }
+        if let Some(bytes) = self.memory_bytes {
+            command.env(MEMORY_VARIABLE, bytes.to_string());
+        }
+        // Ctrl-C in a terminal must reach only this process, which then stops the nodes one after another.
+        command.process_group(0);
+        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
+        let child = child.map_err(failed("start a node"))?;
+        self.pids.insert(number, Pid::from_child(&child));
+        let events = self.events.clone();
+        let listening = std::thread::Builder::new().name(format!("node-{number}"));
+        listening.spawn(move || listen(number, child, &events)).map_err(failed("start a thread"))?;
+        Ok(())
+    }
+
+    /// Whether a node was removed from the cluster, and so can never be started again.
+    fn is_removed(&self, number: usize) -> bool {
+        let node = Node::open(&node_folder(&self.folder, number), RequestedShape::default());
+        node.is_ok_and(|node| node.removed)
+    }
+
+    /// Whether a node has lost its data, and so can never be started again. Says so.
+    fn is_lost(&self, number: usize) -> bool {
+        let is_lost = is_lost(&self.folder, number);
+        if is_lost {
+            let directory = node_folder(&self.folder, number);
+            let directory = directory.display();
+            print_to_stdout(&format!(
+                "node {number} is not started: {directory} is gone. To replace the node, use `dkc-server invite --replaces {number}`\n"
+            ));
+        }
+        is_lost
+    }
+
+    /// Waits until all nodes serve. Returns false if a signal came first.
+    fn wait_until_ready(
+        &mut self,
+        event_receiver: &Receiver<NodeEvent>,
+        mut missing: usize,
+    ) -> Result<bool, ServeError> {
+        while missing > 0 {
+            match event_receiver.recv().expect("a sender is kept") {
+                NodeEvent::Ready(_) => missing -= 1,
+                NodeEvent::Signal => return Ok(false),
+                NodeEvent::Ended(number, _) => {
+                    self.pids.remove(&number);
+                    let log = node_log(&self.folder, number);
+                    let what = format!("node {number} did not start: {} (see {})", last_error(&log), log.display());
+                    return Err(NodeError::Impossible(what).into());
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Restarts nodes that have ended, until a signal comes.
+    fn supervise(&mut self, event_receiver: &Receiver<NodeEvent>) {
+        let clock = Clock::start();
+        let mut dead: Vec<(Micros, usize)> = Vec::new();
+        loop {
+            let next = dead.first().map_or(Micros(u64::MAX), |(at, _)| *at);
+            let left = Duration::from_micros(next.0.saturating_sub(clock.now().0).min(LOCAL_RESTART_MICROS));
+            match event_receiver.recv_timeout(left) {
+                Ok(NodeEvent::Signal) => return,
+                Ok(NodeEvent::Ready(number)) => print_to_stdout(&format!("node {number} is ready again\n")),
+                Ok(NodeEvent::Ended(number, _)) if self.is_removed(number) => {
+                    self.pids.remove(&number);
+                    print_to_stdout(&format!("node {number} was removed from the cluster\n"));
+                }
+                Ok(NodeEvent::Ended(number, status)) => {
+                    self.pids.remove(&number);
+                    let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+                    let seconds = LOCAL_RESTART_MICROS / 1_000_000;
+                    let log = node_log(&self.folder, number);
+                    let log = log.display();
+                    print_to_stdout(&format!(
+                        "node {number} exited ({how}, see {log}); restarting it in {seconds} s\n"
+                    ));
+                    dead.push((clock.now().plus(LOCAL_RESTART_MICROS), number));
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    self.restart_due(clock.now(), &mut dead);
+                }
+                Err(RecvTimeoutError::Disconnected) => unreachable!("a sender is kept"),
+            }
+        }
+    }
+
+    /// Restarts the nodes whose time has come. One that cannot be started, for instance because there are too many
+    /// processes for a moment, is tried again later; the others serve meanwhile.
+    fn restart_due(&mut self, now: Micros, dead: &mut Vec<(Micros, usize)>) {
+        while let Some(&(_, number)) = dead.first().filter(|(at, _)| *at <= now) {
+            dead.remove(0);
+            if self.is_lost(number) {
+                continue;
+            }
+            match self.start(number) {
+                Ok(()) => {
+                    let pid = self.pids[&number].as_raw_nonzero();
+                    print_to_stdout(&format!("node {number} restarted, pid {pid}\n"));
+                }
+                Err(error) => {
+                    let seconds = LOCAL_RESTART_MICROS / 1_000_000;
+                    print_to_stdout(&format!(
+                        "node {number} cannot be restarted ({error}); trying again in {seconds} s\n"
+                    ));
+                    dead.push((now.plus(LOCAL_RESTART_MICROS), number));
+                }
+            }
+        }
+    }
+
+    /// Stops the nodes one after another, so that shards keep a leader for as long as possible.
+    fn stop(mut self, event_receiver: &Receiver<NodeEvent>) -> Result<(), ServeError> {
+        let clock = Clock::start();
+        let until = clock.now().plus(2 * SHUTDOWN_MICROS_MAX * self.pids.len() as u64);
+        while let Some((&number, &pid)) = self.pids.first_key_value() {
+            let _ = kill_process(pid, Signal::TERM);
+            while self.pids.contains_key(&number) {
+                let left = Duration::from_micros(until.0.saturating_sub(clock.now().0));
+                match event_receiver.recv_timeout(left) {
+                    Ok(NodeEvent::Ended(ended, _)) => drop(self.pids.remove(&ended)),
+                    Ok(_) => {}
+                    // The other nodes are killed when this process ends.
+                    Err(_) => return Ok(()),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The last error in a node's log, or else its last line.
+fn last_error(log: &Path) -> String {
+    let text = fs::read_to_string(log).unwrap_or_default();
+    let is_error = |line: &&str| line.starts_with("error:") || line.starts_with("dkc-server:");
+    // After an error in the settings, clap prints some more lines. Earlier errors are those of earlier runs.
+    let error = text.lines().rev().take(8).find(is_error);
+    error.or(text.lines().last()).unwrap_or_default().to_owned()
+}
+
+/// Reports when a node serves, and when it has ended.
+fn listen(number: usize, mut child: Child, events: &Sender<NodeEvent>) {
+    if let Some(stdout) = child.stdout.take() {
+        for line in BufReader::new(stdout).lines().map_while(Result::ok) {
+            if line.starts_with("ready ") {
+                let _ = events.send(NodeEvent::Ready(number));
+            }
+        }
+    }
+    let _ = events.send(NodeEvent::Ended(number, child.wait()));
+}
+
+/// Makes the kernel kill this process when its parent ends, if the parent asked for it.
+pub fn die_with_parent() {
+    let Some(parent) = std::env::var_os(PARENT_VARIABLE) else { return };
+    // If the kernel cannot do it, the server may outlive its parent, and serves on.
+    let _ = set_parent_process_death_signal(Some(Signal::KILL));
+    let is_there = getppid().is_some_and(|pid| *parent == *pid.as_raw_nonzero().to_string());
+    if !is_there {
+        // The parent ended before the call.
+        std::process::exit(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::commands::local::*;
+
+    #[test]
+    fn a_node_that_cannot_be_restarted_is_tried_again_later() {
+        let (events, _events) = mpsc::channel();
+        // The log of a node cannot be opened in a folder that does not exist.
+        let folder = tempfile::tempdir().expect("a temporary directory").path().join("missing");
+        let mut nodes = Nodes { folder, memory_bytes: None, events, pids: BTreeMap::new() };
+        let mut dead = vec![(Micros(5), 2), (Micros(9), 1)];
+        nodes.restart_due(Micros(7), &mut dead);
+        assert_eq!(dead, [(Micros(9), 1), (Micros(7 + LOCAL_RESTART_MICROS), 2)]);
+    }
+
+    #[test]
+    fn a_node_whose_directory_is_gone_is_not_started_again() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let folder = folder.path().to_path_buf();
+        assert!(!is_lost(&folder, 2), "it was never started");
+        fs::write(node_log(&folder, 2), "").expect("written");
+        let (events, _events) = mpsc::channel();
+        let mut nodes = Nodes { folder, memory_bytes: None, events, pids: BTreeMap::new() };
+        let mut dead = vec![(Micros(5), 2)];
+        nodes.restart_due(Micros(7), &mut dead);
+        assert!(dead.is_empty() && nodes.pids.is_empty());
+    }
+
+    #[test]
+    fn a_cluster_that_is_there_is_not_gone_on_with_as_another() {
+        let port = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+        let addresses = addresses(port(7_400), 3, 2).expect("enough ports");
+        let cluster = ClusterFile::new(&addresses, 2, 24, 3).expect("possible");
+        let asked = Local {
+            nodes: 3,
+            data_dir: PathBuf::new(),
+            listen: None,
+            stores: None,
+            shards: None,
+            wal_segment: 64 << 20,
+        };
+        let same = Local { listen: Some(port(7_400)), stores: Some(2), shards: Some(24), ..asked.clone() };
+        let any = Local { listen: Some(port(0)), ..asked.clone() };
+        for wanted in [&asked, &same, &any] {
+            assert_eq!(difference(&cluster, wanted), None);
+        }
+        for (wanted, said) in [
+            (Local { nodes: 5, ..asked.clone() }, "3 nodes, not 5"),
+            (Local { stores: Some(1), ..asked.clone() }, "2 stores a node, not 1"),
+            (Local { shards: Some(3), ..asked.clone() }, "24 shards, not 3"),
+            (
+                Local { listen: Some(port(7_500)), ..asked.clone() },
+                "127.0.0.1:7400 as its first address, not 127.0.0.1:7500",
+            ),
+        ] {
+            assert_eq!(difference(&cluster, &wanted).as_deref(), Some(said));
+        }
+    }
+}

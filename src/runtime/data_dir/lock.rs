@@ -1,0 +1,190 @@
+//! The lock of a data directory, which admits one server at a time.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use thiserror::Error;
+
+use crate::runtime::os::durable_directory::create_directory;
+
+/// Name of the lock file. It stays when the server ends; the kernel releases the lock with the process, however that
+/// ends.
+pub(crate) const LOCK_FILE: &str = "LOCK";
+/// How long to wait for a holder that was killed. The kernel frees its memory first, which takes seconds if it is large.
+const EXIT_WAIT_MAX: Duration = Duration::from_secs(120);
+/// How often the lock is tried meanwhile.
+const EXIT_POLL: Duration = Duration::from_millis(10);
+/// How often the caller is told meanwhile that the wait goes on.
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Locks a data directory until it is dropped.
+#[derive(Debug)]
+pub struct DirectoryLock {
+    _file: File,
+}
+
+/// Why a data directory could not be locked.
+#[derive(Debug, Error)]
+#[allow(missing_docs)] // The messages say it.
+pub enum LockError {
+    #[error("cannot {action} {path}: {error}", path = .path.display())]
+    Io { action: &'static str, path: PathBuf, error: io::Error },
+    #[error("the data directory {directory} is in use by {holder}; stop that server, or choose another --data-dir",
+        directory = .directory.display())]
+    InUse { directory: PathBuf, holder: String },
+}
+
+impl DirectoryLock {
+    /// Creates the data directory if it is missing, durably, and locks it.
+    ///
+    /// # Errors
+    /// If another process holds it, or the file system refuses.
+    pub fn acquire(directory: &Path) -> Result<DirectoryLock, LockError> {
+        DirectoryLock::acquire_notifying(directory, || {})
+    }
+
+    /// Like [`DirectoryLock::acquire`]. Calls `on_wait` every second while it waits for a killed server to end.
+    pub(crate) fn acquire_notifying(directory: &Path, on_wait: impl FnMut()) -> Result<DirectoryLock, LockError> {
+        let path = directory.join(LOCK_FILE);
+        let failed = |action, path: &Path| {
+            let path = path.to_path_buf();
+            move |error| LockError::Io { action, path, error }
+        };
+        create_directory(directory).map_err(failed("create", directory))?;
+        // Do not truncate: until we have the lock, the file contains the process id of the holder.
+        let mut file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&path)
+            .map_err(failed("open", &path))?;
+        lock(&file, directory, &path, on_wait)?;
+        // Only for error messages. On a full disk there may be no room for it.
+        let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+        Ok(DirectoryLock { _file: file })
+    }
+
+    /// Locks a data directory and writes nothing, not even the process id. `None` if it has no lock file, because then
+    /// no server has ever used it.
+    ///
+    /// # Errors
+    /// If another process holds it, or the file system refuses.
+    pub fn acquire_read_only(directory: &Path) -> Result<Option<DirectoryLock>, LockError> {
+        let path = directory.join(LOCK_FILE);
+        match File::open(&path) {
+            Ok(file) => {
+                lock(&file, directory, &path, || {})?;
+                Ok(Some(DirectoryLock { _file: file }))
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(LockError::Io { action: "open", path, error }),
+        }
+    }
+}
+
+fn lock(file: &File, directory: &Path, path: &Path, mut on_wait: impl FnMut()) -> Result<(), LockError> {
+    let (since, mut is_logged, mut notify_after) = (Instant::now(), false, Duration::ZERO);
+    loop {
+        // Before the attempt: a holder that ends between the two has released the lock.
+        let holder = fs::read_to_string(path).unwrap_or_default();
+        let will_be_free = holder.trim().parse().is_ok_and(is_exiting) && since.elapsed() < EXIT_WAIT_MAX;
+        match flock(file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return Ok(()),
+            Err(Errno::WOULDBLOCK) if will_be_free => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    tracing::info!(
+                        process = holder.trim(),
+                        "waiting for the killed server of this data directory to end"
+                    );
+                }
+                if since.elapsed() >= notify_after {
+                    notify_after += NOTIFY_INTERVAL;
+                    on_wait();
+                }
+                std::thread::sleep(EXIT_POLL);
+            }
+            Err(Errno::WOULDBLOCK) => {
+                let holder = match holder.trim() {
+                    "" => "another process".into(),
+                    process => format!("process {process}"),
+                };
+                return Err(LockError::InUse { directory: directory.into(), holder });
+            }
+            Err(errno) => return Err(LockError::Io { action: "lock", path: path.into(), error: errno.into() }),
+        }
+    }
+}
+
+/// Whether a process was killed, or its main thread has ended. Its other threads may still be freeing memory.
+fn is_exiting(process: u32) -> bool {
+    const SIGKILL_BIT: u64 = 1 << 8;
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    status.lines().filter_map(|line| line.split_once(':')).any(|(name, value)| match name {
+        "State" => value.trim().starts_with('Z'),
+        "ShdPnd" => u64::from_str_radix(value.trim(), 16).is_ok_and(|pending| pending & SIGKILL_BIT != 0),
+        _ => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::data_dir::lock::*;
+
+    #[test]
+    fn a_directory_serves_one_server_at_a_time() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        let directory = parent.path().join("a/b");
+        let lock = DirectoryLock::acquire(&directory).expect("created and locked");
+        let error = DirectoryLock::acquire(&directory).expect_err("held").to_string();
+        assert!(error.contains(&format!("in use by process {}", std::process::id())), "{error}");
+        drop(lock);
+        DirectoryLock::acquire(&directory).expect("free again");
+        let mode = std::os::unix::fs::PermissionsExt::mode(&directory.metadata().expect("it is there").permissions());
+        assert_eq!(mode & 0o077, 0, "the data is for its owner alone");
+    }
+
+    #[test]
+    fn the_wait_for_a_killed_server_is_announced() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        // It stays a zombie until it is waited for.
+        let mut killed = std::process::Command::new("true").spawn().expect("there is such a program");
+        while !is_exiting(killed.id()) {
+            std::thread::yield_now();
+        }
+        let mut held = Some(DirectoryLock::acquire(directory.path()).expect("locked"));
+        fs::write(directory.path().join(LOCK_FILE), killed.id().to_string()).expect("written");
+        DirectoryLock::acquire_notifying(directory.path(), || held = None).expect("released during the wait");
+        killed.wait().expect("it has ended");
+    }
+
+    #[test]
+    fn a_look_locks_and_writes_nothing() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        assert!(DirectoryLock::acquire_read_only(parent.path()).expect("nobody holds it").is_none());
+        assert_eq!(fs::read_dir(parent.path()).expect("it is there").count(), 0);
+        drop(DirectoryLock::acquire(parent.path()).expect("locked"));
+        let before = fs::read(parent.path().join(LOCK_FILE)).expect("it is there");
+        let look = DirectoryLock::acquire_read_only(parent.path()).expect("free").expect("there is a file");
+        assert!(
+            DirectoryLock::acquire(parent.path()).is_err() && DirectoryLock::acquire_read_only(parent.path()).is_err()
+        );
+        assert_eq!(fs::read(parent.path().join(LOCK_FILE)).expect("it is there"), before);
+        drop(look);
+        let _server = DirectoryLock::acquire(parent.path()).expect("free again");
+        assert!(DirectoryLock::acquire_read_only(parent.path()).is_err());
+    }
+
+    #[test]
+    fn a_path_that_cannot_be_a_directory_is_named() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        let file = parent.path().join("file");
+        fs::write(&file, "").expect("written");
+        let error = DirectoryLock::acquire(&file.join("data")).expect_err("not a directory").to_string();
+        assert!(error.contains("file/data"), "{error}");
+    }
+}

@@ -1,0 +1,9 @@
+//! The files that identify a node and its cluster, and the lock of the data directory.
+
+pub(crate) mod checksummed_file;
+pub mod cluster_file;
+pub(crate) mod invitation_file;
+pub mod lock;
+pub mod members;
+pub mod node;
+pub(crate) mod nodes_file;

@@ -1,0 +1,61 @@
+//! Log messages about what happens to the shards of a store.
+
+use crate::store::checkpoint::CheckpointNotice;
+use crate::store::output::ReplicaEvent;
+use crate::types::ids::StoreId;
+
+/// Logs what became of a checkpoint.
+pub(crate) fn log_checkpoint_notice(store: StoreId, notice: &CheckpointNotice) {
+    let store = store.0;
+    match notice {
+        CheckpointNotice::Completed { shard, reference } => {
+            let (from, to, bytes) = (reference.from.index.0, reference.to.index.0, reference.bytes);
+            tracing::info!(store, shard = shard.0, from, to, bytes, "checkpoint completed");
+        }
+        CheckpointNotice::Failed { shard, why } => {
+            tracing::warn!(store, shard = shard.0, why, "checkpoint failed; will retry");
+        }
+        CheckpointNotice::ReserveFailed { why } => tracing::warn!(
+            store,
+            why,
+            "this file system cannot reserve space for checkpoints; do not let the disk fill up"
+        ),
+    }
+}
+
+/// Logs what a replica has reported.
+pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
+    let store = store.0;
+    match *event {
+        ReplicaEvent::Follows { .. } | ReplicaEvent::LeaderAnnounced { .. } => {}
+        ReplicaEvent::Leads { shard, term } => {
+            tracing::debug!(store, shard = shard.0, term = term.0, "replica became leader");
+        }
+        ReplicaEvent::Begins { shard, replica } => {
+            tracing::info!(store, shard = shard.0, replica = replica.0, "replica added");
+        }
+        ReplicaEvent::CaughtUpByCheckpoint { shard, from } => {
+            tracing::info!(
+                store,
+                shard = shard.0,
+                from = from.0,
+                "replica restored from another replica's checkpoint (snapshot transfer)"
+            );
+        }
+        ReplicaEvent::Ends { shard, replica } => {
+            tracing::info!(store, shard = shard.0, replica = replica.0, "replica removed");
+        }
+        ReplicaEvent::Lost { shard, replica } => tracing::error!(
+            store,
+            shard = shard.0,
+            replica = replica.0,
+            "replica lost acknowledged log entries (disk replaced, or fsync not honoured); replace its node"
+        ),
+        ReplicaEvent::DamagedCheckpoints { shard, replica } => tracing::error!(
+            store,
+            shard = shard.0,
+            replica = replica.0,
+            "replica cannot catch up: snapshots arrive damaged; check the memory and disk of its node"
+        ),
+    }
+}

@@ -1,0 +1,245 @@
+//! Memory: how much this process may use, and how stores allocate memory for their counters.
+//!
+//! The process may use the machine's memory, or less if a cgroup limits it. Counters have a limit of their own
+//! (`--memory-max`). Caches, requests and replies come on top of that, so room for them is subtracted before the
+//! counters get their share.
+//!
+//! **Huge pages.** Lookups of counters are spread over all of their memory, so with pages of 4 KiB nearly every lookup
+//! misses the TLB, too. Therefore a store's pool maps its own memory, aligned to huge pages of 2 MiB, and asks for
+//! those (`MADV_HUGEPAGE`). That works where the kernel's setting is "madvise", which is the usual default. If the
+//! kernel has no huge page left, it gives small ones. To make one it may have to move other pages, on the thread that
+//! first touches it, unless `defrag` is set to `defer`. That is rarely a store's thread (`prefault.rs`).
+//!
+//! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. The pool gets them in
+//! regions that start small and grow with the pool, because a whole region counts as used.
+
+use std::path::{Path, PathBuf};
+
+use memmap2::{Advice, MmapMut};
+
+use crate::counters::{BlockBytes, Pool, REGION_BYTES_MIN};
+use crate::runtime::os::prefault::{Chunk, Prefaulter};
+use crate::types::limits::{BLOCK_BYTES, STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
+
+/// Size of a huge page on common machines. On others, less of the reserve is on huge pages.
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// How many bytes of addresses to map at a time.
+const RESERVE_BYTES: usize = 64 << 20;
+/// A region is 1/32 of what the pool already has, within these bounds, because two regions may be nearly empty.
+const REGION_BYTES: std::ops::RangeInclusive<usize> = REGION_BYTES_MIN..=HUGE_PAGE_BYTES;
+
+/// A memory pool for the counters of one store, on huge pages if wanted and possible.
+#[must_use]
+pub fn pool(huge_pages: bool) -> Pool {
+    let mut reserve: Chunk = &mut [];
+    let mut fresh = move || {
+        if reserve.is_empty() {
+            reserve = map(huge_pages);
+        }
+        reserve.split_off_mut(..HUGE_PAGE_BYTES / BLOCK_BYTES).expect("a reserve has whole huge pages")
+    };
+    let (mut chunk, mut had): (Chunk, usize) = (&mut [], 0);
+    let mut prefaulter = None;
+    Pool::with_indexes(move || {
+        if chunk.is_empty() {
+            // A store with few counters needs neither the thread nor memory ahead.
+            if had == HUGE_PAGE_BYTES {
+                prefaulter = Prefaulter::start();
+            }
+            chunk = match &mut prefaulter {
+                Some(prefaulter) => prefaulter.next(&mut fresh),
+                None => fresh(),
+            };
+        }
+        let bytes = (had / 32).clamp(*REGION_BYTES.start(), *REGION_BYTES.end());
+        let blocks = (bytes.next_multiple_of(REGION_BYTES_MIN) / BLOCK_BYTES).min(chunk.len());
+        let region = chunk.split_off_mut(..blocks).expect("it is within the chunk");
+        had += size_of_val(region);
+        region
+    })
+}
+
+/// Maps a reserve. Uses the heap if the kernel refuses, because of a limit on addresses or strict overcommit
+/// accounting.
+fn map(huge_pages: bool) -> &'static mut [BlockBytes] {
+    match MmapMut::map_anon(RESERVE_BYTES + HUGE_PAGE_BYTES) {
+        Ok(map) => {
+            // Fails on a kernel without huge pages.
+            let refused = huge_pages.then(|| map.advise(Advice::HugePage)).and_then(Result::err);
+            refused.inspect(|error| tracing::debug!(%error, "no huge pages for counters"));
+            // Never unmapped, as the pool requires.
+            let map: &'static mut MmapMut = Box::leak(Box::new(map));
+            let bytes: &'static mut [u8] = map;
+            let skipped = bytes.as_ptr().align_offset(HUGE_PAGE_BYTES);
+            bytes[skipped..skipped + RESERVE_BYTES].as_chunks_mut().0
+        }
+        Err(error) => {
+            tracing::debug!(%error, "cannot map memory for counters; using the heap");
+            vec![[0; BLOCK_BYTES]; HUGE_PAGE_BYTES / BLOCK_BYTES].leak()
+        }
+    }
+}
+
+/// Share of the remaining memory that counters get, in percent. The rest is for what no limit covers.
+const COUNTERS_PERCENT: u64 = 80;
+
+/// Default memory for the counters of a node with this many stores. What the stores may use for caches and requests
+/// under load is subtracted first, and so are the unread replies of one store. Small machines still keep half for
+/// counters.
+#[must_use]
+pub fn default_for_counters(process_limit: u64, stores: u16) -> u64 {
+    let a_store = (STORE_CACHE_BYTES_MAX + STORE_REQUEST_BYTES_MAX) as u64;
+    let beside = u64::from(stores) * a_store + STORE_REPLY_BYTES_MAX as u64;
+    (process_limit - beside.min(process_limit / 2)) / 100 * COUNTERS_PERCENT
+}
+
+/// Maximum memory that this process may use. A limit that cannot be read is ignored.
+#[must_use]
+pub fn process_limit() -> u64 {
+    let info = rustix::system::sysinfo();
+    let machine = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    lowest_limit(machine, Path::new("/sys/fs/cgroup"), &groups)
+}
+
+fn lowest_limit(machine: u64, cgroups: &Path, groups: &str) -> u64 {
+    limit_files(cgroups, groups).iter().filter_map(|file| read_limit(file)).fold(machine, u64::min)
+}
+
+/// The files that may contain a memory limit for a process with this `/proc/self/cgroup`: those of its cgroup and of
+/// all cgroups above it, because all of them apply. Above `memory.max` a process is killed; above `memory.high` it is
+/// slowed down until it is as good as dead.
+fn limit_files(cgroups: &Path, groups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let mut fields = line.splitn(3, ':');
+        let (Some(_), Some(controllers), Some(path)) = (fields.next(), fields.next(), fields.next()) else {
+            continue;
+        };
+        let (root, names): (_, &[&str]) = match controllers {
+            "" => (cgroups.to_owned(), &["memory.max", "memory.high"]),
+            "memory" => (cgroups.join("memory"), &["memory.limit_in_bytes"]),
+            _ => continue,
+        };
+        let group = Path::new(path.trim_start_matches('/'));
+        for group in group.ancestors() {
+            files.extend(names.iter().map(|name| root.join(group).join(name)));
+        }
+    }
+    files
+}
+
+/// The limit in a file. `max`, 0 and anything else mean none.
+fn read_limit(file: &Path) -> Option<u64> {
+    std::fs::read_to_string(file).ok()?.trim().parse().ok().filter(|limit| *limit > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::counters::{Counters, CountersConfig, Increment};
+    use crate::runtime::os::memory::*;
+    use crate::types::ids::KeyHash;
+    use crate::types::update::Update;
+
+    #[test]
+    fn every_group_around_the_process_binds() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let write = |file: &str, text: &str| {
+            let file = folder.path().join(file);
+            std::fs::create_dir_all(file.parent().expect("a folder")).expect("made");
+            std::fs::write(file, text).expect("written");
+        };
+        let process_limit = |groups| lowest_limit(64 << 30, folder.path(), groups);
+        let service = "0::/system.slice/dkc.service\n";
+        assert_eq!(process_limit(service), 64 << 30, "nobody limits it");
+        write("memory.max", "max\n");
+        write("system.slice/memory.max", &format!("{}\n", 16u64 << 30));
+        write("system.slice/dkc.service/memory.max", "max\n");
+        assert_eq!(process_limit(service), 16 << 30);
+        // systemd writes MemoryHigh= here, which it recommends as the main way to limit a unit's memory.
+        write("system.slice/dkc.service/memory.high", &format!("{}\n", 4u64 << 30));
+        assert_eq!(process_limit(service), 4 << 30);
+        write("system.slice/dkc.service/memory.high", "max\n");
+        write("system.slice/memory.high", &format!("{}\n", 8u64 << 30));
+        assert_eq!(process_limit(service), 8 << 30);
+        // cgroup v1 has a folder for each controller.
+        write("memory/memory.limit_in_bytes", &format!("{}\n", 2u64 << 30));
+        write("memory/a/memory.limit_in_bytes", &format!("{}\n", i64::MAX));
+        assert_eq!(process_limit("12:cpu:/a\n3:memory:/a\n"), 2 << 30);
+        assert_eq!(process_limit("nonsense"), 64 << 30);
+    }
+
+    #[test]
+    fn counters_leave_room_for_what_else_a_store_keeps() {
+        const MIB: u64 = 1 << 20;
+        let share = |process_limit: u64, stores| default_for_counters(process_limit * MIB, stores).div_ceil(MIB);
+        assert_eq!(share(8_192, 4), (8_192 - 4 * 320 - 512) * 80 / 100);
+        assert_eq!(share(131_072, 64), (131_072 - 64 * 320 - 512) * 80 / 100);
+        assert_eq!((share(512, 1), share(1_024, 4)), (205, 410), "a small one has some keys, too");
+        assert_eq!(default_for_counters(0, 1), 0);
+    }
+
+    #[test]
+    fn reserves_are_aligned_to_huge_pages_and_begin_as_zeros() {
+        for huge_pages in [false, true] {
+            let reserve = map(huge_pages);
+            assert_eq!(reserve.as_ptr().align_offset(HUGE_PAGE_BYTES), 0);
+            assert_eq!(size_of_val(reserve), RESERVE_BYTES);
+            assert!(reserve.iter().step_by(1_024).all(|block| *block == [0; BLOCK_BYTES]));
+        }
+    }
+
+    #[test]
+    fn a_pool_holds_little_more_than_its_counters_use() {
+        let pool = pool(true);
+        let hashes = KeyHash(0)..=KeyHash(u64::MAX);
+        let mut counters = Counters::new(CountersConfig { pool: pool.clone(), ..CountersConfig::new(hashes, 0, 100) });
+        for number in 0..300_000u64 {
+            let key = number.to_le_bytes();
+            counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 1 }], &mut Vec::new());
+            if number % 10_000 == 0 {
+                // A region of blocks, one of smaller pieces, and what is left after a page was split.
+                let free_max = pool.regions_bytes() / 4 + 4 * REGION_BYTES_MIN;
+                assert!(pool.free_bytes() <= free_max, "{} of {} bytes", pool.free_bytes(), pool.regions_bytes());
+            }
+        }
+        counters.invariants();
+        assert!(pool.regions_bytes() > 4 << 20);
+        drop(counters);
+        assert!(pool.free_bytes() >= pool.regions_bytes(), "all of it came back");
+    }
+
+    #[test]
+    fn deletes_do_not_grow_a_pool_and_new_keys_use_what_they_free() {
+        const KEYS: u64 = 400_000;
+        let pool = pool(false);
+        let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 100);
+        let mut counters = Counters::new(CountersConfig { pool: pool.clone(), ..config });
+        let mut change = |update, numbers: &mut dyn Iterator<Item = u64>| {
+            for key in numbers.map(|number| u128::from(number).to_le_bytes()) {
+                let increment = Increment { hash: KeyHash::of(0, &key), key: &key, delta: 0 };
+                counters.update(update, &[increment], &mut Vec::new());
+            }
+        };
+        change(Update::Add, &mut (0..KEYS));
+        let full = pool.regions_bytes();
+        change(Update::Delete, &mut (0..KEYS).step_by(2));
+        assert!(pool.regions_bytes() <= full + full / 32, "{} bytes, {full} before", pool.regions_bytes());
+        let used = pool.regions_bytes() - pool.reusable_bytes();
+        assert!(used as u64 <= 30 * KEYS / 2, "{used} bytes");
+        change(Update::Add, &mut (KEYS..KEYS + KEYS / 2));
+        assert!(pool.regions_bytes() <= full + full / 4, "{} bytes, {full} before", pool.regions_bytes());
+    }
+
+    #[test]
+    fn a_limit_is_a_number() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = directory.path().join("memory.max");
+        assert_eq!(read_limit(&file), None);
+        for (text, limit) in [("max\n", None), ("1073741824\n", Some(1 << 30)), ("", None)] {
+            std::fs::write(&file, text).expect("written");
+            assert_eq!(read_limit(&file), limit, "{text:?}");
+        }
+        assert!(process_limit() > 0);
+    }
+}

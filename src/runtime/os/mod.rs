@@ -1,0 +1,11 @@
+//! Thin layers over the operating system: clocks, threads, memory, signals, systemd and file systems.
+
+pub mod clock;
+pub(crate) mod durable_directory;
+pub mod executors;
+pub mod file_system;
+pub mod memory;
+pub(crate) mod prefault;
+pub(crate) mod read_ahead;
+pub(crate) mod sd_notify;
+pub(crate) mod signals;

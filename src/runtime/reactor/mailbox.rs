@@ -1,0 +1,268 @@
+//! What other threads tell a store: messages of the other stores of its node, status requests, and the server's phase.
+//!
+//! A sender locks the mailbox for a moment, and writes to an eventfd only if the store sleeps. So messages between busy
+//! stores cost no system call. A store never waits for another one, or two busy stores could deadlock:
+//!
+//! - *Requests* are refused once `REQUESTS_MAX` of the same store wait (backpressure); the gateway then answers
+//!   `Overloaded`.
+//! - *Everything else* is always accepted. Each answer ends a part that another store's gateway waits for, so there are
+//!   never more than those gateways admit ([`STORE_REQUESTS_MAX`](crate::types::limits::STORE_REQUESTS_MAX) requests and
+//!   [`STORE_REQUEST_BYTES_MAX`](crate::types::limits::STORE_REQUEST_BYTES_MAX) bytes each).
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::TcpStream;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rustix::event::{EventfdFlags, eventfd};
+
+use crate::cluster::control::ControlMessage;
+use crate::cluster::state::ClusterState;
+use crate::runtime::reactor::metrics::StoreReport;
+use crate::runtime::reactor::phase::Phase;
+use crate::sessions::ended::SessionRange;
+use crate::store::part::{PartReply, PartRequest};
+use crate::types::ids::{SessionId, ShardId, StoreId};
+use crate::types::limits::ADMIN_CONNECTIONS_MAX;
+use crate::types::location::StoreLocation;
+
+/// How many parts of one store's requests may wait in the mailbox of another one.
+pub(crate) const REQUESTS_MAX: usize = 2_048;
+
+/// A message from one store to another of the same node.
+#[derive(Debug)]
+pub enum MeshMessage {
+    /// A part for a shard of the receiving store.
+    Request(PartRequest),
+    /// The answer to a part of the receiving store's gateway.
+    Reply(PartReply),
+    /// Sessions up to this one have expired.
+    SessionsExpired(SessionId),
+    /// Sessions in these ranges have ended.
+    SessionsEnded(Arc<[SessionRange]>),
+    /// A shard has this leader.
+    Leader(ShardId, StoreLocation),
+    /// A message from or to the cluster's controller.
+    Control(ControlMessage),
+    /// The nodes of the cluster have changed.
+    Nodes(Arc<ClusterState>),
+    /// A client that speaks the Redis protocol, and what it has sent so far. The receiving store serves it.
+    RedisClient(TcpStream, Vec<u8>),
+}
+
+/// The mailbox of one store.
+#[derive(Debug)]
+pub struct Mailbox {
+    /// Ends the store's sleep.
+    eventfd: OwnedFd,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    mail: Mail,
+    /// How many of the messages are requests, by the store that sent them.
+    requests: Vec<usize>,
+    /// Whether the store sleeps, or is about to: the next sender has to wake it.
+    is_asleep: bool,
+    /// How often a sender had to.
+    wakeups: u64,
+}
+
+/// What a store has been told.
+#[derive(Debug, Default)]
+pub struct Mail {
+    /// Messages from other stores of the node, in the order in which each of them sent its own.
+    pub messages: VecDeque<(StoreId, MeshMessage)>,
+    /// Threads that wait for the store's status.
+    pub status_requests: Vec<Sender<StoreReport>>,
+    /// The phase that the server has entered last.
+    pub phase: Option<Phase>,
+}
+
+impl Mail {
+    /// Whether there is nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.status_requests.is_empty() && self.phase.is_none()
+    }
+}
+
+impl Mailbox {
+    /// An empty mailbox.
+    ///
+    /// # Errors
+    /// If the process cannot open another file descriptor.
+    pub fn new() -> io::Result<Mailbox> {
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        Ok(Mailbox { eventfd, state: Mutex::default() })
+    }
+
+    /// What the store has to watch while it sleeps.
+    #[must_use]
+    pub fn eventfd(&self) -> BorrowedFd<'_> {
+        self.eventfd.as_fd()
+    }
+
+    /// Sends a message from another store.
+    pub(crate) fn send(&self, from: StoreId, message: MeshMessage) {
+        self.change(|state| state.mail.messages.push_back((from, message)));
+    }
+
+    /// Sends a part of a request from another store. Gives it back if too many wait already.
+    #[allow(clippy::result_large_err, reason = "the part itself comes back")]
+    pub(crate) fn request(&self, from: StoreId, part: PartRequest) -> Result<(), PartRequest> {
+        self.change(|state| {
+            let from_there = usize::from(from.0);
+            if state.requests.len() <= from_there {
+                state.requests.resize(from_there + 1, 0);
+            }
+            if state.requests[from_there] >= REQUESTS_MAX {
+                return Err(part);
+            }
+            state.requests[from_there] += 1;
+            state.mail.messages.push_back((from, MeshMessage::Request(part)));
+            Ok(())
+        })
+    }
+
+    /// Asks for a report, which comes through the channel. If the channel is closed instead, too many others have asked
+    /// since.
+    pub fn ask_status(&self, tell: Sender<StoreReport>) {
+        self.change(|state| {
+            // A store that is still opening answers nobody, so the queue must be bounded.
+            if state.mail.status_requests.len() >= ADMIN_CONNECTIONS_MAX {
+                state.mail.status_requests.remove(0);
+            }
+            state.mail.status_requests.push(tell);
+        });
+    }
+
+    /// The server has entered a phase.
+    pub(crate) fn enter(&self, phase: Phase) {
+        self.change(|state| state.mail.phase = Some(phase));
+    }
+
+    /// Says that the store is about to sleep. False if it must not, because there is mail.
+    pub fn fall_asleep(&self) -> bool {
+        let mut state = self.state();
+        state.is_asleep = state.mail.is_empty();
+        state.is_asleep
+    }
+
+    /// Takes what has come; messages only if all earlier ones were handled. The store is awake from now on.
+    pub fn take(&self, mail: &mut Mail) {
+        let mut state = self.state();
+        state.is_asleep = false;
+        mail.phase = state.mail.phase.take().or(mail.phase);
+        mail.status_requests.append(&mut state.mail.status_requests);
+        if mail.messages.is_empty() && !state.mail.messages.is_empty() {
+            std::mem::swap(&mut mail.messages, &mut state.mail.messages);
+            state.requests.fill(0);
+        }
+    }
+
+    /// How often another thread has woken the store.
+    #[must_use]
+    pub fn wakeups(&self) -> u64 {
+        self.state().wakeups
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let (result, was_asleep) = {
+            let mut state = self.state();
+            state.wakeups += u64::from(state.is_asleep);
+            (change(&mut state), std::mem::take(&mut state.is_asleep))
+        };
+        if was_asleep {
+            // Adding 1 to a 64-bit counter fails only if it is nearly full, and nobody lives to see that.
+            let _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use crate::runtime::reactor::inbox::Inbox;
+    use crate::runtime::reactor::mailbox::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    fn number(mail: &mut Mail) -> Option<u64> {
+        match mail.messages.pop_front()? {
+            (_, MeshMessage::SessionsExpired(SessionId(number))) => Some(number),
+            other => panic!("nobody said {other:?}"),
+        }
+    }
+
+    /// Waits as a driver does, and returns the next message.
+    fn next(mailbox: &Mailbox, inbox: &Inbox, mail: &mut Mail) -> u64 {
+        loop {
+            if let Some(number) = number(mail) {
+                return number;
+            }
+            let began = Instant::now();
+            inbox.wait(if mailbox.fall_asleep() { PATIENCE } else { Duration::ZERO });
+            assert!(began.elapsed() < PATIENCE, "a wake-up was lost");
+            mailbox.take(mail);
+        }
+    }
+
+    /// Two stores answer each other, and each sleeps whenever it finds nothing.
+    #[test]
+    fn no_message_is_left_with_a_sleeping_store() {
+        const ROUNDS: u64 = 20_000;
+        let mailboxes = [(); 2].map(|()| Arc::new(Mailbox::new().expect("a descriptor")));
+        let play = |here: usize| {
+            let mailboxes = mailboxes.clone();
+            move || {
+                let (mut mail, inbox) = (Mail::default(), Inbox::new().expect("a descriptor"));
+                inbox.epoll().add_eventfd(mailboxes[here].eventfd()).expect("room");
+                for round in 0..ROUNDS {
+                    mailboxes[1 - here].send(StoreId(here as u16), MeshMessage::SessionsExpired(SessionId(round)));
+                    assert_eq!(next(&mailboxes[here], &inbox, &mut mail), round);
+                }
+            }
+        };
+        let other = std::thread::spawn(play(1));
+        play(0)();
+        other.join().expect("it ends, too");
+    }
+
+    #[test]
+    fn only_the_first_message_for_a_sleeping_store_wakes_it() {
+        let mailbox = Mailbox::new().expect("a descriptor");
+        assert!(mailbox.fall_asleep());
+        (1..4).for_each(|number| mailbox.send(StoreId(1), MeshMessage::SessionsExpired(SessionId(number))));
+        assert_eq!(mailbox.wakeups(), 1);
+    }
+
+    #[test]
+    fn a_sleeping_store_hears_of_a_phase_and_of_status_requests() {
+        let (mailbox, inbox) = (Mailbox::new().expect("a descriptor"), Inbox::new().expect("a descriptor"));
+        inbox.epoll().add_eventfd(mailbox.eventfd()).expect("room");
+        assert!(mailbox.fall_asleep());
+        mailbox.enter(Phase::Serving);
+        inbox.wait(PATIENCE);
+        let mut mail = Mail::default();
+        mailbox.take(&mut mail);
+        assert_eq!(mail.phase, Some(Phase::Serving));
+        let (tell, told) = std::sync::mpsc::channel();
+        (0..2 * ADMIN_CONNECTIONS_MAX).for_each(|_| mailbox.ask_status(tell.clone()));
+        drop(tell);
+        assert!(!mailbox.fall_asleep());
+        mailbox.take(&mut mail);
+        assert_eq!(mail.status_requests.len(), ADMIN_CONNECTIONS_MAX);
+        mail.status_requests.clear();
+        assert!(told.recv().is_err());
+    }
+}

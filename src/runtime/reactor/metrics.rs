@@ -1,0 +1,247 @@
+//! The counters of a store's metrics: plain numbers that belong to the store's thread, so that counting costs next to
+//! nothing. Other threads get a copy ([`StoreReport`]).
+
+use std::collections::BTreeMap;
+
+use hdrhistogram::Histogram;
+
+use crate::gateway::{ConnectionId, ReplyFrame};
+use crate::store::output::ReplicaEvent;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Micros, NodeId, NodeNumber, ShardId};
+use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
+use crate::types::location::StoreLocation;
+use crate::types::status::{NamespaceSize, StoreStatus};
+use crate::wal::DiskError;
+use crate::wire::frame::FrameKind;
+
+/// The kinds of requests that metrics distinguish, with the values of their label.
+pub const KINDS: [(FrameKind, &str); 10] = [
+    (FrameKind::Hello, "hello"),
+    (FrameKind::Increment, "increment"),
+    (FrameKind::Get, "get"),
+    (FrameKind::TopK, "top"),
+    (FrameKind::Status, "status"),
+    (FrameKind::OpenSession, "open_session"),
+    (FrameKind::AttachSession, "attach_session"),
+    (FrameKind::CloseSession, "close_session"),
+    (FrameKind::Resolve, "resolve"),
+    (FrameKind::Scan, "scan"),
+];
+/// Number of error codes that can be counted.
+const CODES: usize = 32;
+/// Significant decimal digits of recorded times.
+const DIGITS: u8 = 2;
+
+/// A histogram of durations.
+#[derive(Clone, Debug)]
+pub struct DurationHistogram {
+    histogram: Histogram<u64>,
+    sum_micros: u64,
+}
+
+impl Default for DurationHistogram {
+    fn default() -> DurationHistogram {
+        // A request ends at the latest after this time. Longer times, such as a stalled disk, have metrics of their
+        // own.
+        let histogram = Histogram::new_with_bounds(1, 2 * REQUEST_WAIT_MICROS_MAX, DIGITS);
+        DurationHistogram { histogram: histogram.expect("possible bounds"), sum_micros: 0 }
+    }
+}
+
+impl DurationHistogram {
+    /// Adds one duration.
+    pub fn record(&mut self, micros: u64) {
+        self.histogram.saturating_record(micros);
+        self.sum_micros += micros;
+    }
+
+    /// How many were recorded, and their sum in microseconds.
+    #[must_use]
+    pub fn total(&self) -> (u64, u64) {
+        (self.histogram.len(), self.sum_micros)
+    }
+
+    /// For each of these bounds, in ascending order, how many durations were not longer. A bound is exact to 1 %.
+    #[must_use]
+    pub fn cumulative_counts(&self, bounds_micros: &[u64]) -> Vec<u64> {
+        let mut counts = vec![0; bounds_micros.len()];
+        for value in self.histogram.iter_recorded() {
+            let bucket = bounds_micros.partition_point(|bound| *bound < value.value_iterated_to());
+            counts.iter_mut().skip(bucket).for_each(|count| *count += value.count_at_value());
+        }
+        counts
+    }
+}
+
+/// The status and the metrics of a store, for other threads.
+#[derive(Clone, Debug, Default)]
+pub struct StoreReport {
+    /// The status.
+    pub status: StoreStatus,
+    /// What the store has counted since the server was started.
+    pub metrics: Metrics,
+    /// The size of each namespace, without the default one.
+    pub namespaces: Vec<NamespaceSize>,
+    /// The number of each node of the cluster.
+    pub node_numbers: BTreeMap<NodeId, NodeNumber>,
+    /// How far the node's clock is ahead of the cluster's. `None` while the store does not know the cluster's time.
+    pub clock_offset_micros: Option<i64>,
+}
+
+/// What a store has counted since the server was started.
+#[derive(Clone, Debug, Default)]
+pub struct Metrics {
+    /// Answers to requests, by kind and error code. Kind 0 is anything that is no known request.
+    answers: [[u64; CODES]; KINDS.len() + 1],
+    /// Keys in requests that were not refused, by kind.
+    keys: [u64; KINDS.len() + 1],
+    /// Times of increments, gets and TopKs, from reading the request until its answer was ready.
+    requests: [DurationHistogram; 3],
+    /// Times of writes to the log, until they were durable.
+    pub log_writes: DurationHistogram,
+    /// Iterations of the store's event loop.
+    pub turns: u64,
+    /// Time that they took.
+    pub busy_micros: u64,
+    /// How often the event loop has asked the kernel for events.
+    pub waits: u64,
+    /// System calls that received from a socket.
+    pub receives: u64,
+    /// System calls that sent to a socket.
+    pub sends: u64,
+    /// System calls that submitted disk operations.
+    pub submissions: u64,
+    /// How often another thread has woken the store.
+    pub wakeups: u64,
+    /// Disk operations that failed because too many files were open.
+    pub file_limit_errors: u64,
+    /// Whether such an error is the reason why the disk last had no room.
+    pub lacks_files: bool,
+    /// How often a replica here became leader.
+    pub leaderships: u64,
+    /// How often a shard with a replica here changed its leader.
+    pub leader_changes: u64,
+    leaders: BTreeMap<ShardId, StoreLocation>,
+    /// How often a replica here was restored from another one's checkpoint (in Raft, InstallSnapshot).
+    pub snapshot_transfers: u64,
+    /// The Redis commands that all stores of the node have refused, by name.
+    pub refused_commands: BTreeMap<&'static str, u64>,
+    /// How many stores are reached only through a relay now.
+    pub detours: u64,
+}
+
+impl Metrics {
+    /// Replies are on their way to clients.
+    pub fn answered(&mut self, now: Micros, frames: &[ReplyFrame]) {
+        for frame in frames.iter().filter(|frame| frame.answers && frame.connection != ConnectionId::PROBE) {
+            let kind = usize::from(frame.asked.kind);
+            let kind = if kind <= KINDS.len() { kind } else { 0 };
+            let code = frame.refused.unwrap_or(ErrorCode::Ok);
+            self.answers[kind][code as usize % CODES] += 1;
+            if frame.refused.is_none() {
+                self.keys[kind] += u64::from(frame.asked.keys);
+            }
+            if let Some(durations) =
+                kind.checked_sub(FrameKind::Increment as usize).and_then(|at| self.requests.get_mut(at))
+            {
+                durations.record(now.0.saturating_sub(frame.asked.since.0));
+            }
+        }
+    }
+
+    /// A disk operation has ended.
+    pub fn disk_operation_ended(&mut self, result: &Result<(), DiskError>) {
+        match result {
+            Err(DiskError::TooManyFiles) => {
+                self.file_limit_errors += 1;
+                self.lacks_files = true;
+            }
+            Err(DiskError::Full) => self.lacks_files = false,
+            Ok(()) | Err(DiskError::Failed(_)) => {}
+        }
+    }
+
+    /// Counts an event of a replica.
+    pub fn note(&mut self, event: &ReplicaEvent) {
+        match event {
+            ReplicaEvent::Leads { .. } => self.leaderships += 1,
+            ReplicaEvent::Follows { shard, leader } => {
+                let before = self.leaders.insert(*shard, *leader);
+                self.leader_changes += u64::from(before.is_some_and(|before| before != *leader));
+            }
+            ReplicaEvent::CaughtUpByCheckpoint { .. } => self.snapshot_transfers += 1,
+            ReplicaEvent::LeaderAnnounced { .. }
+            | ReplicaEvent::Begins { .. }
+            | ReplicaEvent::Ends { .. }
+            | ReplicaEvent::Lost { .. }
+            | ReplicaEvent::DamagedCheckpoints { .. } => {}
+        }
+    }
+
+    /// How many requests were answered, by kind and error code.
+    pub fn answers(&self) -> impl Iterator<Item = (&'static str, ErrorCode, u64)> {
+        let kinds = [(None, "other")].into_iter().chain(KINDS.map(|(kind, name)| (Some(kind), name)));
+        kinds.flat_map(|(kind, name)| {
+            let counts = &self.answers[kind.map_or(0, |kind| kind as usize)];
+            let codes = (0..).zip(counts).filter(|(_, count)| **count > 0);
+            codes.filter_map(move |(code, count)| Some((name, ErrorCode::from_u8(code)?, *count)))
+        })
+    }
+
+    /// How many keys were incremented, and how many were read.
+    pub fn keys(&self) -> [(&'static str, u64); 2] {
+        [("increment", self.keys[FrameKind::Increment as usize]), ("get", self.keys[FrameKind::Get as usize])]
+    }
+
+    /// How long requests took.
+    pub fn requests(&self) -> impl Iterator<Item = (&'static str, &DurationHistogram)> {
+        ["increment", "get", "top"].into_iter().zip(&self.requests)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::gateway::RequestInfo;
+    use crate::runtime::reactor::metrics::*;
+
+    #[test]
+    fn kinds_stand_at_their_numbers() {
+        assert!((1..).zip(KINDS).all(|(number, (kind, _))| kind as usize == number));
+        assert!((0..=u8::MAX).filter_map(ErrorCode::from_u8).count() <= CODES);
+    }
+
+    #[test]
+    fn what_is_answered_is_counted_once() {
+        let mut metrics = Metrics::default();
+        let frame = |kind, refused, answers| ReplyFrame {
+            unencoded: None,
+            connection: ConnectionId(1),
+            range: 0..0,
+            answers,
+            asked: RequestInfo { kind, keys: 7, since: Micros(1_000) },
+            refused,
+            released: 0,
+            close: false,
+        };
+        let increment = FrameKind::Increment as u8;
+        let frames = [
+            frame(increment, None, true),
+            frame(increment, Some(ErrorCode::Overloaded), true),
+            frame(increment, None, false),
+            frame(200, Some(ErrorCode::Unsupported), true),
+        ];
+        metrics.answered(Micros(3_000), &frames);
+        let answers: Vec<_> = metrics.answers().collect();
+        let expected = [
+            ("other", ErrorCode::Unsupported, 1),
+            ("increment", ErrorCode::Ok, 1),
+            ("increment", ErrorCode::Overloaded, 1),
+        ];
+        assert_eq!(answers, expected);
+        assert_eq!(metrics.keys()[0], ("increment", 7));
+        let (_, durations) = metrics.requests().next().expect("increments come first");
+        assert_eq!(durations.total(), (2, 4_000));
+        assert_eq!(durations.cumulative_counts(&[1_000, 2_048, 4_096]), [0, 2, 2]);
+    }
+}

@@ -1,0 +1,178 @@
+//! Checks before a server starts: io_uring, epoll, and the limits of this process. Each error says how to fix it.
+
+use std::io;
+
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use thiserror::Error;
+
+use crate::runtime::reactor::epoll::Epoll;
+use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, LINGERING_CONNECTIONS_MAX};
+
+/// Maximum number of connections between two stores: each side opens one for messages and one for checkpoints.
+const LINK_FILES: usize = 4;
+/// File descriptors that a store needs besides its connections: io_urings, events, the log.
+const STORE_FILES: usize = 64;
+/// The limit of open files is only raised when the server starts. So there is room for links to as many stores again as
+/// the other nodes have now, and to no fewer than these.
+const JOINING_STORES_MIN: usize = 64;
+
+/// Why this machine or this process cannot run a server.
+#[derive(Debug, Error)]
+#[allow(missing_docs)] // The messages say it.
+pub enum CheckError {
+    #[error(
+        "the kernel refuses io_uring ({0}); allow it: sysctl kernel.io_uring_disabled=0, and in a container a seccomp \
+         profile that permits io_uring_setup, io_uring_enter and io_uring_register"
+    )]
+    UringRefused(io::Error),
+    #[error("the kernel has no io_uring; use Linux 5.11 or later")]
+    UringAbsent,
+    #[error(
+        "the kernel ({0}) has io_uring, but a seccomp profile hides it from this process, as the default ones of Podman and CRI-O do; use one that \
+         permits io_uring_setup, io_uring_enter and io_uring_register (--security-opt seccomp=PROFILE, or `unconfined` to try it)"
+    )]
+    UringHidden(String),
+    #[error("io_uring cannot be set up: {0}")]
+    UringFailed(io::Error),
+    #[error(
+        "the kernel refuses epoll_pwait2 ({0}); use Linux 5.11 or later, and in a container a seccomp profile that permits it"
+    )]
+    Epoll(io::Error),
+    #[error(
+        "this process may lock {allowed} bytes of memory and needs {needed}; raise the limit with `ulimit -l {kib}`, \
+         LimitMEMLOCK={needed} in a systemd unit, or --ulimit memlock={needed} of a container; all processes of a user share this limit",
+        kib = needed / 1_024
+    )]
+    LockedMemory { allowed: u64, needed: u64 },
+    #[error(
+        "this process may open {allowed} files and needs {needed} before its first connection; raise the limit with \
+         `ulimit -n {suggested}`, or LimitNOFILE={suggested} in a systemd unit"
+    )]
+    Files { allowed: u64, needed: u64, suggested: u64 },
+}
+
+/// Checks everything for a server with this many stores, which connect to `others` stores of other nodes; `None` if no
+/// other node can connect to it. Raises the soft limits as far as allowed. Returns how many of the wanted connections of
+/// clients each store can have.
+///
+/// # Errors
+/// The first check that fails.
+pub fn run(stores: u16, others: Option<usize>, connections: usize) -> Result<usize, CheckError> {
+    locked_memory(u64::from(stores))?;
+    let own = STORE_FILES + LINK_FILES * others.unwrap_or_default();
+    let room = others.map_or(0, |others| LINK_FILES * others.max(JOINING_STORES_MIN));
+    let connections = files(u64::from(stores), own as u64, room as u64, connections as u64)?;
+    io_uring()?;
+    // Waits once, with the system call that stores wait with.
+    Epoll::new().map_err(CheckError::Epoll)?;
+    Ok(connections as usize)
+}
+
+/// Executors register buffers with io_uring. These count as locked memory, and an executor does not start with less
+/// than a minimum.
+fn locked_memory(stores: u64) -> Result<(), CheckError> {
+    let registered = stores * 3 * EXECUTOR_IO_BYTES as u64;
+    let needed = registered.max(EXECUTOR_MEMLOCK_BYTES_MIN);
+    let allowed = raise(Resource::Memlock, needed);
+    if allowed < needed { Err(CheckError::LockedMemory { allowed, needed }) } else { Ok(()) }
+}
+
+/// Each connection needs a file descriptor, and so does a refused one until it has read the reason. If there are too
+/// few for all connections, this only warns. A store then refuses connections with an error when the process runs out
+/// of descriptors, and does not leave clients waiting in the kernel; only if several stores are full at the same time,
+/// clients do wait there.
+///
+/// Each store needs `own` descriptors now, and up to `room` more when other nodes join. Clients get what is left.
+fn files(stores: u64, own: u64, room: u64, connections: u64) -> Result<u64, CheckError> {
+    let needed = stores * own;
+    let reserved = stores * (LINGERING_CONNECTIONS_MAX as u64 + room);
+    let suggested = needed + reserved + stores * connections;
+    let allowed = raise(Resource::Nofile, suggested);
+    if allowed < needed {
+        return Err(CheckError::Files { allowed, needed, suggested });
+    }
+    let possible = (allowed - needed).saturating_sub(reserved).max(1);
+    if possible < stores * connections {
+        tracing::warn!(
+            files = allowed,
+            connections = possible,
+            wanted = stores * connections,
+            "the file limit allows fewer connections than the configuration; raise it with ulimit -n or LimitNOFILE"
+        );
+    }
+    Ok(possible.min(connections))
+}
+
+/// Raises a limit to `wanted`, or as far as allowed, and returns what it is then.
+fn raise(resource: Resource, wanted: u64) -> u64 {
+    let limit = getrlimit(resource);
+    let current = limit.current.unwrap_or(u64::MAX);
+    if current >= wanted {
+        return current;
+    }
+    // Only a privileged process may exceed the hard limit.
+    let maximum = limit.maximum.map(|maximum| maximum.max(wanted));
+    let attempts = [
+        Rlimit { current: Some(wanted), maximum },
+        Rlimit { current: Some(limit.maximum.unwrap_or(u64::MAX).min(wanted)), maximum: limit.maximum },
+    ];
+    // If both are refused, the limit that is read back shows it.
+    let _ = attempts.into_iter().any(|attempt| setrlimit(resource, attempt).is_ok());
+    getrlimit(resource).current.unwrap_or(u64::MAX)
+}
+
+fn io_uring() -> Result<(), CheckError> {
+    let Err(error) = io_uring::IoUring::new(8) else { return Ok(()) };
+    Err(refusal(error, &rustix::system::uname().release().to_string_lossy()))
+}
+
+/// Explains an error of io_uring's setup, for a kernel of this release.
+fn refusal(error: io::Error, release: &str) -> CheckError {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
+    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    match Errno::from_io_error(&error) {
+        Some(Errno::PERM | Errno::ACCESS) => CheckError::UringRefused(error),
+        Some(Errno::NOSYS) if version >= (5, 11) => CheckError::UringHidden(release.into()),
+        Some(Errno::NOSYS) => CheckError::UringAbsent,
+        _ => CheckError::UringFailed(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::server::checks::*;
+
+    #[test]
+    fn this_machine_can_run_a_small_server() {
+        run(2, Some(4), 100).expect("the tests need io_uring and 512 KiB of locked memory");
+    }
+
+    #[test]
+    fn messages_say_what_to_do() {
+        let text = CheckError::LockedMemory { allowed: 65_536, needed: 524_288 }.to_string();
+        assert!(text.contains("ulimit -l 512") && text.contains("LimitMEMLOCK=524288"), "{text}");
+        let text = CheckError::Files { allowed: 10, needed: 64, suggested: 16_448 }.to_string();
+        assert!(text.contains("ulimit -n 16448"), "{text}");
+    }
+
+    #[test]
+    fn a_container_that_hides_io_uring_is_not_taken_for_an_old_kernel() {
+        let said = |errno: Errno, release| refusal(errno.into(), release).to_string();
+        for release in ["5.11.0", "5.14.0-427.el9.x86_64", "6.8.0-45-generic", "10.0"] {
+            let text = said(Errno::NOSYS, release);
+            assert!(text.contains("seccomp") && text.contains(release), "{text}");
+        }
+        for release in ["5.10.0-28-amd64", "4.18.0", ""] {
+            assert!(said(Errno::NOSYS, release).contains("use Linux 5.11"), "{release}");
+        }
+        assert!(said(Errno::PERM, "6.8.0").contains("io_uring_disabled"), "Docker's profile, or an administrator");
+    }
+
+    #[test]
+    fn a_limit_that_suffices_is_left_alone() {
+        let before = getrlimit(Resource::Nofile);
+        assert_eq!(raise(Resource::Nofile, 1), before.current.unwrap_or(u64::MAX));
+        assert_eq!(getrlimit(Resource::Nofile), before);
+    }
+}

@@ -1,0 +1,274 @@
+//! The ports that a node listens on, and the addresses that clients are told.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+
+use crate::runtime::config::{Advertise, Config, Listen, check_exposure, resolve};
+use crate::runtime::data_dir::members::ClusterMember;
+use crate::runtime::data_dir::node::{Node, NodeError};
+use crate::runtime::net::{self, ListenError};
+use crate::runtime::server::serve_error::ServeError;
+use crate::types::cluster::address_of;
+use crate::types::ids::{NodeId, StoreId};
+use crate::types::limits::{ADMIN_PORTS_ABOVE, CLIENT_PORT_DEFAULT};
+use crate::types::location::StoreAddress;
+
+/// How long a starting server waits for a port that is in use. After a server was killed, the kernel frees its sockets
+/// only when it has cleaned up the server's io_uring.
+const LISTEN_WAIT_MICROS_MAX: u64 = 5_000_000;
+/// How long a starting server waits for the default admin port if it is in use.
+const ADMIN_LISTEN_MICROS_MAX: u64 = 500_000;
+/// The flag that sets the address of `/metrics`, for error messages.
+const ADMIN_SETTING: &str = "--admin-listen";
+
+/// Listening sockets of a node, one for each store.
+pub(crate) struct Ports {
+    pub(crate) clients: Vec<TcpListener>,
+    /// `None` if no other node can connect to this one.
+    pub(crate) peers: Vec<Option<TcpListener>>,
+}
+
+impl Ports {
+    pub(crate) fn bind(config: &Config, node: &Node) -> Result<Ports, ServeError> {
+        let stores = node.shape.stores;
+        let own = node.member();
+        let listen = match (&config.listen, own.filter(|_| !node.nodes.is_empty())) {
+            (Some(listen), _) => configured_address(listen, "--listen", config)?,
+            (None, Some(member)) => named_address(&member.clients, "--listen", node, config)?,
+            (None, None) => SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)),
+        };
+        let setting = if config.join.is_some() && config.listen.is_none() { "--at" } else { "--listen" };
+        let clients = net::bind(setting, listen, stores, LISTEN_WAIT_MICROS_MAX)?;
+        let peer_listen = match (&config.peer_listen, own) {
+            (Some(listen), _) => Some(configured_address(listen, "--peer-listen", config)?),
+            (None, Some(member)) => Some(named_address(&member.peers, "--peer-listen", node, config)?),
+            (None, None) => None,
+        };
+        let peers = match peer_listen {
+            None => clients.iter().map(|_| None).collect(),
+            Some(listen) => {
+                net::bind("--peer-listen", listen, stores, LISTEN_WAIT_MICROS_MAX)?.into_iter().map(Some).collect()
+            }
+        };
+        Ok(Ports { clients, peers })
+    }
+}
+
+fn resolve_name(name: &str) -> Result<SocketAddr, ServeError> {
+    resolve(name).map_err(|error| ServeError::Address(name.into(), error.to_string()))
+}
+
+fn resolve_setting(listen: &Listen) -> Result<SocketAddr, ServeError> {
+    match listen {
+        Listen::Address(address) => Ok(*address),
+        Listen::Name(name) => resolve_name(name),
+    }
+}
+
+/// The address that `option` sets. One that has only now resolved was not checked with the other settings.
+fn configured_address(listen: &Listen, option: &str, config: &Config) -> Result<SocketAddr, ServeError> {
+    let address = resolve_setting(listen)?;
+    check_exposure(address, option, config.insecure).map_err(ServeError::Exposed)?;
+    Ok(address)
+}
+
+/// The address that this node's file gives it. It may have been made on another machine. `option` would replace it.
+fn named_address(named: &str, option: &str, node: &Node, config: &Config) -> Result<SocketAddr, ServeError> {
+    let mut address = resolve_name(named)?;
+    if address.ip().is_loopback() && is_name_among_others(named, &node.nodes) {
+        // Debian maps the host name to loopback in /etc/hosts. Other nodes resolve it to an address that this machine
+        // does not know.
+        tracing::info!(named, here = %address.ip(), "this machine's host name resolves to loopback here; listening on all addresses");
+        address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+    }
+    check_exposure(address, option, config.insecure).map_err(ServeError::Exposed)?;
+    Ok(address)
+}
+
+/// Whether an address has a host name while other nodes have, or will have, other hosts. Some systems resolve their own
+/// host name to loopback.
+fn is_name_among_others(named: &str, nodes: &[ClusterMember]) -> bool {
+    let host = |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
+    let own = host(named);
+    let is_name = own != "localhost" && own.trim_matches(['[', ']']).parse::<IpAddr>().is_err();
+    is_name
+        && (nodes.is_empty() || nodes.iter().any(|member| host(&member.peers) != own && host(&member.clients) != own))
+}
+
+/// Binds the admin port, for `/metrics` and the like. If nobody configured it and it is taken, uses a free port, or
+/// none.
+pub(crate) fn bind_admin(config: &Config, first: SocketAddr) -> Result<Option<TcpListener>, ServeError> {
+    if let Some(listen) = &config.admin_listen {
+        return Ok(net::bind(ADMIN_SETTING, resolve_setting(listen)?, 1, LISTEN_WAIT_MICROS_MAX)?.pop());
+    }
+    let is_any = config.listen.as_ref().and_then(Listen::address).is_some_and(|listen| listen.port() == 0);
+    let port = if is_any { Some(0) } else { first.port().checked_add(ADMIN_PORTS_ABOVE) };
+    let Some(port) = port else { return Ok(None) };
+    match net::bind(ADMIN_SETTING, (Ipv4Addr::LOCALHOST, port).into(), 1, ADMIN_LISTEN_MICROS_MAX) {
+        Ok(mut bound) => Ok(bound.pop()),
+        // Other programs use this port by default, too, such as dcgm-exporter.
+        Err(error) => match net::bind(ADMIN_SETTING, (Ipv4Addr::LOCALHOST, 0).into(), 1, 0) {
+            Ok(mut bound) => {
+                let listener = bound.pop();
+                let address = listener.as_ref().and_then(|listener| listener.local_addr().ok()).map(|a| a.to_string());
+                tracing::warn!(port, %error, address, "the default admin port is taken, so /metrics and /status use another one; set it with --admin-listen");
+                Ok(listener)
+            }
+            Err(_) => {
+                tracing::warn!(port, %error, "cannot bind an admin port; /metrics and /status are not available");
+                Ok(None)
+            }
+        },
+    }
+}
+
+pub(crate) fn bound_addresses(listeners: &[TcpListener]) -> Result<Vec<SocketAddr>, ServeError> {
+    let addresses = listeners.iter().map(TcpListener::local_addr).collect::<io::Result<_>>();
+    addresses.map_err(|error| ServeError::Process("read the address of a listening socket", error))
+}
+
+/// The addresses at which clients are told to reach each store of this node, and of those that the cluster was created
+/// with.
+pub(crate) fn advertised_addresses(
+    advertise: Option<&Advertise>,
+    node: &Node,
+    bound: &[SocketAddr],
+) -> Result<Vec<StoreAddress>, ServeError> {
+    let address = |store: u16, bound: &SocketAddr| match advertise {
+        None => Ok(bound.to_string()),
+        Some(Advertise { host, port: None }) => Ok(format!("{host}:{}", bound.port())),
+        Some(Advertise { host, port: Some(first) }) => match first.checked_add(store) {
+            Some(port) => Ok(format!("{host}:{port}")),
+            None => {
+                let port = u32::from(*first) + u32::from(store);
+                Err(ListenError::NoSuchPort { store, port, setting: "--advertise" })
+            }
+        },
+    };
+    let own = (0..).zip(bound).map(|(store, bound)| {
+        Ok(StoreAddress { node: node.node, store: StoreId(store), address: address(store, bound)? })
+    });
+    let mut own: Vec<StoreAddress> = own.collect::<Result<_, ListenError>>()?;
+    if let Some(member) = node.member().filter(|_| advertise.is_none() && !node.nodes.is_empty()) {
+        own = member.client_addresses().collect();
+    }
+    // In the order of `cluster.toml`, which also numbers the nodes.
+    let mut addresses = Vec::new();
+    for member in &node.nodes {
+        match member.node == node.node {
+            true => addresses.append(&mut own),
+            false => addresses.extend(member.client_addresses()),
+        }
+    }
+    addresses.append(&mut own);
+    Ok(addresses)
+}
+
+/// The address of this node's first store among those that clients are told. Empty if the ports of the other stores do
+/// not follow it, as with port 0: then other nodes cannot name them.
+pub(crate) fn first_address(node: NodeId, told: &[StoreAddress]) -> String {
+    let mut own = told.iter().filter(|one| one.node == node);
+    let first = own.clone().next().map_or("", |one| &one.address);
+    let follow = own.all(|one| address_of(first, one.store).as_ref() == Some(&one.address));
+    if follow { first.into() } else { String::new() }
+}
+
+/// The addresses by which other nodes know this one, if the file of the cluster does not have them: for a node that was
+/// created alone they follow from the settings. `None` if no other node can connect to it.
+pub(crate) fn own_addresses(
+    config: &Config,
+    node: &Node,
+    told: &[StoreAddress],
+    ports: &Ports,
+) -> Result<Option<ClusterMember>, ServeError> {
+    let listeners: Vec<&TcpListener> = ports.peers.iter().flatten().collect();
+    if !node.nodes.is_empty() || listeners.is_empty() {
+        return Ok(node.own.clone());
+    }
+    let clients = first_address(node.node, told);
+    let bound = listeners.iter().map(|listener| listener.local_addr()).collect::<io::Result<Vec<SocketAddr>>>();
+    let bound = bound.map_err(|error| ServeError::Process("read the address of a listening socket", error))?;
+    let first = bound[0];
+    let peers = match (&node.own, &config.advertise) {
+        (Some(own), _) if config.peer_listen.is_none() => own.peers.clone(),
+        (_, Some(Advertise { host, .. })) => format!("{host}:{}", first.port()),
+        _ if first.ip().is_unspecified() => return Err(ServeError::UnknownAddress("--peer-listen", first)),
+        _ => first.to_string(),
+    };
+    let follow = (0..).zip(&bound).all(|(store, address)| first.port().checked_add(store) == Some(address.port()));
+    if !follow || clients.is_empty() {
+        let what = "other nodes find the stores of this one at ports that follow each other; choose other ports than 0";
+        return Err(NodeError::Impossible(what.into()).into());
+    }
+    Ok(Some(ClusterMember { node: node.node, stores: node.shape.stores, clients, peers, met: None }))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::config::{Invocation, Shape};
+    use crate::runtime::server::ports::*;
+    use crate::sessions::token::SessionSecret;
+    use crate::types::ids::{ClusterId, FormatLevel, NodeId};
+
+    #[test]
+    fn a_machine_that_takes_its_own_name_for_loopback_is_noticed() {
+        let nodes = |hosts: [&str; 2]| {
+            let member = |host: &&str| ClusterMember {
+                node: NodeId(1),
+                stores: 1,
+                clients: format!("{host}:7400"),
+                peers: format!("{host}:8400"),
+                met: None,
+            };
+            hosts.iter().map(member).collect::<Vec<_>>()
+        };
+        assert!(is_name_among_others("db1:8400", &nodes(["db1", "db2"])));
+        assert!(is_name_among_others("db1:8400", &[]), "the others will join");
+        assert!(!is_name_among_others("db1:8400", &nodes(["db1", "db1"])), "all on one machine");
+        for host in ["localhost", "127.0.0.1", "[::1]"] {
+            assert!(!is_name_among_others(&format!("{host}:8400"), &nodes([host, "db2"])), "{host}");
+        }
+    }
+
+    #[test]
+    fn a_name_that_resolves_late_still_needs_insecure() {
+        let Ok(Invocation::Serve(config)) = Config::parse(["dkc-server"], |_| None) else { panic!("valid flags") };
+        let late = |name: &str| configured_address(&Listen::Name(name.into()), "--listen", &config);
+        assert!(late("127.0.0.1:1").is_ok());
+        assert!(matches!(late("0.0.0.0:1"), Err(ServeError::Exposed(_))));
+    }
+
+    #[test]
+    fn clients_are_told_what_they_can_reach() {
+        let shape = Shape { stores: 2, shards: 2, segment_bytes: 1 << 20 };
+        let node = Node {
+            cluster: ClusterId(1),
+            node: NodeId(9),
+            incarnation: 1,
+            routing_seed: 0,
+            session_secret: SessionSecret([0; 16]),
+            shape,
+            copies: 1,
+            nodes: Vec::new(),
+            own: None,
+            join: None,
+            removed: false,
+            opened: true,
+            level: FormatLevel::NEWEST,
+            founding_level: FormatLevel::NEWEST,
+        };
+        let bound: Vec<SocketAddr> = ["[::1]:7400", "[::1]:7401"].map(|a| a.parse().expect("an address")).into();
+        let told = |advertise: Option<Advertise>| {
+            let addresses = advertised_addresses(advertise.as_ref(), &node, &bound).expect("ports that exist");
+            assert!(addresses.iter().all(|address| address.node == NodeId(9)));
+            assert_eq!(addresses.iter().map(|address| address.store.0).collect::<Vec<_>>(), [0, 1]);
+            addresses.into_iter().map(|address| address.address).collect::<Vec<_>>()
+        };
+        assert_eq!(told(None), ["[::1]:7400", "[::1]:7401"]);
+        assert_eq!(told(Some(Advertise { host: "db1".into(), port: None })), ["db1:7400", "db1:7401"]);
+        assert_eq!(told(Some(Advertise { host: "db1".into(), port: Some(80) })), ["db1:80", "db1:81"]);
+        let last = Advertise { host: "db1".into(), port: Some(u16::MAX) };
+        let error = advertised_addresses(Some(&last), &node, &bound).expect_err("there is no port 65536").to_string();
+        assert!(error.contains("65536") && error.contains("--advertise"), "{error}");
+    }
+}

@@ -1,0 +1,54 @@
+//! The error that ends a command of `dkc-server`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use thiserror::Error;
+
+use crate::runtime::data_dir::lock::LockError;
+use crate::runtime::data_dir::node::NodeError;
+use crate::runtime::net::ListenError;
+use crate::runtime::server::checks::CheckError;
+use crate::types::ids::StoreId;
+
+/// Why a server did not start or could not go on.
+#[derive(Debug, Error)]
+#[allow(missing_docs)] // The messages say it.
+pub enum ServeError {
+    #[error(transparent)]
+    Lock(#[from] LockError),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error(transparent)]
+    Check(#[from] CheckError),
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    #[error("{0}")]
+    Exposed(String),
+    #[error(
+        "{0} {1} means all addresses of this machine, so clients and other nodes cannot be told which one to use; add --advertise HOST"
+    )]
+    UnknownAddress(&'static str, SocketAddr),
+    #[error("{directory} has no node.toml; is its disk mounted? If this node has lost its data, do not format it again: run \
+        `dkc-server invite --replaces NODE` on another node, and `dkc-server join` here. A further node joins without \
+        --replaces. `dkc-server format` is only for the nodes of a new cluster. \
+        To start a single server instead, leave out --peer-listen, and use --insecure only \
+        together with --listen; it can get other nodes later", directory = .0.display())]
+    NoMember(PathBuf),
+    #[error("{directory} has no node.toml; is its disk mounted? To join as a new node, an invitation is needed: {1}; make one \
+        with `dkc-server invite` on another node, with --replaces NODE if this node has lost its data", directory = .0.display())]
+    NoInvitation(PathBuf, NodeError),
+    #[error("the cluster does not admit this node: {0}")]
+    NotAdmitted(String),
+    #[error("cannot resolve {0}, this node's address: {1}; check the name and the name server")]
+    Address(String, String),
+    #[error("cannot get random numbers for this process's secret: {0}")]
+    Random(#[from] getrandom::Error),
+    #[error("store {0}: {1}")]
+    Store(StoreId, String),
+    #[error("cannot {0}: {1}")]
+    Process(&'static str, io::Error),
+    #[error("{damaged} of {stores} stores are damaged; nothing was changed", stores = .stores, damaged = .damaged)]
+    Damaged { damaged: usize, stores: usize },
+}

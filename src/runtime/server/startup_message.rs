@@ -1,0 +1,163 @@
+//! What a server prints on standard output once it serves: its addresses, and a first command to try, which works from
+//! the folder where the server was started.
+//!
+//! The last line is for scripts: `ready`, and the address of store 0.
+
+use std::ffi::OsStr;
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+
+use crate::cluster::state::ClusterState;
+use crate::runtime::config::Config;
+use crate::runtime::data_dir::node::Node;
+use crate::types::cluster::NodeState;
+use crate::types::limits::CLIENT_PORT_DEFAULT;
+
+/// The addresses that a server listens on.
+pub(crate) struct ListenAddresses<'a> {
+    pub(crate) clients: &'a [SocketAddr],
+    pub(crate) admin: Option<SocketAddr>,
+}
+
+/// Prints that the server serves.
+pub(crate) fn print_startup_message(
+    config: &Config,
+    node: &Node,
+    nodes: &ClusterState,
+    is_new: bool,
+    listening: &ListenAddresses<'_>,
+) {
+    let first = listening.clients[0];
+    let others = match &listening.clients[1..] {
+        [] => String::new(),
+        others => format!(" (and {})", others.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ")),
+    };
+    let member = match number_of(node, nodes) {
+        Some((number, count)) if count > 1 => {
+            format!("  node     {number} in a cluster of {count}, which serves once a majority of them runs\n")
+        }
+        _ => String::new(),
+    };
+    let admin = listening.admin.map_or_else(|| "none".into(), |admin| format!("http://{admin}"));
+    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    print_to_stdout(&format!(
+        "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  stores   {stores}, shards {shards}\n{member}  \
+         admin    {admin}\n  try      {try_it}\nready {first}\n",
+        version = env!("CARGO_PKG_VERSION"),
+        data = Path::display(&data_dir),
+        state = if is_new { "new" } else { "opened" },
+        stores = node.shape.stores,
+        shards = node.shape.shards,
+        try_it = first_command(&[first]),
+    ));
+    tracing::info!(address = %first, stores = node.shape.stores, shards = node.shape.shards, "serving");
+}
+
+/// The number of this node, and how many nodes the cluster has, as far as this one knows.
+fn number_of(node: &Node, nodes: &ClusterState) -> Option<(usize, usize)> {
+    let present = nodes.nodes().filter(|(_, record)| record.state != NodeState::Removed).count();
+    let founder = || node.nodes.iter().position(|member| member.node == node.node);
+    match nodes.find(node.node) {
+        Some((number, _)) => Some((number.0 as usize, present)),
+        None => founder().map(|index| (index + 1, node.nodes.len())),
+    }
+}
+
+/// Writes to standard output. An error is ignored, because the server serves even if nobody reads this.
+pub(crate) fn print_to_stdout(text: &str) {
+    let mut stdout = io::stdout().lock();
+    let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+}
+
+/// A `dkc` command that increments a counter on the server with these addresses.
+pub(crate) fn first_command(addresses: &[SocketAddr]) -> String {
+    let server = std::env::current_exe().unwrap_or_default();
+    let here = std::env::current_dir().unwrap_or_default();
+    let tool = tool(&server, &here, &std::env::var_os("PATH").unwrap_or_default());
+    format!("{tool}{} incr hello", endpoints(addresses))
+}
+
+/// How to call `dkc` from the folder `here`, if `server` is the server's executable.
+fn tool(server: &Path, here: &Path, search_path: &OsStr) -> String {
+    // target/PROFILE/dkc-server
+    let checkout = server.ancestors().nth(3).filter(|root| root.join("tools/dkc/Cargo.toml").is_file());
+    let beside = server.with_file_name("dkc");
+    match checkout {
+        Some(root) if here.starts_with(root) => "cargo run --release -p dkc --".into(),
+        _ if std::env::split_paths(search_path).any(|folder| folder.join("dkc").is_file()) => "dkc".into(),
+        _ if beside.is_file() => quoted(&beside),
+        Some(root) => format!("cargo run --release --manifest-path {} -p dkc --", quoted(&root.join("Cargo.toml"))),
+        None => "dkc".into(),
+    }
+}
+
+/// A path, quoted for a shell if necessary.
+fn quoted(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|letter| letter.is_alphanumeric() || "/._-+".contains(letter));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+/// The `--endpoints` option for these addresses; empty if they are the default of `dkc`.
+fn endpoints(addresses: &[SocketAddr]) -> String {
+    let reached = addresses.iter().map(|address| {
+        let ip = match address.ip() {
+            ip if !ip.is_unspecified() => ip,
+            IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        };
+        SocketAddr::new(ip, address.port())
+    });
+    let reached: Vec<SocketAddr> = reached.collect();
+    if reached == [SocketAddr::from((Ipv4Addr::LOCALHOST, CLIENT_PORT_DEFAULT))] {
+        return String::new();
+    }
+    format!(" --endpoints {}", reached.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::server::startup_message::*;
+    use std::fs;
+
+    #[test]
+    fn the_first_command_names_the_server_unless_it_is_where_dkc_looks() {
+        let said = |addresses: &[&str]| {
+            let addresses: Vec<SocketAddr> = addresses.iter().map(|a| a.parse().expect("an address")).collect();
+            endpoints(&addresses)
+        };
+        assert_eq!(said(&["127.0.0.1:7400"]), "");
+        assert_eq!(said(&["0.0.0.0:7400"]), "");
+        assert_eq!(said(&["127.0.0.1:7401"]), " --endpoints 127.0.0.1:7401");
+        assert_eq!(said(&["127.0.0.11:7400"]), " --endpoints 127.0.0.11:7400");
+        assert_eq!(said(&["[::1]:7400"]), " --endpoints [::1]:7400");
+        assert_eq!(said(&["[::]:7400"]), " --endpoints [::1]:7400");
+        assert_eq!(said(&["127.0.0.1:7400", "127.0.0.1:7401"]), " --endpoints 127.0.0.1:7400,127.0.0.1:7401");
+    }
+
+    #[test]
+    fn the_first_command_runs_where_the_server_was_started() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let root = folder.path();
+        let write = |path: &str| {
+            let path = root.join(path);
+            fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+            fs::write(&path, "").expect("written");
+            path
+        };
+        let nothing = OsStr::new("");
+        let built = write("checkout/target/release/dkc-server");
+        write("checkout/tools/dkc/Cargo.toml");
+        assert_eq!(tool(&built, &root.join("checkout/src"), nothing), "cargo run --release -p dkc --");
+        let manifest = root.join("checkout/Cargo.toml");
+        let elsewhere = format!("cargo run --release --manifest-path {} -p dkc --", manifest.display());
+        assert_eq!(tool(&built, root, nothing), elsewhere);
+        let installed = write("home/.cargo/bin/dkc-server");
+        assert_eq!(tool(&installed, root, nothing), "dkc", "it is not there; this is its name");
+        let beside = write("home/.cargo/bin/dkc");
+        assert_eq!(tool(&installed, root, nothing), beside.display().to_string());
+        assert_eq!(tool(&installed, root, beside.parent().expect("a folder").as_os_str()), "dkc");
+        assert_eq!(quoted(Path::new("/my server's/dkc")), r"'/my server'\''s/dkc'");
+    }
+}

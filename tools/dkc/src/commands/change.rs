@@ -1,0 +1,230 @@
+//! Commands that change counts in other ways than by adding: bounds, `set` and `delete`.
+
+use crate::args::{Format, UsageError};
+use crate::commands::namespace;
+use crate::output::{Row, add_bytes};
+use crate::requests;
+use crate::requests::periods::{at_option, in_each_period, in_one_period};
+use crate::requests::scan;
+use crate::warn;
+use anyhow::Context;
+use dkc::client::batch::Batch;
+use dkc::client::blocking::Client;
+use dkc::client::core::{Answer, Delivery, Op};
+use dkc::client::{BoundedCount, ClientError, Limit};
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::ShardId;
+use dkc::types::update::{Bounds, Update};
+use indicatif::HumanCount;
+use jiff::Timestamp;
+use serde_json::json;
+use std::io::{self, Write};
+
+/// How often `set` reads the count again because somebody else has changed it meanwhile.
+const ATTEMPTS_MAX: u32 = 1_000;
+/// How often the deletion of a shard's keys begins again because the server has forgotten the scan.
+const SCANS_PER_SHARD_MAX: u32 = 10;
+
+/// An increment that a limit has refused.
+pub(crate) struct AtLimit {
+    /// The unchanged count.
+    count: i64,
+    /// Only the bound that the increment would have crossed.
+    bound: Bounds,
+    /// The end of the period.
+    resets_at: Option<Timestamp>,
+}
+
+impl AtLimit {
+    fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit) -> AtLimit {
+        let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
+        let resets_at = resets_at.and_then(|end| Timestamp::from_second(end.0.try_into().ok()?).ok());
+        AtLimit {
+            count,
+            bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
+            resets_at,
+        }
+    }
+
+    /// Says why on standard error. Only JSON is printed as well: a script would take a bare number for the new count.
+    pub(crate) fn report(&self, out: &mut impl Write, format: Format, key: &[u8]) -> io::Result<()> {
+        let end = self.resets_at.map_or(String::new(), |end| format!("; the period ends at {end}"));
+        warn(&(Limit { bounds: self.bound, resets_at: None }.explain(self.count) + &end));
+        if format != Format::Json {
+            return Ok(());
+        }
+        let mut object = json!({"count": self.count, "refused": "OutOfBounds"});
+        add_bytes(&mut object, "key", key);
+        match self.bound {
+            Bounds { minimum: i64::MIN, maximum } => object["max"] = json!(maximum),
+            Bounds { minimum, .. } => object["min"] = json!(minimum),
+        }
+        if let Some(end) = self.resets_at {
+            object["resets_at"] = json!(end.to_string());
+        }
+        writeln!(out, "{object}")
+    }
+}
+
+/// What `dkc incr` does with these options. A bound that is not given is that of the namespace.
+///
+/// # Errors
+/// The bounds contradict each other.
+pub(crate) fn update_of(min: Option<i64>, max: Option<i64>, saturates: bool, delta: i64) -> Result<Update, UsageError> {
+    // The bounds of the namespace allow a step towards them.
+    let inherited = if saturates { namespace::bounds() } else { namespace::bounds().ahead_of(delta) };
+    let bounds = Bounds { minimum: min.unwrap_or(inherited.minimum), maximum: max.unwrap_or(inherited.maximum) };
+    match (min, max) {
+        _ if bounds.minimum > bounds.maximum => Err(UsageError("--min is above --max".to_owned())),
+        _ if saturates => Ok(Update::Saturate(bounds)),
+        // The cluster applies the bounds that the namespace has at that moment.
+        (None, None) => Ok(Update::Add),
+        _ => Ok(Update::AddWithin(bounds)),
+    }
+}
+
+/// Adds to a count. Returns the new count, or the limit that has refused it.
+///
+/// # Errors
+/// Those of the cluster.
+pub(crate) fn increment(
+    client: &mut Client,
+    key: &[u8],
+    delta: i64,
+    update: Update,
+) -> Result<Result<i64, AtLimit>, ClientError> {
+    if let Update::Saturate(bounds) = update {
+        return client.increment_saturating(key, delta, bounds).map(|saturated| Ok(saturated.count));
+    }
+    let mut batch = Batch::of(update);
+    batch.push(key, delta)?;
+    let op = Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce };
+    let Answer::Incremented(reply) = client.call(op)? else {
+        return Err(ClientError::Protocol { reason: "the reply does not fit the request".to_owned() });
+    };
+    match (reply.outcome(0), reply.values.first()) {
+        (ErrorCode::Ok, Some(&count)) => Ok(Ok(count)),
+        (ErrorCode::OutOfBounds, Some(&count)) => {
+            // Only namespaces of format level 4 name the limit.
+            let known = Limit { bounds: update.bounds().unwrap_or_else(namespace::bounds), resets_at: None };
+            Ok(Err(AtLimit::new(count, delta, reply.limit.unwrap_or(known))))
+        }
+        (code, _) => Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
+    }
+}
+
+/// Sets a count, however it changes meanwhile.
+///
+/// # Errors
+/// Those of the cluster; also if the count is not within the bounds, or changes all the time.
+pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, bounds: Bounds) -> anyhow::Result<()> {
+    if !bounds.contains(count) {
+        let (side, bound) = if count < bounds.minimum { ("least", bounds.minimum) } else { ("most", bounds.maximum) };
+        let text = format!("the namespace allows counts of at {side} {bound}; `dkc namespace set` changes that");
+        return Err(ClientError::Refused { code: ErrorCode::OutOfBounds, text }.into());
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let before = client.get(&[key])?.into_iter().next().flatten().unwrap_or(0);
+        // If the difference has more than 64 bits, it takes two steps.
+        let largest = if before < 0 { i64::MAX } else { i64::MIN };
+        let delta = count.checked_sub(before).unwrap_or(largest);
+        let target = before + delta;
+        if client.increment_within(key, delta, target..=target)? == BoundedCount::Applied(count) {
+            return Ok(());
+        }
+    }
+    let text = format!("the count was changed by others {ATTEMPTS_MAX} times in a row; it was not set");
+    Err(ClientError::Refused { code: ErrorCode::OutOfBounds, text }.into())
+}
+
+/// Deletes keys. Returns what each had counted; a sum over periods stops at the limits of 64 bits.
+///
+/// # Errors
+/// Those of the cluster. The keys of earlier requests stay deleted.
+pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: bool) -> anyhow::Result<Vec<Row<'a>>> {
+    let mut rows: Vec<Row<'a>> = keys.iter().map(|key| Row { key, count: None }).collect();
+    let mut delete = |client: &mut Client| {
+        let mut done = 0;
+        for request in requests::split(keys) {
+            let counts = match client.delete(request) {
+                Err(error) if done > 0 => {
+                    return Err(error)
+                        .context(format!("only the first {done} of {} keys are known to be deleted", keys.len()));
+                }
+                counts => counts?,
+            };
+            for (row, count) in rows[done..].iter_mut().zip(counts) {
+                row.count = row.count.into_iter().chain(count).reduce(i64::saturating_add);
+            }
+            done += request.len();
+        }
+        Ok(())
+    };
+    let result =
+        if all_periods { in_each_period(client, delete) } else { requests::in_same_period(client, keys, &mut delete) };
+    result.map_err(|error| failed_after(rows.iter().any(|row| row.count.is_some()), error))?;
+    Ok(rows)
+}
+
+/// Deletes all keys that begin with `prefix`.
+///
+/// # Errors
+/// Those of the cluster. What was deleted until then stays deleted.
+pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
+    let (shards, mut deleted) = (scan::shards(client)?, 0);
+    let mut delete = |client: &mut Client| delete_from_shards(client, &shards, prefix, &mut deleted);
+    let result = if all_periods {
+        in_each_period(client, delete)
+    } else {
+        in_one_period(client, |client| {
+            let with = client.scope().at.map_or_else(String::new, |time| format!(" with {}", at_option(time)));
+            delete(client).context(format!("not all keys were deleted; run it again{with} to delete the others"))
+        })
+    };
+    warn(&format!("{} keys deleted", HumanCount(deleted)));
+    result.map_err(|error| failed_after(deleted > 0, error))
+}
+
+/// The error of a command that sends several requests. If an earlier one has changed something, the command must not
+/// end as "not applied", whatever became of the last request.
+pub(crate) fn failed_after(has_changed: bool, error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<ClientError>() {
+        Some(last @ (ClientError::Refused { .. } | ClientError::Unreachable { .. })) if has_changed => {
+            let reason = format!("earlier changes of this command were applied; then: {error:#}");
+            ClientError::InDoubt { reason, last: last.code() }.into()
+        }
+        _ => error,
+    }
+}
+
+fn delete_from_shards(client: &mut Client, shards: &[ShardId], prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
+    shards.iter().try_for_each(|&shard| {
+        let mut scans = 0;
+        loop {
+            scans += 1;
+            let read = scan::read(client, shard, prefix, |client, found| {
+                let keys: Vec<&[u8]> = found.iter().map(|(key, _)| *key).collect();
+                for request in requests::split(&keys) {
+                    *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
+                }
+                Ok(())
+            });
+            match read {
+                Err(error) if scan::is_lost(&error) && scans < SCANS_PER_SHARD_MAX => {}
+                read => return read.map(|_| ()),
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::change::*;
+
+    #[test]
+    fn a_command_that_has_changed_something_does_not_end_as_not_applied() {
+        let refused = || ClientError::Refused { code: ErrorCode::NoNamespace, text: String::new() };
+        let exit_code = |has_changed| crate::exit_code(&failed_after(has_changed, refused().into()));
+        assert_eq!([false, true].map(exit_code), [crate::EXIT_REFUSED, crate::EXIT_UNKNOWN]);
+    }
+}

@@ -1,0 +1,9 @@
+//! The commands that send a few requests. `count`, `import`, `export`, `backup` and `inspect` have folders of their own.
+
+pub(crate) mod change;
+pub(crate) mod cluster;
+pub(crate) mod namespace;
+pub(crate) mod operator;
+pub(crate) mod resolve;
+pub(crate) mod session;
+pub(crate) mod status;

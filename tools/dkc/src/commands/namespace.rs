@@ -1,0 +1,206 @@
+//! `dkc namespace`, and the options that say which counters the other commands are about.
+
+use crate::args::{At, Command, Format, NamespaceCommand, ScopeArgs, UsageError};
+use crate::output::csv_field;
+use crate::output::keys::escape;
+use crate::output::shell;
+use crate::requests::periods::{at_option, time_of};
+use anyhow::bail;
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, Namespace, NamespaceChange, Periods, Scope};
+use dkc::types::error::ErrorCode;
+use dkc::types::update::Bounds;
+use serde_json::{Value, json};
+use std::io::{self, Write};
+use std::sync::OnceLock;
+
+/// The lowest and the highest count of keys in the namespace that this run has selected.
+static BOUNDS: OnceLock<Bounds> = OnceLock::new();
+
+/// The bounds of the namespace that this run has selected, as they were when it began.
+pub(crate) fn bounds() -> Bounds {
+    BOUNDS.get().copied().unwrap_or(Bounds::NONE)
+}
+
+/// The options of this run that name its counters, as they are written in a command.
+static OPTIONS: OnceLock<String> = OnceLock::new();
+
+/// The options that a printed command needs in order to be about the same counters, with a space before them.
+pub(crate) fn options() -> &'static str {
+    OPTIONS.get().map_or("", String::as_str)
+}
+
+static IS_AT_RELATIVE: OnceLock<bool> = OnceLock::new();
+
+/// Whether `--at` was a length of time before now, so that the same command means another period later.
+pub(crate) fn is_at_relative() -> bool {
+    IS_AT_RELATIVE.get() == Some(&true)
+}
+
+/// Makes all later calls of the client about the counters that the command line names.
+///
+/// # Errors
+/// There is no such namespace, or it has no periods.
+pub(crate) fn select(client: &mut Client, args: &ScopeArgs, command: Option<&Command>) -> anyhow::Result<()> {
+    let Some(name) = &args.namespace else {
+        return match args.at {
+            Some(_) => Err(UsageError("--at needs --namespace: only namespaces have periods".to_owned()).into()),
+            None => Ok(()),
+        };
+    };
+    if command.is_some_and(|command| !command.is_about_counters()) {
+        return match args.at {
+            Some(_) => Err(UsageError("--at is for commands that read or change counts".to_owned()).into()),
+            None => Ok(()),
+        };
+    }
+    let namespace = find(client, name)?;
+    let scope = match (args.at, namespace.periods) {
+        (None, _) => namespace.scope(),
+        (Some(at), Some(periods)) => namespace.at(time_of(client, namespace.id, periods, at)?),
+        (Some(_), None) => bail!("namespace {} has no periods, so --at does not fit", escape(name.as_bytes())),
+    };
+    // A printed command may be run much later, when `--at 1d` would mean another period.
+    let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
+    let _ = BOUNDS.set(namespace.bounds);
+    let _ = OPTIONS.set(format!(" -n{}{}{at}", if name.starts_with('-') { '=' } else { ' ' }, shell::quote(name)));
+    let _ = IS_AT_RELATIVE.set(matches!(args.at, Some(At::Ago(_))));
+    client.select(scope);
+    Ok(())
+}
+
+fn find(client: &mut Client, name: &str) -> anyhow::Result<Namespace> {
+    client.namespace(name).map_err(|error| match error {
+        ClientError::Refused { code: code @ ErrorCode::NoNamespace, text } => {
+            let text = format!("{text}; `dkc namespace list` shows all, `dkc namespace create` makes one");
+            ClientError::Refused { code, text }.into()
+        }
+        error => error.into(),
+    })
+}
+
+/// The name of a session that counts in the selected namespace. A session belongs to one namespace: the same input can be
+/// counted in several, and again if the namespace was dropped.
+pub(crate) fn session_name(client: &Client, name: &str) -> String {
+    match client.scope() {
+        Scope { namespace, .. } if namespace == Scope::default().namespace => name.to_owned(),
+        Scope { namespace, .. } => format!("{name} in namespace {namespace}"),
+    }
+}
+
+/// The names of all namespaces. None if the cluster does not have any yet, or cannot say.
+pub(crate) fn names(client: &mut Client) -> Vec<String> {
+    client.namespaces().unwrap_or_default().into_iter().map(|namespace| namespace.name).collect()
+}
+
+/// Runs `dkc namespace`.
+///
+/// # Errors
+/// Those of the cluster and of standard output.
+pub(crate) fn run(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    command: &NamespaceCommand,
+) -> anyhow::Result<()> {
+    match command {
+        NamespaceCommand::Create { name, every, keep, min, max } => {
+            let periods = every.map(|every| Periods { seconds: every.as_secs() as u32, kept: *keep });
+            let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
+            let wanted = Namespace { name: name.clone(), periods, bounds, ..Namespace::default() };
+            let created = client.create_namespace(wanted).map_err(|error| failed(error, "created"))?;
+            write(out, format, &created)?;
+        }
+        NamespaceCommand::Set { name, min, max, keep } => {
+            let (namespace, change) =
+                (find(client, name)?, NamespaceChange { minimum: *min, maximum: *max, kept: *keep });
+            let changed = client.set_namespace(&namespace, change).map_err(|error| failed(error, "changed"))?;
+            write(out, format, &changed)?;
+        }
+        NamespaceCommand::List => {
+            client.namespaces()?.iter().try_for_each(|namespace| write(out, format, namespace))?;
+        }
+        NamespaceCommand::Clear { names } => change_each(client, names, Client::clear_namespace)?,
+        NamespaceCommand::Drop { names } => change_each(client, names, Client::drop_namespace)?,
+    }
+    Ok(())
+}
+
+/// Changes namespaces one after another, until one fails.
+fn change_each(
+    client: &mut Client,
+    names: &[String],
+    change: fn(&mut Client, &Namespace) -> Result<(), ClientError>,
+) -> anyhow::Result<()> {
+    for (done, name) in names.iter().enumerate() {
+        let mut find_and_change = || -> anyhow::Result<()> {
+            let namespace = find(client, name)?;
+            Ok(change(client, &namespace)?)
+        };
+        find_and_change().map_err(|error| crate::commands::change::failed_after(done > 0, error))?;
+    }
+    Ok(())
+}
+
+/// The error of a change that can be repeated.
+fn failed(error: ClientError, done: &str) -> anyhow::Error {
+    match error.may_be_done() {
+        true => anyhow::Error::from(error).context("run it again, which does no harm"),
+        false => anyhow::Error::from(error).context(format!("the namespace was not {done}")),
+    }
+}
+
+/// A length of time as it can be given again.
+fn time(seconds: u32) -> String {
+    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
+    let (length, unit) = units.into_iter().find(|(length, _)| seconds.is_multiple_of(*length)).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / length)
+}
+
+fn write(out: &mut impl Write, format: Format, namespace: &Namespace) -> io::Result<()> {
+    let Namespace { name, periods, bounds, .. } = namespace;
+    let (seconds, kept) = Periods::numbers(*periods);
+    let (min, max) = (bounds.minimum, bounds.maximum);
+    match format {
+        Format::Text => {
+            let mut text = escape(name.as_bytes());
+            if periods.is_some() {
+                let unit = if kept == 1 { "period" } else { "periods" };
+                text += &format!("\tresets every {}, keeps {kept} {unit}", time(seconds));
+            }
+            if min > i64::MIN {
+                text += &format!("\tat least {min}");
+            }
+            if max < i64::MAX {
+                text += &format!("\tat most {max}");
+            }
+            writeln!(out, "{text}")
+        }
+        Format::Csv => writeln!(out, "{},{seconds},{kept},{min},{max}", csv_field(name)),
+        Format::Json => writeln!(out, "{}", settings_of(namespace)),
+    }
+}
+
+/// The name and the settings of a namespace as JSON.
+pub(crate) fn settings_of(Namespace { name, periods, bounds, .. }: &Namespace) -> Value {
+    let mut object = json!({"name": name});
+    if let Some(Periods { seconds, kept }) = periods {
+        (object["every_seconds"], object["keep"]) = (json!(seconds), json!(kept));
+    }
+    if bounds.minimum > i64::MIN {
+        object["min"] = json!(bounds.minimum);
+    }
+    if bounds.maximum < i64::MAX {
+        object["max"] = json!(bounds.maximum);
+    }
+    object
+}
+
+/// The namespace that JSON describes. `None` if it names none.
+pub(crate) fn of_settings(object: &Value) -> Option<Namespace> {
+    let number = |name: &str| object[name].as_u64().and_then(|number| u32::try_from(number).ok());
+    let periods = number("every_seconds").map(|seconds| Periods { seconds, kept: number("keep").unwrap_or(0) });
+    let (minimum, maximum) = (object["min"].as_i64(), object["max"].as_i64());
+    let bounds = Bounds { minimum: minimum.unwrap_or(i64::MIN), maximum: maximum.unwrap_or(i64::MAX) };
+    Some(Namespace { name: object["name"].as_str()?.to_owned(), periods, bounds, ..Namespace::default() })
+}

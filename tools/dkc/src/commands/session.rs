@@ -1,0 +1,119 @@
+//! `dkc session`: lists and forgets the names of sessions. The cluster remembers each name until it is told to forget
+//! it.
+
+use crate::args::{Format, UsageError};
+use crate::commands::change::failed_after;
+use crate::output::keys::{escape, unescape};
+use crate::output::{add_bytes, csv_field};
+use crate::{EXIT_OTHER, warn};
+use anyhow::bail;
+use dkc::client::blocking::Client;
+use dkc::client::core::{Answer, Op};
+use dkc::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
+use dkc::wire::client::{NamedSession, NamedState};
+use indicatif::{HumanCount, HumanDuration};
+use serde_json::json;
+use std::ffi::OsStr;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+/// Reads a session name from an argument, which may be in escaped form.
+pub(crate) fn name_of(argument: &OsStr, escaped: bool) -> Result<Vec<u8>, UsageError> {
+    let name = if escaped { unescape(argument.as_bytes())? } else { argument.as_bytes().to_vec() };
+    match name.len() {
+        1..=SESSION_NAME_BYTES_MAX => Ok(name),
+        length => {
+            Err(UsageError(format!("a session name must have 1 to {SESSION_NAME_BYTES_MAX} bytes, not {length}")))
+        }
+    }
+}
+
+/// Prints all names after `after`.
+///
+/// # Errors
+/// Those of the cluster and of standard output.
+pub(crate) fn list(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    mut after: Vec<u8>,
+) -> anyhow::Result<()> {
+    loop {
+        let op = Op::ListSessions { after: after.clone(), limit: SESSIONS_LISTED_MAX as u32 };
+        let Answer::Sessions(list) = client.call(op)? else { bail!("unexpected answer from the server") };
+        list.names.iter().try_for_each(|session| write_session(out, format, session))?;
+        match list.names.last() {
+            // Only continue if the names advance, so that a faulty server cannot cause an endless loop.
+            Some(last) if !list.last && last.name > after => after.clone_from(&last.name),
+            _ => {
+                out.flush()?;
+                let are = if list.open == 1 { "session is" } else { "sessions are" };
+                let (open, most) = (HumanCount(list.open), HumanCount(list.open_max));
+                warn(&format!("{open} {are} open, with and without names; the maximum is {most}"));
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The sessions whose names begin with `prefix` and are longer.
+///
+/// # Errors
+/// Those of the cluster.
+pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<Vec<NamedSession>> {
+    let (mut found, mut after) = (Vec::new(), prefix.to_vec());
+    loop {
+        let op = Op::ListSessions { after: after.clone(), limit: SESSIONS_LISTED_MAX as u32 };
+        let Answer::Sessions(list) = client.call(op)? else { bail!("unexpected reply from the server") };
+        found.extend(list.names.iter().filter(|session| session.name.starts_with(prefix)).cloned());
+        match list.names.last() {
+            Some(last) if !list.last && last.name > after && last.name.starts_with(prefix) => {
+                after.clone_from(&last.name)
+            }
+            _ => return Ok(found),
+        }
+    }
+}
+
+fn write_session(out: &mut impl Write, format: Format, session: &NamedSession) -> io::Result<()> {
+    let NamedSession { name, progress, state, age_micros } = session;
+    let age = Duration::from_micros(*age_micros);
+    let word = match state {
+        NamedState::Open => "open",
+        NamedState::Closed => "closed",
+        NamedState::Complete => "complete",
+        NamedState::Expired => "expired",
+    };
+    match format {
+        Format::Text if *state == NamedState::Open => {
+            writeln!(out, "{}\t{word}, since {}", escape(name), HumanDuration(age))
+        }
+        Format::Text => writeln!(out, "{}\t{word}", escape(name)),
+        Format::Csv => writeln!(out, "{},{word},{progress},{}", csv_field(&escape(name)), age.as_secs()),
+        Format::Json => {
+            let mut object = json!({"state": word, "requests": progress.0, "open_seconds": age.as_secs()});
+            add_bytes(&mut object, "name", name);
+            writeln!(out, "{object}")
+        }
+    }
+}
+
+/// Forgets names. Returns the exit code, which is not 0 if a name was unknown.
+///
+/// # Errors
+/// Those of the cluster. The names before the failed one are forgotten.
+pub(crate) fn forget(client: &mut Client, names: &[Vec<u8>]) -> anyhow::Result<u8> {
+    let (mut code, mut has_changed) = (0, false);
+    for name in names {
+        let result = client.call(Op::ForgetSession { name: name.clone() });
+        match result.map_err(|error| failed_after(has_changed, error.into()))? {
+            Answer::Forgotten { was_known: true } => has_changed = true,
+            _ => {
+                warn(&format!("no session has the name {}", escape(name)));
+                code = EXIT_OTHER;
+            }
+        }
+    }
+    Ok(code)
+}

@@ -1,0 +1,503 @@
+//! Prints the status of all nodes of a cluster.
+
+use crate::args::Format;
+use crate::output::csv_field;
+use dkc::client::blocking::{NodeReport, Survey};
+use dkc::types::ids::{Index, NodeId, ShardId, Term};
+use dkc::types::location::StoreLocation;
+use dkc::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
+use dkc::wire::client::Status;
+use indicatif::{HumanBytes, HumanCount, HumanDuration};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::time::Duration;
+
+/// A replica that has not replied for this long is unreachable, and a log write that takes this long has stalled.
+const LATE_MICROS: u64 = 1_000_000;
+
+/// Explains shard 0 to people who look for keys in it.
+const SHARD_0: &str = "shard 0 has no keys: it stores the cluster map and the sessions";
+
+/// Prints the status of all nodes. Returns whether the cluster is healthy: every node is reachable, every shard has a
+/// leader, there is room for sessions, no replica, log or disk has a problem, and no store has a warning.
+pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, details: bool) -> io::Result<bool> {
+    let nodes = &cluster.nodes;
+    match format {
+        Format::Text => write_text(out, cluster, details)?,
+        Format::Json => writeln!(out, "{}", json!({ "nodes": nodes.iter().map(json_of).collect::<Value>() }))?,
+        Format::Csv => statuses(nodes).try_for_each(|status| write_csv(out, status))?,
+    }
+    Ok(is_healthy(cluster))
+}
+
+fn is_healthy(cluster: &Survey) -> bool {
+    let leaders = leaders(&cluster.nodes);
+    let is_there = |peer: &PeerStatus| !peer.is_lost && peer.silent_micros <= LATE_MICROS;
+    let mut stores = statuses(&cluster.nodes).flat_map(|status| &status.stores);
+    cluster.nodes.iter().all(|node| node.status.is_ok())
+        && cluster.shards.iter().all(|shard| leaders.contains_key(shard))
+        && leaders.values().all(|(_, shard)| shard.peers.iter().all(is_there))
+        && leaders
+            .get(&ShardId::META)
+            .is_none_or(|(_, meta)| meta.sessions_max == 0 || meta.sessions < meta.sessions_max)
+        && stores.all(|store| !store.disk_full && store.log_waits_micros <= LATE_MICROS && store.warnings.is_empty())
+}
+
+/// The leader of each shard. A deposed leader may not know that yet, so the highest term wins.
+fn leaders(nodes: &[NodeReport]) -> BTreeMap<ShardId, (NodeId, &ShardStatus)> {
+    let mut leaders: BTreeMap<ShardId, (NodeId, &ShardStatus)> = BTreeMap::new();
+    for status in statuses(nodes) {
+        let shards = status.stores.iter().flat_map(|store| &store.shards);
+        for shard in shards.filter(|shard| shard.role == "leader") {
+            let known = leaders.entry(shard.shard).or_insert((status.node, shard));
+            if known.1.term < shard.term {
+                *known = (status.node, shard);
+            }
+        }
+    }
+    leaders
+}
+
+/// The status of every node that answered.
+fn statuses(nodes: &[NodeReport]) -> impl Iterator<Item = &Status> {
+    nodes.iter().filter_map(|node| node.status.as_ref().ok())
+}
+
+fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Result<()> {
+    let nodes = &cluster.nodes[..];
+    if let Some(status) = statuses(nodes).next() {
+        writeln!(out, "cluster    {:032x}, map epoch {}", status.cluster_id.0, status.map_epoch)?;
+    }
+    write_level(out, nodes)?;
+    write_sessions(out, nodes)?;
+    write_warnings(out, nodes)?;
+    for report in nodes {
+        write_node(out, report)?;
+        let stores = report.status.iter().flat_map(|status| &status.stores);
+        if details || nodes.len() == 1 {
+            stores.clone().try_for_each(|store| write_store(out, store))?;
+        } else {
+            stores.clone().try_for_each(|store| write_summary(out, store))?;
+        }
+    }
+    if nodes.len() > 1 {
+        write_groups(out, cluster)?;
+    }
+    writeln!(out, "\n{SHARD_0}")
+}
+
+/// Prints a reminder to finish an upgrade, if a node supports a higher format level than the cluster has.
+fn write_level(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
+    let replicas = statuses(nodes).flat_map(|status| &status.stores).flat_map(|store| &store.shards);
+    // A new cluster writes its level into its log first.
+    let is_known = |shard: &&ShardStatus| shard.shard == ShardId::META && shard.applied_index > Index(0);
+    let level = replicas.filter(is_known).map(|shard| shard.level).max();
+    let newest = statuses(nodes).map(|status| status.level_newest).max();
+    match level.zip(newest) {
+        Some((level, newest)) if level < newest => {
+            let is_older = |node: &&NodeReport| node.status.as_ref().is_ok_and(|status| status.level_newest < newest);
+            let older: Vec<String> =
+                nodes.iter().filter(is_older).map(|node| format!("node {}", node.number)).collect();
+            let next = match older.is_empty() {
+                true => "once all nodes run the new version,".to_owned(),
+                false => format!("upgrade {}, then", older.join(", ")),
+            };
+            writeln!(out, "UPGRADE NOT FINISHED: format level {level} of {newest}; {next} run: dkc cluster finalize")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Prints the warnings of all stores. One that several stores of a node have is printed once.
+fn write_warnings(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
+    for node in nodes {
+        let warnings = node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings);
+        for text in warnings.map(|warning| printable(&warning.text)).collect::<BTreeSet<_>>() {
+            writeln!(out, "WARNING from node {}: {text}", node.number)?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints how many sessions are open. The leader of the meta shard knows. Nodes of the first release do not report the
+/// maximum.
+fn write_sessions(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
+    let leaders = leaders(nodes);
+    let Some((_, meta)) = leaders.get(&ShardId::META).filter(|(_, meta)| meta.sessions_max > 0) else { return Ok(()) };
+    let (open, most) = (HumanCount(meta.sessions), HumanCount(meta.sessions_max));
+    if meta.sessions < meta.sessions_max / 8 * 7 {
+        return writeln!(out, "sessions   {open} open, room for {most}");
+    }
+    let (state, refused) =
+        if meta.sessions < meta.sessions_max { ("ALMOST USED UP", "soon ") } else { ("USED UP", "") };
+    writeln!(
+        out,
+        "SESSIONS {state}: {open} of {most}; {refused}new clients are refused. Clients should open one session each and close it; `dkc session list` shows \
+         those with a name"
+    )
+}
+
+/// The number is that of `dkc node list`. Logs show the id.
+fn write_node(out: &mut impl Write, report: &NodeReport) -> io::Result<()> {
+    let NodeReport { number, node, address, status } = report;
+    write!(out, "node {number:<5} at {}", printable(address))?;
+    match status {
+        Ok(status) => {
+            let uptime = HumanDuration(Duration::from_micros(status.uptime_micros));
+            // Two releases have the version 0.0.1. Only the format levels that they know differ.
+            let (version, level) = (printable(&status.server_version), status.level_newest);
+            writeln!(out, ", version {version} (format level {level}), up for {uptime}, id {node}")
+        }
+        Err(error) => writeln!(out, " UNREACHABLE, id {node}: {}", printable(&error.to_string())),
+    }
+}
+
+/// Prints one line per store, and further lines for its problems.
+fn write_summary(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
+    let leads = store.shards.iter().filter(|shard| shard.role == "leader").count();
+    let (memory, most) = (HumanBytes(store.memory_bytes), HumanBytes(store.memory_bytes_max));
+    let (number, shards, connections) = (store.store, store.shards.len(), HumanCount(store.connections.into()));
+    writeln!(out, "  store {number}: leads {leads} of {shards} shards, {connections} connections, {memory} of {most}")?;
+    write_problems(out, store)
+}
+
+fn write_problems(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
+    if store.disk_full {
+        writeln!(out, "  DISK FULL: new keys may be refused, and all increments once the last log segment is full")?;
+    }
+    if store.log_in_memory {
+        writeln!(out, "  LOG IN MEMORY (tmpfs): a reboot loses everything; put the data directory on a disk")?;
+    }
+    if store.log_waits_micros > LATE_MICROS {
+        let seconds = store.log_waits_micros / 1_000_000;
+        writeln!(out, "  DISK STALLED: a log write has been pending for {seconds} s")?;
+    }
+    if !store.checkpoints.last_failure.is_empty() {
+        let why = printable(&store.checkpoints.last_failure);
+        writeln!(out, "  CHECKPOINT FAILED, will retry: {why}")?;
+    }
+    Ok(())
+}
+
+/// Prints the leader of each shard, and how far the other replicas lag.
+fn write_groups(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
+    let nodes = &cluster.nodes;
+    // This includes shards whose replicas are all on nodes that do not answer.
+    let mut groups: BTreeMap<ShardId, Option<(NodeId, &ShardStatus)>> =
+        cluster.shards.iter().map(|shard| (*shard, None)).collect();
+    for shard in statuses(nodes).flat_map(|status| &status.stores).flat_map(|store| &store.shards) {
+        groups.insert(shard.shard, None);
+    }
+    groups.extend(leaders(nodes).into_iter().map(|(shard, leader)| (shard, Some(leader))));
+    // The leaders that followers report. Such a leader may itself not answer.
+    let mut reported_leaders: BTreeMap<ShardId, (Term, NodeId)> = BTreeMap::new();
+    for status in statuses(nodes) {
+        for shard in status.stores.iter().flat_map(|store| &store.shards) {
+            if let Some(leader) = shard.leader {
+                let known = reported_leaders.entry(shard.shard).or_default();
+                *known = (*known).max((shard.term, leader.node));
+            }
+        }
+    }
+    let address = |node: NodeId| {
+        let known = nodes.iter().find(|report| report.node == node);
+        known.map_or_else(|| node.to_string(), |report| printable(&report.address))
+    };
+    writeln!(
+        out,
+        "\n{:>5} {:>22} {:>6} {:>14} {:>14}  other replicas",
+        "shard", "led by", "term", "committed", "keys"
+    )?;
+    for (shard, leader) in &groups {
+        let Some((node, status)) = leader else {
+            match reported_leaders.get(shard) {
+                Some((_, node)) => writeln!(out, "{shard:>5} {:>22}  reported by followers", address(*node))?,
+                None => writeln!(out, "{shard:>5} {:>22}", "NO LEADER")?,
+            }
+            continue;
+        };
+        let peer = |peer: &PeerStatus| {
+            let StoreLocation { node, .. } = peer.place;
+            let behind = status.last_index.0.saturating_sub(peer.matched_index.0);
+            match (peer.is_lost, peer.silent_micros > LATE_MICROS) {
+                (true, _) => format!("{} HAS LOST ITS LOG", address(node)),
+                (_, true) => format!("{} UNREACHABLE for {} s", address(node), peer.silent_micros / 1_000_000),
+                _ if behind == 0 => format!("{} up to date", address(node)),
+                _ => format!("{} {} behind", address(node), HumanCount(behind)),
+            }
+        };
+        writeln!(
+            out,
+            "{shard:>5} {:>22} {:>6} {:>14} {:>14}  {}",
+            address(*node),
+            status.term.0,
+            HumanCount(status.commit_index.0).to_string(),
+            HumanCount(status.keys).to_string(),
+            status.peers.iter().map(peer).collect::<Vec<_>>().join(", ")
+        )?;
+    }
+    Ok(())
+}
+
+fn write_store(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
+    let writes = if store.direct_io { "direct I/O" } else { "through the page cache" };
+    let behind = store.log_bytes.saturating_sub(store.log_durable_bytes);
+    writeln!(out)?;
+    writeln!(out, "store {}, {} connections", store.store, HumanCount(store.connections.into()))?;
+    write_problems(out, store)?;
+    writeln!(
+        out,
+        "  log      {} written, {} of them not yet durable, {writes}",
+        HumanBytes(store.log_bytes),
+        HumanBytes(behind)
+    )?;
+    writeln!(
+        out,
+        "  segments {} files, {}, writing number {}",
+        store.segments,
+        HumanBytes(store.segment_bytes),
+        store.segment
+    )?;
+    writeln!(out, "  memory   {} of {}", HumanBytes(store.memory_bytes), HumanBytes(store.memory_bytes_max))?;
+    write_checkpoints(out, &store.checkpoints)?;
+    if !store.shards.is_empty() {
+        writeln!(
+            out,
+            "  {:>5} {:<9} {:>6} {:>14} {:>14} {:>14} {:>14} {:>14} {:>11}",
+            "shard", "role", "term", "last", "committed", "applied", "checkpoint", "keys", "memory"
+        )?;
+    }
+    store.shards.iter().try_for_each(|shard| write_shard(out, shard))
+}
+
+fn write_checkpoints(out: &mut impl Write, checkpoints: &CheckpointStatus) -> io::Result<()> {
+    write!(out, "  ckpts    {} completed, {} failed", checkpoints.completed, checkpoints.failed)?;
+    match checkpoints.running {
+        Some(shard) => {
+            writeln!(out, ", writing shard {shard}: {}", HumanBytes(checkpoints.running_bytes))?;
+        }
+        None => writeln!(out, ", {} reserved on disk", HumanBytes(checkpoints.reserve_bytes))?,
+    }
+    Ok(())
+}
+
+fn write_shard(out: &mut impl Write, shard: &ShardStatus) -> io::Result<()> {
+    writeln!(
+        out,
+        "  {:>5} {:<9} {:>6} {:>14} {:>14} {:>14} {:>14} {:>14} {:>11}",
+        shard.shard.0,
+        printable(&shard.role),
+        shard.term.0,
+        HumanCount(shard.last_index.0).to_string(),
+        HumanCount(shard.commit_index.0).to_string(),
+        HumanCount(shard.applied_index.0).to_string(),
+        HumanCount(shard.checkpoint_index.0).to_string(),
+        HumanCount(shard.keys).to_string(),
+        HumanBytes(shard.memory_bytes).to_string(),
+    )
+}
+
+fn write_csv(out: &mut impl Write, status: &Status) -> io::Result<()> {
+    for store in &status.stores {
+        for shard in &store.shards {
+            writeln!(
+                out,
+                "{},{},{},{},{},{},{},{},{},{},{}",
+                status.node,
+                store.store,
+                shard.shard,
+                csv_field(&printable(&shard.role)),
+                shard.term,
+                shard.last_index,
+                shard.commit_index,
+                shard.applied_index,
+                shard.keys,
+                shard.memory_bytes,
+                shard.checkpoint_index,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn json_of(report: &NodeReport) -> Value {
+    let NodeReport { number, node, address, status } = report;
+    json!({
+        "number": number.0,
+        "node": node.0,
+        "address": address,
+        "error": status.as_ref().err().map(ToString::to_string),
+        "status": status.as_ref().ok(),
+    })
+}
+
+/// Escapes text from a server, so that it cannot disturb the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    crate::output::keys::escape(text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dkc::client::ClientError;
+    use dkc::types::ids::{FormatLevel, Index, NodeNumber};
+    use dkc::types::warning::{Warning, WarningKind};
+
+    fn printed(format: Format, cluster: &Survey) -> String {
+        let mut out = Vec::new();
+        write(&mut out, format, cluster, false).expect("a Vec takes everything");
+        String::from_utf8(out).expect("text")
+    }
+
+    fn report(node: u64, shards: Vec<ShardStatus>) -> NodeReport {
+        report_of(node, StoreStatus { shards, disk_full: true, ..StoreStatus::default() })
+    }
+
+    fn report_of(node: u64, store: StoreStatus) -> NodeReport {
+        let version = "\x1b[1m".into();
+        let status = Status { node: NodeId(node), stores: vec![store], server_version: version, ..Status::default() };
+        let number = NodeNumber(node as u32);
+        NodeReport { number, node: NodeId(node), address: format!("db{node}:7400"), status: Ok(status) }
+    }
+
+    #[test]
+    fn a_log_in_memory_is_a_warning_but_no_failure() {
+        let report = |log_in_memory| report_of(0, StoreStatus { log_in_memory, ..StoreStatus::default() });
+        let [disk, memory] = [false, true].map(|in_memory| Survey { nodes: vec![report(in_memory)], shards: vec![] });
+        assert!(printed(Format::Text, &memory).contains("LOG IN MEMORY"));
+        assert!(!printed(Format::Text, &disk).contains("LOG IN MEMORY"));
+        assert!(is_healthy(&memory));
+    }
+
+    #[test]
+    fn every_shard_is_a_csv_line_and_a_text_line() {
+        let shard = ShardStatus { role: "leader".into(), keys: 12_345, ..ShardStatus::default() };
+        let cluster = Survey { nodes: vec![report(0, vec![shard; 2])], shards: vec![ShardId(0)] };
+        assert_eq!(printed(Format::Csv, &cluster), "0,0,0,leader,0,0,0,0,12345,0,0\n".repeat(2));
+        let text = printed(Format::Text, &cluster);
+        assert_eq!(text.matches("leader").count(), 2);
+        assert!(text.contains("12,345") && text.contains("DISK FULL") && !text.contains('\x1b'), "{text}");
+        let parsed: Value = serde_json::from_str(&printed(Format::Json, &cluster)).expect("JSON");
+        assert_eq!(parsed["nodes"][0]["status"]["stores"][0]["shards"][1]["keys"], json!(12_345));
+    }
+
+    #[test]
+    fn an_upgrade_that_is_to_be_finished_is_said() {
+        let status = |level, level_newest| {
+            let (shard, level, applied_index) = (ShardId::META, FormatLevel(level), Index(1));
+            let meta = ShardStatus { shard, level, applied_index, ..ShardStatus::default() };
+            let stores = vec![StoreStatus { shards: vec![meta], ..StoreStatus::default() }];
+            let status = Ok(Status { stores, level_newest: FormatLevel(level_newest), ..Status::default() });
+            let node = NodeReport { number: NodeNumber(1), node: NodeId(1), address: "db1:7400".into(), status };
+            printed(Format::Text, &Survey { nodes: vec![node], shards: vec![] })
+        };
+        assert!(status(0, 1).contains("UPGRADE NOT FINISHED"));
+        assert!(!status(1, 1).contains("UPGRADE") && !status(0, 0).contains("UPGRADE"));
+    }
+
+    #[test]
+    fn nodes_that_are_not_upgraded_are_named() {
+        let node = |(node, level)| {
+            let meta = ShardStatus { shard: ShardId::META, applied_index: Index(1), ..ShardStatus::default() };
+            let mut report = report(node, vec![meta]);
+            let status = report.status.as_mut().expect("it replies");
+            (status.server_version, status.level_newest) = ("0.0.1".into(), FormatLevel(level));
+            report
+        };
+        let text = printed(Format::Text, &Survey { nodes: [(1, 3), (2, 0), (3, 0)].map(node).into(), shards: vec![] });
+        for expected in
+            ["upgrade node 2, node 3, then", "db1:7400, version 0.0.1 (format level 3)", "0.0.1 (format level 0)"]
+        {
+            assert!(text.contains(expected), "{expected:?} is missing in\n{text}");
+        }
+    }
+
+    #[test]
+    fn a_warning_is_a_line_and_a_failure() {
+        let warnings = vec![Warning { kind: WarningKind::MemoryFull, text: "memory is full".into() }];
+        let cluster =
+            Survey { nodes: vec![report_of(2, StoreStatus { warnings, ..Default::default() })], shards: vec![] };
+        assert!(printed(Format::Text, &cluster).contains("WARNING from node 2: memory is full\n"));
+        assert!(printed(Format::Json, &cluster).contains(r#"{"kind":"memory_full","text":"memory is full"}"#));
+        assert!(!is_healthy(&cluster));
+    }
+
+    #[test]
+    fn a_lack_of_sessions_is_said_before_it_comes() {
+        let status = |sessions, sessions_max| {
+            let (shard, role) = (ShardId::META, "leader".into());
+            let meta = ShardStatus { shard, role, sessions, sessions_max, ..ShardStatus::default() };
+            printed(Format::Text, &Survey { nodes: vec![report(1, vec![meta])], shards: vec![] })
+        };
+        assert!(status(6_999, 8_000).contains("6,999 open, room for 8,000"));
+        assert!(status(7_000, 8_000).contains("SESSIONS ALMOST USED UP: 7,000 of 8,000"));
+        assert!(!status(0, 0).to_lowercase().contains("sessions   "), "an older node does not say");
+    }
+
+    #[test]
+    fn a_cluster_shows_who_leads_and_who_is_missing() {
+        let peer = |node, matched, silent_micros| PeerStatus {
+            place: StoreLocation { node: NodeId(node), ..StoreLocation::default() },
+            matched_index: Index(matched),
+            silent_micros,
+            ..PeerStatus::default()
+        };
+        let leads = |shard, term, peers| ShardStatus {
+            shard: ShardId(shard),
+            role: "leader".into(),
+            term: Term(term),
+            last_index: Index(1_009),
+            peers,
+            ..ShardStatus::default()
+        };
+        let follows = |shard| ShardStatus { shard: ShardId(shard), role: "follower".into(), ..ShardStatus::default() };
+        let silent = NodeReport {
+            number: NodeNumber(3),
+            node: NodeId(3),
+            address: "db3:7400".into(),
+            status: Err(ClientError::Unreachable { reason: "refused".into() }),
+        };
+        let peers = vec![peer(2, 9, 0), peer(3, 5, 7_000_000)];
+        let nodes = vec![
+            report(1, vec![leads(1, 5, peers), leads(2, 3, vec![]), follows(3)]),
+            report(2, vec![follows(1), leads(2, 4, vec![peer(1, 1_009, 0)]), follows(3)]),
+            silent,
+        ];
+        let cluster = Survey { nodes, shards: (1..=4).map(ShardId).collect() };
+        let text = printed(Format::Text, &cluster);
+        for expected in [
+            "node 3     at db3:7400 UNREACHABLE",
+            "node 1     at db1:7400, version",
+            "shard 0 has no keys",
+            "db2:7400 1,000 behind, db3:7400 UNREACHABLE for 7 s",
+            "db1:7400 up to date",
+            "3              NO LEADER",
+            "4              NO LEADER",
+            "store 0: leads 2 of 3 shards",
+        ] {
+            assert!(text.contains(expected), "{expected:?} is missing in\n{text}");
+        }
+        let parsed: Value = serde_json::from_str(&printed(Format::Json, &cluster)).expect("JSON");
+        assert!(parsed["nodes"][2]["error"].is_string() && parsed["nodes"][2]["status"].is_null());
+    }
+
+    #[test]
+    fn scripts_notice_what_is_in_trouble() {
+        let store = |peer: PeerStatus| {
+            let leads = ShardStatus { role: "leader".into(), peers: vec![peer], ..ShardStatus::default() };
+            StoreStatus { shards: vec![leads], ..StoreStatus::default() }
+        };
+        let is_healthy = |store: StoreStatus, shards: u32| {
+            let cluster = Survey { nodes: vec![report_of(1, store)], shards: (0..shards).map(ShardId).collect() };
+            write(&mut Vec::new(), Format::Text, &cluster, false).expect("a Vec takes everything")
+        };
+        let healthy = store(PeerStatus::default());
+        assert!(is_healthy(healthy.clone(), 1));
+        assert!(!is_healthy(healthy.clone(), 2), "nobody leads shard 1");
+        assert!(!is_healthy(store(PeerStatus { silent_micros: 2 * LATE_MICROS, ..PeerStatus::default() }), 1));
+        assert!(!is_healthy(store(PeerStatus { is_lost: true, ..PeerStatus::default() }), 1));
+        assert!(!is_healthy(StoreStatus { disk_full: true, ..healthy.clone() }, 1));
+        assert!(!is_healthy(StoreStatus { log_waits_micros: 2 * LATE_MICROS, ..healthy }, 1));
+    }
+}

@@ -1,0 +1,10 @@
+//! Reads files for `dkc count` and `dkc import`: `source` opens them, `decode` makes plain text, and `split` or `records` find
+//! the keys and pass them to a `sink`.
+
+pub(crate) mod columns;
+pub(crate) mod decode;
+pub(crate) mod key_reader;
+pub(crate) mod records;
+pub(crate) mod sink;
+pub(crate) mod source;
+pub(crate) mod split;

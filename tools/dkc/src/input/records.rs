@@ -1,0 +1,366 @@
+//! Reads files of keys and counts, from `dkc export` or from other programs.
+//!
+//! | file | what it reads |
+//! |---|---|
+//! | `table` | CSV, tab-separated lines and other tables |
+//! | `dialect` | the rows and cells of a table |
+//! | `layout` | the first rows of a table, to detect its separator and its header |
+//! | `selection` | the columns of key and count |
+//! | `uniq` | the output of `uniq -c` |
+//! | `json` | objects, one per line or in an array |
+//! | `count` | a single count |
+//! | `legacy` | all of these as versions before 0.1 did |
+//!
+//! A file with several possible readings is refused, with its columns and the options that select them. A line that does
+//! not fit the others is refused, with its content. Where one reading is much more likely than another, or is the one
+//! that `dkc` writes, it is used, and a note is printed.
+
+#[cfg(test)]
+mod column_tests;
+mod count;
+mod dialect;
+mod json;
+mod layout;
+mod legacy;
+mod numbered;
+mod selection;
+mod table;
+#[cfg(test)]
+mod tests;
+mod uniq;
+
+use crate::args::{ColumnArgs, FileFormat, ImportArgs};
+use crate::input::columns::is_total;
+use crate::input::decode::{CONVERT, Decoded};
+use crate::input::sink::{InputPosition, Sink, Stopped};
+use crate::output::keys::{escape, excerpt, has_hex_escapes, is_escaped, unescape};
+use anyhow::anyhow;
+use dkc::types::limits::KEY_BYTES_MAX;
+use memchr::memchr;
+use std::cell::Cell;
+use std::io::{self, BufRead, Cursor, Read};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A line of an export: a key in base64 or with every byte escaped, a count, and the rest of the object.
+const LINE_BYTES_MAX: usize = 8 * KEY_BYTES_MAX + 4_096;
+/// Bytes that may be read until a record ends. A buffered reader also reads some of the following records.
+const RECORD_BYTES_MAX: usize = LINE_BYTES_MAX + (64 << 10);
+/// Size of the sample from which the format is detected. A request of a named session is larger, so this does not delay
+/// an import from a pipe that pauses.
+const SAMPLE_BYTES: u64 = 16 << 10;
+
+/// Why reading stopped early.
+pub(crate) enum ReadError {
+    /// The sink accepted no more.
+    Stopped,
+    Input(anyhow::Error),
+}
+
+impl From<Stopped> for ReadError {
+    fn from(_: Stopped) -> ReadError {
+        ReadError::Stopped
+    }
+}
+
+impl From<anyhow::Error> for ReadError {
+    fn from(error: anyhow::Error) -> ReadError {
+        ReadError::Input(error)
+    }
+}
+
+/// How to read a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadOptions<'a> {
+    pub(crate) format: FileFormat,
+    pub(crate) columns: &'a ColumnArgs,
+    /// Backslashes in keys are plain characters, even if they look like escapes.
+    pub(crate) plain: bool,
+    /// Read as versions before 0.1 did, to continue an import that one of them began.
+    pub(crate) legacy: bool,
+}
+
+impl ReadOptions<'_> {
+    /// As the command line says.
+    pub(crate) fn of(args: &ImportArgs) -> ReadOptions<'_> {
+        ReadOptions { columns: &args.columns, plain: args.plain, ..ReadOptions::new(args.format()) }
+    }
+
+    /// A format without options.
+    pub(crate) fn new(format: FileFormat) -> ReadOptions<'static> {
+        ReadOptions { format, columns: ColumnArgs::NONE, plain: false, legacy: false }
+    }
+}
+
+/// What was noticed while reading a file.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// Notes for the user, at most one of each kind.
+    pub(crate) notes: Vec<String>,
+    noted: Vec<Note>,
+    before: LegacyResult,
+    /// Identifies the columns that were read; `None` if they need no options.
+    columns: Option<String>,
+}
+
+impl Findings {
+    /// Whether versions before 0.1 could read this file too, but found other keys.
+    pub(crate) fn differs_from_legacy(&self) -> bool {
+        self.columns.is_none() && matches!(self.before, LegacyResult::Different | LegacyResult::Unknown)
+    }
+
+    /// The part of the default session name that tells these columns from others of the same file. It is empty for the
+    /// columns that are read without options, so that a file which was imported without them does not count again.
+    pub(crate) fn session_suffix(&self) -> String {
+        self.columns.as_ref().map_or_else(String::new, |columns| format!("-{:016x}", xxh3_64(columns.as_bytes())))
+    }
+}
+
+/// How versions before 0.1 read the file, compared with this one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum LegacyResult {
+    #[default]
+    Same,
+    Different,
+    /// They refused the file.
+    Refused,
+    /// They split it into other rows, and may have accepted them.
+    Unknown,
+}
+
+/// The kinds of notes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Note {
+    Backslashes,
+    NotUtf8,
+    Spaces,
+    Title,
+    Header,
+    Comment,
+    Tab,
+    LineBreak,
+    Separator,
+    Quotes,
+    Total,
+    Empty,
+}
+
+/// Reads all keys and counts, and passes them to a sink.
+pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl Sink) -> Result<Findings, ReadError> {
+    let (plain, findings) = (reading.plain, Findings::default());
+    let mut rows = Rows { sink, plain, record: "line", findings, number: 0, sum: 0, last: None };
+    if reading.legacy {
+        legacy::read(io::BufReader::with_capacity(RECORD_BYTES_MAX, source), reading.format, rows.sink)?;
+        return Ok(rows.findings);
+    }
+    let mut source = Decoded::new(source);
+    let mut sample = Vec::new();
+    (&mut source).take(SAMPLE_BYTES).read_to_end(&mut sample).map_err(anyhow::Error::from)?;
+    if source.had_utf8_mark() && reading.format == FileFormat::Text {
+        rows.note_legacy(LegacyResult::Different);
+    }
+    let is_whole = sample.len() < SAMPLE_BYTES as usize;
+    if sample.is_empty() {
+        return Ok(rows.finish());
+    }
+    let start = Sample { bytes: &sample, is_whole };
+    let source = Cursor::new(&sample).chain(source);
+    let source = io::BufReader::with_capacity(RECORD_BYTES_MAX, source);
+    match reading.format {
+        FileFormat::Json => json::read(source, reading.columns, start, &mut rows)?,
+        FileFormat::Text if json::fits(start) => {
+            rows.note_legacy(LegacyResult::Refused);
+            json::read(source, reading.columns, start, &mut rows)?;
+        }
+        FileFormat::Text if reading.columns == ColumnArgs::NONE && uniq::fits(start) => uniq::read(source, &mut rows)?,
+        FileFormat::Text | FileFormat::Csv => table::read(source, reading, start, &mut rows)?,
+    }
+    Ok(rows.finish())
+}
+
+/// The start of a file.
+#[derive(Clone, Copy)]
+struct Sample<'a> {
+    bytes: &'a [u8],
+    is_whole: bool,
+}
+
+impl<'a> Sample<'a> {
+    /// Its bytes without an incomplete last line.
+    fn whole_lines(self) -> &'a [u8] {
+        let end = if self.is_whole { Some(self.bytes.len()) } else { memchr::memrchr2(b'\n', b'\r', self.bytes) };
+        &self.bytes[..end.unwrap_or(0)]
+    }
+
+    /// Its first line, with any line ending.
+    fn first_line(self) -> &'a [u8] {
+        &self.bytes[..memchr::memchr2(b'\n', b'\r', self.bytes).unwrap_or(self.bytes.len())]
+    }
+
+    /// Its complete lines, without their line endings.
+    fn lines(self) -> impl Iterator<Item = &'a [u8]> {
+        self.whole_lines().split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line))
+    }
+}
+
+/// Receives the rows of a file, and passes their keys and counts to a sink.
+struct Rows<'a, S> {
+    sink: &'a mut S,
+    plain: bool,
+    /// What is numbered, for messages: lines or objects.
+    record: &'static str,
+    findings: Findings,
+    /// Number of rows so far.
+    number: u64,
+    sum: i128,
+    last: Option<TotalRow>,
+}
+
+/// The last row, if it looks like a total.
+struct TotalRow {
+    key: Vec<u8>,
+    count: i64,
+}
+
+impl<S: Sink> Rows<'_, S> {
+    /// Records which columns are read, before the first key. `None` stands for those that need no options.
+    fn select(&mut self, columns: Option<String>) {
+        if let Some(columns) = &columns {
+            self.sink.select_columns(columns);
+        }
+        self.findings.columns = columns;
+    }
+
+    /// Adds a key that may be in escaped form.
+    fn add_field(&mut self, line: u64, field: &[u8], count: i64) -> Result<(), ReadError> {
+        if memchr(b'\\', field).is_none() {
+            return self.add_raw(line, field, count);
+        }
+        let legacy = unescape(field);
+        let is_escaped = !self.plain && is_escaped(field);
+        self.note_legacy(match &legacy {
+            Ok(key) if is_escaped || key == field => LegacyResult::Same,
+            Ok(_) => LegacyResult::Different,
+            Err(_) => LegacyResult::Refused,
+        });
+        match legacy {
+            Ok(key) if is_escaped => {
+                // Only `dkc` writes other escapes.
+                if !has_hex_escapes(field) {
+                    self.note(Note::Backslashes, || {
+                        // The note is about backslashes, so they are shown as they are.
+                        let [field, key] = [field, &key].map(|text| escape(text).replace(r"\\", r"\"));
+                        format!(
+                            "line {line}: {field} is read as the key {key}, as dkc writes it; if another program wrote the file, use --plain"
+                        )
+                    });
+                }
+                self.add(line, &key, count)
+            }
+            _ => self.add_raw(line, field, count),
+        }
+    }
+
+    /// Adds a key as it is in the file. Notes what may not be intended.
+    fn add_raw(&mut self, line: u64, key: &[u8], count: i64) -> Result<(), ReadError> {
+        if !key.is_ascii() && str::from_utf8(key).is_err() && !key.iter().any(u8::is_ascii_control) {
+            self.note(Note::NotUtf8, || {
+                format!("line {line}: {} is not UTF-8, and its bytes are kept unchanged; {CONVERT}", excerpt(key))
+            });
+        }
+        self.add_exact(line, key, count)
+    }
+
+    /// Adds a key whose bytes are certain. Notes spaces, which may not be intended.
+    fn add_exact(&mut self, line: u64, key: &[u8], count: i64) -> Result<(), ReadError> {
+        if key.trim_ascii().len() < key.len() {
+            let record = self.record;
+            self.note(Note::Spaces, || {
+                format!("{record} {line}: {} has spaces at its ends, which are part of the key", excerpt(key))
+            });
+        }
+        self.add(line, key, count)
+    }
+
+    /// A key.
+    fn add(&mut self, line: u64, key: &[u8], count: i64) -> Result<(), ReadError> {
+        let (record, length) = (self.record, key.len());
+        if length == 0 {
+            return Err(anyhow!("{record} {line}: the key is empty; remove this {record}, or give it a key").into());
+        }
+        if length > KEY_BYTES_MAX {
+            return Err(anyhow!("{record} {line}: a key of {length} bytes; 1 to {KEY_BYTES_MAX} are allowed").into());
+        }
+        self.number += 1;
+        self.sum += i128::from(count);
+        self.last = is_total(key).then(|| TotalRow { key: key.to_vec(), count });
+        self.sink.begin_line(InputPosition { file: 0, line });
+        Ok(self.sink.add(key, count)?)
+    }
+
+    /// Records how versions before 0.1 read a part of the file. The largest difference counts.
+    fn note_legacy(&mut self, before: LegacyResult) {
+        self.findings.before = self.findings.before.max(before);
+    }
+
+    fn note(&mut self, note: Note, text: impl FnOnce() -> String) {
+        if !self.findings.noted.contains(&note) {
+            self.findings.noted.push(note);
+            self.findings.notes.push(text());
+        }
+    }
+
+    fn finish(mut self) -> Findings {
+        if self.number == 0 {
+            self.note(Note::Empty, || "the file contains no keys".to_owned());
+        }
+        if let Some(TotalRow { key, count }) = self.last.take()
+            && self.number > 2
+            && self.sum == 2 * i128::from(count)
+        {
+            self.note(Note::Total, || {
+                format!("the last row, {}, has the sum of all others, but is read as a key, too", excerpt(&key))
+            });
+        }
+        self.findings
+    }
+}
+
+/// Fails if a record is too long, for example because a quote is missing: it would have to be held in memory.
+struct RecordLimiter<'a, R> {
+    source: R,
+    /// Bytes that may still be read before the record has to end. The parser of the records sets it.
+    left: &'a Cell<usize>,
+    /// What is too long, for the message.
+    what: &'static str,
+    /// The limit, for the message.
+    bytes_max: usize,
+}
+
+impl<'a, R> RecordLimiter<'a, R> {
+    /// For records of CSV.
+    fn new(source: R, left: &'a Cell<usize>) -> RecordLimiter<'a, R> {
+        RecordLimiter { source, left, what: "a record (is a quote missing?)", bytes_max: LINE_BYTES_MAX }
+    }
+}
+
+impl<R: Read> Read for RecordLimiter<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let most = buffer.len().min(self.left.get());
+        if most == 0 && !buffer.is_empty() {
+            return Err(io::Error::other(format!("{} has over {} bytes", self.what, self.bytes_max)));
+        }
+        self.source.read(&mut buffer[..most]).inspect(|&count| self.left.set(self.left.get() - count))
+    }
+}
+
+/// Reads a line without its line ending. Returns false at the end of the file.
+fn read_line(source: &mut impl BufRead, line: &mut Vec<u8>, number: u64, bytes_max: usize) -> Result<bool, ReadError> {
+    line.clear();
+    let mut limited = source.take(bytes_max as u64);
+    let count = limited.read_until(b'\n', line).map_err(|error| anyhow!("line {number}: {error}"))?;
+    if line.pop_if(|last| *last == b'\n').is_none() && count == bytes_max {
+        return Err(anyhow!("line {number} has over {bytes_max} bytes").into());
+    }
+    line.pop_if(|last| *last == b'\r');
+    Ok(count > 0)
+}

@@ -1,0 +1,97 @@
+//! Parses a count: a whole number. Otherwise the error explains what is wrong.
+
+use crate::input::columns::trim;
+use crate::output::keys::excerpt;
+use anyhow::anyhow;
+
+/// Begins the message about anything else.
+pub(super) const COUNT: &str = "a count is a whole number of 64 bits with sign";
+
+/// Parses a cell as a count. Thousands separators are refused, because in other countries they are decimal marks.
+pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {
+    let cell = trim(cell);
+    if let Some(count) = strict(cell).or_else(|| strict(without_zeros(cell)?)) {
+        return Ok(count);
+    }
+    let digits = cell.strip_prefix(b"-").unwrap_or(cell);
+    let why = match digits {
+        [] => "this one is empty".to_owned(),
+        _ if digits.iter().all(u8::is_ascii_digit) => format!("{} is too large", excerpt(cell)),
+        _ if !digits[0].is_ascii_digit() => format!("not {}", excerpt(cell)),
+        _ if digits.iter().all(|byte| byte.is_ascii_digit() || b"eE+-.,".contains(byte))
+            && digits.iter().any(|byte| b"eE".contains(byte)) =>
+        {
+            format!("and {} may have been rounded: write all its digits", excerpt(cell))
+        }
+        _ if String::from_utf8_lossy(digits).chars().all(|c| c.is_ascii_digit() || is_separator(c)) => {
+            format!(
+                "and in {} a separator of thousands cannot be told from a decimal mark: write digits only",
+                excerpt(cell)
+            )
+        }
+        _ => format!("not {}", excerpt(cell)),
+    };
+    Err(anyhow!("{COUNT}; {why}"))
+}
+
+/// The format that `dkc` writes, and the only one that versions before 0.1 accept.
+pub(super) fn strict(cell: &[u8]) -> Option<i64> {
+    str::from_utf8(cell).ok()?.parse().ok()
+}
+
+/// `12.0` and `12,00` without the decimals. Three zeros may mean thousands, so they are kept.
+fn without_zeros(cell: &[u8]) -> Option<&[u8]> {
+    let mark = cell.iter().position(|byte| b".,".contains(byte))?;
+    matches!(&cell[mark + 1..], b"0" | b"00").then_some(&cell[..mark])
+}
+
+fn is_separator(character: char) -> bool {
+    matches!(character, '.' | ',' | '\'' | '\u{2019}' | '_') || character.is_whitespace()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_surely_a_number_is_read() {
+        for (cell, count) in [
+            ("5", 5),
+            ("-9223372036854775808", i64::MIN),
+            ("+7", 7),
+            ("007", 7),
+            (" 5\u{a0}", 5),
+            ("\"5\"", 5),
+            ("12.0", 12),
+            ("-12,00", -12),
+        ] {
+            assert_eq!(parse(cell.as_bytes()).ok(), Some(count), "{cell}");
+        }
+    }
+
+    #[test]
+    fn what_may_be_another_number_is_refused_with_the_reason() {
+        for (cell, why) in [
+            ("", "this one is empty"),
+            ("1,200", "in \"1,200\" a separator of thousands"),
+            ("1.200", "in \"1.200\" a separator"),
+            ("1 200", "a separator"),
+            ("1\u{202f}200", "a separator"),
+            ("1'200", "a separator"),
+            ("12.5", "a separator"),
+            ("1.000", "a separator"),
+            ("1.2E3", "\"1.2E3\" may have been rounded"),
+            ("1.23457e+06", "may have been rounded"),
+            ("9223372036854775808", "\"9223372036854775808\" is too large"),
+            ("(35)", "not \"(35)\""),
+            ("5-", "not \"5-\""),
+            ("many", "not \"many\""),
+            ("NaN", "not \"NaN\""),
+            ("5 hits", "not \"5 hits\""),
+            ("\u{ff15}", "not \"\u{ff15}\""),
+        ] {
+            let error = parse(cell.as_bytes()).expect_err(cell).to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Reads rows with a key and a count: CSV, tab-separated lines, and other tables.
+//!
+//! Spreadsheets use the separator of the user's country, and add titles, headers, empty rows and empty columns.
+//! [`Layout`] detects these in the first rows. Each later row must fit the same layout.
+
+use super::dialect::Row;
+use super::layout::{COMMAS, Layout};
+use super::selection::Pair;
+use super::{LegacyResult, Note, ReadError, ReadOptions, Rows, Sample, count};
+use crate::args::{ColumnArgs, FileFormat, Separator};
+use crate::input::columns::{separator_name, unquote};
+use crate::input::sink::Sink;
+use crate::output::keys::excerpt;
+use anyhow::{Context, anyhow};
+use std::cell::Cell;
+use std::io::Read;
+
+pub(super) fn read(
+    source: impl Read,
+    reading: ReadOptions<'_>,
+    start: Sample<'_>,
+    rows: &mut Rows<'_, impl Sink>,
+) -> Result<(), ReadError> {
+    let mut layout = Layout::find(reading.format, reading.columns, start)?;
+    compare_with_legacy(&layout, reading.format, start, rows);
+    for (note, text) in std::mem::take(&mut layout.notes) {
+        rows.note(note, || text);
+    }
+    rows.select(layout.identity.clone());
+    let left = Cell::new(0);
+    let mut reader = layout.dialect.rows(source, &left);
+    while let Some(row) = reader.next_row()? {
+        if row.cells.is_empty() || row.line < layout.first_line {
+            rows.note_legacy(LegacyResult::Refused);
+            continue;
+        }
+        add(rows, &row, &layout, reading.columns).map_err(|error| match (error, &layout.advice) {
+            (ReadError::Input(error), Some(advice)) => anyhow!("{error:#}; {advice}").into(),
+            (error, _) => error,
+        })?;
+    }
+    Ok(())
+}
+
+/// Records how versions before 0.1 read a file with this layout.
+fn compare_with_legacy(layout: &Layout, format: FileFormat, start: Sample<'_>, rows: &mut Rows<'_, impl Sink>) {
+    let dialect = layout.dialect;
+    let is_usual = match format {
+        FileFormat::Csv => dialect == COMMAS,
+        _ => dialect.separator == Separator::TAB && !dialect.has_quotes,
+    };
+    if !is_usual {
+        rows.note_legacy(LegacyResult::Refused);
+    }
+    if format == FileFormat::Text && dialect.cr_ends {
+        let mut ends = memchr::memchr_iter(b'\r', start.bytes).peekable();
+        if ends.peek().is_some() {
+            let is_windows = ends.all(|end| start.bytes.get(end + 1) == Some(&b'\n'));
+            rows.note_legacy(if is_windows { LegacyResult::Refused } else { LegacyResult::Unknown });
+        }
+    }
+}
+
+fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: &ColumnArgs) -> Result<(), ReadError> {
+    let (line, dialect, width) = (row.line, layout.dialect, layout.selection.width);
+    // An unquoted separator in a cell moves the later cells, even if the last one is empty.
+    let is_shifted = args != ColumnArgs::NONE && width > 2 && row.width > width.max(layout.row_width);
+    if layout.selection.is_comment(row, dialect) {
+        rows.note_legacy(LegacyResult::Refused);
+        rows.note(Note::Comment, || {
+            format!("line {line} is skipped as a comment: {}", excerpt(&dialect.join(&row.cells)))
+        });
+        return Ok(());
+    }
+    let pair = layout.selection.pair(row, dialect).filter(|_| !is_shifted);
+    let Pair { key, count: cell, has_tab } = pair.ok_or_else(|| misfit(row, layout))?;
+    let count = count::parse(cell).with_context(|| format!("line {line}"))?;
+    if count::strict(cell).is_none() || (dialect.has_quotes && row.width > 2) || row.width > row.cells.len() {
+        rows.note_legacy(LegacyResult::Refused);
+    }
+    if has_tab {
+        rows.note(Note::Tab, || {
+            format!("line {line} has more columns than the others, and is read as the key {}", excerpt(&key))
+        });
+    }
+    if (!dialect.has_quotes || key.starts_with(b" ")) && unquote(key.trim_ascii()).is_some() {
+        rows.note(Note::Quotes, || {
+            let advice = if dialect.has_quotes {
+                "remove the space before them"
+            } else {
+                "if the fields are quoted, use --format csv"
+            };
+            format!("line {line}: the quotes are part of the key {}; {advice}", excerpt(&key))
+        });
+    }
+    if width > 2 && row.cells.iter().any(|cell| hides_a_row(cell, layout)) {
+        rows.note(Note::LineBreak, || {
+            format!("line {line}: a quoted cell contains lines that look like rows; is a quote missing?")
+        });
+    }
+    rows.add_field(line, &key, count)
+}
+
+/// Whether a cell seems to contain other rows. That happens if a quote is only closed by one in a later row.
+fn hides_a_row(cell: &[u8], layout: &Layout) -> bool {
+    let separator = layout.dialect.separator.byte();
+    memchr::memchr2(b'\n', b'\r', cell).is_some_and(|end| cell[end..].contains(&separator))
+        && cell.iter().filter(|&&byte| byte == separator).count() + 1 >= layout.selection.width
+}
+
+/// Explains why a row does not have the columns of its table.
+fn misfit(row: &Row<&[u8]>, layout: &Layout) -> anyhow::Error {
+    let (line, selection) = (row.line, &layout.selection);
+    let shown = excerpt(&layout.dialect.join(&row.cells));
+    // Empty cells at the end of the row are left out.
+    let empty = row.cells.len()..row.width;
+    let separator = separator_name(layout.dialect.separator);
+    if empty.contains(&selection.count) {
+        anyhow!("line {line}: {shown} has no count")
+    } else if selection.keys.iter().any(|key| empty.contains(key)) {
+        anyhow!("line {line}: {shown} has no key")
+    } else if selection.width > 2 {
+        anyhow!("line {line}: the table has {} columns, but this row has {}: {shown}", selection.width, row.width)
+    } else {
+        anyhow!("line {line}: a key and a count with {separator} between them are expected, not {shown}")
+    }
+}

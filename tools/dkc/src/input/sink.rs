@@ -1,0 +1,119 @@
+//! The interface between the readers of `dkc count` and `dkc import`, which find keys, and the sinks that send them.
+
+use crate::input::key_reader::ReadState;
+use dkc::client::ClientError;
+use dkc::client::blocking::Tally;
+use dkc::client::request_id::RequestId;
+use dkc::types::error::ErrorCode;
+use std::os::fd::BorrowedFd;
+
+/// Increments per request. Under a named session this must never change: the number of a request identifies its
+/// increments.
+pub(crate) const REQUEST_KEYS: usize = 4_096;
+/// Requests in flight.
+pub(crate) const WINDOW: usize = 16;
+
+/// No more input is accepted. The reason is in the [`Outcome`].
+pub(crate) struct Stopped;
+
+/// Receives keys.
+pub(crate) trait Sink {
+    /// Adds `delta` to a key.
+    fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped>;
+    /// Tells the line that the next keys are from. Some callers do not do this.
+    fn begin_line(&mut self, _: InputPosition) {}
+    /// Tells which columns or fields the keys are from, if options select them. Called before the first key.
+    fn select_columns(&mut self, _identity: &str) {}
+}
+
+/// A position in the input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct InputPosition {
+    /// Index of the file, from 0.
+    pub(crate) file: usize,
+    /// Number of the line, from 1.
+    pub(crate) line: u64,
+}
+
+/// Why the input ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EndReason {
+    /// All input was read.
+    Whole,
+    /// A signal came. What was read may still be sent.
+    Interrupted,
+    /// The sink accepted no more, or the input could not be read.
+    Failed,
+}
+
+/// A sink that sends its keys to the cluster.
+pub(crate) trait ClusterSink: Sink {
+    /// Tells the line that the next keys are from. `read` returns how far the input was read before that line.
+    fn next_line(&mut self, line: InputPosition, _read: impl FnOnce() -> ReadState) -> Result<(), Stopped> {
+        self.begin_line(line);
+        Ok(())
+    }
+    /// Waits until one of the files is readable. Meanwhile it processes answers and sends what is due.
+    fn wait(&mut self, files: &[BorrowedFd<'_>]) -> Result<(), Stopped>;
+    /// From here on, versions before 0.1 split the same input into other keys.
+    fn note_legacy_difference(&mut self) -> Result<(), Stopped> {
+        Ok(())
+    }
+    /// Whether it accepts no more keys.
+    fn has_failed(&self) -> bool;
+    /// Sends the rest if that is still useful, and waits for all answers.
+    fn finish(self, end: EndReason) -> Outcome;
+}
+
+/// The results of the increments of a run.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) tally: Tally,
+    /// Increments that an earlier run of the session has counted.
+    pub(crate) counted_before: u64,
+    /// That run was of a version that did not note its input, so this may be another one.
+    pub(crate) is_input_unknown: bool,
+    /// Increments under a named session that were read but never sent.
+    pub(crate) unsent: u64,
+    /// Without a named session: where a later run has to continue, if a request has failed. The other results are those of
+    /// the input before that.
+    pub(crate) rest: Option<ReadState>,
+    /// The first error.
+    pub(crate) error: Option<ClientError>,
+    /// How the input differs from that of earlier runs, if that is the error.
+    pub(crate) difference: Option<Difference>,
+    /// Requests with an unknown outcome.
+    pub(crate) unknown: Vec<RequestId>,
+}
+
+impl Outcome {
+    /// Whether earlier runs had already counted everything.
+    pub(crate) fn was_counted_before(&self) -> bool {
+        self.counted_before > 0 && self.unsent == 0 && self.error.is_none() && self.tally == Tally::default()
+    }
+}
+
+/// How the input differs from that of earlier runs under the same session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Difference {
+    /// There is a difference somewhere up to this line.
+    Changed { up_to: InputPosition },
+    /// The input has grown: it is the same before this line. If `is_cut`, a part of the line was counted, too.
+    Grown { from: InputPosition, is_cut: bool },
+    /// It has more requests.
+    Longer,
+    /// It has fewer requests.
+    Shorter,
+    /// The session may have been begun by a version before 0.1, which found other keys in this input.
+    ReadOtherwise,
+}
+
+/// Whether an error concerns only the count of one key, so that other keys can still be counted.
+pub(crate) fn is_about_one_key(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { code, .. } if depends_on_count(*code))
+}
+
+/// Whether an increment is refused with this code because of the key's count.
+pub(crate) fn depends_on_count(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::Overflow | ErrorCode::OutOfBounds)
+}

@@ -1,0 +1,71 @@
+//! Opens the input: regular files, and pipes and terminals, which may pause.
+
+use crate::input::sink::ClusterSink;
+use crate::interrupt::Interrupt;
+use crate::output::keys::escape;
+use rustix::fs::OFlags;
+use std::cell::RefCell;
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, IsTerminal, Read};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// A path in escaped form, for messages.
+pub(crate) fn shown(path: &Path) -> String {
+    escape(path.as_os_str().as_bytes())
+}
+
+/// An opened input.
+pub(crate) struct Source {
+    pub(crate) file: File,
+    /// Whether it may pause for any length of time.
+    pub(crate) may_pause: bool,
+}
+
+impl Source {
+    /// Opens a file; `-` is standard input.
+    ///
+    /// # Errors
+    /// Those of the system.
+    pub(crate) fn open(path: &Path) -> io::Result<Source> {
+        let file = if path == Path::new("-") {
+            File::from(io::stdin().as_fd().try_clone_to_owned()?)
+        } else {
+            // Otherwise, opening a FIFO would block until it has a writer, and signals could not stop that.
+            OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)?
+        };
+        let kind = file.metadata()?.file_type();
+        Ok(Source { file, may_pause: !kind.is_file() && !kind.is_dir() })
+    }
+
+    /// Whether the input is typed on a terminal.
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.file.is_terminal()
+    }
+}
+
+/// Reads an input. While it pauses, answers to earlier requests are processed. After a signal this returns an error and
+/// not the end of the file, because the end would turn a partial line into a complete one.
+pub(crate) struct PausableReader<'a, S> {
+    pub(crate) source: Source,
+    pub(crate) sink: &'a RefCell<S>,
+    pub(crate) interrupt: &'a Interrupt,
+}
+
+impl<S: ClusterSink> Read for PausableReader<'_, S> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let files = [self.source.file.as_fd(), self.interrupt.as_file()];
+            let has_failed = self.source.may_pause && self.sink.borrow_mut().wait(&files).is_err();
+            if has_failed || self.interrupt.signal().is_some() {
+                return Err(io::Error::other("stopped"));
+            }
+            match self.source.file.read(buffer) {
+                Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
+                result => return result,
+            }
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Tests `dkc count --field` on text, tables, JSON lines and access logs.
+
+use super::*;
+use crate::args::{Args, Command};
+use crate::input::columns::OBJECT_BYTES_MAX;
+use clap::Parser;
+use proptest::prelude::*;
+
+const ACCESS_LOG: &str = r#"192.0.2.7 - - [03/Mar/2026:09:15:02 +0100] "GET /tea?page=2 HTTP/1.1" 200 5120 "-" "Fox/9 (X11; \"a\", b)"
+shop.example:443 2001:db8::1 - ann lee [03/Mar/2026:09:15:03 +0100] "POST /big cart HTTP/2.0" 302 - "https://example.org/" "curl/8"
+192.0.2.9 - - [03/Mar/2026:09:15:04 +0100] "\x16\x03\x01" 400 0 "-" "-" 0.002
+"#;
+
+/// The splitter of `dkc count ARGUMENTS`. The arguments end with the name of the file.
+fn splitter(arguments: &str) -> Splitter {
+    let args = Args::parse_from(["dkc", "count"].into_iter().chain(arguments.split(' ')));
+    let Some(Command::Count(args)) = args.command else { unreachable!("the command is count") };
+    Splitter::of_field(FieldOptions::new(&args.fields, args.trim, &args.files[0]).expect("a field"), args.skip_lines)
+}
+
+/// The keys, and the other events as `<...>`.
+fn events(arguments: &str, chunks: &[&[u8]]) -> Vec<String> {
+    let (mut splitter, mut events) = (splitter(arguments), Vec::new());
+    let mut sink = |event: SplitEvent<'_>| {
+        events.push(match event {
+            SplitEvent::Key { key, .. } => String::from_utf8_lossy(key).into_owned(),
+            SplitEvent::NoField { line, reason } => format!("<skipped {line}: {reason}>"),
+            SplitEvent::Note { line, text } => format!("<note {line}: {text}>"),
+            SplitEvent::Refused { line, reason } => format!("<refused {line}: {reason}>"),
+            other => format!("<{other:?}>"),
+        });
+        if matches!(event, SplitEvent::Refused { .. }) { Err(()) } else { Ok(()) }
+    };
+    let _ = chunks.iter().try_for_each(|chunk| splitter.feed(chunk, &mut sink)).and_then(|()| splitter.finish(sink));
+    events
+}
+
+/// Checks the events with each line ending. Of an event that is no key, only the start is given.
+#[track_caller]
+fn assert_found(arguments: &str, text: &str, expected: &[&str]) {
+    for end in ["\n", "\r\n", "\r"] {
+        let found = events(arguments, &[text.replace('\n', end).as_bytes()]);
+        let is_same = |(found, expected): (&String, &&str)| {
+            found == expected || (expected.starts_with('<') && found.starts_with(expected))
+        };
+        assert!(
+            found.len() == expected.len() && found.iter().zip(expected).all(is_same),
+            "{arguments}: {text:?}: {found:?}"
+        );
+    }
+}
+
+/// Checks that the input is refused before any key.
+#[track_caller]
+fn assert_refused(arguments: &str, text: &str, words: &str) {
+    let found = events(arguments, &[text.as_bytes()]);
+    let is_refused = found.last().is_some_and(|last| last.starts_with("<refused") && last.contains(words));
+    assert!(is_refused && found.iter().all(|event| event.starts_with('<')), "{arguments}: {text:?}: {found:?}");
+}
+
+#[test]
+fn numbered_fields_of_text_are_those_of_awk() {
+    assert_found("--field 7 -", ACCESS_LOG.lines().next().expect("a line"), &["/tea?page=2"]);
+    let text = "  09:15:02,120  WARN disk is slow\n\n09:15:03,007 INFO\tdone\nstop\n";
+    assert_found("--field 2 -", text, &["WARN", "INFO", r#"<skipped 4: there is no field 2; the fields are 1 "stop""#]);
+    assert_found("--field 2 --separator \" -", "a \"b c\" d\n", &["b c"]);
+    assert_found("--field 3 --separator : -", "a::\"x\nb:1:y:z\n", &["\"x", "y"]);
+}
+
+#[test]
+fn the_parts_of_an_access_log_have_names() {
+    let empty = "<EmptyField";
+    for (name, expected) in [
+        ("client", ["192.0.2.7", "2001:db8::1", "192.0.2.9"]),
+        ("user", ["-", "ann lee", "-"]),
+        ("method", ["GET", "POST", empty]),
+        ("url", ["/tea?page=2", "/big cart", empty]),
+        ("path", ["/tea", "/big cart", empty]),
+        ("protocol", ["HTTP/1.1", "HTTP/2.0", empty]),
+        ("status", ["200", "302", "400"]),
+        ("bytes", ["5120", "-", "0"]),
+        ("referer", ["-", "https://example.org/", "-"]),
+        ("agent", [r#"Fox/9 (X11; \"a\", b)"#, "curl/8", "-"]),
+    ] {
+        assert_found(&format!("--field {name} -"), ACCESS_LOG, &expected);
+    }
+    let cut = format!("0 \"-\" \"-\"\n{ACCESS_LOG}restarting\n");
+    assert_found("--field status -", &cut, &["<skipped 1", "200", "302", "400", "<skipped 5"]);
+    assert_refused("--field ip -", ACCESS_LOG, "its fields are client, user");
+}
+
+#[test]
+fn fields_of_json_lines_may_be_nested() {
+    let text = r#"{"req":{"path":"/téa","id":7},"ok":true}
+{"req":{"path":null}}
+{"event":"start"}
+not JSON
+{"req":{"path":["/a"]}}
+{"req.path":404}
+"#;
+    let missing = r#"<skipped 3: there is no field ".req.path"; the fields are "event""#;
+    assert_found("--field .req.path -", text, &["/téa", "<EmptyField", missing, "<skipped 4", "<skipped 5", "404"]);
+    assert_found("--field 2 -", "[1,\"a b\"]\n", &["a b"]);
+    assert_refused("--field path -", text, r#"the fields are "ok", "req.id", "req.path""#);
+    assert_refused("--field a -", "[{\"a\":1}]\n", "one object per line");
+    assert_refused("--field a -", "[\n  {\n    \"a\": 1,\n    \"b\": 2\n  }\n]\n", "one object per line");
+}
+
+#[test]
+fn a_column_is_found_by_its_name_in_any_table() {
+    for text in [
+        "day,tea name,cups\nMon,\"green, hot\",2\nTue,assam,1\n",
+        "Day;Tea Name;Price\nMon;green, hot;2,50\n;;\nTue;assam\n",
+        "day\ttea name\nMon\tgreen, hot\nTue\tassam",
+        "\"day\"\t\"tea name\"\n\"Mon\"\t\"green, hot\"\n\"Tue\"\t\"assam\"\n",
+        "sep=:\nday:tea name\nMon:green, hot\nday:tea name\nTue:assam\n",
+        "remark,tea name\n\"two\n\nlines\",\"green, hot\"\n,assam\n",
+        "tea name\ngreen, hot\nassam\n",
+    ] {
+        let args = Args::parse_from(["dkc", "count", "--field", "tea name"]);
+        let Some(Command::Count(args)) = args.command else { unreachable!("the command is count") };
+        let mut splitter =
+            Splitter::of_field(FieldOptions::new(&args.fields, false, "-".as_ref()).expect("a field"), 0);
+        let mut keys = Vec::new();
+        let mut sink = |event: SplitEvent<'_>| match event {
+            SplitEvent::Key { key, .. } => {
+                keys.push(key.to_vec());
+                Ok(())
+            }
+            other => Err(format!("{other:?}")),
+        };
+        assert_eq!(splitter.feed(text.as_bytes(), &mut sink).and_then(|()| splitter.finish(sink)), Ok(()), "{text:?}");
+        assert_eq!(keys, [&b"green, hot"[..], b"assam"], "{text:?}");
+    }
+    assert_found("--field tea t.csv", "# May\nSales\nday, tea\nMon, mate\n", &["<note 1", "<note 2", "mate"]);
+    assert_found("--field 2026 --header t.csv", "tea,2026\nmate,5\n", &["5"]);
+}
+
+#[test]
+fn a_row_with_other_columns_than_its_table_is_skipped() {
+    let text = "tea,day\nmate,Mon\ngreen, hot,Tue\nend\nassam,Wed,\n";
+    assert_found("--field day t.csv", text, &["Mon", "<skipped 3: line 1 has 2 columns", "<skipped 4", "Wed"]);
+    assert_found(
+        "--field day t.csv",
+        "day,tea\nMon,a\nTue,\"b\nWed,c\n",
+        &["Mon", "<refused 3: a quote is not closed"],
+    );
+}
+
+#[test]
+fn input_with_several_readings_is_refused_before_the_first_key() {
+    let table = "tea,cups\nmate,2\n";
+    assert_refused("--field 1 t.csv", table, r#"line 1 may be a header: it has the fields 1 "tea", 2 "cups""#);
+    assert_found("--field 1 --header t.csv", table, &["mate"]);
+    assert_found("--field 1 --no-header t.csv", table, &["tea", "mate"]);
+    assert_refused("--field 1 t.csv", "Sales,,\nmate,2,Mon\n", "may be a title");
+    assert_refused("--field 1 t.csv", "Sales\nmate;2\n", "only one column");
+    assert_refused("--field 1 t.csv", "mate;2,5\n", "several ways");
+    assert_refused("--field 2 -", "green tea,5\n", r#"1 "green tea", 2 "5""#);
+    assert_refused("--field 2 -", "green tea\t5\n", "--separator");
+    assert_found("--field 2 t.tsv.gz", "green tea\t5\n", &["5"]);
+    assert_refused("--field day t.csv", table, r#"no header has a column "day"; this line has the fields 1 "tea""#);
+    assert_refused("--field error -", "09:15 error disk\n09:16 info start\n", "no header has a column");
+    assert_refused("--field a t.csv", "a,a\n1,2\n", "several columns");
+    assert_refused("--field 3 -", "a b\nc d\n", "no other line has the field");
+}
+
+#[test]
+fn rows_that_spreadsheets_add_are_noted() {
+    assert_found("--field tea t.csv", "tea,cups\nmate,2\nTotal,2\n", &["mate", "Total", "<note 3: the last row"]);
+    let two_headers = "Drinks\tSales\ntea\tcups\nmate\t2\n";
+    assert_found("--field 1 --header t.tsv", two_headers, &["tea", "<note 2: counted, but it may be a header", "mate"]);
+    assert_found("--field 1 t.tsv", "\"mate\"\t\"2\"\n", &["mate"]);
+}
+
+#[test]
+fn a_count_continues_after_any_row() {
+    let text = "# May\nday,tea\n\"Mon\nday\",mate\nTue,assam\nWed,chai\n";
+    for options in ["--field tea", "--field 2 --header"] {
+        assert_found(&format!("{options} --skip-lines 2 t.csv"), text, &["mate", "assam", "chai"]);
+        assert_found(&format!("{options} --skip-lines 4 t.csv"), text, &["assam", "chai"]);
+    }
+    let mut splitter = splitter("--field tea t.csv");
+    assert_eq!(splitter.feed(b"day,tea\n\"Mon\n", |_| Err(())), Ok(()));
+    assert_eq!(splitter.lines(), 1, "a row with an open quote has not ended");
+}
+
+#[test]
+fn memory_is_bounded_by_a_row() {
+    let long = format!("a 1\nb {}\nc 3\n", "x".repeat(OBJECT_BYTES_MAX));
+    assert_eq!(events("--field 1 -", &[long.as_bytes()]), ["a", "<skipped 2: it has over 1048576 bytes>", "c"]);
+    let mut splitter = splitter("--field 1 --no-header t.csv");
+    let line = format!("{}\n", "x".repeat(1 << 16));
+    assert_eq!(splitter.feed(b"a,1\nb,\"", |_| Ok::<(), ()>(())), Ok(()));
+    assert!((0..17).any(|_| splitter.feed(line.as_bytes(), |_| Err(())).is_err()));
+}
+
+proptest! {
+    #[test]
+    fn any_chunking_finds_the_same_fields(
+        text in "(a|b|1|,|;|\"| |\t|#|\n|\n|\r|\r\n|\\{\"a\":1\\}|\u{feff}){0,30}",
+        arguments in "--field (1 --no-header|2 --header|a) (-|t\\.csv)",
+        chunk_bytes in 1_usize..9,
+    ) {
+        let whole = events(&arguments, &[text.as_bytes()]);
+        let parts = events(&arguments, &text.as_bytes().chunks(chunk_bytes).collect::<Vec<_>>());
+        // A refusal comes earlier if its line is in the first chunk.
+        let is_refused = whole.last().is_some_and(|last| last.starts_with("<refused"));
+        if is_refused {
+            prop_assert_eq!(parts.last(), whole.last());
+        } else {
+            prop_assert_eq!(parts, whole);
+        }
+    }
+}

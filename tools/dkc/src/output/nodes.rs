@@ -1,0 +1,436 @@
+//! Prints the nodes of a cluster, its settings, and what moves between its nodes.
+
+use crate::args::Format;
+use crate::commands::status::printable;
+use crate::output::csv_field;
+use crate::output::time_left::{Look, TimeLeft};
+use dkc::types::cluster::{ClusterSettings, ClusterStatus, NodeState, NodeStatus};
+use dkc::types::ids::NodeNumber;
+use dkc::types::limits::{CHECKPOINT_RATE_DEFAULT, DEAD_AFTER_MICROS_MIN};
+use dkc::types::operator::ClusterPlan;
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::time::Duration;
+
+/// A node that was seen within this time is not reported as unreachable: nodes report only every two seconds.
+const UNREACHABLE_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
+
+/// How the replicas that move have moved since they were first seen.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    nodes: BTreeMap<NodeNumber, TimeLeft>,
+}
+
+impl Progress {
+    /// Notes a look at the cluster, `at` after any fixed time.
+    pub(crate) fn note(&mut self, at: Duration, status: &ClusterStatus) {
+        for node in &status.nodes {
+            let look = Look { at, left: node.pending_bytes };
+            self.nodes.entry(node.number).or_insert(TimeLeft::new(look)).note(look);
+        }
+    }
+
+    /// What still has to leave a node.
+    pub(crate) fn describe_leaving(&self, node: &NodeStatus) -> String {
+        let replicas = if node.replicas == 1 { "replica" } else { "replicas" };
+        let left = self.left(node).map_or_else(String::new, |left| format!(", {left}"));
+        format!("{} still has {} {replicas}{left}", name_of(node), node.replicas)
+    }
+
+    /// What is left to move of a node, such as "3.90 GiB of 9.80 GiB left, 48 s".
+    fn left(&self, node: &NodeStatus) -> Option<String> {
+        let left = HumanBytes(node.pending_bytes);
+        if node.pending_replicas == 0 {
+            return None;
+        }
+        let estimate = self.nodes.get(&node.number).and_then(|time| Some((time.total_bytes(), time.micros()?)));
+        Some(match estimate {
+            Some((total, micros)) => format!("{left} of {} left, {}", HumanBytes(total), short_time(micros)),
+            None => format!("{left} left"),
+        })
+    }
+}
+
+/// A time in the largest unit of which there are at least two, rounded up.
+pub(crate) fn short_time(micros: u64) -> String {
+    const UNITS: [(&str, u64); 3] = [("d", 86_400_000_000), ("h", 3_600_000_000), ("min", 60_000_000)];
+    let unit = UNITS.into_iter().find(|(_, unit)| micros >= 2 * unit);
+    let (name, unit) = unit.unwrap_or(("s", 1_000_000));
+    format!("{} {name}", micros.div_ceil(unit))
+}
+
+/// A node as messages name it, such as "node 2 (db2:7400)".
+pub(crate) fn name_of(node: &NodeStatus) -> String {
+    format!("node {} ({})", node.number, printable(&node.description.clients))
+}
+
+/// The state of a node in a few words.
+fn describe_state(node: &NodeStatus, status: &ClusterStatus, progress: &Progress) -> String {
+    let drained = (node.drained_micros > 0).then(|| format!("drained, {} left", short_time(node.drained_micros)));
+    let moving = |word: &str| progress.left(node).map_or_else(|| word.to_owned(), |left| format!("{word}, {left}"));
+    match node.state {
+        NodeState::Removed => "removed".to_owned(),
+        _ if node.silent_micros > UNREACHABLE_MICROS => match drained.or_else(|| describe_repair(node, status, moving))
+        {
+            Some(more) => format!("UNREACHABLE, {more}"),
+            None => "UNREACHABLE".to_owned(),
+        },
+        NodeState::Leaving => moving("leaving"),
+        NodeState::Active if node.pending_replicas > 0 => drained.unwrap_or_else(|| moving("rebalancing")),
+        NodeState::Active => drained.unwrap_or_else(|| "active".to_owned()),
+    }
+}
+
+/// What happens to the replicas of an unreachable node, if it has any. `moving` adds the progress to a text.
+fn describe_repair(node: &NodeStatus, status: &ClusterStatus, moving: impl Fn(&str) -> String) -> Option<String> {
+    let settings = &status.settings;
+    let others = status.nodes.iter().filter(|other| other.number != node.number && other.state == NodeState::Active);
+    let is_received =
+        others.clone().any(|other| other.pending_replicas > 0 && other.silent_micros <= UNREACHABLE_MICROS);
+    let replaced_in = settings.dead_after_micros.saturating_sub(node.silent_micros);
+    Some(match node.replicas {
+        // Only the leader of a shard can re-replicate it.
+        replicas if status.shards_without_leader > 0 || (settings.copies == 1 && replicas > 0) => {
+            "keep its data".to_owned()
+        }
+        0 => return None,
+        _ if others.count() < usize::from(settings.copies) => "no node can replace it".to_owned(),
+        _ if node.state == NodeState::Active && replaced_in > 0 => format!("replaced in {}", short_time(replaced_in)),
+        _ if node.pending_replicas > 0 && is_received => moving("being re-replicated"),
+        _ => "repair waits".to_owned(),
+    })
+}
+
+/// Prints the nodes, and as text also what the cluster lacks. Removed nodes are left out unless `all` is true.
+pub(crate) fn write(
+    out: &mut impl Write,
+    format: Format,
+    status: &ClusterStatus,
+    progress: &Progress,
+    all: bool,
+) -> io::Result<()> {
+    let nodes: Vec<&NodeStatus> = status.nodes.iter().filter(|node| all || node.state != NodeState::Removed).collect();
+    match format {
+        Format::Text => {
+            write_table(out, &nodes, status, progress)?;
+            write_shards(out, status)?;
+            status.problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
+        }
+        Format::Json => {
+            let nodes: Value = nodes.into_iter().map(json_of).collect();
+            let object = json!({
+                "revision": status.revision.0,
+                "settings": json_of_settings(&status.settings),
+                "nodes": nodes,
+                "shards": status.shards,
+                "shards_lacking_copies": status.shards_lacking_copies,
+                "shards_without_leader": status.shards_without_leader,
+                "problems": status.problems,
+            });
+            writeln!(out, "{object}")
+        }
+        Format::Csv => nodes.into_iter().try_for_each(|node| write_csv(out, node)),
+    }
+}
+
+fn write_table(
+    out: &mut impl Write,
+    nodes: &[&NodeStatus],
+    status: &ClusterStatus,
+    progress: &Progress,
+) -> io::Result<()> {
+    let row = |node: &&NodeStatus| {
+        let most = node.description.memory_bytes_max.saturating_mul(node.description.stores.into());
+        let percent = u128::from(node.memory_bytes) * 100 / u128::from(most.max(1));
+        let is_known = most > 0 && node.state != NodeState::Removed && node.silent_micros <= UNREACHABLE_MICROS;
+        [
+            node.number.to_string(),
+            printable(&node.description.clients),
+            printable(&node.description.zone),
+            describe_state(node, status, progress),
+            node.replicas.to_string(),
+            node.leaders.to_string(),
+            if is_known { format!("{percent} %") } else { "-".to_owned() },
+            match (node.state, node.silent_micros) {
+                (NodeState::Removed, _) => "-".to_owned(),
+                (_, 0..=UNREACHABLE_MICROS) => "now".to_owned(),
+                (_, silent) => short_time(silent),
+            },
+        ]
+    };
+    let titles = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"].map(str::to_owned);
+    let rows: Vec<[String; 8]> = std::iter::once(titles).chain(nodes.iter().map(row)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: [usize; 8] = std::array::from_fn(width);
+    for [number, address, zone, state, replicas, leaders, memory, seen] in &rows {
+        let [w0, w1, w2, w3, w4, w5, w6, w7] = widths;
+        writeln!(
+            out,
+            "{number:>w0$}  {address:<w1$}  {zone:<w2$}  {state:<w3$}  {replicas:>w4$}  {leaders:>w5$}  {memory:>w6$}  {seen:>w7$}"
+        )?;
+    }
+    Ok(())
+}
+
+/// Prints how many shards are under-replicated or have no leader.
+fn write_shards(out: &mut impl Write, status: &ClusterStatus) -> io::Result<()> {
+    let (shards, factor) = (status.shards, status.settings.copies);
+    match (status.shards_lacking_copies, status.shards_without_leader) {
+        (0, 0) if factor == 1 => writeln!(out, "{shards} shards, each with 1 replica"),
+        (0, 0) => writeln!(out, "{shards} shards, each with {factor} replicas"),
+        (lacking, 0) => writeln!(out, "{shards} shards: {lacking} UNDER-REPLICATED"),
+        (0, leaderless) => writeln!(out, "{shards} shards: {leaderless} WITHOUT A LEADER"),
+        (lacking, leaderless) => {
+            writeln!(out, "{shards} shards: {lacking} UNDER-REPLICATED, {leaderless} WITHOUT A LEADER")
+        }
+    }
+}
+
+/// The word for what operators have decided about a node.
+pub(crate) fn word(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Active => "active",
+        NodeState::Leaving => "leaving",
+        NodeState::Removed => "removed",
+    }
+}
+
+fn json_of(node: &NodeStatus) -> Value {
+    json!({
+        "number": node.number.0,
+        "node": node.description.node.0,
+        "address": node.description.clients,
+        "zone": node.description.zone,
+        "stores": node.description.stores,
+        "state": word(node.state),
+        "drained_seconds": node.drained_micros.div_ceil(1_000_000),
+        "silent_seconds": node.silent_micros / 1_000_000,
+        "replicas": node.replicas,
+        "leaders": node.leaders,
+        "memory_bytes": node.memory_bytes,
+        "memory_bytes_max": node.description.memory_bytes_max.saturating_mul(node.description.stores.into()),
+        "pending_replicas": node.pending_replicas,
+        "pending_bytes": node.pending_bytes,
+    })
+}
+
+fn write_csv(out: &mut impl Write, node: &NodeStatus) -> io::Result<()> {
+    writeln!(
+        out,
+        "{},{},{},{},{},{},{},{},{},{},{}",
+        node.number,
+        csv_field(&printable(&node.description.clients)),
+        csv_field(&printable(&node.description.zone)),
+        word(node.state),
+        node.drained_micros.div_ceil(1_000_000),
+        node.replicas,
+        node.leaders,
+        node.memory_bytes,
+        node.description.memory_bytes_max.saturating_mul(node.description.stores.into()),
+        node.silent_micros / 1_000_000,
+        node.pending_bytes,
+    )
+}
+
+fn json_of_settings(settings: &ClusterSettings) -> Value {
+    json!({
+        "copies": settings.copies,
+        "dead_after_seconds": settings.dead_after_micros / 1_000_000,
+        "balance": settings.balance,
+    })
+}
+
+/// Prints the settings of the cluster.
+pub(crate) fn write_settings(out: &mut impl Write, format: Format, settings: &ClusterSettings) -> io::Result<()> {
+    let ClusterSettings { copies, dead_after_micros, balance } = *settings;
+    match format {
+        Format::Text => {
+            writeln!(out, "replication-factor  {copies}")?;
+            writeln!(out, "dead-after          {}", short_time(dead_after_micros))?;
+            writeln!(out, "balance             {}", if balance { "on" } else { "off" })
+        }
+        Format::Json => writeln!(out, "{}", json_of_settings(settings)),
+        Format::Csv => writeln!(out, "{copies},{},{balance}", dead_after_micros / 1_000_000),
+    }
+}
+
+/// Prints what would move.
+pub(crate) fn write_plan(out: &mut impl Write, format: Format, plan: &ClusterPlan) -> io::Result<()> {
+    let ClusterPlan { replicas, bytes, busiest_bytes, problems } = plan;
+    match format {
+        Format::Text => {
+            if *replicas == 0 {
+                writeln!(out, "nothing would move")?;
+            } else {
+                let (bytes, busiest, rate) =
+                    (HumanBytes(*bytes), HumanBytes(*busiest_bytes), HumanBytes(CHECKPOINT_RATE_DEFAULT));
+                let seconds = busiest_bytes.div_ceil(CHECKPOINT_RATE_DEFAULT);
+                let time = short_time(seconds.saturating_mul(1_000_000));
+                writeln!(out, "replicas that would move  {replicas}, {bytes}")?;
+                writeln!(out, "busiest store             receives {busiest}: {time} at {rate}/s")?;
+            }
+            problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
+        }
+        Format::Json => {
+            let (replicas, bytes, busiest) = (json!(replicas), json!(bytes), json!(busiest_bytes));
+            let object =
+                json!({"replicas": replicas, "bytes": bytes, "busiest_store_bytes": busiest, "problems": problems});
+            writeln!(out, "{object}")
+        }
+        Format::Csv => writeln!(out, "{replicas},{bytes},{busiest_bytes}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dkc::types::cluster::NodeDescription;
+    use dkc::types::ids::{NodeId, Revision};
+
+    const MINUTE: u64 = 60_000_000;
+
+    fn node(number: u32, state: NodeState) -> NodeStatus {
+        let description = NodeDescription {
+            node: NodeId(100 + u64::from(number)),
+            stores: 2,
+            zone: "a".into(),
+            clients: format!("db{number}:7400"),
+            memory_bytes_max: 1 << 30,
+            ..NodeDescription::default()
+        };
+        let number = NodeNumber(number);
+        NodeStatus { number, description, state, replicas: 20, leaders: 9, memory_bytes: 1 << 30, ..Default::default() }
+    }
+
+    fn status() -> ClusterStatus {
+        let drained = NodeStatus { drained_micros: 12 * MINUTE - 1, ..node(2, NodeState::Active) };
+        let silent = NodeStatus { silent_micros: 4 * MINUTE, leaders: 0, ..node(3, NodeState::Active) };
+        let removed = NodeStatus { replicas: 0, leaders: 0, ..node(5, NodeState::Removed) };
+        ClusterStatus {
+            revision: Revision(7),
+            settings: ClusterSettings { copies: 3, dead_after_micros: 10 * MINUTE, balance: true },
+            nodes: vec![node(1, NodeState::Active), drained, silent, filling(39), removed],
+            shards: 24,
+            shards_lacking_copies: 24,
+            shards_without_leader: 0,
+            problems: vec!["shard 12 waits: no store has 1.2 GiB free\x1b[1m".into()],
+        }
+    }
+
+    fn filling(tenths: u64) -> NodeStatus {
+        let (pending_bytes, pending_replicas) = (tenths * (1 << 30) / 10, tenths.div_ceil(10) as u32);
+        NodeStatus { pending_bytes, pending_replicas, ..node(4, NodeState::Active) }
+    }
+
+    /// Ten seconds after a first look, when more had to move.
+    fn progress() -> Progress {
+        let mut progress = Progress::default();
+        let before = ClusterStatus { nodes: vec![filling(98)], ..ClusterStatus::default() };
+        progress.note(Duration::from_secs(5), &before);
+        progress.note(Duration::from_secs(15), &status());
+        progress
+    }
+
+    fn printed(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> String {
+        let mut out = Vec::new();
+        write(&mut out).expect("a Vec takes everything");
+        String::from_utf8(out).expect("text")
+    }
+
+    #[test]
+    fn nodes_are_a_table() {
+        let text = printed(|out| super::write(out, Format::Text, &status(), &progress(), false));
+        let expected = "\
+node  address   zone  state                                replicas  leaders  memory  last seen
+   1  db1:7400  a     active                                     20        9    50 %    now
+   2  db2:7400  a     drained, 12 min left                       20        9    50 %    now
+   3  db3:7400  a     UNREACHABLE, replaced in 6 min             20        0       -  4 min
+   4  db4:7400  a     rebalancing, 3.90 GiB of 9.80 GiB left, 7 s        20        9    50 %    now
+24 shards: 24 UNDER-REPLICATED
+shard 12 waits: no store has 1.2 GiB free\\x1b[1m
+";
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(words(&text), words(expected), "{text}");
+        let lengths: Vec<usize> = text.lines().take(5).map(str::len).collect();
+        assert!(lengths.iter().all(|length| *length == lengths[0]), "{text}");
+        assert!(printed(|out| super::write(out, Format::Text, &status(), &progress(), true)).contains("removed"));
+    }
+
+    #[test]
+    fn scripts_can_read_the_nodes() {
+        let csv = printed(|out| super::write(out, Format::Csv, &status(), &Progress::default(), false));
+        let lines: Vec<&str> = csv.lines().collect();
+        assert_eq!(lines.len(), 4);
+        assert_eq!(lines[1], "2,db2:7400,a,active,720,20,9,1073741824,2147483648,0,0");
+        assert_eq!(lines[2], "3,db3:7400,a,active,0,20,0,1073741824,2147483648,240,0");
+        let json = printed(|out| super::write(out, Format::Json, &status(), &Progress::default(), true));
+        let parsed: Value = serde_json::from_str(&json).expect("JSON");
+        assert_eq!(parsed["nodes"][4]["state"], "removed");
+        assert_eq!(parsed["settings"], json!({"copies": 3, "dead_after_seconds": 600, "balance": true}));
+        assert_eq!((&parsed["revision"], &parsed["shards_lacking_copies"]), (&json!(7), &json!(24)));
+    }
+
+    #[test]
+    fn the_state_says_what_happens_next() {
+        let state = |node: &NodeStatus| describe_state(node, &status(), &Progress::default());
+        let silent = NodeStatus { number: NodeNumber(3), silent_micros: 10 * MINUTE, ..filling(39) };
+        assert_eq!(state(&silent), "UNREACHABLE, being re-replicated, 3.90 GiB left");
+        assert_eq!(state(&NodeStatus { pending_replicas: 0, ..silent.clone() }), "UNREACHABLE, repair waits");
+        assert_eq!(state(&NodeStatus { replicas: 0, ..silent.clone() }), "UNREACHABLE");
+        assert_eq!(state(&NodeStatus { drained_micros: MINUTE, ..silent }), "UNREACHABLE, drained, 60 s left");
+        assert_eq!(state(&node(1, NodeState::Leaving)), "leaving");
+        assert_eq!(state(&NodeStatus { state: NodeState::Leaving, ..filling(39) }), "leaving, 3.90 GiB left");
+    }
+
+    #[test]
+    fn when_more_has_to_move_the_measurement_restarts() {
+        let mut progress = progress();
+        let look = |progress: &mut Progress, seconds, tenths| {
+            let status = ClusterStatus { nodes: vec![filling(tenths)], ..ClusterStatus::default() };
+            progress.note(Duration::from_secs(seconds), &status);
+            progress.left(&status.nodes[0])
+        };
+        assert_eq!(look(&mut progress, 20, 80).as_deref(), Some("8.00 GiB left"));
+        assert_eq!(look(&mut progress, 22, 79).as_deref(), Some("7.90 GiB left"), "too little for an estimate");
+        assert_eq!(look(&mut progress, 24, 81).as_deref(), Some("8.10 GiB left"), "the same replicas have grown");
+        assert_eq!(look(&mut progress, 30, 40).as_deref(), Some("4.00 GiB of 8.00 GiB left, 10 s"));
+        assert_eq!(look(&mut progress, 32, 20).as_deref(), Some("2.00 GiB of 8.00 GiB left, 4 s"));
+        assert_eq!(look(&mut progress, 40, 0), None);
+    }
+
+    #[test]
+    fn times_are_short() {
+        for (seconds, text) in
+            [(0, "0 s"), (48, "48 s"), (119, "119 s"), (301, "6 min"), (7_200, "2 h"), (864_000, "10 d")]
+        {
+            assert_eq!(short_time(seconds * 1_000_000), text);
+        }
+    }
+
+    #[test]
+    fn a_plan_says_how_long_it_takes() {
+        let problems = vec!["shard 3: no room".to_owned()];
+        let plan = ClusterPlan { replicas: 12, bytes: 10 << 30, busiest_bytes: 5 << 30, problems };
+        let text = printed(|out| write_plan(out, Format::Text, &plan));
+        assert!(text.contains("12, 10.00 GiB") && text.contains("5.00 GiB: 80 s at 64.00 MiB/s"), "{text}");
+        assert!(text.ends_with("shard 3: no room\n"), "{text}");
+        assert_eq!(printed(|out| write_plan(out, Format::Csv, &plan)), "12,10737418240,5368709120\n");
+        assert_eq!(printed(|out| write_plan(out, Format::Text, &ClusterPlan::default())), "nothing would move\n");
+    }
+
+    #[test]
+    fn a_repair_is_shown_only_if_it_is_under_way() {
+        let leaving = NodeStatus { silent_micros: MINUTE, pending_replicas: 20, ..node(3, NodeState::Leaving) };
+        let state = |change: fn(&mut ClusterStatus)| {
+            let mut status = status();
+            change(&mut status);
+            describe_state(&leaving, &status, &Progress::default())
+        };
+        assert_eq!(state(|_| {}), "UNREACHABLE, being re-replicated, 0 B left");
+        assert_eq!(state(|status| status.nodes[3].pending_replicas = 0), "UNREACHABLE, repair waits");
+        assert_eq!(state(|status| status.nodes.truncate(3)), "UNREACHABLE, no node can replace it");
+        assert_eq!(state(|status| status.shards_without_leader = 1), "UNREACHABLE, keep its data");
+    }
+}
