@@ -36,7 +36,7 @@ impl Gateway {
                 let from = window_start(self.unix_time(), last_seconds);
                 self.split_top(ticket, scope, PartBody::TopRecent { k, from, reading })
             }
-            Request::Namespaces(request) => self.ask_about_namespaces(ticket, request),
+            Request::Namespaces(request) => self.ask_about_namespaces(ticket, &request),
             Request::Status => self.split_status(ticket),
             Request::Finalize { without } => self.begin_finalizing(ticket, without),
             Request::ClusterStatus => {

@@ -200,9 +200,13 @@ impl Gateway {
     }
 
     /// Sends a request about namespaces to the meta shard.
-    pub(super) fn ask_about_namespaces(&mut self, ticket: Ticket, request: NamespacesRequest) -> (ReplyBuilder, usize) {
+    pub(super) fn ask_about_namespaces(
+        &mut self,
+        ticket: Ticket,
+        request: &NamespacesRequest,
+    ) -> (ReplyBuilder, usize) {
         let concerns_shards = !matches!(request, NamespacesRequest::List | NamespacesRequest::Create(_));
-        let body = change_of(&request).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster);
+        let body = change_of(request).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster);
         let (_, parts) = self.ask_meta(ticket, body);
         let refused = Refusals::default();
         let asked = AskedNamespaces { concerns_shards, step: Step::Deciding, all: None, why_not: None, refused };

@@ -301,7 +301,7 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
             code => replies.error(&Failure::Code(code).text(work.effect())),
         },
         (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
-            reply::bounded(*delta, *update, result, replies)
+            reply::bounded(*delta, *update, result, replies);
         }
         (Work::Read(kind), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
         (Work::Remove, Outcome::Keys(results, _)) => match reply::deleted(results) {

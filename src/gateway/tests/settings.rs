@@ -77,7 +77,7 @@ impl Server {
         assert!(host.store.is_ready());
         let mut server = Server { gateways: gateways(), host, lost: None, at: None };
         let namespace = Namespace { name: "a".into(), periods, bounds: bounds.into(), ..Namespace::default() };
-        assert_eq!(code_of(&server.change(NamespacesRequest::Create(namespace))), ErrorCode::Ok);
+        assert_eq!(code_of(&server.change(&NamespacesRequest::Create(namespace))), ErrorCode::Ok);
         server.list(STALE);
         server
     }
@@ -124,8 +124,8 @@ impl Server {
         panic!("the request is answered");
     }
 
-    fn change(&mut self, request: NamespacesRequest) -> Reply {
-        self.ask(OPERATOR, |encoder, out| encoder.namespaces(out, 1, &request))
+    fn change(&mut self, request: &NamespacesRequest) -> Reply {
+        self.ask(OPERATOR, |encoder, out| encoder.namespaces(out, 1, request))
     }
 
     fn list(&mut self, gateway: usize) -> Vec<Namespace> {
@@ -137,7 +137,7 @@ impl Server {
 
     fn set(&mut self, nonce: u64, maximum: Option<i64>, kept: Option<u32>) {
         let change = NamespaceChange { minimum: None, maximum, kept };
-        assert_eq!(code_of(&self.change(NamespacesRequest::Set { id: ID, change, nonce })), ErrorCode::Ok);
+        assert_eq!(code_of(&self.change(&NamespacesRequest::Set { id: ID, change, nonce })), ErrorCode::Ok);
     }
 
     fn add(&mut self, gateway: usize, delta: i64, stamp: Option<SessionStamp>) -> Reply {
@@ -319,10 +319,10 @@ fn a_drop_keeps_the_name_until_the_stores_have_finished_it() {
     server.add(STALE, 7, None);
     half_done(&mut server, &NamespacesRequest::DropPlain(ID));
     let again = NamespacesRequest::Create(Namespace { name: "a".into(), ..Namespace::default() });
-    assert_eq!(code_of(&server.change(again.clone())), ErrorCode::Refused);
+    assert_eq!(code_of(&server.change(&again.clone())), ErrorCode::Refused);
     server.pass(5);
     assert_eq!((server.list(OPERATOR), server.count(STALE)), (Vec::new(), Err(ErrorCode::NoNamespace)));
-    assert_eq!(code_of(&server.change(again)), ErrorCode::Ok);
+    assert_eq!(code_of(&server.change(&again)), ErrorCode::Ok);
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn a_change_that_a_shard_has_not_confirmed_is_unknown() {
     let mut server = Server::with(None, Bounds::NONE);
     server.lost = Some(map().shards[0].shard);
     let change = NamespaceChange { maximum: Some(1), ..NamespaceChange::default() };
-    assert_eq!(code_of(&server.change(NamespacesRequest::Set { id: ID, change, nonce: 1 })), ErrorCode::Unknown);
+    assert_eq!(code_of(&server.change(&NamespacesRequest::Set { id: ID, change, nonce: 1 })), ErrorCode::Unknown);
 }
 
 #[test]

@@ -217,8 +217,9 @@ impl World {
         }
         self.perform(site)?;
         for _ in 0..idle_steps {
-            let Some(core) = self.core(site) else { return Ok(()) };
-            core.store.step(now, Input::Idle);
+            // A single node may have been restarted, with another clock.
+            let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
+            process.stores[store].store.step(process.clocks.monotonic(self.now), Input::Idle);
             self.perform(site)?;
         }
         Ok(())

@@ -69,7 +69,7 @@ pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<
         found.extend(list.names.iter().filter(|session| session.name.starts_with(prefix)).cloned());
         match list.names.last() {
             Some(last) if !list.last && last.name > after && last.name.starts_with(prefix) => {
-                after.clone_from(&last.name)
+                after.clone_from(&last.name);
             }
             _ => return Ok(found),
         }

@@ -20,7 +20,8 @@ pub(crate) use tracked::Tracked;
 pub(crate) use untracked::{Untracked, successor};
 
 #[cfg(doc)]
-use crate::input::sink::{Outcome, REQUEST_KEYS, Stopped, WINDOW, depends_on_count, is_about_one_key};
+use crate::input::sink::REQUEST_KEYS;
+use crate::input::sink::{Outcome, Stopped, WINDOW, depends_on_count, is_about_one_key};
 use dkc::client::ClientError;
 use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;

@@ -221,7 +221,7 @@ impl Rows {
             match self.state {
                 State::Table(_) => sink(SplitEvent::Note { line, text: &format!("skipped as a title: {text}") })?,
                 _ => {
-                    sink(SplitEvent::NoField { line, reason: &format!("{text} has another format than later lines") })?
+                    sink(SplitEvent::NoField { line, reason: &format!("{text} has another format than later lines") })?;
                 }
             }
         }
