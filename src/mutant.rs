@@ -48,7 +48,7 @@ pub const NODE: &[Mutant] = &[
     Mutant { name: "former-holder-admitted", what: "requests of an earlier epoch are accepted" },
     Mutant { name: "fence-forgets-repeats", what: "a request that was applied is resolved as fenced" },
     Mutant {
-        name: "expired-sent-anew",
+        name: "expired-sent-again",
         what: "a client retries a request in a new session although an earlier copy may have been applied",
     },
     Mutant {
@@ -335,7 +335,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "bounds-by-the-gateway", what: "a node that has not heard of new bounds counts without them" },
     Mutant { name: "clears-seen-before-they-are-settled", what: "one shard shows a clear while another has the keys" },
     Mutant { name: "only-gateways-settle", what: "a clear or a drop never ends if its gateway fails" },
-    Mutant { name: "dropped-namespaces-come-back", what: "a late increment creates a dropped namespace anew" },
+    Mutant { name: "dropped-namespaces-come-back", what: "a late increment creates a dropped namespace again" },
     Mutant { name: "scan-lacks-deleted-keys", what: "a scan lacks a key that was deleted since it began" },
     Mutant {
         name: "deletes-refused-when-memory-is-full",
@@ -529,7 +529,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "stores-receive-all-at-once", what: "a plan adds several replicas to one store" },
     Mutant {
         name: "replaced-whatever-is-silent",
-        what: "when the network fails, the replicas of many nodes are created anew on the few others",
+        what: "when the network fails, the shards of many nodes are re-replicated to the few others",
     },
     Mutant { name: "second-replica-votes-alone", what: "a shard gets a second voter without a third one" },
     Mutant {

@@ -165,6 +165,6 @@ mod tests {
         let expected = [(b"a".to_vec(), -2), (b"b".to_vec(), i64::MAX), (b"b".to_vec(), 2)];
         assert_eq!(content(&batches[0]), expected);
         assert_eq!(batcher.push(0, b"a", 7), Ok(None));
-        assert_eq!(content(&batcher.drain().next().expect("one")), [(b"a".to_vec(), 7)], "the next batch begins anew");
+        assert_eq!(content(&batcher.drain().next().expect("one")), [(b"a".to_vec(), 7)], "the next batch starts empty");
     }
 }

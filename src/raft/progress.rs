@@ -294,7 +294,7 @@ mod tests {
     /// A follower may report a damaged checkpoint again, long after it was helped by a new one. Otherwise the second
     /// damaged one would be sent for ever.
     #[test]
-    fn who_has_got_a_checkpoint_is_believed_again() {
+    fn catch_up_resets_damaged_checkpoint_count() {
         let mut peer = progress();
         peer.needs_checkpoint();
         peer.damaged_checkpoints = 1;

@@ -72,7 +72,7 @@ pub enum CheckpointWork {
         number: CheckpointNumber,
     },
     /// As a follower: store a chunk, and report the result to [`Group::chunk_stored`]. A chunk at offset 0 starts the
-    /// file anew. The last chunk counts as stored when the whole file is durable, was read back and is valid.
+    /// file again. The last chunk counts as stored when the whole file is durable, was read back and is valid.
     Store {
         /// The checkpoint.
         checkpoint: CheckpointId,

@@ -340,7 +340,7 @@ impl Driver {
                     state.scheduler.note_light_request(now);
                 }
                 if visit.may_move
-                    && let Some(store) = self.mesh.deal()
+                    && let Some(store) = self.mesh.next_store()
                     && let Some((client, received)) = self.clients.release(id, &mut self.gateway)
                 {
                     self.mesh.hand_over(store, client, received);

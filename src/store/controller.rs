@@ -272,7 +272,7 @@ impl Controller {
 
     /// Why a node that answers has to stay: the others that answer are too few for the replicas. Its own ones could not
     /// leave, and those of silent nodes could not be re-replicated to it.
-    fn why_needed(&self, now: Micros, state: &ClusterState, number: NodeNumber) -> Option<String> {
+    fn removal_blocker(&self, now: Micros, state: &ClusterState, number: NodeNumber) -> Option<String> {
         let answers = |node: &NodeRecord| node.state == NodeState::Active && self.answers(now, node.description.node);
         // If none is silent, the cluster state decides, and has the better advice.
         state.nodes().find(|(_, node)| node.state == NodeState::Active && !answers(node))?;
@@ -689,7 +689,7 @@ impl Store {
                 }
             }
             PartBody::ChangeCluster(ClusterChange::Decommission(number)) => {
-                self.controller.why_needed(self.now, state, *number).map(PartAnswer::ChangeRefused)
+                self.controller.removal_blocker(self.now, state, *number).map(PartAnswer::ChangeRefused)
             }
             _ => None,
         }
@@ -698,7 +698,7 @@ impl Store {
     /// What would move if nodes left and joined.
     fn plan_cluster(&self, state: &ClusterState, without: &[NodeNumber], with: &[NodeDescription]) -> PartAnswer {
         let mut imagined = state.clone();
-        let mut problems = imagine(&mut imagined, without, with);
+        let mut problems = apply_hypothetical(&mut imagined, without, with);
         let mut observed = self.controller.observed(self.now, state);
         // Nodes that a new controller has not heard yet may answer in a moment. Imagined nodes answer.
         observed.unheard.clear();
@@ -770,7 +770,7 @@ fn has_same_replicas(one: &LoadReport, other: &LoadReport) -> bool {
 }
 
 /// Applies imagined changes of the nodes. Returns why some are impossible.
-fn imagine(state: &mut ClusterState, without: &[NodeNumber], with: &[NodeDescription]) -> Vec<String> {
+fn apply_hypothetical(state: &mut ClusterState, without: &[NodeNumber], with: &[NodeDescription]) -> Vec<String> {
     let joins = with.iter().zip(1..).map(|(description, nth)| {
         // Such ids and addresses belong to nobody.
         let description = NodeDescription { node: NodeId(u64::MAX - nth), incarnation: nth, ..description.clone() };

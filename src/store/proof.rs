@@ -23,7 +23,7 @@
 //! | W5 | durable is what was written whole and synced; any failure stops the log | `failed-writes-ignored` `a_failed_write_latches_the_log_for_good` |
 //! | W6 | a full disk has room left for what must be logged, and for a checkpoint | `reserve-given-away` `a_full_disk_is_no_end` |
 //! | W7 | a start merges almost empty segments into one, and removes them once the merged one has its name and is durable | `merged-segments-removed-first` `what_was_merged_is_passed_over_and_removed_if_it_is_still_there` |
-//! | S1 | sessions expire by age, in the order of their ids, by log entries alone | `expired-taken-for-new` `mark-not-logged` `window-evicted` `expired-sent-anew` |
+//! | S1 | sessions expire by age, in the order of their ids, by log entries alone | `expired-taken-for-new` `mark-not-logged` `window-evicted` `expired-sent-again` |
 //! | S2 | only the client says up to where it has had answers; those outcomes are forgotten, and their requests never applied again | `unacknowledged-outcomes-dropped` `forgotten-applied` `low-water-past-unknown` `values-not-kept` |
 //! | S3 | a request number belongs to one content, and its answer to positions in the original request | `content-not-compared` `retry-applied-again` `retry-answered-from-now` |
 //! | S4 | a request that was resolved as not applied is fenced in every shard that could still apply it | `resolve-without-fence` `fence-forgets-repeats` `resolving_asks_the_shards_of_the_keys_or_all` |

@@ -43,7 +43,7 @@ pub enum NodeState {
 pub struct ClusterSettings {
     /// Replicas of each shard.
     pub copies: u8,
-    /// After how much silence the replicas of a node are created anew on other nodes, microseconds.
+    /// How long a node may be unreachable before its shards are re-replicated, microseconds.
     pub dead_after_micros: u64,
     /// Whether replicas and leaders are moved to balance the load.
     pub balance: bool,
@@ -114,7 +114,7 @@ pub enum ClusterChange {
         /// The node.
         description: NodeDescription,
     },
-    /// Drain a node: for this time it leads nothing, and its replicas are not created anew elsewhere. 0 ends it.
+    /// Drain a node: for this time it leads nothing, and its shards are not re-replicated. 0 ends it.
     Drain {
         /// The node.
         node: NodeNumber,

@@ -188,10 +188,10 @@ impl ErrorCode {
             ErrorCode::ShuttingDown => "the server is stopping; try another node or try again later",
             ErrorCode::Forgotten => {
                 "the client has said that it has the answers to all requests up to this number, so their outcomes are \
-                 forgotten; this copy was not applied, an earlier one may have been"
+                 forgotten; this attempt was not applied, an earlier one may have been"
             }
             ErrorCode::SessionExpired => {
-                "the session has ended; this copy was not applied, an earlier one may have been; open a new session"
+                "the session has ended; this attempt was not applied, an earlier one may have been; open a new session"
             }
             ErrorCode::OtherContent => {
                 "the session has used this number for a request with other content; this one was not applied; the \
@@ -199,12 +199,12 @@ impl ErrorCode {
             }
             ErrorCode::Fenced => "the request was resolved before it arrived: it was not applied, and never will be",
             ErrorCode::SessionTaken => {
-                "the named session was opened again elsewhere; this copy was not applied, an earlier one may have been"
+                "the named session was opened again elsewhere; this attempt was not applied, an earlier one may have been"
             }
             ErrorCode::BadSession => "the session does not exist, or its token is wrong",
             ErrorCode::ScanLost => {
-                "the scan cannot continue: its client paused for too long, too many keys changed, or the server was restarted; begin \
-                 anew"
+                "the scan cannot continue: its client paused for too long, too many keys changed, or the server was restarted; start \
+                 it again"
             }
             ErrorCode::Refused => "the cluster cannot be changed in this way now; nothing was changed",
             ErrorCode::NodeRemoved => "the node was removed from the cluster for ever; use another one",

@@ -15,7 +15,7 @@ pub const CLUSTER_STATE_BYTES_MAX: usize = 4 << 20;
 pub const CLUSTER_PROBLEMS_MAX: usize = 64;
 /// Maximum number of nodes that leave, and of those that join, in a plan.
 pub const PLANNED_NODES_MAX: usize = 256;
-/// After how much silence the replicas of a node are created anew on other nodes, by default.
+/// How long a node may be unreachable before its shards are re-replicated, by default.
 pub const DEAD_AFTER_MICROS_DEFAULT: u64 = 600_000_000;
 /// Shortest time that can be set for that.
 pub const DEAD_AFTER_MICROS_MIN: u64 = 5_000_000;

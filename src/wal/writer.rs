@@ -556,7 +556,7 @@ impl Wal {
             groups: self.groups.iter().map(in_header).collect(),
         };
         let payload = header.encode();
-        // The checksum chain starts anew in each segment, so that headers can be read before the segments that they
+        // The checksum chain restarts in each segment, so that headers can be read before the segments that they
         // follow. The header names the end of the chain that it continues.
         let mut chain = Chain { store: self.identity.store, epoch, crc: 0 };
         self.stream.clear();

@@ -559,7 +559,7 @@ mod tests {
             decoder.clear();
             assert!(decoder.is_empty());
             feed(&mut decoder, &bytes[..29]);
-            assert_eq!(decoder.next_frame().expect("intact").expect("whole").request_id, 41, "it starts anew");
+            assert_eq!(decoder.next_frame().expect("intact").expect("whole").request_id, 41, "it starts over");
             let mut other = Decoder::new(100);
             feed(&mut other, &pending);
             feed(&mut other, &bytes[cut..]);

@@ -806,7 +806,7 @@ pub const ENUM_VALUES_CLUSTER_CHANGE_KIND: [ClusterChangeKind; 4] = [
 pub struct ClusterChangeKind(pub u8);
 #[allow(non_upper_case_globals)]
 impl ClusterChangeKind {
-  /// For `micros` from now, `node` leads nothing, and its replicas are not created anew elsewhere. 0 ends that.
+  /// For `micros` from now, `node` leads nothing, and its shards are not re-replicated. 0 ends that.
   pub const Drain: Self = Self(0);
   /// Move all replicas of `node` to other nodes, and then remove it for ever.
   pub const Decommission: Self = Self(1);
@@ -9888,7 +9888,7 @@ impl<'a> ClusterSettings<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u8>(ClusterSettings::VT_COPIES, Some(0)).unwrap()}
   }
-  /// After how much silence the replicas of a node are created anew on other nodes, microseconds.
+  /// How long a node may be unreachable before its shards are re-replicated, microseconds.
   #[inline]
   pub fn dead_after_micros(&self) -> u64 {
     // Safety:

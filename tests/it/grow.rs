@@ -289,7 +289,7 @@ fn a_node_that_is_lost_is_made_up_for_and_replaced() {
     });
     let lost = lost.expect("it was waited for");
     let needed = Needed { moves: operator.replicas_of(lost).into(), delay: dead_after() };
-    step(&writers, &mut operator, "a node is lost, and its replicas are created anew", Some(needed), |operator| {
+    step(&writers, &mut operator, "a node is lost, and its shards are re-replicated", Some(needed), |operator| {
         println!("  it is the controller: {}", operator.cluster.led_by(lost).contains(&ShardId::META));
         operator.cluster.lose(lost);
         let has_none = |status: &ClusterStatus| is_settled(status) && status.nodes[lost].replicas == 0;

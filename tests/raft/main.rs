@@ -1,7 +1,7 @@
 //! Scripts for the Raft core. Each file in `scripts` is a scenario, and its name says what it shows.
 //!
 //! A script consists of blocks: comments (`#`) and commands, then `---`, then the expected output.
-//! `UPDATE_GOLDENFILES=1 cargo test --test raft` writes the output anew; read the difference before you commit it.
+//! `UPDATE_GOLDENFILES=1 cargo test --test raft` writes the output again; read the difference before you commit it.
 //! Commands are listed in [`commands`]. A command in parentheses runs without output, and one after `!` has to fail.
 //! Output is to be read like this:
 //!

@@ -591,7 +591,7 @@ impl Links {
             Phase::Greeting { until } if until <= now => Some("timed out waiting for the server's welcome"),
             Phase::Up if link.is_clogged() => Some("most requests were not answered"),
             Phase::Up if link.silence_deadline().is_some_and(|until| until <= now) => {
-                Some("the server was silent for too long")
+                Some("the server did not reply in time")
             }
             _ => None,
         };

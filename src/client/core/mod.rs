@@ -364,8 +364,8 @@ impl Client {
     /// Starts over in a forked process, where this client is a copy: without sessions, connections and operations,
     /// which belong to the parent. Operations that were in flight end with an error here.
     pub fn begin_anew(&mut self, seed: u64) {
-        let anew = Client { scope: self.scope, ..Client::new(self.config.clone(), seed) };
-        let before = std::mem::replace(self, anew);
+        let fresh = Client { scope: self.scope, ..Client::new(self.config.clone(), seed) };
+        let before = std::mem::replace(self, fresh);
         (self.last_operation, self.links.last_link) = (before.last_operation, before.links.last_link);
         self.output.done = before.output.done;
         for (id, pending) in before.operations.into_iter().filter(|(id, _)| Some(*id) != before.opening) {

@@ -113,7 +113,7 @@ impl AttemptHistory {
         self.hindrance = Some(code).filter(|code| code.is_transient());
         match code {
             code if code.is_transient() => Verdict::Retry,
-            ErrorCode::SessionExpired if !self.may_be_applied() || mutant!("expired-sent-anew") => Verdict::Expired,
+            ErrorCode::SessionExpired if !self.may_be_applied() || mutant!("expired-sent-again") => Verdict::Expired,
             _ => self.end(),
         }
     }

@@ -651,7 +651,7 @@ fn a_voter_that_dies_while_its_shard_moves_is_replaced() {
     }
 }
 
-/// It is the emptiest node as soon as its replicas have been created anew.
+/// It is the emptiest node as soon as its shards have been re-replicated.
 #[test]
 fn a_dead_node_gets_nothing_however_short_its_silence_is() {
     let mut world = World::new(1, 3, PLAIN, 24, 3, 1 << 20);

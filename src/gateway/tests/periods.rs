@@ -21,7 +21,7 @@ fn packed(keys: &[String]) -> PackedKeys {
     packed
 }
 
-/// Four shards. Namespaces 1 to 8 begin anew each minute, and keep one finished minute.
+/// Four shards. Namespaces 1 to 8 reset each minute, and keep one finished minute.
 struct Node {
     subject: Subject,
     host: StoreHost,

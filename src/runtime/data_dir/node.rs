@@ -111,7 +111,7 @@ impl AdoptedLevel {
         FormatLevel(self.0.load(Ordering::Acquire))
     }
 
-    fn is_durable(&self, level: FormatLevel) {
+    fn set_durable(&self, level: FormatLevel) {
         self.0.store(level.0, Ordering::Release);
     }
 }
@@ -392,7 +392,7 @@ impl Node {
         if self.level < level && level <= FormatLevel::NEWEST {
             Node { level, ..self.clone() }.save(directory)?;
             self.level = level;
-            adopted.is_durable(level);
+            adopted.set_durable(level);
         }
         Ok(())
     }

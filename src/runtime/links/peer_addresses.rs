@@ -114,7 +114,7 @@ impl PeerAddresses {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The socket addresses of a store. With `again`, nobody was reached there, so the name may be resolved anew.
+    /// The socket addresses of a store. With `again`, nobody was reached there, so the name may be resolved again.
     /// `None` while it is resolved for the first time.
     ///
     /// # Errors

@@ -185,12 +185,12 @@ fn read(mut stream: &TcpStream, registration: &EpollRegistration, space: &mut [u
         Ok(count) => {
             // If the buffer was not filled, nothing is left, except perhaps the end of the stream.
             if count < space.len() {
-                registration.is_drained();
+                registration.mark_drained();
             }
             (Received::Some, count)
         }
         Err(error) if error.kind() == ErrorKind::WouldBlock => {
-            registration.is_drained();
+            registration.mark_drained();
             (Received::Nothing, 0)
         }
         Err(error) if error.kind() == ErrorKind::Interrupted => (Received::Some, 0),

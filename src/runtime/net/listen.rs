@@ -153,7 +153,7 @@ impl Listener {
                 }
                 Err(Errno::AGAIN) => {
                     self.retry_at = None;
-                    return self.registration.is_drained();
+                    return self.registration.mark_drained();
                 }
                 // The client has given up already.
                 Err(Errno::INTR | Errno::CONNABORTED) => {}

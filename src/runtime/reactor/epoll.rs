@@ -162,7 +162,7 @@ impl EpollRegistration {
     }
 
     /// Nothing is left to receive now, except perhaps the end of the stream.
-    pub fn is_drained(&self) {
+    pub fn mark_drained(&self) {
         let Readable { has_ended, .. } = self.readable.get();
         self.readable.set(Readable { has_bytes: has_ended, has_ended });
     }
@@ -217,7 +217,7 @@ mod tests {
         // At first it is ready to be written to.
         assert_eq!((ready(&epoll, 10), ready(&epoll, 0), registration.has_bytes()), (1, 0, false));
         for _ in 0..2 {
-            registration.is_drained();
+            registration.mark_drained();
             there.write_all(b"ab").expect("room");
             assert_eq!((ready(&epoll, 10), ready(&epoll, 0), registration.has_bytes()), (1, 0, true));
             here.read_exact(&mut [0]).expect("there are two");
@@ -237,7 +237,7 @@ mod tests {
         there.write_all(b"last").expect("room");
         there.shutdown(Shutdown::Write).expect("open");
         assert_eq!(ready(&epoll, 10), 1);
-        registration.is_drained();
+        registration.mark_drained();
         assert!(registration.has_bytes());
     }
 }

@@ -40,7 +40,7 @@ impl Mesh {
 
     /// Deals out connections: the store that should have the next one, or `None` if that is this one. Clients that route
     /// choose their store themselves, but Redis clients know only one port.
-    pub fn deal(&mut self) -> Option<StoreId> {
+    pub fn next_store(&mut self) -> Option<StoreId> {
         self.dealt = (self.dealt + 1) % self.mailboxes.len();
         Some(StoreId(self.dealt as u16)).filter(|store| *store != self.here)
     }
@@ -140,10 +140,10 @@ mod tests {
     fn connections_are_dealt_out_evenly() {
         let mailboxes = [(); 3].map(|()| Arc::new(Mailbox::new().expect("a descriptor"))).to_vec();
         let mut mesh = Mesh::new(StoreId(1), mailboxes);
-        let dealt: Vec<_> = (0..6).map(|_| mesh.deal()).collect();
+        let dealt: Vec<_> = (0..6).map(|_| mesh.next_store()).collect();
         assert_eq!(dealt, [Some(StoreId(2)), Some(StoreId(0)), None, Some(StoreId(2)), Some(StoreId(0)), None]);
         let alone = vec![Arc::new(Mailbox::new().expect("a descriptor"))];
-        assert_eq!(Mesh::new(StoreId(0), alone).deal(), None);
+        assert_eq!(Mesh::new(StoreId(0), alone).next_store(), None);
     }
 
     #[test]

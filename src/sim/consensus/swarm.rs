@@ -1,4 +1,4 @@
-//! The parameters of a run: how many stores and groups there are, and how often each event happens. They are drawn anew
+//! The parameters of a run: how many stores and groups there are, and how often each event happens. They are drawn again
 //! for each run (*swarm testing*). So runs differ more than they would with fixed probabilities: some never lose a
 //! packet, some lose every third.
 

@@ -66,8 +66,8 @@ impl World {
     /// The next piece of the client's scan. Sometimes the piece before it, or the first piece of another scan.
     fn piece_of_a_scan(&mut self, client: usize) -> (ScanRequest, CountersAsked) {
         let again = self.prng.chance(1, 8);
-        let anew = self.prng.chance(1, 16);
-        match self.raw_clients[client].scan.filter(|_| !anew) {
+        let restarts = self.prng.chance(1, 16);
+        match self.raw_clients[client].scan.filter(|_| !restarts) {
             Some((scan, counters)) => {
                 (ScanRequest { piece: scan.piece.saturating_sub(u64::from(again)), ..scan }, counters)
             }

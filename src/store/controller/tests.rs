@@ -89,10 +89,10 @@ fn a_shard_has_a_leader_until_its_report_is_old() {
 #[test]
 fn a_node_that_answers_has_to_stay_while_another_one_is_lost() {
     let (state, controller) = begin(report([0, 0, 0, 500]));
-    let is_needed = |node| controller.why_needed(NOW, &state, NodeNumber(node)).is_some();
+    let is_needed = |node| controller.removal_blocker(NOW, &state, NodeNumber(node)).is_some();
     assert_eq!([2, 4, 9].map(is_needed), [true, false, false]);
     let (state, controller) = begin(report([0; 4]));
-    assert_eq!(controller.why_needed(NOW, &state, NodeNumber(2)), None);
+    assert_eq!(controller.removal_blocker(NOW, &state, NodeNumber(2)), None);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn nobody_is_told_to_start_silent_nodes_if_there_are_none() {
     let (mut state, controller) = begin(report([0; 4]));
     let decommission = |node| ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(node)));
     state.apply(&decommission(4)).expect("three are left");
-    assert_eq!(controller.why_needed(NOW, &state, NodeNumber(2)), None);
+    assert_eq!(controller.removal_blocker(NOW, &state, NodeNumber(2)), None);
     assert!(state.apply(&decommission(2)).expect_err("too few").to_string().contains("--replication-factor"));
 }
 

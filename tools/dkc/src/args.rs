@@ -164,8 +164,8 @@ pub enum Command {
         /// Same as -k
         #[arg(value_name = "K", conflicts_with = "k", value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64))]
         count: Option<u32>,
-        /// The keys that rose most in the last minutes, hours or days instead, such as 5m, 2h or 7d (at most 30d), and by how
-        /// much at least, from the lowest count that each had since. The last column says by how much more it may have been.
+        /// Trending keys: those with the largest increase in this window, such as 5m, 2h or 7d (at most 30d). The increase is
+        /// measured from the key's lowest count in the window. The last column is the maximum error.
         /// The window begins at a full minute, hour or day, so it can be a little longer
         #[arg(long, value_name = "TIME", value_parser = nodes::parse_window, conflicts_with = "local")]
         last: Option<Duration>,
@@ -275,7 +275,7 @@ pub enum Command {
     /// are refused for the same --session.
     #[command(after_long_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
-    /// Manage namespaces: sets of counters of their own, which can begin anew every hour or day
+    /// Manage namespaces: separate sets of counters, which can reset every hour or day and have a retention
     #[command(subcommand)]
     Namespace(NamespaceCommand),
     /// List or forget the names of sessions

@@ -197,7 +197,7 @@ fn keys_are_incremented_and_read() {
     let recent = dkc(&endpoint, &["top", "1", "--last", "5m", "-o", "csv"]);
     assert_eq!(String::from_utf8_lossy(&recent.stdout), "\\xff,7,0\n");
     let said = String::from_utf8_lossy(&recent.stderr).into_owned();
-    assert!(said.contains("since 2023-11-14 22:13:20 UTC: no other key rose by more than 3"), "{said}");
+    assert!(said.contains("since 2023-11-14 22:13:20 UTC: no other key increased by more than 3"), "{said}");
     assert_eq!(printed(&endpoint, &["top"]), "\\xff\t7\napples\t-4\n");
     assert!(printed(&endpoint, &["status"]).contains("version 9.8.7"));
     let raw = [OsStr::new("get"), OsStr::from_bytes(b"\xff")];

@@ -48,7 +48,8 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     let mut ended = Vec::new();
     for (name, step) in STEPS {
         let wanted = flags.steps.is_empty() || flags.steps.iter().any(|wanted| wanted == name);
-        if !wanted || (flags.no_test && name == "test") {
+        // `tidy` is one of the tests, so it runs by itself only if it is named.
+        if !wanted || (flags.no_test && name == "test") || (name == "tidy" && flags.steps.is_empty()) {
             continue;
         }
         println!("\n== {name}");
@@ -105,9 +106,9 @@ fn features() -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// This is one of the tests. It also runs where the tests are skipped, because it guards the structure of the code.
+/// The test that guards the structure of the code.
 fn tidy() -> Result<Outcome> {
-    cargo(&["test", "--package", "distributed-key-counter", "--test", "tidy"])?;
+    cargo(&["test", "--workspace", "--test", "tidy"])?;
     Ok(Outcome::Passed)
 }
 

@@ -1,4 +1,4 @@
-//! Prints which keys rose most in a window of time.
+//! Prints trending keys.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -51,17 +51,17 @@ fn write(out: &mut impl Write, format: Format, top: &TopKReply) -> io::Result<()
     }
 }
 
-/// Says what the numbers mean. So many keys were asked for.
+/// Says what the numbers mean, for a request of `k` keys.
 fn explanation(top: &TopKReply, k: u32) -> String {
     let window = top.window.clone().unwrap_or_default();
     let others = match window.unlisted_max {
-        0 => "no other key rose".to_owned(),
+        0 => "no other key increased".to_owned(),
         rise if top.counts.len() < k as usize => {
-            format!("no other key rose by more than {rise}, and which of them rose most is not known")
+            format!("no other key increased by more than {rise}, and their order is not known")
         }
-        rise => format!("no other key rose by more than {rise}"),
+        rise => format!("no other key increased by more than {rise}"),
     };
-    let total = top.totals.map_or_else(String::new, |totals| format!("; all together by {}", totals.sum));
+    let total = top.totals.map_or_else(String::new, |totals| format!("; total increase {}", totals.sum));
     format!("since {}: {others}{total}", utc(window.since))
 }
 
@@ -110,9 +110,9 @@ mod tests {
             printed(Format::Json),
             "[{\"count\":8,\"error\":0,\"key\":\"a,b\"},{\"count\":5,\"error\":3,\"key\":\"c\"}]\n"
         );
-        let said = "since 1970-01-01 00:01:00 UTC: no other key rose by more than 2";
-        assert_eq!(explanation(&top, 2), format!("{said}; all together by 17"));
-        let unranked = ", and which of them rose most is not known";
-        assert_eq!(explanation(&top, 3), format!("{said}{unranked}; all together by 17"));
+        let said = "since 1970-01-01 00:01:00 UTC: no other key increased by more than 2";
+        assert_eq!(explanation(&top, 2), format!("{said}; total increase 17"));
+        let unranked = ", and their order is not known";
+        assert_eq!(explanation(&top, 3), format!("{said}{unranked}; total increase 17"));
     }
 }

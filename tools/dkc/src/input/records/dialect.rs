@@ -65,8 +65,11 @@ impl Row<&[u8]> {
     }
 }
 
+/// The input with a final line end, with a limit for each row, and with line numbers.
+type Lines<'a, R> = Numbered<RecordLimiter<'a, Chain<R, &'static [u8]>>>;
+
 pub(super) struct RowReader<'a, R> {
-    reader: csv::Reader<Numbered<RecordLimiter<'a, Chain<R, &'static [u8]>>>>,
+    reader: csv::Reader<Lines<'a, R>>,
     record: ByteRecord,
     separator: Separator,
     left: &'a Cell<usize>,
