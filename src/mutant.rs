@@ -329,6 +329,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "names-free-before-shards-know", what: "a name is free while shards still have its namespace" },
     Mutant { name: "entries-delete-by-their-time", what: "any entry with a wrong time deletes periods" },
     Mutant { name: "deleted-periods-are-empty", what: "a deleted period counts from 0 once the retention is raised" },
+    Mutant { name: "list-before-the-expiry", what: "a leader voids its own deletion of periods with a new list" },
+    Mutant { name: "periods-unchecked-without-a-time", what: "an entry without a time counts in any period" },
     Mutant { name: "expiry-by-an-older-retention", what: "periods are deleted although the retention was raised" },
     Mutant { name: "steps-towards-bounds-refused", what: "a count that is outside its namespace's bounds is stuck" },
     Mutant { name: "limits-not-recorded", what: "a retry is answered by the bounds that the namespace has now" },

@@ -60,7 +60,8 @@ impl ReplayTables {
         if from != BoundsFrom::Gateway && (self.settings.is_none() || scope.namespace > self.last) {
             return false;
         }
-        let (Some(asked), Some(UnixSeconds(now))) = (scope.periods, time) else { return true };
+        let Some(asked) = scope.periods else { return true };
+        let Some(UnixSeconds(now)) = time else { return from == BoundsFrom::Gateway };
         let periods = self.settings_of(scope.namespace).and_then(|settings| settings.periods).unwrap_or(asked);
         let length = u64::from(periods.seconds);
         let has_begun = scope.period * length <= now + SKEW_SECONDS;

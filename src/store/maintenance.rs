@@ -54,8 +54,12 @@ impl Store {
         self.announce_leader(position);
         // It was refused if leadership was being transferred, and the shard may have applied nothing since.
         self.replicas[position].propose_expiry(self.sessions.expired_up_to, &mut self.effects);
-        self.propose_namespaces(position);
+        if mutant!("list-before-the-expiry") {
+            self.propose_namespaces(position);
+        }
+        // In this order, because a new list voids a deletion that follows it.
         self.propose_expired_periods(position);
+        self.propose_namespaces(position);
         if self.draining {
             return self.transfer_to_successor(position);
         }

@@ -80,6 +80,14 @@ fn is_unsettled(known: &Namespaces, shard: &CountingShard, id: NamespaceId) -> b
     is_unsettled && !mutant!("clears-seen-before-they-are-settled")
 }
 
+/// Whether the store knows a higher retention of a namespace that the shard has yet to learn.
+fn has_newer_retention(known: &Namespaces, shard: &CountingShard, id: NamespaceId) -> bool {
+    let list = &shard.tables.list;
+    let in_store = known.find(id).and_then(|namespace| Some(namespace.periods?.kept));
+    let in_shard = list.settings_of(id).and_then(|settings| Some(settings.periods?.kept));
+    known.revision() > list.revision && in_store > in_shard
+}
+
 impl Store {
     /// As a leader: whether a part may join the queue now, as far as namespaces are concerned.
     pub(super) fn admits_to_queue(&mut self, position: usize, body: &PartBody) -> bool {
@@ -186,7 +194,8 @@ impl Store {
                 ahead_since.insert(key, since);
                 (self.now.0 - since.0) / 1_000_000 > periods.start(u64::from(periods.kept) + 1).0
             };
-            let periods = shard.tables.due(time, |periods| self.retention_time(periods), has_outlived);
+            let mut periods = shard.tables.due(time, |periods| self.retention_time(periods), has_outlived);
+            periods.retain(|(id, _)| !has_newer_retention(self.cluster.nodes.namespaces(), shard, *id));
             if !periods.is_empty() {
                 entry = ExpiredPeriods { time, revision: shard.tables.list.revision, periods }.entry();
             }

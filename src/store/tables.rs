@@ -147,6 +147,12 @@ impl NamespaceTables {
         if from != BoundsFrom::Gateway && settings.is_none() {
             return Some(ErrorCode::Unavailable);
         }
+        // The leader lost the cluster's clock after it had queued the part, so the period cannot be checked. Parts of
+        // format level 3 count as they always did.
+        let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && time.is_none();
+        if lacks_time && !mutant!("periods-unchecked-without-a-time") {
+            return Some(ErrorCode::Unavailable);
+        }
         if self.tables.len() >= NAMESPACE_TABLES_MAX && self.get(key_of(scope)).is_none() {
             return Some(ErrorCode::Overloaded);
         }

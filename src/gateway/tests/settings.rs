@@ -251,6 +251,29 @@ fn short_periods_go_after_a_long_stop_at_full_memory_without_any_request() {
 }
 
 #[test]
+fn periods_expire_while_other_namespaces_keep_changing() {
+    let mut server = Server::with(Some(Periods { seconds: 10, kept: 1 }), Bounds::NONE);
+    server.add(OPERATOR, 1, None);
+    for name in keys(45) {
+        let create = NamespacesRequest::Create(Namespace { name, ..Namespace::default() });
+        assert_eq!(code_of(&server.change(&create)), ErrorCode::Ok);
+        server.pass(1);
+    }
+    assert_eq!(server.keys(), 0);
+}
+
+#[test]
+fn a_higher_retention_saves_a_period_before_its_shard_has_learned_it() {
+    let mut server = Server::with(Some(Periods { seconds: 10, kept: 1 }), Bounds::NONE);
+    server.add(OPERATOR, 1, None);
+    server.pass(39);
+    let change = NamespaceChange { kept: Some(9), ..NamespaceChange::default() };
+    interrupt(&mut server, &NamespacesRequest::Set { id: ID, change, nonce: 1 }, |shard| shard == ShardId::META);
+    server.pass(5);
+    assert_eq!(server.keys(), 1);
+}
+
+#[test]
 fn a_boot_with_a_wrong_clock_changes_no_period() {
     for wrong in [START + 5 * 365 * DAY, START + 2 * DAY + 100, START - 365 * DAY] {
         let mut server = Server::with(Some(Periods { seconds: DAY as u32, kept: 1 }), ..=5);
@@ -286,12 +309,17 @@ fn a_period_of_the_future_goes_when_a_true_one_would_have() {
 
 /// Sends a clear or a drop whose gateway tells all shards but one, and then dies.
 fn half_done(server: &mut Server, request: &NamespacesRequest) {
-    let (subject, host) = (&mut server.gateways[OPERATOR], &mut server.host);
-    subject.send(|encoder, out| encoder.namespaces(out, 1, request));
     let own = map().shards[map().position_of(KeyHash::of(ID.routing_seed(9), keys(1)[0].as_bytes()))].shard;
     let other = map().shards.iter().map(|home| home.shard).find(|shard| *shard != own);
+    interrupt(server, request, |shard| Some(shard) != other);
+}
+
+/// Sends a change whose gateway reaches only some shards, and then dies.
+fn interrupt(server: &mut Server, request: &NamespacesRequest, reaches: impl Fn(ShardId) -> bool) {
+    let (subject, host) = (&mut server.gateways[OPERATOR], &mut server.host);
+    subject.send(|encoder, out| encoder.namespaces(out, 1, request));
     for _ in 0..20 {
-        let parts = subject.output().1.into_iter().filter(|part| Some(part.shard) != other);
+        let parts = subject.output().1.into_iter().filter(|part| reaches(part.shard));
         parts.for_each(|part| host.step(Input::Part(part)));
         host.turn().output.replies.into_iter().for_each(|reply| subject.gateway.answer(reply));
     }
@@ -339,5 +367,6 @@ fn wrong_changes_of_namespaces_are_noticed() {
     mutant::assert_caught("limits-not-recorded", a_retry_across_a_change_of_bounds_gets_its_first_answer);
     mutant::assert_caught("steps-towards-bounds-refused", only_the_bounds_of_a_namespace_allow_steps_towards_them);
     mutant::assert_caught("clears-seen-before-they-are-settled", a_clear_is_not_seen_until_the_stores_have_finished_it);
+    mutant::assert_caught("list-before-the-expiry", periods_expire_while_other_namespaces_keep_changing);
     mutant::assert_caught("only-gateways-settle", a_drop_keeps_the_name_until_the_stores_have_finished_it);
 }

@@ -228,6 +228,22 @@ fn an_older_retention_deletes_nothing() {
 }
 
 #[test]
+fn an_entry_without_a_time_does_not_count_in_a_period() {
+    let mut tables = three_days();
+    tables.expire(&due(&tables, noon(101), true));
+    for from in [BoundsFrom::Namespace, BoundsFrom::Request] {
+        assert_eq!(tables.refusal(scope(1, Some(98)), from, None), Some(ErrorCode::Unavailable));
+        assert_eq!(tables.refusal(scope(1, None), from, None), None, "only periods need a time");
+    }
+    assert_eq!(tables.refusal(scope(1, Some(100)), BoundsFrom::Gateway, None), None, "old logs replay as before");
+}
+
+#[test]
+fn a_period_that_is_not_checked_is_noticed() {
+    mutant::assert_caught("periods-unchecked-without-a-time", an_entry_without_a_time_does_not_count_in_a_period);
+}
+
+#[test]
 fn wrong_deletions_of_periods_are_noticed() {
     mutant::assert_caught("entries-delete-by-their-time", a_wrong_clock_that_is_not_trusted_deletes_no_true_period);
     mutant::assert_caught("deleted-periods-are-empty", a_deleted_period_stays_refused_when_the_retention_is_raised);
