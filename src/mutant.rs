@@ -332,6 +332,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "list-before-the-expiry", what: "a leader voids its own deletion of periods with a new list" },
     Mutant { name: "periods-unchecked-without-a-time", what: "an entry without a time counts in any period" },
     Mutant { name: "expiry-by-an-older-retention", what: "periods are deleted although the retention was raised" },
+    Mutant { name: "rounds-share-a-ticket", what: "a late answer of the first round of a TopK passes for the second" },
     Mutant { name: "steps-towards-bounds-refused", what: "a count that is outside its namespace's bounds is stuck" },
     Mutant { name: "limits-not-recorded", what: "a retry is answered by the bounds that the namespace has now" },
     Mutant { name: "bounds-by-the-gateway", what: "a node that has not heard of new bounds counts without them" },

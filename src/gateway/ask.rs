@@ -19,6 +19,10 @@ use crate::wire::client::{
     AttachReply, GetReply, GetRequest, IncrementReply, IncrementRequest, Keys, Part, Request, ResolveReply, ScanRequest,
 };
 
+/// The part number of the second round of a TopK. No part of the first round has it: a read that was sent again can be
+/// answered twice, and the late, short list must not pass for the whole one. Each shard is asked only once in that round.
+const SECOND_ROUND_PART: u16 = u16::MAX;
+
 impl Gateway {
     /// Sends the parts of a request to their shards, with the counters that it is about and their bounds. Returns the
     /// unfinished answer and the number of parts.
@@ -165,7 +169,8 @@ impl Gateway {
         {
             *period = periods.number(self.unix_time());
         }
-        let ticket = Ticket { part: 0, ..ticket };
+        let part = if mutant!("rounds-share-a-ticket") { 0 } else { SECOND_ROUND_PART };
+        let ticket = Ticket { part, ..ticket };
         self.output.parts.push((self.routes.route_to_nearest(self.now, shard), PartRequest { ticket, shard, body }));
     }
 

@@ -539,26 +539,51 @@ fn the_second_round_of_a_top_k_has_a_ticket_for_each_shard() {
         assert_eq!(tickets.len(), parts.len());
         most = most.max(replies.len());
         for part in std::mem::take(&mut parts) {
-            let PartBody::TopK { k, .. } = part.body else { panic!("{part:?}") };
             // The first shard has low counts, the others have high ones only.
             let highest = if part.shard == ShardId(1) { 10 } else { 1_000 };
-            let mut keys = PackedKeys::default();
-            (0..k).for_each(|place| keys.push(format!("{}-{place}", part.shard.0).as_bytes()));
-            let counts = (0..k).map(|place| highest - i64::from(place)).collect();
-            let body = PartAnswer::Top {
-                index: Index(4),
-                age_micros: 0,
-                keys,
-                counts,
-                exhausted: false,
-                totals: None,
-                window: None,
-            };
-            subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+            subject.gateway.answer(top_answer(&part, highest));
         }
         (replies, parts) = subject.output();
     }
     assert!(matches!(&replies[..], [(1, Reply::TopK(reply))] if reply.counts == [1_000, 1_000, 999, 999, 998, 998]));
+}
+
+/// A shard's answer to a TopK, with counts that fall from `highest`.
+fn top_answer(part: &PartRequest, highest: i64) -> PartReply {
+    let PartBody::TopK { k, .. } = part.body else { panic!("{part:?}") };
+    let mut keys = PackedKeys::default();
+    (0..k).for_each(|place| keys.push(format!("{}-{place}", part.shard.0).as_bytes()));
+    let counts = (0..k).map(|place| highest - i64::from(place)).collect();
+    let body =
+        PartAnswer::Top { index: Index(4), age_micros: 0, keys, counts, exhausted: false, totals: None, window: None };
+    PartReply { ticket: part.ticket, shard: part.shard, body }
+}
+
+/// The first round was sent twice, as after a change of the leader, and both are answered.
+#[test]
+fn a_late_answer_of_the_first_round_of_a_top_k_is_not_taken_for_the_second() {
+    let mut subject = Subject::of(ClusterMap::even(9, NodeId(1), 1, 2), 0).greet();
+    subject.send(|encoder, out| encoder.top_k(out, 1, 4, ReadConsistency::Linearizable));
+    let first = subject.output().1;
+    subject.gateway.answer(top_answer(&first[0], 1_000));
+    subject.gateway.answer(top_answer(&first[1], 10));
+    let second = subject.output().1.remove(0);
+    let remote = StoreLocation { node: NodeId(2), store: StoreId(0) };
+    let mut forwarded = crate::store::peer::ForwardedParts::default();
+    forwarded.sent(remote, &second);
+    for answer in [top_answer(&first[0], 1_000), top_answer(&second, 1_000)] {
+        if forwarded.answered(remote, &answer) {
+            subject.gateway.answer(answer);
+        }
+    }
+    let replies = subject.output().0;
+    assert!(matches!(&replies[..], [(1, Reply::TopK(reply))] if reply.counts == [1_000, 999, 998, 997]), "{replies:?}");
+}
+
+#[test]
+fn rounds_of_a_top_k_with_one_ticket_are_noticed() {
+    let test = a_late_answer_of_the_first_round_of_a_top_k_is_not_taken_for_the_second;
+    mutant::assert_caught("rounds-share-a-ticket", test);
 }
 
 /// If another store refused what the gateway accepts, it would close the connection, with everything that is on it.
