@@ -29,6 +29,10 @@ use crate::wal::{DiskAction, GroupState, Record, WalIdentity, recover};
 use crate::wire::client::{Encoder, Reply, Request, SessionStamp, decode_reply, decode_request};
 use crate::wire::frame::{Frame, FrameKind};
 
+/// A healed store with more waiting inputs takes half of them in a loop iteration, as a real one takes larger batches under
+/// load. A few at a time are too few for the controller of a large world with short polls: it would never catch up.
+const BACKLOG_MAX: usize = 64;
+
 /// A node with its disks, whether its process runs or not.
 pub(super) struct SimNode {
     pub(super) id: NodeId,
@@ -166,6 +170,8 @@ impl World {
     /// One loop iteration of a store: takes some of its input, steps the engine, performs its output.
     pub(super) fn turn(&mut self, site: usize) -> Result<(), String> {
         let (take, idle_steps) = (self.prng.below(8) as usize, 1 + self.prng.below(3));
+        let waiting = self.core(site).map_or(0, |core| core.inbox.len());
+        let take = if self.is_healed && waiting > BACKLOG_MAX { waiting / 2 } else { take };
         self.turn_with(site, take, idle_steps)
     }
 
@@ -624,5 +630,24 @@ fn check_reuse_refused(number: RequestKey, reply: &Reply) -> Result<(), String> 
             Err(format!("other content under {number:?} is answered {reply:?}"))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::sim::world::node::*;
+
+    #[test]
+    fn a_healed_store_keeps_up_with_many_inputs() {
+        let mut world = World::new(1, Sabotage::None, None);
+        world.is_healed = true;
+        world.nodes.iter_mut().flat_map(|node| &mut node.disks).for_each(SimDisk::heal);
+        world.open(0).expect("the disks are empty");
+        for _ in 0..100 {
+            let inbox = &mut world.core(0).expect("it runs").inbox;
+            inbox.extend((0..20).map(|_| Event::Input(Input::Tick)));
+            world.turn(0).expect("no check fails");
+        }
+        assert!(world.core(0).expect("it runs").inbox.len() <= BACKLOG_MAX);
     }
 }
