@@ -119,7 +119,6 @@ pub const CLUSTER: &[Mutant] = &[
     Mutant { name: "every-read-is-local", what: "any replica answers linearizable reads from its own state" },
     Mutant { name: "every-node-has-its-own-time", what: "leaders write the time of their own clock into the log" },
     Mutant { name: "own-clock-used-after-a-start", what: "a store trusts its node's clock until it is told the time" },
-    Mutant { name: "delay-of-the-time-ignored", what: "a late reply about the time is taken for the present" },
     Mutant { name: "median-of-those-that-answer", what: "a minority of the nodes sets the time while others are down" },
     Mutant { name: "suspension-not-noticed", what: "a store keeps its time although its machine was suspended" },
     Mutant { name: "full-disks-lead", what: "a store with a full disk keeps leading although others have space" },
@@ -339,6 +338,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "clears-seen-before-they-are-settled", what: "one shard shows a clear while another has the keys" },
     Mutant { name: "only-gateways-settle", what: "a clear or a drop never ends if its gateway fails" },
     Mutant { name: "dropped-namespaces-come-back", what: "a late increment creates a dropped namespace again" },
+    Mutant { name: "delay-of-the-time-ignored", what: "a late reply about the time is taken for the present" },
     Mutant { name: "scan-lacks-deleted-keys", what: "a scan lacks a key that was deleted since it began" },
     Mutant {
         name: "deletes-refused-when-memory-is-full",

@@ -190,12 +190,8 @@ impl Pool {
         let mut blocks = self.blocks.borrow_mut();
         let are_many_free = blocks.returned.len() * BLOCK_BYTES > blocks.regions_bytes / MANY_FREE_DIVISOR;
         let size_class = (0..PIECE_SIZES).rfind(|size_class| piece_bytes(*size_class) <= bytes_max);
-        let Some(size_class) = size_class.filter(|_| blocks.in_pieces) else { return blocks.take() };
-        match blocks.take_free_piece(size_class).or_else(|| blocks.pieces.iter_mut().rev().find_map(Vec::pop)) {
-            Some(piece) => piece,
-            None if are_many_free => blocks.take(),
-            None => blocks.take_piece(size_class),
-        }
+        let Some(size_class) = size_class.filter(|_| blocks.in_pieces && !are_many_free) else { return blocks.take() };
+        blocks.take_piece(size_class)
     }
 
     /// Takes a slab back.

@@ -31,13 +31,11 @@
 //! in none of the slices rose by at most their sum. Because slices keep counts and not rises, it hardly matters if some of
 //! them lack a key.
 //!
-//! **A clock that was behind** for a short while leaves slices that seem to be older than the window, behind slices that are in
-//! it. Such a *dip* belongs to the window. It is found when a window is read, and changes nothing that is stored.
-//!
 //! **Replicas** have the same slices, because everything here depends on log entries alone, and never on the order of a
 //! hash table: keys with equal rises stay or leave together.
 
 mod checkpoint;
+mod dips;
 #[cfg(test)]
 mod tests;
 
@@ -53,7 +51,7 @@ use super::table::{EntryRef, MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::CLOCK_HOLD_MICROS;
+use dips::WindowStart;
 
 /// Seconds of a minute, an hour and a day, and how many of each are kept.
 const SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
@@ -306,16 +304,11 @@ impl Recent {
         };
         let mut merge = Merge::default();
         let (mut since, mut sum_before) = (from, table.totals().sum);
-        let dips = self.dips(open, &window);
-        let is_in_dip = |start: UnixSeconds| {
-            dips.iter()
-                .any(|dip| start.0.checked_sub(dip.0).is_some_and(|later| later <= CLOCK_HOLD_MICROS / 1_000_000))
-        };
-        let is_before = |start: UnixSeconds| start < from && !is_in_dip(start);
-        if !is_before(minute_of(open.start)) {
+        let mut start = WindowStart::find(&self.rings, minute_of(open.start), &window);
+        if start.admits(minute_of(open.start)) {
             merge.add(open.floor(self.step_bits), open.members.iter());
             sum_before = open.sum_before;
-            let (closed, is_whole) = self.closed_since(from, is_before);
+            let (closed, is_whole) = self.closed_since(from, &start);
             for slice in &closed {
                 merge.add(slice.floor, slice.members.iter());
                 sum_before = slice.sum_before;
@@ -347,29 +340,13 @@ impl Recent {
         top
     }
 
-    /// The times to which the clock went back from within a window to before it.
-    fn dips(&self, open: &OpenSlice, window: &RangeInclusive<UnixSeconds>) -> Vec<UnixSeconds> {
-        let mut dips = Vec::new();
-        for (length, ring) in self.rings.iter().enumerate() {
-            let starts = ring.slices.iter().map(|slice| slice.start);
-            let next = starts.clone().skip(1).chain((length == 0).then_some(minute_of(open.start)));
-            let is_dip = |(before, next): &(UnixSeconds, UnixSeconds)| window.contains(before) && next < window.start();
-            dips.extend(starts.zip(next).filter(is_dip).map(|(_, next)| next));
-        }
-        dips
-    }
-
     /// The closed slices since a time, the newest first. Also whether nothing is missing before the oldest of them.
-    fn closed_since(
-        &self,
-        from: UnixSeconds,
-        is_before: impl Fn(UnixSeconds) -> bool,
-    ) -> (Vec<&Arc<ClosedSlice>>, bool) {
+    fn closed_since(&self, from: UnixSeconds, start: &WindowStart) -> (Vec<&Arc<ClosedSlice>>, bool) {
         let mut newer: Vec<&Arc<ClosedSlice>> = Vec::new();
         for (length, ring) in self.rings.iter().enumerate() {
-            let mut found = newer.clone();
+            let (mut found, mut start) = (newer.clone(), start.clone());
             for slice in ring.slices.iter().rev() {
-                if is_before(slice.start) {
+                if !start.admits(slice.start) {
                     return (found, true);
                 }
                 found.push(slice);

@@ -151,6 +151,9 @@ impl Store {
         }
         if self.is_single_server() {
             self.clock.correct(ClockBounds::exactly(own), 0);
+        } else if self.level() < FormatLevel::RETENTION && self.clock.synchronized().is_some() {
+            // Nodes have joined. Nothing would correct this clock until the level rises, and then it would be passed on.
+            self.clock.state = Synchronization::Searching(Search::default());
         }
     }
 
@@ -195,6 +198,10 @@ impl Store {
     /// [`CLOCK_HOLD_MICROS`], or for as long as such periods are kept: then all from before the step have expired by any clock.
     #[must_use]
     pub fn retention_time(&self, periods: Periods) -> Option<UnixSeconds> {
+        if self.level() < FormatLevel::RETENTION && !self.is_single_server() {
+            // Any entry deletes periods at this level, so nothing is gained by waiting.
+            return self.clock.announced.map(|clock| clock.seconds(self.now));
+        }
         let kept_micros = (u64::from(periods.kept) + 1).saturating_mul(u64::from(periods.seconds) * 1_000_000);
         let has_held = self.clock.held_micros(self.now) >= kept_micros.min(self.clock.hold_micros);
         self.clock

@@ -11,6 +11,9 @@ use crate::types::location::StoreLocation;
 /// A store's memory counts as full although up to this fraction of it is free in its pool.
 const MEMORY_FREE_DIVISOR: u64 = 16;
 
+/// The pool may exceed the limit by this fraction for indexes, while it has free blocks.
+const OVERGROWTH_DIVISOR: u64 = 8;
+
 /// So long a store counts as full after it has said so. If it dies, the others go on without it.
 const FULL_MICROS_MAX: u64 = 5_000_000;
 
@@ -79,7 +82,7 @@ impl MemoryUse {
     /// have left, so the pool can grow although blocks are free. That ends a little above the limit.
     pub(super) fn is_full(&self, bytes_max: u64) -> bool {
         let pool_is_used_up = (self.pool.reusable_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
-        let is_overgrown = self.bytes() >= bytes_max.saturating_add(bytes_max / MEMORY_FREE_DIVISOR)
+        let is_overgrown = self.bytes() >= bytes_max.saturating_add(bytes_max / OVERGROWTH_DIVISOR)
             && self.replicas.bytes >= bytes_max / 4
             && self.pool.lacks_pieces();
         self.replicas.bytes >= bytes_max || (self.bytes() >= bytes_max && pool_is_used_up) || is_overgrown
@@ -143,7 +146,8 @@ mod tests {
                     (added, memory.replicas.bytes) = (added + 1, counters.memory_bytes());
                 }
                 let what = format!("{added} keys of {bytes} bytes in {lengths:?}, {} bytes in all", memory.bytes());
-                assert!(memory.bytes() <= LIMIT + LIMIT / 8, "{what}");
+                println!("{what}, {} used", memory.replicas.bytes);
+                assert!(memory.bytes() <= LIMIT + LIMIT / 6, "{what}");
                 let usable = if bytes > 16 { LIMIT / 8 * 7 } else { LIMIT / 4 };
                 assert!(memory.replicas.bytes >= usable, "{what}");
                 assert!(memory.bytes() - pool.regions_bytes() as u64 <= LIMIT / 8, "little is on the heap: {what}");

@@ -23,6 +23,7 @@ fn of_three_drains_at_once_one_succeeds_and_its_node_leads_nothing() {
     assert_eq!(cluster.led_by(drained[0]), []);
     for number in refused {
         let said = String::from_utf8_lossy(&outputs[number].stderr);
-        assert!(outputs[number].status.code() == Some(4) && said.contains("is not safe to stop"), "{said}");
+        // 5 if an attempt was lost while the controller moved away from the drained node.
+        assert!(matches!(outputs[number].status.code(), Some(4 | 5)) && said.contains("is not safe to stop"), "{said}");
     }
 }

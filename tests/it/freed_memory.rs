@@ -162,7 +162,7 @@ fn print_noticed(slowest: Duration, meanwhile: &Noticed, before: &Noticed) {
     println!("  the longest silence for other clients was {now} ms, and {before} ms before");
 }
 
-/// The keys go 50 seconds after the end of their period, or at the end of the next one if that is sooner.
+/// The keys go 50 seconds after the end of their period, or two periods later if that is sooner.
 #[test]
 fn a_large_period_ends_under_load_and_its_keys_go() {
     let keys = variable("DKC_PERIOD_KEYS", KEYS_DEFAULT);
@@ -182,7 +182,7 @@ fn a_large_period_ends_under_load_and_its_keys_go() {
     if present < keys {
         println!("  it was too short for all; a lower DKC_FILL_RATE makes it longer");
     }
-    while usage(cluster).keys > 2 * FEW_KEYS {
+    while usage(cluster).keys > 4 * FEW_KEYS {
         let limit = TEST_TIMEOUT + Duration::from_secs(2 * seconds);
         assert!(first_end.elapsed().unwrap_or_default() < limit, "the keys of the period stay");
         let expiry = Some(first_end + GRACE).filter(|expiry| *expiry > SystemTime::now());

@@ -633,7 +633,7 @@ mod tests {
             text.lines().find_map(|line| line.strip_prefix("format = ")).expect("there is one").to_owned()
         };
         let newest = FormatLevel::NEWEST;
-        assert_eq!((format(&directory), node.level, node.founding_level), ("7".into(), newest, newest));
+        assert_eq!((format(&directory), node.level, node.founding_level), ("8".into(), newest, newest));
         // The file of an upgraded node keeps its format until the cluster's level rises, and the cluster
         // did not start with that level.
         (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST);
@@ -667,8 +667,8 @@ mod tests {
     #[test]
     fn a_file_from_the_future_is_refused_by_its_format() {
         let (directory, _) = formatted();
-        forge(&directory, |text| text.replace("format = 7", "format = 8\nunheard_of = true"));
-        assert!(matches!(refusal(&directory, ANY), NodeError::UnknownFormat { found: 8, .. }));
+        forge(&directory, |text| text.replace("format = 8", "format = 9\nunheard_of = true"));
+        assert!(matches!(refusal(&directory, ANY), NodeError::UnknownFormat { found: 9, .. }));
     }
 
     #[test]
@@ -681,7 +681,7 @@ mod tests {
             ("incarnation = ", "incarnations = "),
             ("copies = 1", "copies = 2"),
             ("opened = false", "opened = false\nextra = 1"),
-            ("format = 7", "format = 4"),
+            ("format = 8", "format = 4"),
             ("routing_seed = \"", "routing_seed = \"x"),
         ] {
             let (directory, _) = formatted();

@@ -94,6 +94,11 @@ fn a_late_reply_neither_sets_nor_moves_the_clock() {
 }
 
 #[test]
+fn a_delay_that_is_ignored_is_noticed() {
+    crate::mutant::assert_caught("delay-of-the-time-ignored", a_late_reply_neither_sets_nor_moves_the_clock);
+}
+
+#[test]
 fn a_reply_from_before_a_suspension_or_start_is_ignored() {
     let mut host = boot(3, 0);
     let reply = reply_to_poll(&mut host);

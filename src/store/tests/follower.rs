@@ -27,10 +27,11 @@ use crate::types::cluster::{LoadReport, NodeDescription, Placement};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     AppendNumber, EntryId, Index, Micros, NodeId, ReadNumber, ReplicaId, Revision, Round, SessionEpoch, SessionId,
-    ShardId, StoreId, Term,
+    ShardId, StoreId, Term, UnixSeconds,
 };
 use crate::types::limits::{SESSIONS_MAX, WAL_PREPARE_RETRY_MICROS};
 use crate::types::location::StoreLocation;
+use crate::types::namespace::Periods;
 use crate::types::session::RequestSeq;
 
 pub(super) const SHARD: ShardId = ShardId(1);
@@ -705,4 +706,6 @@ fn before_level_4_a_store_uses_the_time_that_the_controller_announces() {
     follower.step(control(LEADER, ControlMessage::Time(7_000_000)));
     follower.store.set_wall_clock(WallClock::showing(now, 0));
     assert_eq!(shows(&follower), Some(7_000_000), "the own clock does not matter any more");
+    let periods = Periods { seconds: 60, kept: 1 };
+    assert_eq!(follower.store.retention_time(periods), Some(UnixSeconds(7)), "idle shards free expired periods");
 }

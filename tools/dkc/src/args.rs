@@ -36,13 +36,13 @@ would be read as another key or run as a formula. In JSON, a key that is not UTF
 
 const COUNT_EXAMPLES: &str = "\
 Examples:
-  dkc count names.txt                           each line
-  dkc count --words book.txt                    each word
-  dkc count --field path access.log             the paths in an access log
-  dkc count --field 3 app.log                   the third field of each line, as awk's $3
-  dkc count --field country orders.csv          a column of a table, by its name in the header
-  dkc count --field request.path events.jsonl   a nested field of JSON lines
-  dkc count --session monday access.log.gz      can be run again after a crash";
+  dkc count names.txt                          each line
+  dkc count --words book.txt                   each word
+  dkc count --field path access.log            the paths in an access log
+  dkc count --field 3 app.log                  the third field, as awk's $3
+  dkc count --field country orders.csv         a column, by its header
+  dkc count --field request.path log.jsonl     a nested field of JSON lines
+  dkc count --session monday access.log.gz     resumes after a crash";
 
 const IMPORT_EXAMPLES: &str = "\
 Examples:

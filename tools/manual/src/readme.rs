@@ -65,7 +65,7 @@ fn has_flag(command: &Command, name: &str) -> bool {
 }
 
 fn has_own_flag(command: &Command, name: &str) -> bool {
-    command.get_arguments().any(|flag| flag.get_long() == Some(name))
+    command.get_arguments().any(|flag| flag.get_long_and_visible_aliases().is_some_and(|names| names.contains(&name)))
 }
 
 /// Whether a piece of code in a document may have a flag. If it begins with the name of a program, and perhaps of a
