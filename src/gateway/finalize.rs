@@ -13,7 +13,8 @@
 //!
 //! An operator can name lost nodes. The level then rises although they are unreachable. Should one return with its old
 //! program, the other nodes refuse it in the handshake (`runtime/links/handshake.rs`). A named node that replies is treated
-//! like any other, so a mistake cannot cut off a running node.
+//! like any other. Links open only when they are needed, so the first attempt to ask a node may fail although it runs. It
+//! is asked again and again, and counts as lost only after [`LOST_AFTER_MICROS`].
 //!
 //! The gateway keeps no state between two requests, so a request may fail at any step: what nodes have saved stays, and
 //! the next request continues from there.
@@ -23,9 +24,15 @@ use super::{Gateway, Pending};
 use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, PartRequest, Ticket};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NodeId, ShardId, StoreId};
+use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, StoreId};
+use crate::types::limits::{LINK_HANDSHAKE_MICROS_MAX, REQUEST_WAIT_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::wire::client::{FinalizeReply, NodeReadiness, Readiness};
+
+/// How long a named node must be unreachable to count as lost: enough to connect, and for the handshake.
+pub(super) const LOST_AFTER_MICROS: u64 = 2 * LINK_HANDSHAKE_MICROS_MAX;
+/// Pause before an unreachable node is asked again.
+const ASK_AGAIN_MICROS: u64 = 100_000;
 
 /// The current step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +47,7 @@ pub(super) enum FinalizeStep {
 pub(super) struct Finalization {
     step: FinalizeStep,
     reply: FinalizeReply,
-    /// The nodes that may be unreachable.
+    /// The nodes that may be unreachable. After the first step, only those that are.
     lost: Vec<NodeId>,
 }
 
@@ -82,7 +89,12 @@ impl Finalization {
             return None;
         }
         if self.step == FinalizeStep::Ask {
+            let is_silent = |node: &NodeReadiness| node.readiness == Readiness::Silent;
+            if self.reply.nodes.iter().all(is_silent) {
+                return None;
+            }
             self.step = FinalizeStep::Adopt;
+            self.lost = self.reply.nodes.iter().filter(|node| is_silent(node)).map(|node| node.node).collect();
             self.reply.nodes.iter_mut().for_each(|node| node.readiness = Readiness::Silent);
         } else {
             self.step = FinalizeStep::Raise;
@@ -90,11 +102,19 @@ impl Finalization {
         Some(self.step)
     }
 
-    /// The question to each node in this step, in the order of the parts.
-    pub(super) fn questions(&self) -> impl Iterator<Item = (NodeId, PartBody)> {
+    /// Whether it is still open which of the named nodes are lost.
+    fn seeks_lost_nodes(&self) -> bool {
+        self.step == FinalizeStep::Ask && !self.lost.is_empty()
+    }
+
+    /// The questions of this step, each with the number of its part. Lost nodes get none.
+    fn questions(&self) -> impl Iterator<Item = (u16, NodeId, PartBody)> {
         let level = self.reply.level;
         let body = if self.step == FinalizeStep::Ask { PartBody::AskLevel(level) } else { PartBody::AdoptLevel(level) };
-        self.reply.nodes.iter().map(move |node| (node.node, body.clone()))
+        let nodes = self.reply.nodes.iter().enumerate();
+        nodes
+            .filter(|(_, node)| self.step == FinalizeStep::Ask || !self.lost.contains(&node.node))
+            .map(move |(part, node)| (part as u16, node.node, body.clone()))
     }
 
     pub(super) fn into_reply(self) -> FinalizeReply {
@@ -108,7 +128,56 @@ impl Gateway {
     pub(super) fn begin_finalizing(&mut self, ticket: Ticket, lost: Vec<NodeId>) -> (ReplyBuilder, usize) {
         let finalizing = Finalization { lost, ..Finalization::new(FormatLevel::NEWEST, self.present_nodes()) };
         let asked = self.ask_nodes(ticket, finalizing.questions());
+        if finalizing.seeks_lost_nodes() {
+            self.add_deadline(ticket, LOST_AFTER_MICROS);
+        }
         (ReplyBuilder::Finalize(finalizing), asked)
+    }
+
+    /// Lets a request time out after this time, unless it does earlier.
+    fn add_deadline(&mut self, ticket: Ticket, micros: u64) {
+        let deadline = self.now.plus(micros);
+        let position = self.deadlines.partition_point(|(other, ..)| *other <= deadline);
+        self.deadlines.insert(position, (deadline, ticket.slot, ticket.generation));
+    }
+
+    /// Plans to repeat a question that has not reached its node, if that node or another one may be left out. Returns
+    /// whether it did.
+    pub(super) fn postpone_question(&mut self, ticket: Ticket, answer: &PartAnswer) -> bool {
+        let Some(Pending { answer: ReplyBuilder::Finalize(finalizing), .. }) = self.pending(ticket) else {
+            return false;
+        };
+        let has_replied = matches!(answer, PartAnswer::Level(_) | PartAnswer::Refused { code: ErrorCode::Unsupported });
+        let is_postponed = finalizing.seeks_lost_nodes() && !has_replied;
+        if is_postponed {
+            self.postponed_questions.push_back((self.now.plus(ASK_AGAIN_MICROS), ticket));
+        }
+        is_postponed
+    }
+
+    /// Repeats the questions whose pause is over.
+    pub(super) fn repeat_questions(&mut self, now: Micros) {
+        while let Some((_, ticket)) = self.postponed_questions.pop_front_if(|(due, _)| *due <= now) {
+            if let Some(Pending { answer: ReplyBuilder::Finalize(finalizing), .. }) = self.pending(ticket) {
+                let question = finalizing.questions().find(|(part, ..)| *part == ticket.part);
+                self.ask_nodes(ticket, question);
+            }
+        }
+    }
+
+    /// The request has timed out. It goes on if only named nodes are unreachable; otherwise its reply lists the nodes.
+    pub(super) fn time_out_finalizing(&mut self, number: u32) {
+        let slot = &mut self.slots[number as usize];
+        let Some(Pending { answer: ReplyBuilder::Finalize(finalizing), .. }) = &mut slot.pending else { return };
+        let Some(step) = finalizing.seeks_lost_nodes().then(|| finalizing.advance()).flatten() else {
+            return self.finish(number);
+        };
+        // A late answer of a lost node must not be taken for an answer in a later step.
+        slot.generation = slot.generation.wrapping_add(1);
+        let origin = StoreLocation { node: self.config.node, store: self.config.store };
+        let ticket = Ticket { origin, slot: number, generation: slot.generation, part: 0 };
+        self.add_deadline(ticket, REQUEST_WAIT_MICROS_MAX - LOST_AFTER_MICROS);
+        self.continue_finalizing(ticket, step);
     }
 
     /// All nodes are ready: starts the next step.
@@ -125,11 +194,10 @@ impl Gateway {
         }
     }
 
-    fn ask_nodes(&mut self, ticket: Ticket, questions: impl IntoIterator<Item = (NodeId, PartBody)>) -> usize {
+    fn ask_nodes(&mut self, ticket: Ticket, questions: impl IntoIterator<Item = (u16, NodeId, PartBody)>) -> usize {
         let before = self.output.parts.len();
-        for (part, (node, body)) in questions.into_iter().enumerate() {
-            let (ticket, location) =
-                (Ticket { part: part as u16, ..ticket }, StoreLocation { node, store: StoreId(0) });
+        for (part, node, body) in questions {
+            let (ticket, location) = (Ticket { part, ..ticket }, StoreLocation { node, store: StoreId(0) });
             self.output.parts.push((location, PartRequest { ticket, shard: ShardId::META, body }));
         }
         self.output.parts.len() - before
@@ -249,7 +317,7 @@ mod tests {
     #[test]
     fn no_node_saves_the_level_before_all_know_it() {
         let mut finalizing = Finalization::new(LEVEL, [1, 2].map(NodeId));
-        let asked = |finalizing: &Finalization| finalizing.questions().map(|(_, body)| body).collect::<Vec<_>>();
+        let asked = |finalizing: &Finalization| finalizing.questions().map(|(.., body)| body).collect::<Vec<_>>();
         assert_eq!(asked(&finalizing), [PartBody::AskLevel(LEVEL), PartBody::AskLevel(LEVEL)]);
         finalizing.take(0, &PartAnswer::Level(FormatLevel::FIRST));
         finalizing.take(1, &PartAnswer::Refused { code: ErrorCode::Unsupported });

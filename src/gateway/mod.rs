@@ -130,6 +130,8 @@ pub struct Gateway {
     /// the keys unique.
     retries: BTreeMap<(Micros, u64), PartRequest>,
     last_retry: u64,
+    /// Questions of `finalize` that have not reached their nodes, and when to repeat them. The earliest comes first.
+    postponed_questions: VecDeque<(Micros, Ticket)>,
     output: GatewayOutput,
     /// Empty buffers for the next output.
     spare_output: GatewayOutput,
@@ -234,6 +236,7 @@ impl Gateway {
             scans: ScanTracker::default(),
             retries: BTreeMap::new(),
             last_retry: 0,
+            postponed_questions: VecDeque::new(),
             config,
             nodes: Arc::default(),
             namespaces: KnownNamespaces::default(),
@@ -422,6 +425,9 @@ impl Gateway {
                 Some(code) => reply.body = PartAnswer::Refused { code },
             }
         }
+        if reply.shard == ShardId::META && self.postpone_question(reply.ticket, &reply.body) {
+            return;
+        }
         let Some(pending) = self.pending(reply.ticket) else { return };
         pending.answer.take(reply.ticket.part as usize, reply.shard, reply.body);
         pending.missing -= 1;
@@ -530,6 +536,7 @@ impl Gateway {
     pub fn tick(&mut self, now: Micros) {
         self.now = self.now.max(now);
         self.resume_with_clock();
+        self.repeat_questions(now);
         while let Some(first) = self.retries.first_entry().filter(|first| first.key().0 <= now) {
             let part = first.remove();
             if self.pending(part.ticket).is_some() {
@@ -545,7 +552,7 @@ impl Gateway {
             let is_finalizing =
                 |slot: &Slot| matches!(&slot.pending, Some(pending) if pending.answer.lists_silent_nodes());
             if is_finalizing(&self.slots[slot as usize]) {
-                self.finish(slot);
+                self.time_out_finalizing(slot);
                 continue;
             }
             let Some(pending) = self.close_slot(slot) else { continue };
@@ -585,6 +592,7 @@ impl Gateway {
             self.deadlines.pop_front();
         }
         let retries = self.retries.first_key_value().map(|((at, _), _)| *at);
+        let retries = retries.into_iter().chain(self.postponed_questions.front().map(|(at, _)| *at));
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
         self.output.deadline = oldest.into_iter().chain(retries).chain(self.clock_deadline()).min();
         std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))

@@ -1,6 +1,7 @@
 //! Tests of a gateway alone: splitting requests, merging answers, limits and timeouts.
 
 mod clock;
+mod lost_nodes;
 mod operators;
 mod periods;
 mod settings;

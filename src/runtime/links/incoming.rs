@@ -9,7 +9,7 @@ use crate::peer_wire::{Encoder, PeerFrame, PeerHello, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
 use crate::store::starts::Start;
-use crate::types::ids::Micros;
+use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::wire::client;
@@ -33,6 +33,8 @@ pub(super) struct Incoming {
     frames: FrameReceiver,
     /// Which store connected, and which start of it, once it has introduced itself.
     from: Option<(StoreLocation, Start)>,
+    /// The highest format level that its program knows, once it has introduced itself.
+    level: Option<FormatLevel>,
     /// The store that has connected, if it was refused because this one does not know its node yet.
     stranger: Option<StoreLocation>,
     /// Whether it has sent anything since it was welcomed.
@@ -50,6 +52,7 @@ impl Incoming {
             socket,
             frames: FrameReceiver::default(),
             from: None,
+            level: None,
             stranger: None,
             start_confirmed: false,
             is_held: false,
@@ -60,6 +63,11 @@ impl Incoming {
 
     pub(super) fn from(&self) -> Option<(StoreLocation, Start)> {
         self.from
+    }
+
+    /// Whether it has introduced itself with a program that does not know this format level.
+    pub(super) fn is_below(&self, level: FormatLevel) -> bool {
+        self.level.is_some_and(|known| known < level)
     }
 
     pub(super) fn is_held(&self) -> bool {
@@ -133,6 +141,7 @@ impl Incoming {
                 (None, PeerFrame::Hello(hello)) => match handshake.admit(now, &hello) {
                     Ok(welcome) => {
                         self.from = Some((hello.from, hello.start));
+                        self.level = Some(hello.level);
                         self.is_held = handshake.needs_probe(hello.from, hello.start);
                         encoder.welcome(self.socket.queue(), &welcome);
                     }

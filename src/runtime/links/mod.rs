@@ -186,7 +186,8 @@ impl Links {
         self.is_started = true;
     }
 
-    /// The nodes of the cluster have changed. Closes the links with those that were removed.
+    /// The nodes of the cluster have changed. Closes the links with those that were removed, and with those whose
+    /// programs do not know the cluster's format level. The handshake refuses both from now on.
     pub fn nodes_changed(&mut self, nodes: &Arc<ClusterState>) {
         self.nodes = Arc::clone(nodes);
         self.addresses.learn_nodes(nodes);
@@ -195,11 +196,14 @@ impl Links {
         let removed = nodes.nodes().filter(|(_, record)| record.state == NodeState::Removed);
         let removed: BTreeSet<NodeId> = removed.map(|(_, record)| record.description.node).collect();
         let is_removed = |link: &Incoming| link.from().is_some_and(|(from, _)| removed.contains(&from.node));
-        let links = self.incoming.iter().filter(|(_, link)| is_removed(link));
+        let links = self.incoming.iter().filter(|(_, link)| is_removed(link) || link.is_below(nodes.level()));
         let links: Vec<LinkId> = links.map(|(id, _)| *id).collect();
         links.into_iter().for_each(|id| self.end(id));
-        self.outgoing.retain(|route, _| !removed.contains(&route.to.node));
-        self.lose_parts(|location| removed.contains(&location.node));
+        let outdated = self.outgoing.iter().filter(|(_, link)| link.is_open() && link.level() < nodes.level());
+        let outdated: BTreeSet<StoreLocation> = outdated.map(|(route, _)| route.to).collect();
+        let is_closed = |location: StoreLocation| removed.contains(&location.node) || outdated.contains(&location);
+        self.outgoing.retain(|route, _| !is_closed(route.to));
+        self.lose_parts(is_closed);
     }
 
     /// The parts that were sent to these stores will never be answered. Tells their gateway.

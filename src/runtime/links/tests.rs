@@ -189,6 +189,27 @@ fn a_node_learns_the_new_address_of_another_one_from_its_connection() {
 }
 
 #[test]
+fn links_with_an_older_program_are_closed_when_the_level_rises() {
+    for (level, links_left) in [(FormatLevel::TIMES, 0), (FormatLevel::NEWEST, 1)] {
+        let (first, second) = (listener(), listener());
+        let mut nodes = ClusterState::default();
+        let founders = vec![describe(1, &first), describe(2, &second)];
+        nodes.apply(&ClusterCommand::Found(founders, 1)).expect("the first nodes");
+        let before = Arc::new(nodes.clone());
+        let (mut new, mut other) = (Peer::new(1, first, &before), Peer::new(2, second, &before));
+        other.links.handshake.here.level = level;
+        new.links.start();
+        other.links.start();
+        let clock = Clock::start();
+        next_arrival(&clock, &mut new, &mut other);
+        next_arrival(&clock, &mut other, &mut new);
+        nodes.raise_level(FormatLevel::NEWEST);
+        new.links.nodes_changed(&Arc::new(nodes));
+        assert_eq!((new.links.outgoing.len(), new.links.incoming.len()), (links_left, links_left));
+    }
+}
+
+#[test]
 fn connections_of_other_stores_are_counted() {
     mutant::assert_caught("links-not-counted", connected_once_too_often);
     mutant::assert_caught("links-not-counted", connected_as_a_store_that_does_not_exist);
