@@ -8,7 +8,10 @@
 //!
 //! **Failures.** If a request finds no leader or gets no answer, the commands that were not sent yet are refused.
 //! Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write could
-//! overtake one that is still under way.
+//! overtake one that is still under way. A lookup of namespaces is the exception: it changes nothing, and needs only the
+//! meta shard. If it fails, so do the commands that need it, and no others.
+//!
+//! **Time.** A command may need many rounds, so the limit is on the time between two replies, not on a request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -19,7 +22,7 @@ use super::order::Waves;
 use super::reply::Failure;
 use super::request::{self, Call, RequestScratch};
 use super::task::{Arguments, Context, KeyResult, Outcome, Task, Work};
-use super::{Next, Node};
+use super::{ANSWER_MICROS_MAX, Next, Node};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::keys::PackedKeys;
@@ -103,10 +106,16 @@ pub(super) struct Batch {
     /// The commands of the next round.
     continuing: Vec<u32>,
     unsent: VecDeque<Request>,
-    /// By id, so the oldest comes first.
-    sent: BTreeMap<u64, (Micros, Request)>,
+    /// By id.
+    sent: BTreeMap<u64, Request>,
+    /// Since when the client has had no reply.
+    silent_since: Micros,
+    /// Whether replies were written since the last wait for an answer. Until the client reads them, the batch may be paused.
+    has_just_replied: bool,
     /// Whether the namespaces were looked up since the commands were read.
     has_looked_up: bool,
+    /// Why no more lookups are sent.
+    lookup_failure: Option<Failure>,
     /// Why no more requests are sent to shards.
     abandoned: Option<Failure>,
     /// The results of one command.
@@ -114,8 +123,8 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn new(is_cut_off: bool) -> Batch {
-        Batch { abandoned: is_cut_off.then_some(Failure::CutOff), ..Batch::default() }
+    pub(super) fn new(now: Micros, is_cut_off: bool) -> Batch {
+        Batch { silent_since: now, abandoned: is_cut_off.then_some(Failure::CutOff), ..Batch::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -204,9 +213,12 @@ impl Batch {
         if self.unsent.is_empty() {
             self.begin_round(node, out);
         }
+        self.note_replies(now);
+        if self.silent_since.plus(ANSWER_MICROS_MAX) <= now {
+            self.abandon(now);
+        }
         while let Some(request) = self.unsent.pop_front() {
-            // The status of this node needs no shard.
-            if let Some(failure) = self.abandoned.clone().filter(|_| request.call != Call::Status) {
+            if let Some(failure) = self.refusal_of(&request.call) {
                 self.deliver(&request, &Err(failure), out);
                 continue;
             }
@@ -218,10 +230,34 @@ impl Batch {
             }
             *last_request += 1;
             let next = scratch.encode(*last_request, &request.call);
-            self.sent.insert(*last_request, (now, request));
+            self.sent.insert(*last_request, request);
+            self.note_replies(now);
             return Some(next);
         }
         self.is_ready().then_some(Next::Again)
+    }
+
+    /// Why a call is not sent.
+    fn refusal_of(&self, call: &Call) -> Option<Failure> {
+        match call {
+            // The status of this node needs no shard.
+            Call::Status => None,
+            Call::Lookup => self.lookup_failure.clone().or_else(|| self.abandoned.clone()),
+            _ => self.abandoned.clone(),
+        }
+    }
+
+    /// Restarts the time limit if replies were written.
+    fn note_replies(&mut self, now: Micros) {
+        if mem::take(&mut self.has_just_replied) {
+            self.silent_since = now;
+        }
+    }
+
+    /// The time is up: refuses the commands that were not sent.
+    fn abandon(&mut self, now: Micros) {
+        self.abandoned.get_or_insert(Failure::Late);
+        self.silent_since = now;
     }
 
     /// Lets each command of the round make its call.
@@ -286,26 +322,44 @@ impl Batch {
             self.entries[position as usize] = Entry::Finished(held);
             while let Some(Entry::Finished(reply)) = self.entries.get_mut(self.oldest) {
                 out.extend_from_slice(&mem::take(reply));
-                self.oldest += 1;
+                (self.oldest, self.has_just_replied) = (self.oldest + 1, true);
             }
         }
         result
     }
 
     /// Handles the answer to a request, unless it has had one.
-    pub(super) fn answered(&mut self, id: u64, answer: &Result<Answer<'_>, Failure>, out: &mut Vec<u8>) {
-        let Some((_, request)) = self.sent.remove(&id) else { return };
+    pub(super) fn answered(&mut self, now: Micros, id: u64, answer: &Result<Answer<'_>, Failure>, out: &mut Vec<u8>) {
+        let Some(request) = self.sent.remove(&id) else { return };
         let is_stalled = |code: ErrorCode| matches!(code, ErrorCode::Unavailable | ErrorCode::Unknown);
         let has_stalled = match answer {
             Err(Failure::Code(code)) => is_stalled(*code),
             Ok(Answer::Written(reply)) => (0..reply.outcomes.len()).any(|at| is_stalled(reply.outcome(at))),
             Err(_) | Ok(Answer::Other(_)) => false,
         };
-        if has_stalled {
+        if has_stalled && request.call == Call::Lookup {
+            self.lookup_failure = answer.as_ref().err().cloned();
+        } else if has_stalled {
             self.abandoned.get_or_insert(Failure::Skipped);
         }
         self.has_looked_up |= request.call == Call::Lookup && answer.is_ok();
+        self.has_just_replied = false;
         self.deliver(&request, answer, out);
+        if self.has_just_replied {
+            self.silent_since = now;
+        }
+    }
+
+    /// The client has waited too long for a reply: gives up all requests. If no reply comes of that, there is no time for
+    /// further ones.
+    pub(super) fn time_out(&mut self, now: Micros, out: &mut Vec<u8>) {
+        let oldest = self.oldest;
+        while let Some((&id, _)) = self.sent.first_key_value() {
+            self.answered(now, id, &Err(Failure::Code(ErrorCode::Unknown)), out);
+        }
+        if self.oldest == oldest {
+            self.abandon(now);
+        }
     }
 
     /// Gives each command of a request its share of the answer.
@@ -335,9 +389,9 @@ impl Batch {
         self.results = results;
     }
 
-    /// The id of the oldest request without an answer, and when it was sent.
-    pub(super) fn oldest_request(&self) -> Option<(u64, Micros)> {
-        self.sent.first_key_value().map(|(id, (since, _))| (*id, *since))
+    /// When to call [`Batch::time_out`], if requests are under way.
+    pub(super) fn deadline(&self) -> Option<Micros> {
+        (!self.sent.is_empty()).then(|| self.silent_since.plus(ANSWER_MICROS_MAX))
     }
 
     /// Whether it can go on without another answer.

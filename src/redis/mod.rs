@@ -22,7 +22,7 @@
 //!
 //! **No reply may make a library repeat what was counted.** Many libraries send a whole pipeline again after an error
 //! that they know, such as `LOADING`, after some seconds without a reply, or when the connection closes. So plain commands
-//! get errors that no library knows, and no request waits longer than [`ANSWER_MICROS_MAX`]. A bad command closes the
+//! get errors that no library knows, and a reply comes at least every [`ANSWER_MICROS_MAX`]. A bad command closes the
 //! connection only if the next one cannot be found. Numbered increments may be sent again, and get `LOADING`.
 //!
 //! **Not a web server.** Any web page can make a browser send a request to this port, with commands in its body. An HTTP
@@ -59,8 +59,8 @@ use local::ConnectionState;
 use reply::{Effect, Failure};
 use request::RequestScratch;
 
-/// How long a request waits for its answer. Then its commands get errors, because after a longer silence some libraries
-/// would send them again.
+/// How long a client waits for its next reply. Then the unfinished commands get errors, because after a longer silence
+/// some libraries would send them again.
 pub const ANSWER_MICROS_MAX: u64 = 2_400_000;
 /// How many bytes of replies a session writes, or holds for later, before it reads more commands.
 const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
@@ -131,8 +131,8 @@ pub struct Session {
     wanted: usize,
     /// The rest and the name of an oversized command that is being skipped.
     skipping: Option<(Skip, &'static str)>,
-    /// Since when commands are refused because the node is cut off.
-    refusing_since: Option<Micros>,
+    /// Whether the last command for the cluster was refused because the node is cut off.
+    is_refusing: bool,
     last_request: u64,
     running: Running,
 }
@@ -170,7 +170,7 @@ impl Session {
             farewell: None,
             wanted: 1,
             skipping: None,
-            refusing_since: None,
+            is_refusing: false,
             last_request: 0,
             running: Running::Nothing,
         }
@@ -259,7 +259,7 @@ impl Session {
         if taken == 0 {
             return None;
         }
-        (self.wanted, self.refusing_since) = (wanted, None);
+        (self.wanted, self.is_refusing) = (wanted, false);
         Some((taken, request.len()))
     }
 
@@ -273,7 +273,7 @@ impl Session {
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
-        let (mut batch, mut taken) = (Batch::new(is_cut_off), 0);
+        let (mut batch, mut taken) = (Batch::new(now, is_cut_off), 0);
         while self.can_read(&bytes[taken..]) && progress.replies.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX {
             let (command, name, length) = match self.read(&bytes[taken..], words) {
                 Read::Command(command, name, length) => (self.connection.admitted(command), name, length),
@@ -293,7 +293,7 @@ impl Session {
             self.has_commands = true;
             progress.commands += 1;
             if command.needs_cluster() {
-                self.refusing_since = is_cut_off.then(|| self.refusing_since.unwrap_or(now));
+                self.is_refusing = is_cut_off;
             }
             let version = self.connection.version;
             match command {
@@ -380,7 +380,7 @@ impl Session {
     }
 
     /// Handles a frame of the gateway. Writes the replies that are next to `out`.
-    pub fn answered(&mut self, frame: &[u8], out: &mut Vec<u8>) {
+    pub fn answered(&mut self, now: Micros, frame: &[u8], out: &mut Vec<u8>) {
         let Frame { kind, request_id, payload } = request::whole(frame);
         // The answer to `Hello`, and news about the cluster map.
         if request_id == 0 {
@@ -388,23 +388,29 @@ impl Session {
         }
         match decode_reply(kind, payload) {
             Ok(Reply::Error { code: ErrorCode::Refused, text }) => {
-                self.take_answer(request_id, Err(Failure::Refused(text)), out);
+                self.take_answer(now, request_id, Err(Failure::Refused(text)), out);
             }
-            Ok(Reply::Error { code, .. }) => self.take_answer(request_id, Err(Failure::Code(code)), out),
-            Ok(Reply::Increment(reply)) => self.incremented(request_id, &reply, out),
-            Ok(reply) => self.take_answer(request_id, Ok(batch::Answer::Other(&reply)), out),
+            Ok(Reply::Error { code, .. }) => self.take_answer(now, request_id, Err(Failure::Code(code)), out),
+            Ok(Reply::Increment(reply)) => self.incremented(now, request_id, &reply, out),
+            Ok(reply) => self.take_answer(now, request_id, Ok(batch::Answer::Other(&reply)), out),
             // Only a bug of this process can cause it.
-            Err(_) => self.take_answer(request_id, Err(Failure::Code(ErrorCode::Unknown)), out),
+            Err(_) => self.take_answer(now, request_id, Err(Failure::Code(ErrorCode::Unknown)), out),
         }
     }
 
     /// The same for the answer to [`Next::Increments`].
-    pub fn incremented(&mut self, request_id: u64, reply: &IncrementReply, out: &mut Vec<u8>) {
-        self.take_answer(request_id, Ok(batch::Answer::Written(reply)), out);
+    pub fn incremented(&mut self, now: Micros, request_id: u64, reply: &IncrementReply, out: &mut Vec<u8>) {
+        self.take_answer(now, request_id, Ok(batch::Answer::Written(reply)), out);
     }
 
     /// Answers to requests that have timed out are ignored.
-    fn take_answer(&mut self, request_id: u64, answer: Result<batch::Answer<'_>, Failure>, out: &mut Vec<u8>) {
+    fn take_answer(
+        &mut self,
+        now: Micros,
+        request_id: u64,
+        answer: Result<batch::Answer<'_>, Failure>,
+        out: &mut Vec<u8>,
+    ) {
         match &mut self.running {
             Running::Increments { count, .. } if request_id == self.last_request => {
                 let mut replies = Replies { out, version: self.connection.version };
@@ -417,7 +423,7 @@ impl Session {
                 self.running = Running::Nothing;
             }
             Running::Batch(batch) => {
-                batch.answered(request_id, &answer, out);
+                batch.answered(now, request_id, &answer, out);
                 self.end_batch();
             }
             Running::Increments { .. } | Running::Nothing => {}
@@ -430,27 +436,26 @@ impl Session {
         }
     }
 
-    /// The oldest request without an answer, and when it times out.
-    fn oldest_request(&self) -> Option<(u64, Micros)> {
-        let (id, since) = match &self.running {
-            Running::Nothing => return None,
-            Running::Increments { since, .. } => (self.last_request, *since),
-            Running::Batch(batch) => batch.oldest_request()?,
-        };
-        Some((id, since.plus(ANSWER_MICROS_MAX)))
-    }
-
     /// When to call [`Session::time_out`].
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {
-        self.oldest_request().map(|(_, deadline)| deadline)
+        match &self.running {
+            Running::Nothing => None,
+            Running::Increments { since, .. } => Some(since.plus(ANSWER_MICROS_MAX)),
+            Running::Batch(batch) => batch.deadline(),
+        }
     }
 
-    /// Answers the commands whose requests have taken too long.
+    /// Gives up the requests that are under way, if the client has waited too long for a reply.
     pub fn time_out(&mut self, now: Micros, out: &mut Vec<u8>) {
-        while let Some((id, _)) = self.oldest_request().filter(|(_, deadline)| *deadline <= now) {
-            self.take_answer(id, Err(Failure::Code(ErrorCode::Unknown)), out);
+        if self.deadline().is_none_or(|deadline| now < deadline) {
+            return;
         }
+        match &mut self.running {
+            Running::Batch(batch) => batch.time_out(now, out),
+            _ => self.take_answer(now, self.last_request, Err(Failure::Code(ErrorCode::Unknown)), out),
+        }
+        self.end_batch();
     }
 
     /// Whether commands that were read have no replies yet.
@@ -469,10 +474,10 @@ impl Session {
         }
     }
 
-    /// Since when commands are refused because the node is cut off, if all commands that have begun are answered. The
+    /// Whether commands are refused because the node is cut off, and all commands that have begun are answered. The
     /// connection should then be closed, so that the client tries another node.
     #[must_use]
-    pub fn dismissed_since(&self) -> Option<Micros> {
-        self.refusing_since.filter(|_| !self.is_waiting() && self.skipping.is_none())
+    pub fn is_dismissed(&self) -> bool {
+        self.is_refusing && !self.is_waiting() && self.skipping.is_none()
     }
 }

@@ -451,7 +451,7 @@ impl Driver {
             if !asked.frames.is_empty() {
                 state.metrics.answered(self.clock.now(), &asked.frames);
             }
-            self.clients.queue(&asked);
+            self.clients.queue(now, &asked);
             self.gateway.recycle(asked);
         }
     }

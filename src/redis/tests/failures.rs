@@ -2,8 +2,10 @@
 
 use super::Subject;
 use crate::redis::ANSWER_MICROS_MAX;
+use crate::redis::request::whole;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
+use crate::wire::frame::FrameKind;
 
 fn first_words(replies: &str) -> Vec<&str> {
     replies.lines().map(|line| line.split(' ').next().unwrap_or_default()).collect()
@@ -50,6 +52,61 @@ fn a_pipeline_waits_only_once_for_a_shard_that_does_not_answer() {
         assert_eq!(first_words(&subject.take()), expected);
         // The late answer is not taken for that of the next command.
         assert_eq!(subject.say("incrby b 10\n"), ":11 ");
+    }
+}
+
+/// Sends commands whose requests each take a quarter of the time limit. Returns the replies.
+fn ask_slowly(subject: &mut Subject, commands: &str) -> String {
+    let (mut replied_at, mut replies) = (subject.now, String::new());
+    subject.send(commands);
+    while let Some(deadline) = subject.session.deadline() {
+        subject.now = subject.now.plus(ANSWER_MICROS_MAX / 4 + 1);
+        if deadline <= subject.now {
+            subject.time_out();
+        } else {
+            subject.answer(None);
+            subject.run();
+        }
+        assert!(subject.now <= replied_at.plus(ANSWER_MICROS_MAX), "no reply for too long");
+        if !subject.out.is_empty() {
+            replied_at = subject.now;
+            replies += &subject.take();
+        }
+    }
+    replies
+}
+
+#[test]
+fn the_time_limit_is_between_two_replies() {
+    let mut subject = Subject::new();
+    subject.ask("zincrby s 1 m\nzincrby t 1 m\nzincrby u 1 m\n");
+    assert_eq!(ask_slowly(&mut subject, &"incr k\nget k\n".repeat(9)).matches('-').count(), 0);
+    let replies = ask_slowly(&mut subject, "incr a\ndel s t u\nzincrby u 1 m\n");
+    assert_eq!(first_words(&replies), [":1", "-UNKNOWN", "-UNAVAILABLE"]);
+}
+
+#[test]
+fn a_failed_lookup_fails_only_the_commands_that_need_it() {
+    for is_late in [false, true] {
+        let mut subject = Subject::new();
+        subject.send("exists missing\nincr missing\ndbsize\ndel a b\ndel other\nget missing\n");
+        let mut lookups = 0;
+        while let Some(frame) = subject.requests.front() {
+            let is_lookup = whole(frame).kind == FrameKind::Namespaces as u8;
+            lookups += usize::from(is_lookup);
+            if is_lookup && is_late {
+                subject.requests.pop_front();
+            } else {
+                subject.answer(is_lookup.then_some(ErrorCode::Unavailable));
+                subject.run();
+            }
+            if subject.requests.is_empty() && subject.session.is_waiting() {
+                subject.time_out();
+            }
+        }
+        let refused = "-UNAVAILABLE";
+        assert_eq!(first_words(&subject.take()), [refused, ":1", ":1", refused, refused, "$1", "1"]);
+        assert_eq!(lookups, 1);
     }
 }
 
@@ -128,14 +185,14 @@ fn a_resolve_without_an_answer_gives_no_verdict() {
 fn a_node_that_is_cut_off_refuses_at_once() {
     let mut subject = Subject::new();
     subject.ask("incr a\n");
-    (subject.view.is_cut_off, subject.now) = (true, Micros(5));
-    assert!(subject.ask("info\n").contains("redis_version") && subject.session.dismissed_since().is_none());
+    subject.view.is_cut_off = true;
+    assert!(subject.ask("info\n").contains("redis_version") && !subject.session.is_dismissed());
     subject.send("incr a\n");
     subject.send("get a\nping\nzincrby s 1 a\ndel a\nincrby a 1 idmp a-1-5 1\necho x\n");
     assert!(subject.requests.is_empty() && !subject.is_closed);
     let refused = "-UNAVAILABLE";
     assert_eq!(first_words(&subject.take()), [refused, refused, refused, refused, refused, "-LOADING", "$1", "x"]);
-    assert_eq!(subject.session.dismissed_since(), Some(Micros(5)));
+    assert!(subject.session.is_dismissed());
     subject.view.is_cut_off = false;
-    assert_eq!((subject.say("incr a\n").as_str(), subject.session.dismissed_since()), (":2 ", None));
+    assert_eq!((subject.say("incr a\n").as_str(), subject.session.is_dismissed()), (":2 ", false));
 }

@@ -194,7 +194,7 @@ impl Subject {
             (Request::Status, _) => encoder.status_reply(&mut out, id, &Status::default()),
             (other, _) => panic!("{other:?}"),
         }
-        self.session.answered(&out, &mut self.out);
+        self.session.answered(self.now, &out, &mut self.out);
     }
 
     /// Sends bytes, and answers nothing.

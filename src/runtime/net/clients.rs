@@ -410,7 +410,7 @@ impl Clients {
     }
 
     /// Queues replies. [`flush`](Clients::flush) sends them.
-    pub fn queue(&mut self, output: &GatewayOutput) {
+    pub fn queue(&mut self, now: Micros, output: &GatewayOutput) {
         for frame in &output.frames {
             if frame.connection == ConnectionId::PROBE {
                 self.redis.cut_off.answered(frame);
@@ -421,8 +421,8 @@ impl Clients {
             connection.waiting -= usize::from(frame.answers);
             connection.waiting_bytes -= frame.released;
             match frame.unencoded.map(|position| &output.unencoded[position as usize]) {
-                Some((request_id, reply)) => connection.reply_unencoded(*request_id, reply),
-                None => connection.reply(&output.bytes[frame.range.clone()]),
+                Some((request_id, reply)) => connection.reply_unencoded(now, *request_id, reply),
+                None => connection.reply(now, &output.bytes[frame.range.clone()]),
             }
             self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
             if frame.close && connection.state == ConnectionPhase::Open {
@@ -461,7 +461,7 @@ impl Clients {
                 continue;
             }
             schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
-            if connection.throttled && connection.has_room() {
+            if connection.throttled && connection.may_resume() {
                 connection.throttled = false;
                 wake_deferred(&self.inbox, id, connection);
             }

@@ -17,10 +17,9 @@ use crate::wire::frame::Decoder;
 const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
 /// How long a connection for which there is no place may take to say which protocol it speaks.
 const REFUSAL_MICROS_MAX: u64 = 1_000_000;
-/// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come.
+/// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come, and
+/// a library that loses its connection sends the whole pipeline again. So a client that never pauses is never closed.
 const DISMISSAL_PAUSE_MICROS: u64 = 100_000;
-/// If a Redis client never pauses that long, it is closed at the first chance after this time.
-const DISMISSAL_MICROS_MAX: u64 = 1_000_000;
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +137,13 @@ impl Connection {
             && self.reply_bytes() < reply_bytes_max
     }
 
+    /// Whether a throttled connection can go on. If not, it is checked again when an answer comes or replies are sent.
+    pub(super) fn may_resume(&self) -> bool {
+        let is_blocked =
+            matches!(&self.protocol, Protocol::Redis(session) if session.is_waiting() && !session.is_ready());
+        self.has_room() && !is_blocked
+    }
+
     /// The next timeout of this connection, if nothing happens before, and which one it is.
     pub(super) fn next_timeout(&self, limits: &ClientLimits) -> Option<(Micros, Timeout)> {
         if self.is_refused && self.state == ConnectionPhase::Open {
@@ -159,11 +165,10 @@ impl Connection {
         let frame = frame.map(|since| (since.plus(limits.frame_micros), Timeout::Frame));
         let reply = self.reply_since.map(|since| (since.plus(limits.reply_micros), Timeout::Reply));
         let answer = redis.and_then(|session| session.deadline()).map(|due| (due, Timeout::Answer));
-        let has_more = || self.throttled || self.is_deferred || !self.unfinished.bytes().is_empty();
-        let dismissed_since = redis.and_then(|session| session.dismissed_since()).filter(|_| is_open && !has_more());
-        let dismissal = dismissed_since.map(|since| {
-            (self.active_at.plus(DISMISSAL_PAUSE_MICROS).min(since.plus(DISMISSAL_MICROS_MAX)), Timeout::Dismissal)
-        });
+        let has_more =
+            || self.throttled || self.is_deferred || self.reply_bytes() > 0 || !self.unfinished.bytes().is_empty();
+        let is_dismissed = is_open && redis.is_some_and(|session| session.is_dismissed()) && !has_more();
+        let dismissal = is_dismissed.then(|| (self.active_at.plus(DISMISSAL_PAUSE_MICROS), Timeout::Dismissal));
         [silence, frame, reply, answer, dismissal].into_iter().flatten().min_by_key(|(due, _)| *due)
     }
 
@@ -241,15 +246,15 @@ impl Connection {
     }
 
     /// Queues an answer of the gateway.
-    pub(super) fn reply(&mut self, frame: &[u8]) {
-        if !self.tell_session(|session, out| session.answered(frame, out)) {
+    pub(super) fn reply(&mut self, now: Micros, frame: &[u8]) {
+        if !self.tell_session(|session, out| session.answered(now, frame, out)) {
             self.replies().extend_from_slice(frame);
         }
     }
 
     /// Queues the answer to increments that came without a frame.
-    pub(super) fn reply_unencoded(&mut self, request_id: u64, reply: &IncrementReply) {
-        self.tell_session(|session, out| session.incremented(request_id, reply, out));
+    pub(super) fn reply_unencoded(&mut self, now: Micros, request_id: u64, reply: &IncrementReply) {
+        self.tell_session(|session, out| session.incremented(now, request_id, reply, out));
     }
 
     /// The queue for replies.

@@ -1,5 +1,7 @@
 //! Client connections over real sockets, with a gateway whose parts the test answers.
 
+mod redis;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::rc::Rc;
@@ -18,7 +20,7 @@ use crate::sessions::token::SessionSecret;
 use crate::store::part::{PartAnswer, PartReply, PartRequest};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, FormatLevel, Index, NodeId, StoreId};
+use crate::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, StoreId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{CONNECTION_REQUESTS_MAX, REPLY_BYTES_MAX};
 use crate::wire::client::{Encoder, Hello, Reply, decode_reply};
@@ -59,13 +61,7 @@ fn serve(
     server.join().expect("the server ends");
 }
 
-/// Serves until the test is over.
-fn drive(
-    limits: ClientLimits,
-    listener: std::net::TcpListener,
-    is_over: &AtomicBool,
-    mut parts: impl FnMut(&mut Vec<PartRequest>) -> Vec<PartRequest>,
-) {
+fn gateway(now: Micros) -> Gateway {
     let config = GatewayConfig {
         cluster: ClusterId(1),
         node: NodeId(1),
@@ -78,10 +74,20 @@ fn drive(
         level: FormatLevel::NEWEST,
         first_generation: 0,
     };
+    Gateway::new(config, now)
+}
+
+/// Serves until the test is over.
+fn drive(
+    limits: ClientLimits,
+    listener: std::net::TcpListener,
+    is_over: &AtomicBool,
+    mut parts: impl FnMut(&mut Vec<PartRequest>) -> Vec<PartRequest>,
+) {
     let (clock, inbox) = (Clock::start(), Rc::new(Inbox::new().expect("a descriptor")));
     let mut listener = Listener::new(listener, &inbox, Source::ClientListener).expect("room");
     let mut clients = Clients::new(inbox.clone(), limits, StoreId(0), Arc::new(RedisStatistics::new(1)));
-    let (mut gateway, mut waiting) = (Gateway::new(config, clock.now()), Vec::new());
+    let (mut gateway, mut waiting) = (gateway(clock.now()), Vec::new());
     while !is_over.load(Ordering::Relaxed) {
         inbox.wait(if inbox.is_empty() { SLEEP } else { Duration::ZERO });
         let now = clock.now();
@@ -102,13 +108,13 @@ fn drive(
         clients.close_timed_out(now, &mut gateway);
         let mut output = gateway.take_output();
         waiting.extend(output.parts.drain(..).map(|(_, part)| part));
-        clients.queue(&output);
+        clients.queue(now, &output);
         for PartRequest { ticket, shard, .. } in parts(&mut waiting) {
             let body = PartAnswer::Counts { index: Index(1), age_micros: 0, counts: vec![Some(7)] };
             gateway.answer(PartReply { ticket, shard, body });
         }
         let output = gateway.take_output();
-        clients.queue(&output);
+        clients.queue(now, &output);
         clients.flush(now, false, &mut gateway);
     }
 }

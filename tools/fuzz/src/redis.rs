@@ -81,7 +81,7 @@ fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
                         let mut frame = Vec::new();
                         // Not `Unavailable`: that ends a batch, and slices make other batches.
                         encoder.error(&mut frame, id, ErrorCode::Overloaded, "");
-                        session.answered(&frame, &mut out);
+                        session.answered(Micros(0), &frame, &mut out);
                     }
                 }
             }

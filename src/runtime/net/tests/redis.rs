@@ -1,0 +1,88 @@
+//! When Redis connections are woken and closed. The tests set the time.
+
+use super::*;
+use crate::gateway::ConnectionId;
+use crate::redis::facts::Statistics;
+use crate::redis::{Next, Node, Progress, Scratch};
+use crate::runtime::net::buffered_socket::BufferedSocket;
+use crate::runtime::net::connection::{Connection, Timeout};
+use crate::types::namespace::Namespace;
+
+/// The client's and the server's end of a connection.
+fn sockets() -> (TcpStream, TcpStream) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connects");
+    let (server, _) = listener.accept().expect("it has connected");
+    server.set_nonblocking(true).expect("set");
+    (client, server)
+}
+
+#[test]
+fn a_session_that_waits_is_woken_by_its_answer_and_not_by_sending() {
+    let (now, inbox) = (Micros(0), Rc::new(Inbox::new().expect("a descriptor")));
+    let mut clients = Clients::new(inbox.clone(), PATIENT, StoreId(0), Arc::new(RedisStatistics::new(1)));
+    let (mut gateway, (_client, server)) = (gateway(now), sockets());
+    clients.admit_redis(now, server, b"ping\nget a\nquit\n".to_vec(), &mut gateway);
+    let Some(Source::Connection(id)) = inbox.next() else { panic!("it has commands") };
+    clients.visit(now, id, &mut gateway, &mut TurnBudget::of_a_turn());
+    let mut output = gateway.take_output();
+    clients.queue(now, &output);
+    clients.flush(now, false, &mut gateway);
+    assert_eq!(inbox.next_deferred(), None);
+    let (_, PartRequest { ticket, shard, .. }) = output.parts.remove(0);
+    let body = PartAnswer::Counts { index: Index(1), age_micros: 0, counts: vec![Some(7)] };
+    gateway.answer(PartReply { ticket, shard, body });
+    clients.queue(now, &gateway.take_output());
+    clients.flush(now, false, &mut gateway);
+    assert_eq!(inbox.next_deferred(), Some(Source::Connection(id)));
+}
+
+struct CutOffNode;
+
+impl Node for CutOffNode {
+    fn namespace(&self, _: &str) -> Option<&Namespace> {
+        None
+    }
+
+    fn level(&self) -> FormatLevel {
+        FormatLevel::NEWEST
+    }
+
+    fn is_cut_off(&self) -> bool {
+        true
+    }
+
+    fn statistics(&self) -> Statistics {
+        Statistics { commands: 0, connections: 0, refused: [].into() }
+    }
+}
+
+/// Lets the session refuse one command, and queues the reply.
+fn refuse_command(now: Micros, connection: &mut Connection) {
+    let (session, out) = connection.redis().expect("it speaks Redis");
+    let (mut bytes, mut scratch, mut progress) = (&b"incr a\n"[..], Scratch::default(), Progress::default());
+    loop {
+        match session.next(now, bytes, &CutOffNode, &mut scratch, &mut progress) {
+            (_, Next::Bytes) => break,
+            (taken, _) => bytes = &bytes[taken..],
+        }
+    }
+    out.append(&mut progress.replies);
+    connection.note_progress(now);
+}
+
+#[test]
+fn a_node_that_is_cut_off_closes_no_client_that_still_sends_or_has_replies_to_read() {
+    const INTERVAL_MICROS: u64 = 50_000;
+    let (id, inbox, (_client, server)) = (ConnectionId(1), Inbox::new().expect("a descriptor"), sockets());
+    let socket = BufferedSocket::new(server, &inbox, Source::Connection(id)).expect("room");
+    let mut connection = Connection::new(Micros(0), socket);
+    connection.begin(id, true);
+    for now in (0..100).map(|round| Micros(round * INTERVAL_MICROS)) {
+        refuse_command(now, &mut connection);
+        assert_eq!(connection.next_timeout(&PATIENT), None, "a reply is unsent");
+        connection.send(now);
+        let timeout = connection.next_timeout(&PATIENT);
+        assert!(matches!(timeout, Some((due, Timeout::Dismissal)) if due > now.plus(INTERVAL_MICROS)), "{timeout:?}");
+    }
+}
