@@ -64,7 +64,7 @@ use crate::runtime::net::{BufferedSocket, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
-use crate::store::part::{PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
 use crate::store::starts::StartHistory;
@@ -87,6 +87,8 @@ const LINKS_OF_STORE_MAX: usize = 3;
 /// After a leader change, how long to wait for answers to parts that were sent to the old leader. It is longer than a
 /// round trip on a network for which the election timeout fits.
 const FORMER_LEADER_WAIT_MICROS_MAX: u64 = 20_000;
+/// A node that has sent something within this time is known to run.
+const HEARD_MICROS_MAX: u64 = 1_000_000;
 
 /// Parts that were sent to the former leader of a shard.
 struct Superseded {
@@ -254,12 +256,24 @@ impl Links {
         let level = link.level();
         let Some(queue) = link.queue_for_parts() else { return Err(unsent(part)) };
         if level < part.body.level() {
+            // An older program cannot be asked whether it still runs. A new handshake shows that.
+            if matches!(part.body, PartBody::AskLevel(_)) && !self.has_heard(now, route) {
+                self.reconnect(now, route);
+                return Err(unsent(part));
+            }
             return Err(unknown_there(&part));
         }
         self.encoder.part(queue, &part);
         self.forwarded.sent(to, &part);
         self.dirty_outgoing.insert(route);
         Ok(())
+    }
+
+    /// Whether the node at the end of a route has sent something a moment ago.
+    fn has_heard(&self, now: Micros, route: Route) -> bool {
+        let is_from_there = |link: &&Incoming| link.from().is_some_and(|(from, _)| from.node == route.to.node);
+        let incoming = self.incoming.values().filter(is_from_there).map(Incoming::heard_at);
+        incoming.chain(self.outgoing.get(&route).map(Outgoing::heard_at)).any(|at| now <= at.plus(HEARD_MICROS_MAX))
     }
 
     /// A shard has a new leader. The former one still answers what it can, if it can be reached at all, so parts that

@@ -60,6 +60,8 @@ pub(super) struct Outgoing {
     /// How often it may still connect without backoff.
     immediate_retries: u8,
     opened_at: Micros,
+    /// When the other store last sent something on this link.
+    heard_at: Micros,
     /// Whether it was open, and its node has not been reported as down since.
     was_open: bool,
     /// The address of the last connection.
@@ -125,6 +127,10 @@ impl Outgoing {
     /// The highest format level that the program at the other end knows, as of the last open connection.
     pub(super) fn level(&self) -> FormatLevel {
         self.level
+    }
+
+    pub(super) fn heard_at(&self) -> Micros {
+        self.heard_at
     }
 
     /// The queue for parts of requests. `None` if they cannot be sent.
@@ -325,6 +331,7 @@ impl Outgoing {
                 }
             };
             allowance.spend(frame.payload.len());
+            self.heard_at = now;
             match decode(frame.kind, frame.payload, handshake.here.from).map_err(|error| error.text)? {
                 PeerFrame::Reply(reply) => take(reply),
                 PeerFrame::Welcome(welcome) if !self.is_open() => {

@@ -13,8 +13,10 @@ use crate::peer_wire::PEER_VERSION;
 use crate::runtime::links::*;
 use crate::runtime::net::Listener;
 use crate::runtime::os::clock::Clock;
+use crate::store::part::PartAnswer;
 use crate::store::starts::{KnownStarts, Start};
 use crate::types::cluster::{ClusterChange, NodeDescription};
+use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, StoreId};
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN};
 
@@ -206,6 +208,26 @@ fn links_with_an_older_program_are_closed_when_the_level_rises() {
         nodes.raise_level(FormatLevel::NEWEST);
         new.links.nodes_changed(&Arc::new(nodes));
         assert_eq!((new.links.outgoing.len(), new.links.incoming.len()), (links_left, links_left));
+    }
+}
+
+#[test]
+fn an_older_program_is_reported_only_while_it_responds() {
+    let [mut new, mut old, _] = witness_original_and_copy();
+    old.links.handshake.here.level = FormatLevel::TIMES;
+    let ticket = Ticket { origin: new.at, slot: 0, generation: 0, part: 0 };
+    let part = PartRequest { ticket, shard: ShardId::META, body: PartBody::AskLevel(FormatLevel::NEWEST) };
+    let refused = |code| Err(PartAnswer::Refused { code });
+    for now in [Micros(1), Micros(60_000_000)] {
+        let ask = |new: &mut Peer, to| new.links.request(now, to, part.clone()).map_err(|reply| reply.body);
+        // In the second round the link is open, but the other node has been silent for long.
+        for _ in 0..3 {
+            assert_eq!(ask(&mut new, old.at), refused(ErrorCode::Unavailable));
+        }
+        while ask(&mut new, old.at) != refused(ErrorCode::Unsupported) {
+            new.turn(now);
+            old.turn(now);
+        }
     }
 }
 
