@@ -40,7 +40,7 @@ impl Failure {
     fn passing_cause(&self) -> Option<&'static str> {
         Some(match self {
             Failure::Code(ErrorCode::Overloaded) => "the server is overloaded",
-            Failure::Code(ErrorCode::Unavailable) => "the shard has no leader at the moment",
+            Failure::Code(ErrorCode::Unavailable) => "the shard has no leader, or cannot serve yet (see `dkc status`)",
             Failure::Code(ErrorCode::ShuttingDown) => "the server is stopping",
             Failure::Code(ErrorCode::WrongShard) => "the shard has moved",
             Failure::Code(ErrorCode::NoNamespace) => "the sorted set was just deleted",

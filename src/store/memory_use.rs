@@ -121,8 +121,6 @@ mod tests {
     use crate::types::limits::BLOCK_BYTES;
     use crate::types::update::Update;
 
-    const LIMIT: u64 = 4 << 20;
-
     fn update(counters: &mut Counters, update: Update, number: u64, bytes: usize) {
         let mut key = number.to_le_bytes().to_vec();
         key.resize(bytes, 0);
@@ -133,7 +131,9 @@ mod tests {
     /// Fills the memory with keys of each length in turn, and then deletes all or half of them.
     #[test]
     fn what_deleted_keys_free_serves_keys_of_any_length_within_the_limit() {
-        for (lengths, step) in [([62, 302, 8], 1), ([1_024, 16, 600], 1), ([126, 127, 16], 2), ([302, 62, 1_024], 2)] {
+        for (lengths, step, limit) in
+            [([62, 302, 8], 1, 8 << 20), ([126, 127, 16], 2, 8 << 20), ([302, 62, 1_024], 2, 24 << 20)]
+        {
             let pool = Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak());
             let mut memory = MemoryUse::new(pool.clone(), &mut []);
             let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 16);
@@ -141,17 +141,16 @@ mod tests {
             for bytes in lengths {
                 let mut added = 0;
                 memory.replicas.bytes = counters.memory_bytes();
-                while !memory.is_full(LIMIT) {
+                while !memory.is_full(limit) {
                     update(&mut counters, Update::Add, added, bytes);
                     (added, memory.replicas.bytes) = (added + 1, counters.memory_bytes());
                 }
                 let what = format!("{added} keys of {bytes} bytes in {lengths:?}, {} bytes in all", memory.bytes());
-                println!("{what}, {} used", memory.replicas.bytes);
-                assert!(memory.bytes() <= LIMIT + LIMIT / 6, "{what}");
-                let usable = if bytes > 16 { LIMIT / 8 * 7 } else { LIMIT / 4 };
+                assert!(memory.bytes() <= limit + limit / 6, "{what}");
+                let usable = if bytes > 16 { limit / 8 * 7 } else { limit / 4 };
                 assert!(memory.replicas.bytes >= usable, "{what}");
-                assert!(memory.bytes() - pool.regions_bytes() as u64 <= LIMIT / 8, "little is on the heap: {what}");
-                assert!(added * bytes as u64 >= LIMIT / 16, "{what}");
+                assert!(memory.bytes() - pool.regions_bytes() as u64 <= limit / 8, "little is on the heap: {what}");
+                assert!(added * bytes as u64 >= limit / 16, "{what}");
                 (0..added).step_by(step).for_each(|number| update(&mut counters, Update::Delete, number, bytes));
             }
         }

@@ -116,6 +116,27 @@ impl Client {
         self.apply_verdict(now, id, verdict);
     }
 
+    /// An attempt of an operator's change was refused, and this or an earlier refusal is final. Nothing more is sent. The other
+    /// attempts that are under way decide whether the change is in doubt.
+    fn change_refused(&mut self, id: OpId, code: ErrorCode, text: String) {
+        let Some(pending) = self.operations.get_mut(&id) else { return };
+        if code.is_transient() {
+            pending.note_refusal(code, text.clone());
+        }
+        let (code, text) = pending.final_refusal.get_or_insert((code, text)).clone();
+        if !pending.unanswered.is_empty() {
+            return self.set_timer(id, Micros(u64::MAX));
+        }
+        let error = match pending.has_attempt_in_doubt() {
+            true => {
+                let reason = format!("one attempt has no definite result, and another one was refused: {text}");
+                ClientError::InDoubt { reason, last: Some(code) }
+            }
+            false => ClientError::from_code(code, text, 0),
+        };
+        self.end(id, Err(error));
+    }
+
     /// A request was refused as a whole.
     fn refused(&mut self, now: Micros, id: OpId, code: ErrorCode, text: String) {
         let Some(pending) = self.operations.get_mut(&id) else { return };
@@ -136,13 +157,12 @@ impl Client {
                     self.refuse_unnumbered();
                 }
             }
+            _ if pending.is_operators_change() && (!code.is_transient() || pending.final_refusal.is_some()) => {
+                self.change_refused(id, code, text);
+            }
             _ if code.is_transient() => {
                 pending.note_refusal(code, text);
                 self.back_off(now, id);
-            }
-            _ if pending.is_operators_change() && pending.has_attempt_in_doubt() => {
-                let reason = format!("one attempt has no definite result, and another one was refused: {text}");
-                self.end(id, Err(ClientError::InDoubt { reason, last: Some(code) }));
             }
             _ => self.end(id, Err(ClientError::from_code(code, text, 0))),
         }

@@ -238,7 +238,7 @@ impl Client {
     }
 
     /// Sets the timer of an operation, which fires at its deadline at the latest.
-    fn set_timer(&mut self, id: OpId, at: Micros) {
+    pub(super) fn set_timer(&mut self, id: OpId, at: Micros) {
         if let Some(pending) = self.operations.get_mut(&id) {
             self.timers.remove(&(pending.wake, id));
             pending.wake = at.min(pending.deadline);

@@ -122,6 +122,8 @@ pub(super) struct Pending {
     pub(super) attempts: u32,
     /// The last refusal. Increments do not use this.
     pub(super) refusal: Option<(ErrorCode, String)>,
+    /// For an operator's change: a refusal that ends it, once its other attempts have ended.
+    pub(super) final_refusal: Option<(ErrorCode, String)>,
     /// Whether an attempt that has ended may have been applied. Increments use `history` instead.
     was_in_doubt: bool,
     /// An epoch of the shard map, and the position in it of the shard that the operation is for.
@@ -143,6 +145,7 @@ impl Pending {
             unanswered: Vec::new(),
             attempts: 0,
             refusal: None,
+            final_refusal: None,
             was_in_doubt: false,
             route: None,
             bytes,

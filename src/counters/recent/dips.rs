@@ -35,9 +35,10 @@ impl WindowStart {
             window.contains(before) && next.0.saturating_add(2 * DIP_SECONDS_MAX) < from.0
         };
         for (length, ring) in rings.iter().enumerate() {
-            let starts = ring.slices.iter().map(|slice| slice.start);
-            let next = starts.clone().skip(1).chain((length == 0).then_some(open));
-            dips.extend(starts.zip(next).filter(is_dip).map(|(_, next)| next));
+            let starts = ring.slices.iter().map(|slice| slice.start).chain((length == 0).then_some(open));
+            // Slices of the future are from a clock that was ahead.
+            let starts = starts.filter(|start| start <= window.end());
+            dips.extend(starts.clone().zip(starts.skip(1)).filter(is_dip).map(|(_, next)| next));
         }
         WindowStart { from, dips }
     }

@@ -257,6 +257,7 @@ fn a_short_time_with_a_wrong_clock_hides_no_increase() {
     }
     let ahead = NOW + 5 * 365 * DAY;
     assert_eq!(total_of_window(&[NOW - 30, ahead, NOW - 20, NOW], NOW, 10), 8, "the future is in no later window");
+    assert_eq!(total_of_window(&[NOW - 5, ahead, NOW - 365 * DAY], NOW, 10), 7, "two wrong boots in a row");
     assert_eq!(total_of_window(&[NOW - 5, NOW - 120, NOW - 60, NOW], NOW, 10), 8, "the earlier time has held");
     assert_eq!(total_of_window(&[NOW - 115, NOW - 2, NOW - 120, NOW], NOW, 5), 14, "the first one is before the dip");
     let corrected = [NOW - 2, NOW - 12, NOW - 8, NOW - 4, NOW];

@@ -126,6 +126,25 @@ fn a_refused_retry_does_not_hide_an_attempt_that_may_have_been_applied() {
 }
 
 #[test]
+fn a_refusal_waits_for_the_other_attempts() {
+    for (code, is_in_doubt) in
+        [(ErrorCode::Refused, false), (ErrorCode::Unavailable, false), (ErrorCode::Unknown, true)]
+    {
+        let (mut script, link, first) = asked(decommission());
+        let again = (0..1_000).find_map(|_| {
+            script.wait(10_000);
+            script.read(link).pop()
+        });
+        let (second, _) = again.expect("a slow request is sent again");
+        script.write(link, |encoder, out| encoder.error(out, first, ErrorCode::Refused, "not safe"));
+        assert!(script.done.is_empty());
+        script.write(link, |encoder, out| encoder.error(out, second, code, "second"));
+        let error = script.done.pop().expect("it has ended").1.expect_err("it was refused");
+        assert!(error.may_be_done() == is_in_doubt && error.to_string().contains("not safe"), "{error}");
+    }
+}
+
+#[test]
 fn a_change_that_is_cancelled_on_its_way_is_in_doubt() {
     let (mut script, ..) = asked(decommission());
     script.client.cancel_all();
