@@ -44,12 +44,14 @@ struct Changes {
     dropping: Vec<NamespaceId>,
     /// Namespaces whose settings were changed, and the retention that each was created with.
     first_kept: Vec<(NamespaceId, u32)>,
+    /// Those of them that were created with bounds.
+    first_bounded: Vec<NamespaceId>,
     /// The latest changes of settings, oldest first.
     nonces: Vec<u64>,
 }
 
 encode_structs! {
-    Changes { settled dropping first_kept nonces }
+    Changes { settled dropping first_kept first_bounded nonces }
     Namespace { id name periods bounds cleared }
     NamespaceChange { minimum maximum kept }
     NamespaceSettings { id periods bounds first_kept }
@@ -251,6 +253,17 @@ impl Namespaces {
         )))
     }
 
+    /// Whether a namespace was created with bounds. Increments from before format level 4 had these.
+    #[must_use]
+    pub fn was_created_with_bounds(&self, id: NamespaceId) -> bool {
+        match &self.changes {
+            Some(changes) if changes.first_kept.iter().any(|(changed, _)| *changed == id) => {
+                changes.first_bounded.contains(&id)
+            }
+            _ => self.find(id).is_some_and(|namespace| namespace.bounds != Bounds::NONE),
+        }
+    }
+
     /// Changes settings, unless this is a retry.
     fn set(&mut self, id: NamespaceId, change: NamespaceChange, nonce: u64) -> Result<bool, ChangeError> {
         let is_retry = self.changes.as_ref().is_some_and(|changes| changes.nonces.contains(&nonce));
@@ -274,6 +287,7 @@ impl Namespaces {
         let Some(changes) = &mut self.changes else { return Ok(false) };
         if changes.first_kept.iter().all(|(changed, _)| *changed != id) {
             changes.first_kept.push((id, kept_before));
+            changes.first_bounded.extend((self.existing[at].bounds != Bounds::NONE).then_some(id));
         }
         changes.nonces.push(nonce);
         changes.nonces.drain(..changes.nonces.len().saturating_sub(NONCES_MAX));
@@ -315,6 +329,7 @@ impl Namespaces {
         let gone: Vec<NamespaceId> = self.existing.extract_if(.., is_gone).map(|one| one.id).collect();
         changes.dropping.retain(|id| !gone.contains(id));
         changes.first_kept.retain(|(id, _)| !gone.contains(id));
+        changes.first_bounded.retain(|id| !gone.contains(id));
         true
     }
 }

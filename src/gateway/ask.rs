@@ -123,7 +123,8 @@ impl Gateway {
         };
         let (want_values, refused) = (request.want_values, Refusals::default());
         let deltas = if matches!(update, Update::Saturate(_)) { request.deltas().collect() } else { Vec::new() };
-        let (update, has_bounds) = (request.update, bounds != Bounds::NONE && !request.unbounded);
+        let has_bounds = !request.unbounded && self.was_created_with_bounds(scope.namespace);
+        let update = request.update;
         (ReplyBuilder::Increment { reply, update, has_bounds, deltas, want_values, refused }, parts)
     }
 

@@ -180,6 +180,11 @@ impl Gateway {
         }
     }
 
+    /// Whether a namespace had bounds before its settings were first changed.
+    pub(super) fn was_created_with_bounds(&self, id: NamespaceId) -> bool {
+        id != NamespaceId::DEFAULT && self.namespaces.all.was_created_with_bounds(id)
+    }
+
     /// Whether a namespace has periods, as far as this node knows.
     pub(super) fn has_periods(&self, id: NamespaceId) -> bool {
         self.namespaces.all.find(id).is_some_and(|namespace| namespace.periods.is_some())

@@ -23,7 +23,7 @@ pub(super) enum ReplyBuilder {
     Increment {
         reply: IncrementReply,
         update: Update,
-        /// Whether the namespace has bounds that apply, as far as this node knows.
+        /// Whether bounds of the namespace apply to a part from before format level 4, which records none.
         has_bounds: bool,
         /// Of a saturating request; otherwise empty.
         deltas: Vec<i64>,

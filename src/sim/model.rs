@@ -136,13 +136,21 @@ impl Model {
             self.scanned(op, piece)?;
         }
         self.changes.answered(op, &self.requests, &reply);
-        let op = &mut self.requests[op];
-        if let (ClientRequest::Namespaces(NamespacesRequest::Clear { id, .. }), Reply::Namespaces(all)) =
-            (&op.ask, &reply)
-            && let Some(namespace) = all.iter().find(|one| one.id == *id)
+        let clear_of = |request: &ModelRequest| match request.ask {
+            ClientRequest::Namespaces(NamespacesRequest::Clear { id, after }) => Some((id, after)),
+            ClientRequest::Namespaces(NamespacesRequest::Drop(id) | NamespacesRequest::DropPlain(id)) => {
+                Some((id, Revision(u64::MAX)))
+            }
+            _ => None,
+        };
+        // The reply has the newest state. If a later clear or drop was sent, that may be in it and not be settled yet.
+        if let (Some((id, after)), Reply::Namespaces(all)) = (clear_of(&self.requests[op]), &reply)
+            && let Some(namespace) = all.iter().find(|one| one.id == id)
+            && !self.requests.iter().filter_map(clear_of).any(|later| later.0 == id && later.1 > after)
         {
             self.cleared = self.cleared.max(namespace.cleared);
         }
+        let op = &mut self.requests[op];
         if op.reply.replace(reply).is_some() {
             return Err("a request was answered twice".into());
         }

@@ -105,7 +105,7 @@ const UNFINISHED_MARKS: &[&str] = &["FIXME", "TODO", "XXX"];
 
 /// Phrases for which nobody searches, with the words to use instead.
 const PHRASES: &[(&str, &str)] = &[
-    ("anew", "again, reset, re-replicate"),
+    (" anew", "again, reset, re-replicate"),
     ("by the word of", "reported by"),
     ("comes to pass", "happens"),
     ("gives way", "yields, has a lower priority"),

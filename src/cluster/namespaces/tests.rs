@@ -81,6 +81,17 @@ fn names_settings_and_numbers_have_limits() {
     assert!(why.contains("1024 namespaces") && !why.contains("periods"), "{why}");
 }
 
+/// A retry of an increment from before the upgrade is explained by them.
+#[test]
+fn it_stays_known_whether_a_namespace_was_created_with_bounds() {
+    for (bounds, maximum) in [(Bounds::NONE, 9), ((..=5).into(), i64::MAX)] {
+        let mut all = with(Namespace { bounds, ..every(60, 1) });
+        assert_eq!(all.was_created_with_bounds(FIRST), bounds != Bounds::NONE);
+        assert_eq!(apply(&mut all, &set_maximum(maximum, 1)), Ok(true));
+        assert_eq!(all.was_created_with_bounds(FIRST), bounds != Bounds::NONE);
+    }
+}
+
 #[test]
 fn a_change_keeps_the_other_settings_and_has_the_same_limits() {
     let mut all = with(Namespace { bounds: (0..=5).into(), ..every(60, 1) });
