@@ -1,6 +1,6 @@
 //! The directory of a store's checkpoints on a real file system: `store-NNN/checkpoint`, beside its log.
 //!
-//! Everything here blocks, and runs before the store serves. While it serves, [`Disk`](super::disk::Disk) writes the
+//! Everything here blocks, and runs before the store serves. While it serves, [`Disk`](super::Disk) writes the
 //! files.
 
 use std::fs::File;

@@ -6,7 +6,7 @@
 //!   the log's directory, every acknowledgement in it would be lost.
 //! - **O_DIRECT is decided once.** Some file systems refuse it when a file is opened, some only when it is written, and
 //!   some require a larger alignment than [`WAL_BLOCK_BYTES`]. So a probe file is written. The result determines how
-//!   this directory is read and written from then on, by recovery and by [`Disk`](super::disk::Disk).
+//!   this directory is read and written from then on, by recovery and by [`Disk`](super::Disk).
 //! - **Without O_DIRECT a read proves little.** Bytes that the page cache returns may never have reached the disk.
 //!   After a failed write-back the kernel even marks such a page as clean, so that a sync skips it. Therefore rule W1
 //!   demands that [`make_durable`](SegmentDir::make_durable) writes the bytes again before it syncs.

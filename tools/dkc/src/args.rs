@@ -485,7 +485,7 @@ pub fn inner_extension(path: &Path) -> Option<String> {
 pub struct ImportArgs {
     /// Import the folder FILE that `dkc export --all` has written, and create its namespaces. All files are checked
     /// before anything is added; --dry-run only checks and lists them
-    #[arg(long, conflicts_with_all = ["session", "format", "plain"])]
+    #[arg(long, conflicts_with_all = ["session", "format"])]
     pub all: bool,
     /// Print what would be added, without adding it
     #[arg(long)]

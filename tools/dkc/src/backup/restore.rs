@@ -84,7 +84,8 @@ fn check_backup(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
     }
     let check = |(number, (table, listed)): (usize, (Table, Option<Summary>))| {
         let name = manifest::file_name(number);
-        let args = ImportArgs { all: false, file: folder.join(&name), ..args.clone() };
+        // An export always has escapes, so --plain does not apply.
+        let args = ImportArgs { all: false, plain: false, file: folder.join(&name), ..args.clone() };
         let summary = check_file(&args, listed).context(name)?;
         Ok(CheckedFile { table, summary, args })
     };
