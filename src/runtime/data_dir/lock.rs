@@ -63,7 +63,7 @@ impl DirectoryLock {
             .truncate(false)
             .open(&path)
             .map_err(failed("open", &path))?;
-        lock(&file, directory, &path, on_wait)?;
+        lock(&file, directory, &path, is_exiting, on_wait)?;
         // Only for error messages. On a full disk there may be no room for it.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         Ok(DirectoryLock { _file: file })
@@ -78,7 +78,7 @@ impl DirectoryLock {
         let path = directory.join(LOCK_FILE);
         match File::open(&path) {
             Ok(file) => {
-                lock(&file, directory, &path, || {})?;
+                lock(&file, directory, &path, is_exiting, || {})?;
                 Ok(Some(DirectoryLock { _file: file }))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -87,7 +87,13 @@ impl DirectoryLock {
     }
 }
 
-fn lock(file: &File, directory: &Path, path: &Path, mut on_wait: impl FnMut()) -> Result<(), LockError> {
+fn lock(
+    file: &File,
+    directory: &Path,
+    path: &Path,
+    is_exiting: fn(u32) -> bool,
+    mut on_wait: impl FnMut(),
+) -> Result<(), LockError> {
     let (since, mut is_logged, mut notify_after) = (Instant::now(), false, Duration::ZERO);
     loop {
         // Before the attempt: a holder that ends between the two has released the lock.
@@ -151,15 +157,11 @@ mod tests {
     #[test]
     fn the_wait_for_a_killed_server_is_announced() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        // It stays a zombie until it is waited for.
-        let mut killed = std::process::Command::new("true").spawn().expect("there is such a program");
-        while !is_exiting(killed.id()) {
-            std::thread::yield_now();
-        }
+        // Without a real process: a child would share the locks and sockets of all other tests until it has started.
         let mut held = Some(DirectoryLock::acquire(directory.path()).expect("locked"));
-        fs::write(directory.path().join(LOCK_FILE), killed.id().to_string()).expect("written");
-        DirectoryLock::acquire_notifying(directory.path(), || held = None).expect("released during the wait");
-        killed.wait().expect("it has ended");
+        let path = directory.path().join(LOCK_FILE);
+        let file = File::open(&path).expect("it is there");
+        lock(&file, directory.path(), &path, |_| true, || held = None).expect("released during the wait");
     }
 
     #[test]
