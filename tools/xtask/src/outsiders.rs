@@ -50,7 +50,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     compile_go(&folder, &with(".go"))?;
     let increments = flags.increments.to_string();
     let environment = [("DKC_OUTSIDERS", folder.as_str()), ("DKC_INCREMENTS", &increments)];
-    run_tests(&[], "outsiders::", &["--ignored", "--test-threads=1"], &environment)
+    run_tests(&["--workspace"], "outsiders::", &["--ignored", "--test-threads=1"], &environment)
 }
 
 fn install_packages() -> Result<()> {
