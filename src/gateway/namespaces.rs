@@ -41,7 +41,7 @@ pub(super) fn level_of(request: &NamespacesRequest) -> FormatLevel {
     change_of(request).and_then(|change| change.namespaces_level()).unwrap_or(FormatLevel::TIMES)
 }
 
-/// Whom a request about namespaces waits for.
+/// The current step of a request about namespaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Deciding,

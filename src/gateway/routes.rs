@@ -120,7 +120,7 @@ impl Routes {
         }
         match leader {
             Some(leader) if leader != route.leader => {
-                // The former leader's missing replies say nothing about this one.
+                // The former leader's missing replies say nothing about the new leader.
                 (route.leader, route.unanswered_since) = (leader, None);
                 self.changes += 1;
             }

@@ -123,8 +123,8 @@ impl ClusterClock {
         }
     }
 
-    /// Brings the clock within bounds, or sets it if there is none and they are narrow. `held_micros` is for how long their
-    /// source has run without a step.
+    /// Brings the clock within bounds, or sets the first time if the bounds are narrow. `held_micros` is how long
+    /// their source has run without a step.
     fn correct(&mut self, bounds: ClockBounds, held_micros: u64) {
         let corrected = match &mut self.state {
             Synchronization::Searching(_) => bounds.middle(CLOCK_SKEW_MICROS_MAX),

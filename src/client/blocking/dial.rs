@@ -22,7 +22,7 @@ pub(super) struct Dialling {
 }
 
 impl Dialling {
-    /// Starts to look up the host name, or to connect if there is none. Never blocks.
+    /// Starts to look up the host name, or to connect if the endpoint is an IP address. Never blocks.
     pub(super) fn new(address: &str, attempt: u64, resolver: Resolver) -> Dialling {
         let (reason, is_misdirected) = ("the name has no address".to_owned(), false);
         let mut dialling =

@@ -60,7 +60,7 @@ impl Layout {
     }
 
     /// Finds other stores for replicas whose target has no disk space. That may be the store that a replica was to leave.
-    /// If there is none, the transfer is retried, so it succeeds as soon as there is space.
+    /// Without another store, the transfer is retried, so it succeeds as soon as there is space.
     pub(super) fn avoid_full_disks(&mut self) {
         for Blocked { shard, voters, store } in std::mem::take(&mut self.blocked) {
             let mut replicas = self.shards[shard].replicas.clone();

@@ -37,7 +37,7 @@ pub(super) struct Clocks {
     leaped_micros: u64,
     /// The nodes with faulty clocks.
     faulty: Vec<usize>,
-    /// Whether so many clocks were faulty at some time that stores may have a wrong time.
+    /// Whether half of the voters or more may have had faulty clocks. Then stores may have a wrong time.
     may_be_wrong: bool,
     /// For how long a new time must hold before periods are deleted by it.
     pub(super) hold_micros: u64,

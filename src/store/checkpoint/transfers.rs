@@ -196,7 +196,7 @@ impl Transfers {
         self.requested.remove(&shard);
     }
 
-    /// Whether a received checkpoint has lately not fitted on the disk.
+    /// Whether a recent snapshot transfer failed for lack of disk space.
     pub(crate) fn lacks_disk_space(&self, now: Micros) -> bool {
         self.unfitting.values().any(|at| now < at.plus(DISK_FULL_MICROS))
     }
