@@ -163,8 +163,11 @@ impl FormatLevel {
     /// From this level on, the limits and the retention of a namespace can change, log entries delete expired periods, and
     /// nodes relay messages around a broken link. Commit 2b067a5 knows the levels below.
     pub const RETENTION: FormatLevel = FormatLevel(4);
+    /// From this level on, control requests travel as calls. They bring users, range reads, replica checks and invitations
+    /// without the cluster's secret.
+    pub const CALLS: FormatLevel = FormatLevel(5);
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel::RETENTION;
+    pub const NEWEST: FormatLevel = FormatLevel::CALLS;
 }
 
 impl NamespaceId {
