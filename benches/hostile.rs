@@ -19,7 +19,7 @@
 
 mod mode;
 #[allow(dead_code, reason = "tests need more of it")]
-#[path = "../tests/it/raw.rs"]
+#[path = "../tests/it/harness/raw.rs"]
 mod raw;
 
 use std::io::{BufRead, BufReader, ErrorKind, Write};

@@ -16,7 +16,7 @@ pub enum ControlMessage {
     /// The controller asks a store for a report. The term is that in which it leads the meta shard.
     Poll(Term),
     /// The nodes of the cluster and the settings. A store passes them on to the others of its node.
-    Nodes(Arc<ClusterState>),
+    Cluster(Arc<ClusterState>),
     /// A store reports to the controller.
     Report(Arc<LoadReport>),
     /// A store tells the controller which list of namespaces the shards know that it leads. Needs
@@ -103,7 +103,7 @@ impl Encode for ControlMessage {
                 out.push(POLL);
                 term.put(out);
             }
-            ControlMessage::Nodes(state) => {
+            ControlMessage::Cluster(state) => {
                 out.push(NODES);
                 state.put(out);
             }
@@ -147,7 +147,7 @@ impl Encode for ControlMessage {
     fn take(rest: &mut Reader<'_>) -> Result<ControlMessage, DecodeError> {
         Ok(match u8::take(rest)? {
             POLL => ControlMessage::Poll(Encode::take(rest)?),
-            NODES => ControlMessage::Nodes(Arc::new(Encode::take(rest)?)),
+            NODES => ControlMessage::Cluster(Arc::new(Encode::take(rest)?)),
             REPORT => ControlMessage::Report(Arc::new(Encode::take(rest)?)),
             PLACE => ControlMessage::Place(Encode::take(rest)?, Encode::take(rest)?),
             NAMESPACES_KNOWN => ControlMessage::NamespacesKnown(Encode::take(rest)?),

@@ -44,11 +44,7 @@
 mod arena;
 pub mod checkpoint;
 mod compaction;
-#[cfg(test)]
-mod differential_tests;
 mod hashing;
-#[cfg(test)]
-mod hostile_tests;
 mod index_memory;
 mod long_keys;
 mod page;
@@ -62,10 +58,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod top;
-#[cfg(test)]
-mod top_stream_tests;
-#[cfg(test)]
-mod update_tests;
 
 use std::ops::RangeInclusive;
 

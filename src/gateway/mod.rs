@@ -81,7 +81,7 @@ pub struct GatewayConfig {
     /// The store this gateway belongs to.
     pub store: StoreId,
     /// The cluster map: which shard owns which keys.
-    pub map: Arc<ClusterMap>,
+    pub founding_map: Arc<ClusterMap>,
     /// Addresses at which clients reach the stores of the cluster.
     pub addresses: Vec<StoreAddress>,
     /// Key with which session tokens are computed.
@@ -232,7 +232,7 @@ impl Gateway {
         let here = StoreLocation { node: config.node, store: config.store };
         let all_stores = config.addresses.iter().map(|at| StoreLocation { node: at.node, store: at.store }).collect();
         Gateway {
-            routes: Routes::new(&config.map, all_stores, here),
+            routes: Routes::new(&config.founding_map, all_stores, here),
             scans: ScanTracker::default(),
             retries: BTreeMap::new(),
             last_retry: 0,
@@ -347,11 +347,11 @@ impl Gateway {
             self.reply_error(connection, id, ErrorCode::Overloaded, text, false);
             return 0;
         }
-        let answer_bytes = answer_bytes_max(&request, self.config.map.shards.len());
+        let answer_bytes = answer_bytes_max(&request, self.config.founding_map.shards.len());
         let bytes = arrival.bytes + answer_bytes;
         let this_turn = match kind {
             kind if kind == FrameKind::TopK as u8 || kind == FrameKind::TopRecent as u8 => {
-                self.config.map.shards.len() * PART_BYTES
+                self.config.founding_map.shards.len() * PART_BYTES
             }
             kind if is_long(kind) => 0,
             _ => answer_bytes,
@@ -627,10 +627,10 @@ impl Gateway {
             server_version: env!("CARGO_PKG_VERSION").to_string(),
             cluster_id: self.config.cluster,
             node: self.config.node,
-            routing_seed: self.config.map.routing_seed,
-            map_epoch: self.config.map.epoch,
+            routing_seed: self.config.founding_map.routing_seed,
+            map_epoch: self.config.founding_map.epoch,
             stores: self.config.addresses.clone(),
-            shards: self.routes.ranges(&self.config.map),
+            shards: self.routes.ranges(&self.config.founding_map),
         };
         self.reply(connection, false, |encoder, out| encoder.welcome(out, id, &welcome));
     }

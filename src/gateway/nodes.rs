@@ -12,7 +12,7 @@ use crate::types::location::StoreAddress;
 impl Gateway {
     /// The nodes of the cluster have changed. Clients learn it with their next answer. An empty state changes nothing:
     /// then only the configured nodes are known.
-    pub fn nodes_changed(&mut self, nodes: &Arc<ClusterState>) {
+    pub fn cluster_changed(&mut self, nodes: &Arc<ClusterState>) {
         if nodes.nodes_revision() <= self.nodes.nodes_revision() {
             return;
         }
@@ -33,7 +33,7 @@ impl Gateway {
         }
         let listed = self.config.addresses.iter().map(|address| address.node);
         let mut nodes: Vec<NodeId> = Vec::new();
-        for node in listed.chain(self.config.map.stores().into_iter().map(|location| location.node)) {
+        for node in listed.chain(self.config.founding_map.stores().into_iter().map(|location| location.node)) {
             if !nodes.contains(&node) {
                 nodes.push(node);
             }

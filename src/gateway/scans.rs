@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{ConnectionId, Gateway};
+use crate::store::counting::scans::ABANDONED;
 use crate::store::part::{PartBody, PartRequest, Ticket};
-use crate::store::scans::ABANDONED;
 use crate::types::limits::SHARD_SCANS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::client::{ScanReply, ScanRequest};

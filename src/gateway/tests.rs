@@ -69,7 +69,7 @@ impl Subject {
             cluster: ClusterId(1),
             node,
             store: StoreId(0),
-            map,
+            founding_map: map,
             addresses: vec![address(0), address(1)],
             session_secret: SECRET,
             session_age_micros: 1_000,
@@ -235,7 +235,7 @@ fn clients_learn_which_nodes_have_joined_and_left() {
     }
     nodes.apply(&ClusterCommand::Remove(NodeNumber(1), nodes.revision())).expect("it is empty");
     let mut subject = Subject::greeted(1);
-    subject.gateway.nodes_changed(&Arc::new(nodes));
+    subject.gateway.cluster_changed(&Arc::new(nodes));
     subject.increment(1, &keys(1));
     let (_, parts) = subject.output();
     subject.gateway.answer(applied(&parts[0], 1, Vec::new()));
@@ -884,7 +884,7 @@ fn the_level_comes_with_the_nodes_of_the_cluster() {
     nodes.raise_level(FormatLevel::UPDATES);
     let told = ClusterState::decode(&nodes.encode()).expect("the same");
     assert!(told == nodes && told.nodes_revision() > Revision(1));
-    subject.gateway.nodes_changed(&Arc::new(told));
+    subject.gateway.cluster_changed(&Arc::new(told));
     let mut keys = PackedKeys::default();
     keys.push(b"a");
     subject.send(|encoder, out| encoder.update(out, 1, (&keys, &[0]), Update::Delete, None));
@@ -925,7 +925,7 @@ fn the_gateway_chooses_the_period_and_the_bounds() {
     nodes.apply(&ClusterCommand::Change(ClusterChange::DropNamespace(NamespaceId(1)))).expect("dropped");
     let again = Namespace { name: "limit".into(), periods, bounds, ..Namespace::default() };
     nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(again))).expect("created");
-    subject.gateway.nodes_changed(&Arc::new(nodes));
+    subject.gateway.cluster_changed(&Arc::new(nodes));
     let mut keys = PackedKeys::default();
     keys.push(b"user");
     let mut ask = |namespace, at: Option<u64>, update| {

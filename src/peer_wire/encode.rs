@@ -11,7 +11,7 @@ use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::PeerMessage;
-use crate::store::starts::Start;
+use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{EntryId, Lsn, ReplicaId, SessionId, ShardId, Term};

@@ -30,7 +30,7 @@ use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::is_increment_part;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::PeerMessage;
-use crate::store::starts::Start;
+use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{

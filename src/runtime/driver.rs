@@ -319,7 +319,7 @@ impl Driver {
                 let from = StoreLocation { node: self.here.node, store: from };
                 self.store.step(now, Input::Peer(from, PeerMessage::Control(message)));
             }
-            MeshMessage::Nodes(nodes) => self.store.step(now, Input::Nodes(nodes)),
+            MeshMessage::Cluster(nodes) => self.store.step(now, Input::Cluster(nodes)),
             MeshMessage::RedisClient(client, received) => {
                 self.clients.admit_redis(now, client, received, &mut self.gateway);
             }
@@ -493,8 +493,8 @@ impl Driver {
         }
         if let Some(nodes) = nodes {
             self.mesh.nodes(&nodes);
-            self.links.nodes_changed(&nodes);
-            self.gateway.nodes_changed(&nodes);
+            self.links.cluster_changed(&nodes);
+            self.gateway.cluster_changed(&nodes);
             self.notify_main_thread(ServerEvent::NodesChanged(nodes));
         }
         for (location, part) in for_neighbours {

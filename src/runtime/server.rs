@@ -55,7 +55,7 @@ use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::Mailbox;
 use crate::runtime::reactor::mesh::Mesh;
 use crate::sessions::token::SessionSecret;
-use crate::store::starts::{Start, StartHistory};
+use crate::store::peer::starts::{Start, StartHistory};
 use crate::store::{Store, StoreConfig};
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
@@ -222,7 +222,7 @@ fn peer_identities(
     let met = met.chain([(node.node, Some(node.incarnation))]);
     let (save_requests, save_request_receiver) = mpsc::sync_channel(1);
     let peer_identities = Arc::new(PeerIdentities::new(met, starts_file::read_peers(&config.data_dir), save_requests));
-    peer_identities.learn_nodes(nodes);
+    peer_identities.learn_cluster(nodes);
     let file = has_peer_port.then(|| PeersFile::keep(&config.data_dir, &peer_identities, save_request_receiver));
     let file = file.transpose().map_err(|error| ServeError::Process("start a thread", error))?;
     Ok((peer_identities, file))
@@ -304,7 +304,7 @@ impl Server {
         let founders = node.founders(description);
         let peer_addresses =
             Arc::new(PeerAddresses::new(node.nodes.iter().flat_map(ClusterMember::peer_addresses).collect()));
-        peer_addresses.learn_nodes(&self.nodes);
+        peer_addresses.learn_cluster(&self.nodes);
         let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
         let listeners = ports.clients.into_iter().zip(ports.peers);
         for (number, (listener, peer_listener)) in listeners.enumerate() {
@@ -496,7 +496,7 @@ impl Server {
     }
 
     /// The nodes of the cluster have changed. Returns why this node may not go on, if it was removed.
-    fn nodes_changed(&mut self, nodes: Arc<ClusterState>) -> Option<ServerEvent> {
+    fn cluster_changed(&mut self, nodes: Arc<ClusterState>) -> Option<ServerEvent> {
         if nodes.nodes_revision() <= self.nodes.nodes_revision() {
             return None;
         }
@@ -506,13 +506,13 @@ impl Server {
         }
         self.nodes = nodes;
         self.has_unsaved_nodes = true;
-        self.save_nodes();
+        self.save_cluster();
         let removed = || ServerEvent::NodeRemoved("the cluster's log says so".into());
         is_removed(&self.nodes, self.node.node).then(removed)
     }
 
     /// Saves the nodes of the cluster, for the next start. If that fails, it is tried again.
-    fn save_nodes(&mut self) {
+    fn save_cluster(&mut self) {
         if !self.has_unsaved_nodes {
             return;
         }
@@ -559,11 +559,11 @@ impl Server {
                 }
                 Some(ServerEvent::RaiseLevel(level)) => self.raise_level(level),
                 Some(ServerEvent::NodesChanged(nodes)) => {
-                    if let Some(removed) = self.nodes_changed(nodes) {
+                    if let Some(removed) = self.cluster_changed(nodes) {
                         return Ok(Some(removed));
                     }
                 }
-                None if deadline.is_none_or(|deadline| self.clock.now() < deadline) => self.save_nodes(),
+                None if deadline.is_none_or(|deadline| self.clock.now() < deadline) => self.save_cluster(),
                 event => return Ok(event),
             }
         }
@@ -622,7 +622,7 @@ impl StoreSetup {
             cluster: self.store.cluster,
             node: self.store.node,
             store: id,
-            map: self.store.map.clone(),
+            founding_map: self.store.founding_map.clone(),
             addresses: self.addresses,
             session_secret: self.session_secret,
             session_age_micros: self.store.session_age_micros,
@@ -665,7 +665,7 @@ impl StoreSetup {
             inbox.clone(),
         );
         let mut gateway = Gateway::new(gateway, self.clock.now());
-        gateway.nodes_changed(&self.store.nodes);
+        gateway.cluster_changed(&self.store.nodes);
         let driver = Driver {
             id,
             here,

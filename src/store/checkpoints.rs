@@ -3,17 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use super::recovery::wanted;
-use super::{OpenError, Store};
 use crate::mutant::mutant;
 use crate::raft::snapshot_transfer::CheckpointId;
 use crate::store::checkpoint::loader::LoadOptions;
 use crate::store::checkpoint::scheduler::CheckpointCandidate;
 use crate::store::checkpoint::{CheckpointScheduler, ChunkResult, FileDone, Transfers};
+use crate::store::counting::scans::Scans;
 use crate::store::machine::StateMachine;
 use crate::store::output::{Output, ReplicaEvent};
+use crate::store::recovery::wanted;
 use crate::store::replica::Replica;
-use crate::store::scans::Scans;
+use crate::store::{OpenError, Store};
 use crate::types::ids::{CheckpointNumber, Micros, ShardId};
 use crate::wal::{Record, Wal};
 
@@ -218,7 +218,7 @@ impl Store {
         self.redirect_reads(position);
         let replica = &mut self.replicas[position];
         replica.machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
-        if replica.contradicts(&self.config.map) {
+        if replica.contradicts(&self.config.founding_map) {
             return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
         }
         self.checkpoints.unfinished_tables.insert(shard);
@@ -252,6 +252,6 @@ impl Store {
 
     /// What a checkpoint of this shard must match, and the settings of its counters.
     pub(super) fn wanted(&self, shard: ShardId) -> LoadOptions {
-        wanted(&self.config, self.memory.pool(), shard, self.config.map.range_of(shard).unwrap_or_default())
+        wanted(&self.config, self.memory.pool(), shard, self.config.founding_map.range_of(shard).unwrap_or_default())
     }
 }

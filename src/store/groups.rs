@@ -11,20 +11,20 @@
 //! it is still a member, and any store that has committed a configuration without it answers. One that does not ask
 //! believes only its leader, and only if it has no vote.
 
-use super::Store;
-use super::checkpoints::Checkpoints;
 use crate::mutant::mutant;
 use crate::raft::heartbeats::HeartbeatFrame;
 use crate::raft::snapshot_transfer::{CheckpointWork, Stored};
 use crate::raft::{
     CacheLimits, Conditions, Effects, Envelope, Group, GroupSetup, Message, Notice, RecoveredReplica, Timing,
 };
+use crate::store::Store;
 use crate::store::checkpoint::Piece;
+use crate::store::checkpoints::Checkpoints;
 use crate::store::machine::StateMachine;
+use crate::store::meta::sessions::may_know_sessions;
 use crate::store::output::ReplicaEvent;
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
-use crate::store::sessions::may_know_sessions;
 use crate::types::ids::{Micros, NodeId, ReplicaId, ShardId};
 use crate::types::limits::{
     APPEND_BYTES_TARGET, APPEND_ENTRIES_MAX, MAINTENANCE_MICROS, RAFT_CACHE_BYTES_MAX, RAFT_CACHE_PINNED_BYTES_MAX,
@@ -131,7 +131,7 @@ impl Store {
     /// Begins a replica that the group's leader has added and now writes to. Returns its position.
     fn begin_replica(&mut self, envelope: &Envelope) -> Option<usize> {
         let (shard, replica) = (envelope.shard, envelope.to);
-        let range = self.config.map.range_of(shard)?;
+        let range = self.config.founding_map.range_of(shard)?;
         let writes = matches!(envelope.message, Message::Append { .. } | Message::Chunk(_));
         let was_here = self.membership.was_removed(shard, replica);
         if !writes || (was_here && !mutant!("removed-replicas-begin-again")) {
@@ -385,7 +385,7 @@ impl Store {
         let mut watch = |shard, entry: &crate::raft::Entry| self.applied_entries[1].push((shard, entry.clone()));
         #[cfg(not(any(test, feature = "sim")))]
         let mut watch = |_, _: &crate::raft::Entry| {};
-        let seed = self.config.map.routing_seed;
+        let seed = self.config.founding_map.routing_seed;
         let applied = replica.apply_committed(seed, &mut self.output.replies, &mut watch);
         if matches!(&replica.machine, StateMachine::Counters(shard) if shard.tables.has_dropped()) {
             self.checkpoints.unfinished_tables.insert(replica.shard);
@@ -396,7 +396,7 @@ impl Store {
             self.wal.poison(format!("entry {index} of shard {} cannot be applied: {error}", replica.shard));
             return;
         }
-        if lacked_map && replica.contradicts(&self.config.map) {
+        if lacked_map && replica.contradicts(&self.config.founding_map) {
             return self.wal.poison(super::OpenError::ClusterMapMismatch.to_string());
         }
         if replica.shard == ShardId::META && replica.expired_up_to() > self.sessions.expired_up_to {

@@ -3,11 +3,11 @@
 use crate::wal::DiskDone;
 use std::sync::Arc;
 
-use super::checkpoint::FileDone;
-use super::part::PartRequest;
-use super::peer::PeerMessage;
 use crate::cluster::state::ClusterState;
 use crate::sessions::ended::SessionRange;
+use crate::store::checkpoint::FileDone;
+use crate::store::part::PartRequest;
+use crate::store::peer::PeerMessage;
 use crate::types::cluster::Placement;
 use crate::types::ids::{NodeId, SessionId, ShardId};
 use crate::types::location::StoreLocation;
@@ -32,7 +32,7 @@ pub enum Input {
     /// Sessions in these ranges, which are ascending, have ended. May be late, repeated or lost: it is sent again.
     SessionsEnded(Arc<[SessionRange]>),
     /// The nodes of the cluster have changed: another store of this node says so. An older state changes nothing.
-    Nodes(Arc<ClusterState>),
+    Cluster(Arc<ClusterState>),
     /// A message of a store of another node; from or to the controller, also of another store of this node.
     Peer(StoreLocation, PeerMessage),
     /// Another node's process is down: its connections broke, and it refused a new one.

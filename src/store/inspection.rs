@@ -1,9 +1,9 @@
 //! What the simulator looks at in a store at the end of a run.
 
-use super::Store;
-use super::machine::StateMachine;
 use crate::cluster::state::ClusterState;
 use crate::sessions::ended::SessionRange;
+use crate::store::Store;
+use crate::store::machine::StateMachine;
 use crate::types::cluster::ClusterStatus;
 use crate::types::ids::{FormatLevel, SessionId};
 use crate::types::location::StoreLocation;
@@ -23,7 +23,7 @@ impl Store {
 
     /// The nodes and settings that this store knows.
     #[must_use]
-    pub fn known_nodes(&self) -> &ClusterState {
+    pub fn known_cluster(&self) -> &ClusterState {
         &self.cluster.nodes
     }
 

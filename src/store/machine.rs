@@ -12,9 +12,6 @@
 
 use std::ops::Range;
 
-use super::checkpoint::loader::{LoadedCounters, LoadedMeta, LoadedState};
-use super::command::{self, Batch, BoundsFrom, Command, CommandError, CommandPart, MetaBatch, MetaPart, Stamped};
-use super::tables::{NamespaceTable, NamespaceTables, key_of};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::{DecodeError, Encode};
 use crate::cluster::state::{ChangeError, ClusterCommand, ClusterState};
@@ -24,6 +21,11 @@ use crate::mutant::mutant;
 use crate::raft::Entry;
 use crate::sessions::registry::{Registered, SessionRegistry};
 use crate::sessions::window::{Attachment, Decision, DedupTable, IncrementResults, RequestOutcome};
+use crate::store::checkpoint::loader::{LoadedCounters, LoadedMeta, LoadedState};
+use crate::store::command::{
+    self, Batch, BoundsFrom, Command, CommandError, CommandPart, MetaBatch, MetaPart, Stamped,
+};
+use crate::store::counting::tables::{NamespaceTable, NamespaceTables, key_of};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, KeyHash, NodeNumber, ShardEpoch, ShardId};
 use crate::types::limits::APPLY_CHUNK_KEYS;

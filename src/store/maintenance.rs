@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::Store;
 use crate::cluster::next_membership_change;
 use crate::mutant::mutant;
 use crate::raft::PeerView;
+use crate::store::Store;
 use crate::store::peer::PeerMessage;
 use crate::store::peer::leaders::Announcements;
 use crate::store::replica::Replica;
@@ -111,7 +111,7 @@ impl Store {
         let followed = replica.group.configuration().1.placement();
         let preferred = match self.membership.placements.get(&replica.shard) {
             Some(placement) if placement.revision >= followed => placement.locations.first(),
-            None if followed == Revision(0) => self.config.map.locations_of(replica.shard).first(),
+            None if followed == Revision(0) => self.config.founding_map.locations_of(replica.shard).first(),
             _ => None,
         };
         preferred.copied()

@@ -16,28 +16,27 @@
 //! |---|---|
 //! | `recovery` | what a start finds, and which checkpoint it uses |
 //! | `proposals` | which parts become entries |
-//! | `cluster_clock` | what time it is, by the clocks of most nodes |
-//! | `sessions` | how all shards learn which sessions have expired or ended |
+//! | `meta/cluster_clock` | what time it is, by the clocks of most nodes |
+//! | `meta/sessions` | how all shards learn which sessions have expired or ended |
 //! | `reads` | when a read may be answered, and which reads wait |
 //! | `groups` | what happens to a group's effects, and which replicas begin and end here |
 //! | `schedule` | which replicas have something to do, and when |
-//! | `outbox` | when a message to another replica leaves: after fsync, in a batch, or coalesced |
+//! | `peer/outbox` | when a message to another replica leaves: after fsync, in a batch, or coalesced |
 //! | `maintenance` | background maintenance: who should lead, and where a group should be |
-//! | `controller` | as the leader of the meta shard: where the replicas of all shards should be |
+//! | `meta/controller` | as the leader of the meta shard: where the replicas of all shards should be |
 //! | `checkpoints` | the store's own checkpoints, and snapshot transfers |
-//! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
-//! | `tables` | the counters of namespaces |
+//! | `counting/namespaces` | how shards learn of namespaces, and which requests wait for that |
+//! | `counting/tables` | the counters of namespaces |
 //! | `disk_health` | whether disks hang or are full, here and at other stores |
 //! | `warnings` | what operators must be told |
-//! | `memory_use` | whether there is memory for new keys |
+//! | `counting/memory_use` | whether there is memory for new keys |
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
 
 pub mod checkpoint;
 mod checkpoints;
-mod cluster_clock;
 pub mod command;
-mod controller;
+pub(crate) mod counting;
 mod disk_health;
 mod groups;
 pub mod input;
@@ -45,9 +44,7 @@ pub mod input;
 mod inspection;
 mod machine;
 mod maintenance;
-mod memory_use;
-mod namespaces;
-mod outbox;
+mod meta;
 pub mod output;
 pub mod part;
 pub mod peer;
@@ -56,11 +53,7 @@ mod proposals;
 mod reads;
 mod recovery;
 mod replica;
-pub(crate) mod scans;
 mod schedule;
-mod sessions;
-pub mod starts;
-mod tables;
 mod warnings;
 
 #[cfg(test)]
@@ -92,17 +85,17 @@ use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
 use crate::wal::{DiskDone, DiskError, DiskOp};
 use crate::wal::{RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
-use cluster_clock::ClusterClock;
-pub use controller::CONTROLLER_POLL_MICROS;
-use controller::{ClusterView, Controller};
+use counting::memory_use::MemoryUse;
 use disk_health::DiskHealth;
 use maintenance::Membership;
-use memory_use::MemoryUse;
-use outbox::Outbox;
+use meta::cluster_clock::ClusterClock;
+pub use meta::controller::CONTROLLER_POLL_MICROS;
+use meta::controller::{ClusterView, Controller};
+use meta::sessions::SessionExpiry;
+use peer::outbox::Outbox;
 use reads::Reads;
 use recovery::Recovery;
 use schedule::Schedule;
-use sessions::SessionExpiry;
 
 #[cfg(any(test, feature = "sim"))]
 pub use recovery::digest_of_log;
@@ -117,9 +110,9 @@ pub struct StoreConfig {
     pub node: NodeId,
     /// This store.
     pub store: StoreId,
-    /// The cluster map: the shards, their hash ranges, and the stores in which their replicas were made. The meta shard
-    /// is in store 0.
-    pub map: Arc<ClusterMap>,
+    /// The map with which the cluster was created: the shards, their hash ranges, and the stores of their first
+    /// replicas. The meta shard is in store 0.
+    pub founding_map: Arc<ClusterMap>,
     /// All stores of the cluster, ascending, as far as that is known without `nodes`.
     pub stores: Arc<[StoreLocation]>,
     /// The nodes that the cluster was created with.
@@ -324,7 +317,7 @@ impl Store {
             Input::Checkpoint(done) => self.checkpoint_file(done),
             Input::Part(request) => self.part(request),
             Input::Disk(done) => self.disk(done),
-            Input::Nodes(nodes) => self.learn_nodes(nodes),
+            Input::Cluster(nodes) => self.learn_cluster(nodes),
             Input::Peer(from, message) => self.peer(from, message),
             Input::PeerDown(node) => self.peer_down(node),
             Input::SessionsExpired(expired_up_to) => self.expire_sessions(expired_up_to),
@@ -419,7 +412,7 @@ impl Store {
         self.wal.has_durable_segment()
     }
 
-    /// Up to here the log survives a power failure. Other nodes may be told of no more than that (`store/starts.rs`).
+    /// Up to here the log survives a power failure. Other nodes may be told of no more than that (`store/peer/starts.rs`).
     #[must_use]
     pub fn durable(&self) -> Lsn {
         if mutant!("positions-told-too-early") { self.wal.appended() } else { self.wal.durable() }
@@ -506,7 +499,7 @@ impl Store {
         }
         let Some(position) = self.position_of(shard) else {
             // Its replicas may have moved since the cluster was formatted. Other stores know where they are.
-            let body = match self.config.map.locations_of(shard) {
+            let body = match self.config.founding_map.locations_of(shard) {
                 [] => PartAnswer::Refused { code: ErrorCode::WrongShard },
                 _ => PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) },
             };

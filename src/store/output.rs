@@ -13,12 +13,12 @@
 
 use std::sync::Arc;
 
-use super::checkpoint::{CheckpointNotice, FileOp};
-use super::part::PartReply;
-use super::peer::PeerMessage;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::sessions::ended::SessionRange;
+use crate::store::checkpoint::{CheckpointNotice, FileOp};
+use crate::store::part::PartReply;
+use crate::store::peer::PeerMessage;
 use crate::types::ids::{Index, Micros, ReplicaId, SessionId, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;

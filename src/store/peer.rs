@@ -2,16 +2,18 @@
 
 pub mod detours;
 pub(super) mod leaders;
+pub(super) mod outbox;
+pub mod starts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::cluster::control::ControlMessage;
 use crate::mutant::mutant;
 use crate::raft::Envelope;
 use crate::raft::heartbeats::Beat;
 use crate::sessions::ended::SessionRange;
+use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, ReplicaId, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;

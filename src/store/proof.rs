@@ -5,7 +5,7 @@
 //! Each rule prevents a history in which a count would be lost, counted twice or answered wrongly. C is about
 //! checkpoints, W about the write-ahead log, S and N about sessions, T about top-k, M about shards that are split or
 //! moved. Besides, the simulated nodes and clusters (`dkc-sim`) check every answer and every recovered state against
-//! the log, and `tests/it/chaos.rs` does the same with real processes.
+//! the log, and `tests/it/faults/chaos.rs` does the same with real processes.
 //!
 //! | rule | in short | shown by |
 //! |---|---|---|

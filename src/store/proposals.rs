@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 
-use super::Store;
 use crate::raft::PeerView;
+use crate::store::Store;
 use crate::store::command;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::store::replica::WaitingPart;
@@ -87,7 +87,7 @@ impl Store {
         // Nothing is applied within this loop, so it stays true.
         let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
-        let routing_seed = self.config.map.routing_seed;
+        let routing_seed = self.config.founding_map.routing_seed;
         let time = self.entry_time();
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
@@ -158,7 +158,7 @@ impl Store {
                 level.extend(command::level_part(self.config.level));
                 let _ = group.propose(level, &mut self.effects);
             }
-            let map = command::map(&self.config.map.encode());
+            let map = command::map(&self.config.founding_map.encode());
             // Refused only if this replica no longer leads. Then the next leader writes it.
             let _ = group.propose(map, &mut self.effects);
         }

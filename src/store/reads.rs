@@ -11,10 +11,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Store;
 use crate::mutant::mutant;
 use crate::raft::Refusal;
 use crate::raft::reads::ReadAnswer;
+use crate::store::Store;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -122,8 +122,12 @@ impl Store {
         }
         let what = match body {
             PartBody::Get { keys, .. } => {
-                let body =
-                    replica.get(self.config.map.routing_seed, scope, &keys, replica.age_micros(self.now, reading));
+                let body = replica.get(
+                    self.config.founding_map.routing_seed,
+                    scope,
+                    &keys,
+                    replica.age_micros(self.now, reading),
+                );
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
             PartBody::ListSessions { after, limit } => {

@@ -11,8 +11,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::groups::setup;
-use super::{OpenError, StoreConfig};
 use crate::counters::Pool;
 use crate::mutant::mutant;
 use crate::raft::configuration::Configuration;
@@ -21,8 +19,10 @@ use crate::store::checkpoint::check::load_reached;
 use crate::store::checkpoint::envelope::Preamble;
 use crate::store::checkpoint::loader::{LoadError, LoadOptions};
 use crate::store::checkpoint::{CheckpointDir, OpenProgress, StoreDir};
+use crate::store::groups::setup;
 use crate::store::machine::{EntryResults as Applied, StateMachine};
 use crate::store::replica::Replica;
+use crate::store::{OpenError, StoreConfig};
 use crate::types::ids::{CheckpointNumber, EntryId, Index, KeyHash, Micros, ReplicaId, ShardId, Term};
 use crate::types::limits::{RAFT_ENTRY_OVERHEAD_BYTES, REPLICA_CACHE_BYTES_MIN};
 use crate::wal::{CheckpointFile, CheckpointPair, CheckpointRef, GroupState, LogSummary, Record, Recovered};
@@ -95,7 +95,7 @@ pub(super) fn recover(
     let leftovers = unnamed(files, &log);
     let (mut replicas, mut kept, mut shards) = (Vec::new(), Vec::new(), Vec::new());
     for (shard, replica) in recovering {
-        if replica.machine.contradicts(&config.map) {
+        if replica.machine.contradicts(&config.founding_map) {
             return Err(OpenError::ClusterMapMismatch);
         }
         let state = log.groups.get(&shard).copied().unwrap_or_default();
@@ -124,7 +124,7 @@ fn replay(
         }
         // Records of a replica that was removed later do not matter.
         let Some(replica) = recovering.get_mut(&record.shard()) else { return Ok(()) };
-        replica.take(config.map.routing_seed, record, &mut applied)
+        replica.take(config.founding_map.routing_seed, record, &mut applied)
     };
     Ok(survey.replay(dir.log(), &mut visit)?)
 }
@@ -161,19 +161,19 @@ fn local_replicas(
 ) -> Result<BTreeMap<ShardId, Own>, OpenError> {
     let here = config.location();
     let mut shards = BTreeMap::new();
-    for shard in config.map.shards_created_at(here) {
-        let locations = config.map.locations_of(shard);
+    for shard in config.founding_map.shards_created_at(here) {
+        let locations = config.founding_map.locations_of(shard);
         let position = locations.iter().position(|location| *location == here).expect("it was made here");
         let own = Own {
             replica: ReplicaId(position as u64 + 1),
-            range: config.map.range_of(shard).expect("a shard of the map has a range"),
+            range: config.founding_map.range_of(shard).expect("a shard of the map has a range"),
             logged: ReplicaId::NONE,
             initial: Configuration::initial(locations).expect("the locations of a shard are a configuration"),
         };
         shards.insert(shard, own);
     }
     for (&shard, group) in end {
-        let range = config.map.range_of(shard).ok_or(OpenError::UnexpectedShard(shard))?;
+        let range = config.founding_map.range_of(shard).ok_or(OpenError::UnexpectedShard(shard))?;
         let replica = group.replica;
         if group.has_ended {
             shards.remove(&shard);
@@ -189,7 +189,7 @@ fn local_replicas(
 /// What a checkpoint of a shard must match.
 pub(super) fn wanted(config: &StoreConfig, pool: &Pool, shard: ShardId, range: (KeyHash, KeyHash)) -> LoadOptions {
     let setup = || {
-        let mut setup = StateMachine::setup(range, &config.map, config.secret, config.page_keys_max, pool);
+        let mut setup = StateMachine::setup(range, &config.founding_map, config.secret, config.page_keys_max, pool);
         setup.sketch_members_max = config.sketch_members_max.unwrap_or(setup.sketch_members_max);
         setup
     };
@@ -448,13 +448,13 @@ pub fn digest_of_log<'a>(
     shard: ShardId,
     entries: impl Iterator<Item = &'a Record>,
 ) -> Result<u64, String> {
-    let range = config.map.range_of(shard).ok_or("no such shard")?;
+    let range = config.founding_map.range_of(shard).ok_or("no such shard")?;
     let mut machine = StateMachine::new(shard, wanted(config, &Pool::borrowed(), shard, range).setup);
     let mut effects = Applied::default();
     for record in entries {
         let Record::Entry { term, index, payload, .. } = record else { continue };
         let entry = Entry { term: *term, index: *index, payload: payload.clone() };
-        machine.apply(config.map.routing_seed, &entry, &mut effects).map_err(|error| error.to_string())?;
+        machine.apply(config.founding_map.routing_seed, &entry, &mut effects).map_err(|error| error.to_string())?;
     }
     match &machine {
         StateMachine::Counters(shard) => Ok(shard.digest()),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::replica::Replica;
+use crate::store::replica::Replica;
 use crate::types::ids::{Micros, ShardId};
 
 /// The replicas to be flushed or ticked.

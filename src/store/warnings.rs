@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Store;
+use crate::store::Store;
 use crate::types::ids::{NodeId, NodeNumber};
 use crate::types::warning::{Warning, WarningKind};
 

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::server::{ReservedAddress, Server};
+use crate::harness::server::{ReservedAddress, Server};
 
 /// Sends a request and returns the status code and the body.
 fn ask(address: &str, request: &str) -> (u16, String) {

@@ -14,9 +14,9 @@ use dkc::types::error::ErrorCode;
 use dkc::types::ids::ShardId;
 use dkc::types::prng::Prng;
 
-use super::cluster::{Cluster, Setup};
-use super::server::{TEST_TIMEOUT, await_that, variable};
-use super::writers::{self, Noticed, Writers, print_beside_limit};
+use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
+use crate::harness::writers::{self, Noticed, Writers, print_beside_limit};
 
 const KEYS_DEFAULT: u64 = 50_000;
 const SHARDS: u32 = 4;

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use dkc::client::batch::Batch;
 use dkc::types::prng::Prng;
 
-use super::server::{Server, command, dkc};
+use crate::harness::server::{Server, command, dkc};
 
 /// Runs `dkc inspect`.
 fn inspect(args: &[&str], path: &Path) -> Output {

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc};
+use crate::harness::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc};
 
 const README: &str = concat!(include_str!("../../README.md"), include_str!("../../USAGE.md"));
 /// A line that stands for any others.

@@ -11,7 +11,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::server::{Server, await_that, bare_command, run_dkc, stdout};
+use crate::harness::server::{Server, await_that, bare_command, run_dkc, stdout};
 
 const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
 const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");

@@ -13,7 +13,7 @@ use dkc::runtime::data_dir::lock::DirectoryLock;
 use dkc::wire::client::Reply;
 use rustix::process::Signal;
 
-use super::server::{ReservedAddress, Server, TEST_TIMEOUT, command, command_with_default_admin_port};
+use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, command, command_with_default_admin_port};
 
 fn refusal(data_dir: &Path, args: &[&str]) -> String {
     let Output { status, stdout, stderr } = command(data_dir).args(args).output().expect("the server's binary runs");

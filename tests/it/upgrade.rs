@@ -14,9 +14,9 @@ use dkc::client::{ClientError, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::update::Bounds;
 
-use super::cluster::{Cluster, Setup};
-use super::grow::is_settled;
-use super::server::{TEST_TIMEOUT, await_that, dkc, stdout};
+use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::server::{TEST_TIMEOUT, await_that, dkc, stdout};
+use crate::resizing::grow::is_settled;
 
 const CLIENTS: usize = 4;
 const KEY_PREFIX: &str = "key-";

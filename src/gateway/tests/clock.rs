@@ -14,7 +14,7 @@ fn without_clock() -> Subject {
     let namespace = Namespace { name: "a".into(), periods, ..Namespace::default() };
     nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(namespace))).expect("created");
     let mut subject = Subject::new(1);
-    subject.gateway.nodes_changed(&Arc::new(nodes));
+    subject.gateway.cluster_changed(&Arc::new(nodes));
     subject.greet()
 }
 

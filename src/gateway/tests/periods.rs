@@ -55,7 +55,7 @@ impl Node {
             nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(namespace))).expect("created");
         }
         let mut subject = Subject::of(map(), 0);
-        subject.gateway.nodes_changed(&Arc::new(nodes));
+        subject.gateway.cluster_changed(&Arc::new(nodes));
         let mut node = Node { subject: subject.greet(), host: start(config(), MemoryDir::default()) };
         node.set_clocks(START, START);
         node

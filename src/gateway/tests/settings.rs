@@ -332,7 +332,7 @@ fn a_clear_is_not_seen_until_the_stores_have_finished_it() {
         let mut server = Server::with(None, Bounds::NONE);
         server.add(STALE, 7, None);
         half_done(&mut server, &NamespacesRequest::Clear { id: ID, after: Revision(0) });
-        let is_settled = |server: &Server| server.host.store.known_nodes().namespaces().unsettled().is_none();
+        let is_settled = |server: &Server| server.host.store.known_cluster().namespaces().unsettled().is_none();
         assert_eq!((server.keys(), is_settled(&server)), (0, false));
         let code = if is_read { server.count(STALE).err() } else { Some(code_of(&server.add(STALE, 0, None))) };
         assert!(code == Some(ErrorCode::Unavailable) || is_settled(&server), "{code:?}");

@@ -276,7 +276,7 @@ impl Node {
             cluster: self.cluster,
             node: self.node,
             store,
-            map: map.clone(),
+            founding_map: map.clone(),
             stores: self.all_stores(),
             founders: Arc::default(),
             description: NodeDescription::default(),

@@ -23,7 +23,7 @@ pub(crate) fn warn_about_file_system(store: StoreId, log: &LogDirectory) {
 
 /// The error message of a store that does not open, with advice.
 pub(crate) fn refusal(error: &OpenError, log: &LogDirectory, config: &StoreConfig) -> String {
-    let is_alone = config.map.stores().iter().all(|location| location.node == config.node);
+    let is_alone = config.founding_map.stores().iter().all(|location| location.node == config.node);
     format!("{error} (log: {}){}", log.path().display(), advice(error, is_alone))
 }
 

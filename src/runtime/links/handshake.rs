@@ -1,5 +1,5 @@
 //! The handshake between two stores. Before they exchange anything else, it checks that both belong to one cluster,
-//! that neither node has lost its disk, and that neither data directory is an old copy (`store/starts.rs`).
+//! that neither node has lost its disk, and that neither data directory is an old copy (`store/peer/starts.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::peer_identities::{IdentityCheck, PeerIdentities};
 use crate::mutant::mutant;
 use crate::peer_wire::{PEER_VERSION, PeerHello, PeerWelcome};
 use crate::runtime::reactor::lifecycle::ServerEvent;
-use crate::store::starts::{Start, StartHistory};
+use crate::store::peer::starts::{Start, StartHistory};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NodeId};
 use crate::types::location::StoreLocation;
@@ -250,7 +250,7 @@ mod tests {
 
     use crate::cluster::state::{ClusterCommand, ClusterState};
     use crate::runtime::links::handshake::*;
-    use crate::store::starts::KnownStarts;
+    use crate::store::peer::starts::KnownStarts;
     use crate::types::cluster::NodeDescription;
     use crate::types::ids::{ClusterId, Lsn, StoreId};
 
@@ -298,7 +298,7 @@ mod tests {
         let mut nodes = ClusterState::default();
         nodes.apply(&ClusterCommand::Found(vec![NodeDescription::default()], 1)).expect("the first node");
         nodes.raise_level(FormatLevel::NEWEST);
-        handshake.peer_identities.learn_nodes(&Arc::new(nodes));
+        handshake.peer_identities.learn_cluster(&Arc::new(nodes));
         assert!(matches!(handshake.admit(Micros(0), &old), Err(Refusal::ForGood(_))));
         assert!(matches!(handshake.welcomed(Micros(0), old.from, &welcome), Err(LinkError::Refused(_))));
         assert!(handshake.admit(Micros(0), &new).is_ok());

@@ -8,7 +8,7 @@ use crate::cluster::control::ControlMessage;
 use crate::peer_wire::{Encoder, PeerFrame, PeerHello, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
-use crate::store::starts::Start;
+use crate::store::peer::starts::Start;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
@@ -132,7 +132,7 @@ impl Incoming {
                 handshake.start_confirmed(from, start);
             }
             match (self.from, frame) {
-                (None, PeerFrame::Message(message @ PeerMessage::Control(ControlMessage::Nodes(_))))
+                (None, PeerFrame::Message(message @ PeerMessage::Control(ControlMessage::Cluster(_))))
                     if let Some(stranger) = self.stranger =>
                 {
                     arrived.push(LinkEvent::Message(stranger, message));

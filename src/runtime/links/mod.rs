@@ -66,8 +66,8 @@ use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
 use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::detours::{Detours, Path};
+use crate::store::peer::starts::StartHistory;
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
-use crate::store::starts::StartHistory;
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{Lsn, Micros, NodeId, ShardId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
@@ -190,11 +190,11 @@ impl Links {
 
     /// The nodes of the cluster have changed. Closes the links with those that were removed, and with those whose
     /// programs do not know the cluster's format level. The handshake refuses both from now on.
-    pub fn nodes_changed(&mut self, nodes: &Arc<ClusterState>) {
+    pub fn cluster_changed(&mut self, nodes: &Arc<ClusterState>) {
         self.nodes = Arc::clone(nodes);
-        self.addresses.learn_nodes(nodes);
+        self.addresses.learn_cluster(nodes);
         // Before the links are closed: a removed node connects again at once, and must be told.
-        self.handshake.peer_identities.learn_nodes(nodes);
+        self.handshake.peer_identities.learn_cluster(nodes);
         let removed = nodes.nodes().filter(|(_, record)| record.state == NodeState::Removed);
         let removed: BTreeSet<NodeId> = removed.map(|(_, record)| record.description.node).collect();
         let is_removed = |link: &Incoming| link.from().is_some_and(|(from, _)| removed.contains(&from.node));
@@ -310,7 +310,7 @@ impl Links {
                         Path::Via(_) => encoder.relay(queue, &hello),
                     }
                     if let Some(nodes) = nodes {
-                        encoder.message(queue, &PeerMessage::Control(ControlMessage::Nodes(nodes)));
+                        encoder.message(queue, &PeerMessage::Control(ControlMessage::Cluster(nodes)));
                     }
                 };
                 if let Err(error) = link.send_hello(now, socket, greet) {
@@ -402,7 +402,7 @@ impl Links {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         let here = Some(&self.description).filter(|here| !here.peers.is_empty());
         let here = here.map(|here| ControlMessage::Describe(here.clone()));
-        let others = (!nodes.is_empty()).then_some(ControlMessage::Nodes(nodes));
+        let others = (!nodes.is_empty()).then_some(ControlMessage::Cluster(nodes));
         for message in here.into_iter().chain(others).map(PeerMessage::Control) {
             if let Some(queue) = link.queue_for_messages(message.level(), self.nodes.level()) {
                 self.encoder.message(queue, &message);

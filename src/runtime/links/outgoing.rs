@@ -21,7 +21,7 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::source::{Lane, Route, Source};
 use crate::store::part::PartReply;
 use crate::store::peer::detours::{Path, RELAY_LEVEL};
-use crate::store::starts::Start;
+use crate::store::peer::starts::Start;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{

@@ -79,7 +79,7 @@ impl PeerAddresses {
     }
 
     /// The nodes of the cluster have changed. All stores of this node may say so, in any order.
-    pub fn learn_nodes(&self, nodes: &ClusterState) {
+    pub fn learn_cluster(&self, nodes: &ClusterState) {
         let mut addresses = self.addresses();
         if nodes.nodes_revision() > addresses.revision {
             let present = nodes.nodes().filter(|(_, record)| record.state != NodeState::Removed);
@@ -245,25 +245,25 @@ mod tests {
         let mut second = first.clone();
         second.apply(&ClusterCommand::Describe(node(2, "[::1]:9"))).expect("it moved");
         let there = StoreLocation { node: NodeId(2), store: StoreId(0) };
-        names.learn_nodes(&first);
+        names.learn_cluster(&first);
         assert_eq!((names.address(HERE).as_deref(), names.address(there)), (Some("[::1]:8"), None));
-        names.learn_nodes(&second);
-        names.learn_nodes(&first);
+        names.learn_cluster(&second);
+        names.learn_cluster(&first);
         assert_eq!(names.address(there).as_deref(), Some("[::1]:9"));
         names.learn_description(&node(2, "[::1]:10"));
         // Another node has moved, and then the same one again.
         second.apply(&ClusterCommand::Describe(node(1, "[::1]:11"))).expect("it moved");
-        names.learn_nodes(&second);
+        names.learn_cluster(&second);
         assert_eq!(names.address(there).as_deref(), Some("[::1]:10"));
         second.apply(&ClusterCommand::Describe(node(2, "[::1]:12"))).expect("it moved");
-        names.learn_nodes(&second);
+        names.learn_cluster(&second);
         assert_eq!(names.address(there).as_deref(), Some("[::1]:12"));
         // A new node connects, moves, and only then does this node hear that it has joined.
         let third = StoreLocation { node: NodeId(3), store: StoreId(0) };
         names.learn_description(&node(3, "[::1]:13"));
         let join = ClusterChange::Join { invitation: 1, replaces: None, description: node(3, "[::1]:14") };
         second.apply(&ClusterCommand::Change(join)).expect("it joins");
-        names.learn_nodes(&second);
+        names.learn_cluster(&second);
         assert_eq!(names.address(third).as_deref(), Some("[::1]:14"));
         // What the cluster has noted may also be older than what the node has told.
         let found = |again| names.find(Micros(0), third, again).expect("no name").expect("an address")[0].port();

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::runtime::reactor::lifecycle::ServerEvent;
-use crate::store::starts::{KnownStarts, Start};
+use crate::store::peer::starts::{KnownStarts, Start};
 use crate::types::cluster::NodeState;
 use crate::types::ids::{Lsn, NodeId};
 use crate::types::location::StoreLocation;
@@ -67,7 +67,7 @@ impl PeerIdentities {
     }
 
     /// The nodes of the cluster have changed. All stores of this node may say so, in any order.
-    pub fn learn_nodes(&self, nodes: &Arc<ClusterState>) {
+    pub fn learn_cluster(&self, nodes: &Arc<ClusterState>) {
         let mut known = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         if nodes.nodes_revision() > known.nodes_revision() || mutant!("removals-taken-back") {
             *known = Arc::clone(nodes);
@@ -202,7 +202,7 @@ mod tests {
         for command in [ClusterCommand::Found(founders, 1), ClusterCommand::Change(join)] {
             nodes.apply(&command).expect("possible");
         }
-        identities.learn_nodes(&Arc::new(nodes.clone()));
+        identities.learn_cluster(&Arc::new(nodes.clone()));
         assert_eq!([check(4, 8), check(4, 9)], [IdentityCheck::Known, IdentityCheck::Different]);
         assert_eq!([check(2, 5), check(2, 6)], [IdentityCheck::Known, IdentityCheck::Different], "as before");
         assert_eq!([check(3, 6), check(3, 7)], [IdentityCheck::Different, IdentityCheck::New]);
@@ -210,8 +210,8 @@ mod tests {
         let before = Arc::new(nodes.clone());
         nodes.apply(&ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(4)))).expect("possible");
         nodes.apply(&ClusterCommand::Remove(NodeNumber(4), nodes.revision())).expect("it is empty");
-        identities.learn_nodes(&Arc::new(nodes));
-        identities.learn_nodes(&before);
+        identities.learn_cluster(&Arc::new(nodes));
+        identities.learn_cluster(&before);
         assert_eq!([check(4, 8), check(4, 9)], [IdentityCheck::Removed; 2], "for ever");
     }
 

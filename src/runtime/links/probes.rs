@@ -18,7 +18,7 @@ use super::handshake::{STOP_THE_COPY, runs_twice};
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
 use crate::runtime::reactor::source::{Lane, Route, Source};
-use crate::store::starts::Start;
+use crate::store::peer::starts::Start;
 use crate::types::ids::Micros;
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;

@@ -1,4 +1,4 @@
-//! The files by which an old copy of a data directory is detected, such as a restored backup (`store/starts.rs`
+//! The files by which an old copy of a data directory is detected, such as a restored backup (`store/peer/starts.rs`
 //! explains how).
 //!
 //! ```text
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::data_dir::checksummed_file::{FileError, hex, replace, strip_checksum};
 use crate::runtime::links::PeerIdentities;
-use crate::store::starts::{KnownStarts, Start, StartHistory};
+use crate::store::peer::starts::{KnownStarts, Start, StartHistory};
 use crate::types::ids::{Lsn, NodeId, StoreId};
 use crate::types::location::StoreLocation;
 

@@ -14,7 +14,7 @@ use crate::runtime::links::*;
 use crate::runtime::net::Listener;
 use crate::runtime::os::clock::Clock;
 use crate::store::part::PartAnswer;
-use crate::store::starts::{KnownStarts, Start};
+use crate::store::peer::starts::{KnownStarts, Start};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, StoreId};
@@ -62,7 +62,7 @@ impl Peer {
             tell,
             Rc::clone(&inbox),
         );
-        links.nodes_changed(nodes);
+        links.cluster_changed(nodes);
         let listener = Listener::new(listener, &inbox, Source::PeerListener).expect("room");
         Peer { at, links, inbox, events, arrived: VecDeque::new(), listener }
     }
@@ -143,13 +143,13 @@ fn a_node_that_has_joined_makes_itself_known_and_one_that_was_removed_is_told() 
     new.links.start();
     assert!(new.links.addresses.address(old.at).is_some() && old.links.addresses.address(new.at).is_none());
     let clock = Clock::start();
-    let LinkEvent::Message(from, PeerMessage::Control(ControlMessage::Nodes(told))) =
+    let LinkEvent::Message(from, PeerMessage::Control(ControlMessage::Cluster(told))) =
         next_arrival(&clock, &mut new, &mut old)
     else {
         panic!("node 1 must learn first who node 2 is");
     };
     assert!(from == new.at && *told == nodes);
-    old.links.nodes_changed(&told);
+    old.links.cluster_changed(&told);
     assert!(old.links.addresses.address(new.at).is_some());
     // It may repeat which nodes there are, because it does not know yet that it is known now.
     while !matches!(next_arrival(&clock, &mut new, &mut old), LinkEvent::Message(_, PeerMessage::Heartbeats { .. })) {}
@@ -157,7 +157,7 @@ fn a_node_that_has_joined_makes_itself_known_and_one_that_was_removed_is_told() 
     assert!(new.events.try_iter().all(|event| is_welcome(&event)));
     nodes.apply(&ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(2)))).expect("possible");
     nodes.apply(&ClusterCommand::Remove(NodeNumber(2), nodes.revision())).expect("it is empty");
-    old.links.nodes_changed(&Arc::new(nodes));
+    old.links.cluster_changed(&Arc::new(nodes));
     let event = loop {
         send_heartbeat(&clock, &mut new, &mut old);
         if let Some(event) = new.events.try_iter().find(|event| !is_welcome(event)) {
@@ -206,7 +206,7 @@ fn links_with_an_older_program_are_closed_when_the_level_rises() {
         next_arrival(&clock, &mut new, &mut other);
         next_arrival(&clock, &mut other, &mut new);
         nodes.raise_level(FormatLevel::NEWEST);
-        new.links.nodes_changed(&Arc::new(nodes));
+        new.links.cluster_changed(&Arc::new(nodes));
         assert_eq!((new.links.outgoing.len(), new.links.incoming.len()), (links_left, links_left));
     }
 }

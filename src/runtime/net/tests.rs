@@ -66,7 +66,7 @@ fn gateway(now: Micros) -> Gateway {
         cluster: ClusterId(1),
         node: NodeId(1),
         store: StoreId(0),
-        map: Arc::new(ClusterMap::even(0, NodeId(1), 1, 1)),
+        founding_map: Arc::new(ClusterMap::even(0, NodeId(1), 1, 1)),
         addresses: Vec::new(),
         session_secret: SessionSecret([0; 16]),
         session_age_micros: 1,

@@ -47,7 +47,7 @@ pub enum MeshMessage {
     /// A message from or to the cluster's controller.
     Control(ControlMessage),
     /// The nodes of the cluster have changed.
-    Nodes(Arc<ClusterState>),
+    Cluster(Arc<ClusterState>),
     /// A client that speaks the Redis protocol, and what it has sent so far. The receiving store serves it.
     RedisClient(TcpStream, Vec<u8>),
 }

@@ -78,7 +78,7 @@ impl Mesh {
 
     /// Tells all other stores which nodes the cluster has.
     pub fn nodes(&self, nodes: &Arc<ClusterState>) {
-        self.tell_others(|| MeshMessage::Nodes(Arc::clone(nodes)));
+        self.tell_others(|| MeshMessage::Cluster(Arc::clone(nodes)));
     }
 
     /// Tells all other stores the leader of a shard.

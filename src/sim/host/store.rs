@@ -30,7 +30,7 @@ pub fn store_config(map: Arc<ClusterMap>, location: StoreLocation) -> StoreConfi
         description: NodeDescription::default(),
         nodes: Arc::default(),
         controller_poll_micros: CONTROLLER_POLL_MICROS,
-        map,
+        founding_map: map,
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         memory_bytes_max: u64::MAX,
         checkpoints: CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: u64::MAX },

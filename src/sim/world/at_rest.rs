@@ -50,7 +50,7 @@ impl World {
             return Err(format!("the clear or drop of revision {revision} is not settled"));
         }
         for (site, store) in self.present_stores().filter(|(site, _)| state.find(self.location(*site).node).is_some()) {
-            let known = store.known_nodes();
+            let known = store.known_cluster();
             let is_equal = known.nodes().eq(state.nodes())
                 && (known.settings(), known.level(), known.namespaces())
                     == (state.settings(), state.level(), state.namespaces());

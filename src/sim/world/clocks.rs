@@ -170,7 +170,7 @@ impl World {
 
     /// Nodes with replicas always vote on the time. Others may not.
     fn note_clock_majority(&mut self) {
-        let voters_min = self.config.map.meta.len().min(self.copies_least);
+        let voters_min = self.config.founding_map.meta.len().min(self.copies_least);
         self.clocks.may_be_wrong |= 2 * self.clocks.faulty.len() >= voters_min;
     }
 
@@ -195,7 +195,7 @@ impl World {
                 Ok(())
             };
         }
-        let level = self.config.level.max(store.known_nodes().level());
+        let level = self.config.level.max(store.known_cluster().level());
         if !is_cluster || level < FormatLevel::RETENTION || self.clocks.may_be_wrong {
             return Ok(());
         }

@@ -11,7 +11,7 @@ const DECOMMISSIONS_MAX: usize = 250;
 impl World {
     /// Loses a node for ever, if a majority of every shard survives that.
     pub(super) fn lose_disks(&mut self, node: usize) -> Result<(), String> {
-        let is_founder = node < self.config.map.meta.len() && !self.nodes[node].is_removed;
+        let is_founder = node < self.config.founding_map.meta.len() && !self.nodes[node].is_removed;
         // Two nodes with new addresses may need a third one to find each other.
         let moved = (0..self.nodes.len()).filter(|other| *other != node && self.nodes[*other].moves > 0).count();
         let has_majority = self.lost.is_none() && self.copies_least >= 3 && moved <= 1;

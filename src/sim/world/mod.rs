@@ -218,7 +218,7 @@ impl World {
                 process: None,
                 zone: if prng.chance(1, 2) { String::new() } else { format!("zone {}", prng.below(3)) },
                 moves: 0,
-                saved_nodes: Arc::default(),
+                saved_cluster: Arc::default(),
                 is_removed: false,
                 // Nodes that join later have the last program from the beginning.
                 levels: NodeLevels::new(if id <= copies as u64 { levels.present } else { levels.last }),
@@ -448,7 +448,7 @@ impl World {
         if !self.are_addresses_known() {
             return;
         }
-        let minority = (self.config.map.meta.len().min(self.copies_least) - 1) / 2;
+        let minority = (self.config.founding_map.meta.len().min(self.copies_least) - 1) / 2;
         for _ in 0..self.prng.below(minority as u64 + 1) {
             self.away.insert(self.prng.below(self.nodes.len() as u64) as usize);
         }
@@ -626,7 +626,7 @@ impl World {
                 if self.is_healed {
                     let shard = ShardId(self.prng.below(self.shards + 1) as u32);
                     self.announce_placement(shard);
-                } else if self.nodes.len() > self.config.map.meta.len() {
+                } else if self.nodes.len() > self.config.founding_map.meta.len() {
                     self.request_move();
                 }
             }
@@ -674,7 +674,7 @@ fn store_config(
         cluster: CLUSTER,
         node: NodeId(1),
         store: StoreId(0),
-        map,
+        founding_map: map,
         stores: (1..=nodes as u64)
             .flat_map(|node| (0..stores).map(move |store| (NodeId(node), StoreId(store as u16))))
             .map(|(node, store)| StoreLocation { node, store })

@@ -44,7 +44,7 @@ pub(super) struct SimNode {
     /// How often it was restarted with a new address.
     pub(super) moves: u32,
     /// The nodes of the cluster, as it has saved them.
-    pub(super) saved_nodes: Arc<ClusterState>,
+    pub(super) saved_cluster: Arc<ClusterState>,
     /// It was removed from the cluster, and knows it.
     pub(super) is_removed: bool,
     pub(super) levels: NodeLevels,
@@ -287,12 +287,12 @@ impl World {
                 .push_back(Event::Input(Input::Peer(from, PeerMessage::Control(message))));
         }
         if let Some(nodes) = &output.nodes {
-            process.stores[store].gateway.nodes_changed(nodes);
+            process.stores[store].gateway.cluster_changed(nodes);
             if nodes.nodes_revision() > process.nodes.nodes_revision() {
                 process.nodes = Arc::clone(nodes);
             }
             for core in process.stores.iter_mut().filter(|_| sabotage != Sabotage::NodesNotShared) {
-                core.inbox.push_back(Event::Input(Input::Nodes(Arc::clone(nodes))));
+                core.inbox.push_back(Event::Input(Input::Cluster(Arc::clone(nodes))));
             }
         }
         for ranges in output.sessions_ended {
@@ -320,7 +320,7 @@ impl World {
         }
         if let Some(nodes) = &output.nodes {
             self.note(&format!("store {site} learns of revision {} of the nodes", nodes.nodes_revision()));
-            self.save_nodes(node, nodes);
+            self.save_cluster(node, nodes);
             self.check_level(node, nodes.level(), "a cluster state")?;
         }
         if self.nodes[node].is_removed {
@@ -480,7 +480,7 @@ impl World {
             node: one.id,
             store: StoreId(store as u16),
             description: self.description(node),
-            nodes: Arc::clone(&one.saved_nodes),
+            nodes: Arc::clone(&one.saved_cluster),
             memory_bytes_max: one.memory_bytes_max.unwrap_or(u64::MAX),
             adopted_level: one.levels.adopted,
             ..self.config.clone()
@@ -503,7 +503,7 @@ impl World {
             })
             .collect();
         let (id, opened_before) = (self.nodes[node].id, self.nodes[node].opened);
-        let saved_nodes = Arc::clone(&self.nodes[node].saved_nodes);
+        let saved_cluster = Arc::clone(&self.nodes[node].saved_cluster);
         for place in 0..self.stores {
             let config = self.store_config(node, place);
             let disk = &mut self.nodes[node].disks[place];
@@ -563,7 +563,7 @@ impl World {
             self.note(&format!("store {place} of node {node} opens: {case:?}, {count} records"));
             self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);
             let mut gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
-            gateway.nodes_changed(&saved_nodes);
+            gateway.cluster_changed(&saved_cluster);
             stores.push(Core { store, gateway, inbox: VecDeque::new(), has_segment: false });
         }
         // The log of a single voter is the reference. Of other replicas only what they apply is known to be committed.
@@ -585,7 +585,7 @@ impl World {
             numbers: BTreeMap::new(),
             reusing_connections: BTreeSet::new(),
             forwarded: ForwardedParts::default(),
-            nodes: saved_nodes,
+            nodes: saved_cluster,
             addresses: BTreeMap::new(),
             connected: BTreeSet::new(),
             peers: self.nodes[node].starts.peers.clone(),
@@ -605,7 +605,7 @@ fn gateway_config(config: &StoreConfig, addresses: Vec<StoreAddress>, first_gene
         cluster: CLUSTER,
         node: config.node,
         store: config.store,
-        map: Arc::clone(&config.map),
+        founding_map: Arc::clone(&config.founding_map),
         addresses,
         session_secret: SessionSecret([7; 16]),
         session_age_micros: config.session_age_micros,

@@ -17,7 +17,7 @@ use super::World;
 use super::node::SimNode;
 use crate::cluster::state::ClusterState;
 use crate::sim::disk::{Faults, SimDisk};
-use crate::store::starts::{KnownStarts, Start, StartHistory};
+use crate::store::peer::starts::{KnownStarts, Start, StartHistory};
 use crate::types::ids::Lsn;
 use crate::types::location::StoreLocation;
 
@@ -48,7 +48,7 @@ struct Directory {
     disks: Vec<SimDisk>,
     opened: bool,
     starts: StartFiles,
-    saved_nodes: Arc<ClusterState>,
+    saved_cluster: Arc<ClusterState>,
 }
 
 impl Directory {
@@ -56,7 +56,7 @@ impl Directory {
         swap(&mut self.disks, &mut node.disks);
         swap(&mut self.opened, &mut node.opened);
         swap(&mut self.starts, &mut node.starts);
-        swap(&mut self.saved_nodes, &mut node.saved_nodes);
+        swap(&mut self.saved_cluster, &mut node.saved_cluster);
     }
 }
 
@@ -101,16 +101,16 @@ impl World {
 
     fn make_old_disks(&mut self) {
         let node = self.prng.below(self.nodes.len() as u64) as usize;
-        let SimNode { disks, opened, starts, saved_nodes, process: Some(_), .. } = &self.nodes[node] else { return };
+        let SimNode { disks, opened, starts, saved_cluster, process: Some(_), .. } = &self.nodes[node] else { return };
         let aside = if self.prng.chance(1, 4) {
             let disks =
                 disks.iter().map(|_| SimDisk::new(self.prng.bits(), Faults::default(), self.sabotage)).collect();
-            Directory { disks, opened: false, starts: StartFiles::new(self.stores), saved_nodes: Arc::default() }
+            Directory { disks, opened: false, starts: StartFiles::new(self.stores), saved_cluster: Arc::default() }
         } else {
             // An image of a running node has what a power failure would leave.
             let mut disks: Vec<SimDisk> = disks.iter().map(SimDisk::idle_copy).collect();
             disks.iter_mut().for_each(SimDisk::cut_power);
-            Directory { disks, opened: *opened, starts: starts.clone(), saved_nodes: Arc::clone(saved_nodes) }
+            Directory { disks, opened: *opened, starts: starts.clone(), saved_cluster: Arc::clone(saved_cluster) }
         };
         let common_starts: Vec<u64> = aside.starts.own.iter().map(|starts| starts.current().number).collect();
         self.note(&format!("there are other disks for node {node}, with {common_starts:?} starts"));

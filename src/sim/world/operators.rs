@@ -50,7 +50,7 @@ impl World {
     /// A node may start with a new address. A majority must be reachable at the known ones, so one moves at a time.
     /// Before its admission it stays: the request to join is repeated with the first address, unlike that of a real node.
     pub(super) fn move_sometimes(&mut self, node: usize) {
-        let is_member = self.nodes[node].saved_nodes.find(self.nodes[node].id).is_some();
+        let is_member = self.nodes[node].saved_cluster.find(self.nodes[node].id).is_some();
         // Nobody else can find it at first.
         let can_tell = self.nodes.len() == 1 || self.can_ask(&self.nodes[node]);
         let may_move = can_tell && !self.is_healed && self.lost.is_none() && !self.has_old_disks(node);
@@ -139,13 +139,13 @@ impl World {
     }
 
     /// A node has learned of new nodes and settings, and saves them. A node that was removed ends for ever.
-    pub(super) fn save_nodes(&mut self, node: usize, nodes: &Arc<ClusterState>) {
+    pub(super) fn save_cluster(&mut self, node: usize, nodes: &Arc<ClusterState>) {
         if nodes.nodes_revision() > self.roster.nodes_revision() {
             self.roster = Arc::clone(nodes);
         }
         // A process may die before they are saved.
         if self.is_healed || self.prng.chance(3, 4) {
-            self.nodes[node].saved_nodes = Arc::clone(nodes);
+            self.nodes[node].saved_cluster = Arc::clone(nodes);
         }
         if is_removed(nodes, self.nodes[node].id) {
             self.remove_node(node);
@@ -156,7 +156,7 @@ impl World {
     pub(super) fn refuses(&mut self, by: NodeId, from: NodeId) -> bool {
         let position = |id| self.nodes.iter().position(|node| node.id == id).expect("a node of this world");
         let (by, from) = (position(by), position(from));
-        let is_refused = is_removed(&self.nodes[by].saved_nodes, self.nodes[from].id);
+        let is_refused = is_removed(&self.nodes[by].saved_cluster, self.nodes[from].id);
         if is_refused {
             self.remove_node(from);
         }
@@ -205,7 +205,7 @@ impl World {
         let copies = usize::from(state.settings().copies);
         let is_done = |shard| match state.placement(shard) {
             Some(placement) => placement.locations.len() >= copies && is_there(shard, placement),
-            None => self.config.map.locations_of(shard).len() >= copies,
+            None => self.config.founding_map.locations_of(shard).len() >= copies,
         };
         let leaving = state.nodes().any(|(_, node)| node.state == NodeState::Leaving);
         !leaving && (0..=self.shards as u32).map(ShardId).all(is_done)

@@ -14,8 +14,8 @@ use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
 use crate::store::part::{PartAnswer, PartReply, PartRequest};
 use crate::store::peer::detours::{Detours, Path};
+use crate::store::peer::starts::Start;
 use crate::store::peer::{PeerMessage, unknown_there, unsent};
-use crate::store::starts::Start;
 use crate::types::cluster::Placement;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, NodeId, ReplicaId, Revision, ShardId, StoreId, Term};
@@ -241,7 +241,7 @@ impl World {
         if !process.connected.insert((from.store, to)) {
             return false;
         }
-        let nodes = ControlMessage::Nodes(Arc::clone(&process.nodes));
+        let nodes = ControlMessage::Cluster(Arc::clone(&process.nodes));
         if let Some(process) = self.process_of(to_site) {
             process.addresses.insert(from.node, address);
             let store = &mut process.stores[usize::from(to.store.0)];
@@ -443,7 +443,7 @@ impl World {
     pub(super) fn request_move(&mut self) {
         let shard = ShardId(self.prng.below(self.shards + 1) as u32);
         if !self.peers.placements.contains_key(&shard) || self.prng.chance(1, 8) {
-            let copies = self.config.map.locations_of(shard).len();
+            let copies = self.config.founding_map.locations_of(shard).len();
             let mut nodes: Vec<usize> = (0..self.nodes.len()).collect();
             let mut locations = Vec::new();
             while locations.len() < copies {

@@ -79,7 +79,7 @@ impl World {
     pub(super) fn can_ask(&self, node: &SimNode) -> bool {
         (0..self.nodes.len()).filter(|other| self.nodes[*other].id != node.id && !self.was_removed(*other)).any(
             |other| {
-                let known = node.saved_nodes.find(self.nodes[other].id);
+                let known = node.saved_cluster.find(self.nodes[other].id);
                 known.is_some_and(|(_, record)| record.description.peers == self.description(other).peers)
             },
         )
@@ -128,7 +128,7 @@ impl World {
         let is_elsewhere = |state: &ClusterState| {
             let mut shards = (0..=self.shards as u32).map(ShardId);
             shards.all(|shard| {
-                let created = self.config.map.locations_of(shard);
+                let created = self.config.founding_map.locations_of(shard);
                 let locations = state.placement(shard).map_or(created, |placement| &placement.locations[..]);
                 locations.iter().all(|at| at.node != lost)
             })

@@ -17,7 +17,7 @@ use crate::counters::{Counters, CountersConfig, HashSecret};
 use crate::raft::configuration::Configuration;
 use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
-use crate::store::tables::{NAMESPACE_TABLES_MAX, NamespaceTable, NamespaceTables, SavedList};
+use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, NamespaceTable, NamespaceTables, SavedList};
 use crate::types::ids::{EntryId, Index, KeyHash, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::Periods;

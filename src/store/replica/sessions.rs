@@ -11,7 +11,7 @@ use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::SessionRegistry;
 use crate::store::command;
 use crate::store::machine::StateMachine;
-use crate::store::sessions::reachable_from;
+use crate::store::meta::sessions::reachable_from;
 use crate::types::ids::{FormatLevel, Index, Micros, SessionId, Term};
 use crate::types::limits::{
     LOG_TIME_STEP_MICROS_MAX, MAINTENANCE_MICROS, SESSION_EVICTABLE_MICROS, SESSION_EXPIRY_MICROS, SESSION_NAMES_MAX,

@@ -256,7 +256,7 @@ fn manifests_match_the_log_and_detect_every_flipped_byte() {
         assert_eq!(manifest.reference, reference);
         let sessions = if shard == SHARD { manifest.contents.windows.1 } else { manifest.contents.registry.1 };
         assert_eq!((sessions, manifest.contents.names), (1, u64::from(shard == ShardId::META)));
-        let (map, pool) = (content().map, Pool::borrowed());
+        let (map, pool) = (content().founding_map, Pool::borrowed());
         let checker = CheckpointChecker { store: manifest.preamble.store, map: &map, pool: &pool };
         let loaded = checker.check(&mut dir, &named).expect("it is whole");
         if let LoadedState::Counters(loaded) = loaded.state {

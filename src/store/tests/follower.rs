@@ -372,7 +372,7 @@ fn a_replica_learns_from_a_node_that_has_joined_that_it_was_removed() {
     };
     let mut nodes = ClusterState::default();
     nodes.apply(&ClusterCommand::Found(vec![describe(2), describe(9)], 1)).expect("two nodes");
-    follower.step(Input::Nodes(Arc::new(nodes)));
+    follower.step(Input::Cluster(Arc::new(nodes)));
     let is_asked = |(to, said): &(_, PeerMessage)| *to == at(9) && matches!(said, PeerMessage::MembershipQuery { .. });
     while !follower.said.iter().any(is_asked) {
         assert!(follower.now < Micros(60_000_000), "it asks");
@@ -418,7 +418,8 @@ fn asked_about_a_replica_that_is_being_removed() {
 fn a_replica_without_a_leader_asks_all_stores_whether_it_is_a_member() {
     let nodes = [1, 2, 3, 4].map(|node| (NodeId(node), 1));
     let map = Arc::new(ClusterMap::formatted(9, &nodes, 4, 3));
-    let mut follower = Follower::new(StoreConfig { stores: map.stores().into(), map: Arc::clone(&map), ..quiet() });
+    let mut follower =
+        Follower::new(StoreConfig { stores: map.stores().into(), founding_map: Arc::clone(&map), ..quiet() });
     follower.append(2, 9, EntryId::default(), 1, &[1, 1]);
     let mut asked = std::collections::BTreeSet::new();
     for _ in 0..2_000 {
@@ -468,7 +469,7 @@ fn a_node_that_has_missed_changes_learns_them_from_any_other() {
         follower.said.clear();
         follower.step(Input::Peer(from, PeerMessage::Control(ControlMessage::Report(Arc::new(report)))));
         follower.turn();
-        let is_nodes = |message: &PeerMessage| matches!(message, PeerMessage::Control(ControlMessage::Nodes(_)));
+        let is_nodes = |message: &PeerMessage| matches!(message, PeerMessage::Control(ControlMessage::Cluster(_)));
         assert_eq!(follower.said.iter().any(|(to, message)| *to == from && is_nodes(message)), learns);
     }
 }
@@ -477,7 +478,7 @@ fn a_node_that_has_missed_changes_learns_them_from_any_other() {
 #[test]
 fn other_nodes_are_told_which_sessions_have_expired() {
     let map = Arc::new(ClusterMap::formatted(9, &[(NodeId(1), 1), (NodeId(2), 1)], 2, 1));
-    let mut subject = Subject::open(MemoryDir::default(), StoreConfig { map, ..quiet() });
+    let mut subject = Subject::open(MemoryDir::default(), StoreConfig { founding_map: map, ..quiet() });
     subject.session(b"");
     let mut told = SessionId::NONE;
     for _ in 0..1_000 {

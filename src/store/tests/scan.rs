@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::store::{SHARD, Subject, config};
 use crate::sim::host::MemoryDir;
 use crate::store::StoreConfig;
+use crate::store::counting::scans::ABANDONED;
 use crate::store::input::Input;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
-use crate::store::scans::ABANDONED;
 use crate::types::error::ErrorCode;
 use crate::types::ids::ShardId;
 use crate::types::limits::{

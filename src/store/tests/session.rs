@@ -120,7 +120,7 @@ fn nodes_that_the_cluster_map_does_not_name_learn_which_sessions_have_ended() {
     let config = StoreConfig { session_age_micros: 1_000_000, ..newest() };
     let others: Vec<NodeId> =
         config.stores.iter().map(|store| store.node).filter(|node| *node != config.node).collect();
-    assert!(!others.is_empty() && config.map.stores().iter().all(|store| store.node == config.node));
+    assert!(!others.is_empty() && config.founding_map.stores().iter().all(|store| store.node == config.node));
     let mut subject = Subject::open(MemoryDir::default(), config);
     let (first, second) = (subject.session(b""), subject.session(b""));
     subject.pass(2_000_000);

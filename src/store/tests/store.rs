@@ -315,7 +315,7 @@ fn draining_finishes_what_was_accepted() {
 #[test]
 fn another_cluster_map_is_refused() {
     let subject = Subject::open(MemoryDir::default(), config());
-    let other = StoreConfig { map: Arc::new(ClusterMap::even(10, NodeId(1), 1, 1)), ..config() };
+    let other = StoreConfig { founding_map: Arc::new(ClusterMap::even(10, NodeId(1), 1, 1)), ..config() };
     // So short a log does not show yet that its map is committed. That shows when the next leader commits it.
     let (store, found) =
         Store::open(other, Pool::borrowed(), &mut subject.dir.clone(), true, NOW, &mut |_| {}).expect("not known yet");
@@ -326,7 +326,7 @@ fn another_cluster_map_is_refused() {
     let mut subject = Subject::open(subject.dir, config());
     subject.increment(&[("a", 1)]);
     subject.settle();
-    let elsewhere = StoreConfig { map: Arc::new(ClusterMap::even(9, NodeId(2), 1, 1)), ..config() };
+    let elsewhere = StoreConfig { founding_map: Arc::new(ClusterMap::even(9, NodeId(2), 1, 1)), ..config() };
     assert!(matches!(
         Store::open(elsewhere, Pool::borrowed(), &mut subject.dir, true, NOW, &mut |_| {}),
         Err(OpenError::UnexpectedShard(_))
@@ -472,7 +472,8 @@ fn an_entry_of_another_epoch_uses_no_sequence_number() {
     use crate::raft::Entry;
     use crate::store::machine::{EntryResults, PartOutcome, StateMachine};
     let range = (KeyHash(0), KeyHash(u64::MAX));
-    let setup = StateMachine::setup(range, &config().map, HashSecret::default(), PAGE_KEYS_MAX, &Pool::borrowed());
+    let setup =
+        StateMachine::setup(range, &config().founding_map, HashSecret::default(), PAGE_KEYS_MAX, &Pool::borrowed());
     let mut machine = StateMachine::new(SHARD, Some(setup));
     let mut effects = EntryResults::default();
     let mut apply = |epoch, index| {

@@ -1,8 +1,8 @@
 //! The command line's arguments.
 
-use crate::distribution::Distribution;
-use crate::mix::{Mix, Operation};
-use crate::schedule::Arrivals;
+use crate::load::distribution::Distribution;
+use crate::load::mix::{Mix, Operation};
+use crate::load::schedule::Arrivals;
 use clap::{Parser, Subcommand};
 use dkc::types::limits::{
     BATCH_KEYS_MAX, CONNECTION_REQUESTS_MAX, GROUP_VOTERS_MAX, KEY_BYTES_MAX, LOCAL_NODES_MAX, SHARDS_MAX, TOP_KEYS_MAX,

@@ -6,10 +6,10 @@
 //! version with the next. They do not tell what as many separate machines would do.
 
 use crate::args::{Args, ClustersArgs, Command};
-use crate::mix::Operation;
+use crate::load::mix::Operation;
 use crate::plan::Plan;
-use crate::processor::time_of;
-use crate::report::{grouped, micros};
+use crate::results::processor::time_of;
+use crate::results::report::{grouped, micros};
 use crate::run;
 use anyhow::{Context, bail};
 use clap::Parser;

@@ -2,7 +2,7 @@
 //! somebody needs.
 
 use crate::dkc_protocol::ControlConnection;
-use crate::mix::Operation;
+use crate::load::mix::Operation;
 use crate::plan::Plan;
 use dkc::client::blocking::{Survey, survey};
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 //! It uses the wire format directly, not the client library: a benchmark has to know when bytes are sent, and must
 //! never retry. No other file of this tool knows the wire format, so this is the one to change when the protocol grows.
 
-use crate::mix::Operation;
+use crate::load::mix::Operation;
+use crate::load::socket::{ConnectError, Socket};
 use crate::plan::Plan;
 use crate::protocol::{Answer, Protocol, Request};
-use crate::socket::{ConnectError, Socket};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Sequence;

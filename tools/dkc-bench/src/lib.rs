@@ -20,32 +20,21 @@
 mod args;
 mod clusters;
 mod compare;
-mod connection;
 mod consent;
-mod distribution;
 mod dkc_protocol;
-mod environment;
-mod generator;
-mod hgrm;
-mod mix;
-mod owners;
+mod load;
 mod plan;
-mod processor;
 mod protocol;
-mod report;
+mod results;
 mod run;
-mod schedule;
-mod socket;
-mod stream;
-mod tally;
 mod validate;
 
 use args::{Args, Command};
 use clap::{CommandFactory, FromArgMatches, builder::Resettable, error::ErrorKind};
-use environment::Environment;
+use load::socket::ConnectError;
 use plan::Plan;
-use report::Report;
-use socket::ConnectError;
+use results::environment::Environment;
+use results::report::Report;
 use std::io::{self, StdoutLock, Write};
 use std::process::ExitCode;
 
@@ -109,7 +98,7 @@ fn execute(mut plan: Plan, json: bool) -> anyhow::Result<bool> {
     }
     let mut note = |error: anyhow::Error| failures.push(format!("{error:#}"));
     let status = outcome.control.status().map_err(|error| note(error.context("cannot read the server's status"))).ok();
-    hgrm::write_files(plan, &measured.tallies).unwrap_or_else(&mut note);
+    results::hgrm::write_files(plan, &measured.tallies).unwrap_or_else(&mut note);
     let validate = || validate::validate(plan, &measured.records, &mut outcome.control);
     let validation = plan.validate.then(validate).and_then(|validation| validation.map_err(&mut note).ok());
     let environment = Environment::new(status.as_ref());

@@ -1,11 +1,11 @@
 //! The plan of a run: the arguments, checked against each other and with all defaults.
 
 use crate::args::RunArgs;
-use crate::distribution::Distribution;
-use crate::mix::{Mix, Operation};
-use crate::owners::Owners;
-use crate::schedule::Arrivals;
-use crate::stream::{KEY_NAME_BYTES, stream_seed};
+use crate::load::distribution::Distribution;
+use crate::load::mix::{Mix, Operation};
+use crate::load::owners::Owners;
+use crate::load::schedule::Arrivals;
+use crate::load::stream::{KEY_NAME_BYTES, stream_seed};
 use dkc::client::batch::Batch;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::limits::CONNECTION_REQUESTS_MAX;

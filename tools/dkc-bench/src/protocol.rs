@@ -3,9 +3,9 @@
 //! There is no I/O here. [`crate::dkc_protocol`] implements it for dkc, [`crate::compare::redis`] for Redis. The same loop
 //! drives both, so its cost is the same for both.
 
-use crate::mix::Operation;
+use crate::load::mix::Operation;
+use crate::load::socket::{ConnectError, Socket};
 use crate::plan::Plan;
-use crate::socket::{ConnectError, Socket};
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use std::time::Instant;

@@ -1,13 +1,13 @@
 //! Runs a plan: connects, starts the generators, and collects what they measured.
 
-use crate::connection::{LoadConnection, Record};
-use crate::distribution::Share;
 use crate::dkc_protocol::{ControlConnection, DkcProtocol};
-use crate::generator::{Generator, Lateness, ThreadResults};
-use crate::owners::Owners;
+use crate::load::connection::{LoadConnection, Record};
+use crate::load::distribution::Share;
+use crate::load::generator::{Generator, Lateness, ThreadResults};
+use crate::load::owners::Owners;
+use crate::load::tally::Tallies;
 use crate::plan::Plan;
 use crate::protocol::Protocol;
-use crate::tally::Tallies;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::Arc;
 use std::thread::{self, ScopedJoinHandle};
@@ -150,8 +150,8 @@ pub(crate) fn addresses(plan: &Plan, control: &ControlConnection) -> Vec<String>
 mod tests {
     use super::*;
     use crate::compare::redis::Redis;
-    use crate::mix::Operation;
-    use crate::socket::TIMED_OUT;
+    use crate::load::mix::Operation;
+    use crate::load::socket::TIMED_OUT;
     use dkc::client::blocking::Client;
     use dkc::client::core::{Answer as ClientAnswer, Op};
     use dkc::client::mock_server::{ClosedPort, Server};
@@ -265,6 +265,6 @@ mod tests {
     fn nobody_to_connect_to_is_an_error() {
         let closed = ClosedPort::new();
         let error = measure::<Redis>(&plan(&[]), &[closed.endpoint().to_owned()]).err().expect("nobody listens");
-        assert!(error.downcast_ref::<crate::socket::ConnectError>().is_some_and(|error| error.is_unreachable));
+        assert!(error.downcast_ref::<crate::load::socket::ConnectError>().is_some_and(|error| error.is_unreachable));
     }
 }

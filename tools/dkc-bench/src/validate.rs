@@ -4,11 +4,11 @@
 //! its acknowledged increments, and in addition those that may have been applied although no answer came. Then all keys
 //! are read, also those that were never counted.
 
-use crate::connection::Record;
 use crate::dkc_protocol::ControlConnection;
-use crate::mix::Operation;
+use crate::load::connection::Record;
+use crate::load::mix::Operation;
+use crate::load::stream::{KeyColumn, RequestStream};
 use crate::plan::Plan;
-use crate::stream::{KeyColumn, RequestStream};
 use anyhow::{Context, bail};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
@@ -151,7 +151,7 @@ fn read_all(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::Exception;
+    use crate::load::connection::Exception;
     use std::collections::BTreeMap;
 
     fn record(sent: u64, exceptions: &[(u64, Exception)]) -> Record {

@@ -108,7 +108,7 @@ impl Node {
             cluster,
             node,
             store,
-            map: Arc::clone(&map),
+            founding_map: Arc::clone(&map),
             addresses,
             session_secret,
             session_age_micros,

@@ -11,7 +11,7 @@ use dkc::sessions::token::SessionSecret;
 use dkc::store::command::{self, BoundsFrom, ExpiredPeriods, Original};
 use dkc::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use dkc::store::peer::PeerMessage;
-use dkc::store::starts::Start;
+use dkc::store::peer::starts::Start;
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeStatus};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;

@@ -1,7 +1,7 @@
 //! `cargo xtask outsiders`: counts with unmodified Redis clients.
 //!
 //! What Debian has is installed with `apt-get`, the libraries for Python and JavaScript in `target/outsiders`. The
-//! programs in `tests/outsiders` are copied there, checked, compiled, and run by `tests/it/outsiders.rs`.
+//! programs in `tests/outsiders` are copied there, checked, compiled, and run by `tests/it/clients/outsiders.rs`.
 
 use crate::process::{run as run_program, run_tests};
 use anyhow::{Context, Result, ensure};

@@ -4,7 +4,7 @@
 //! on one machine also wait for its disk and its processors one after another, so the same can be measured with copies.
 //! This uses plain blocking system calls on purpose: anybody can check it.
 
-use crate::tally::{histogram, record};
+use crate::load::tally::{histogram, record};
 use anyhow::Context;
 use dkc::wal::AlignedBuffer;
 use hdrhistogram::Histogram;

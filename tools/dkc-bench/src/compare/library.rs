@@ -2,7 +2,7 @@
 //!
 //! Unlike the generator, which keeps to one connection, the library sends each request to the store that owns its key.
 
-use crate::tally::{histogram, record};
+use crate::load::tally::{histogram, record};
 use anyhow::Context;
 use dkc::client::blocking::Client;
 use hdrhistogram::Histogram;

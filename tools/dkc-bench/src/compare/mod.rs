@@ -4,7 +4,7 @@
 //! run, in short slices that take turns. The order within a load rotates from round to round. Ratios are taken within
 //! each round, from neighbouring slices. The report shows the median over all rounds, with the lowest and the highest.
 //!
-//! The same loop drives both servers ([`crate::generator`]), so the cost of the generator is the same for both. The
+//! The same loop drives both servers ([`crate::load::generator`]), so the cost of the generator is the same for both. The
 //! comparison is fair only if Redis writes and syncs its log before it answers, as dkc does. So its settings are read,
 //! and without that no ratio with Redis is reported.
 
@@ -15,14 +15,14 @@ pub(crate) mod redis;
 mod summary;
 
 use crate::args::{CompareArgs, Load};
-use crate::distribution::Distribution;
 use crate::dkc_protocol::{ControlConnection, DkcProtocol};
-use crate::environment::Environment;
-use crate::mix::{Mix, Operation};
-use crate::owners::Owners;
+use crate::load::distribution::Distribution;
+use crate::load::mix::{Mix, Operation};
+use crate::load::owners::Owners;
 use crate::plan::{LoopKind, Plan, Until, random_prefix};
-use crate::processor::{listening_at, time_of, time_of_thread};
 use crate::protocol::Protocol;
+use crate::results::environment::Environment;
+use crate::results::processor::{listening_at, time_of, time_of_thread};
 use crate::run::{addresses, measure};
 use anyhow::Context;
 use bare_loop::BareLoop;

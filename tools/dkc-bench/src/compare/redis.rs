@@ -3,10 +3,10 @@
 //! A request with several increments is a pipeline of `INCRBY` commands that are sent together. It is answered when the
 //! last of them is. Redis answers in the order of the commands.
 
-use crate::mix::Operation;
+use crate::load::mix::Operation;
+use crate::load::socket::{ConnectError, Socket};
 use crate::plan::Plan;
 use crate::protocol::{Answer, Protocol, Request};
-use crate::socket::{ConnectError, Socket};
 use anyhow::{Context, bail};
 use std::collections::VecDeque;
 use std::io::Write;

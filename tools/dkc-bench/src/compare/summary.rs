@@ -2,8 +2,8 @@
 
 use super::redis::RedisSettings;
 use super::{Contestant, Load};
-use crate::environment::Environment;
-use crate::report::{grouped, micros};
+use crate::results::environment::Environment;
+use crate::results::report::{grouped, micros};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::io::{self, Write};

@@ -1,0 +1,158 @@
+//! How much memory a store uses for counters and sessions.
+
+use std::collections::BTreeMap;
+
+use crate::counters::Pool;
+use crate::mutant::mutant;
+use crate::store::replica::Replica;
+use crate::types::ids::Micros;
+use crate::types::location::StoreLocation;
+
+/// A store's memory counts as full although up to this fraction of it is free in its pool.
+const MEMORY_FREE_DIVISOR: u64 = 16;
+
+/// The pool may exceed the limit by this fraction for indexes, while it has free blocks.
+const OVERGROWTH_DIVISOR: u64 = 8;
+
+/// So long a store counts as full after it has said so. If it dies, the others go on without it.
+const FULL_MICROS_MAX: u64 = 5_000_000;
+
+/// The memory of a store's replicas. Their counters take it from a pool that no other store uses.
+pub(crate) struct MemoryUse {
+    pool: Pool,
+    replicas: ReplicaMemory,
+    /// Until when other stores count as full that have said so.
+    full_stores: BTreeMap<StoreLocation, Micros>,
+}
+
+/// Memory of one replica, or of several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaMemory {
+    /// All of it.
+    pub(crate) bytes: u64,
+    /// What deduplication tables take of it.
+    pub(crate) session_bytes: u64,
+}
+
+impl MemoryUse {
+    pub(crate) fn new(pool: Pool, replicas: &mut [Replica]) -> MemoryUse {
+        let mut memory = MemoryUse { pool, replicas: ReplicaMemory::default(), full_stores: BTreeMap::new() };
+        replicas.iter_mut().for_each(|replica| memory.update(replica));
+        memory
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// Notes a replica's present use. Has to be called after each change of its state.
+    pub(crate) fn update(&mut self, replica: &mut Replica) {
+        let now = replica.memory();
+        let before = std::mem::replace(&mut replica.accounted, now);
+        let ReplicaMemory { bytes, session_bytes } = self.replicas;
+        self.replicas = ReplicaMemory {
+            bytes: bytes + now.bytes - before.bytes,
+            session_bytes: session_bytes + now.session_bytes - before.session_bytes,
+        };
+    }
+
+    /// A replica is dropped.
+    pub(crate) fn forget(&mut self, replica: &Replica) {
+        self.replicas.bytes -= replica.accounted.bytes;
+        self.replicas.session_bytes -= replica.accounted.session_bytes;
+    }
+
+    /// Memory that the replicas use, in bytes.
+    pub(crate) fn replica_bytes(&self) -> u64 {
+        self.replicas.bytes
+    }
+
+    /// Memory in use, in bytes. What new keys can have from the pool is not.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.bytes() - self.pool.reusable_bytes() as u64
+    }
+
+    /// Memory that was taken from the system, in bytes: by the replicas, and what they have left in the pool.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.replicas.bytes + self.pool.free_bytes() as u64
+    }
+
+    /// Whether there is no memory for new keys. They may use what removed replicas and replaced states have left in the
+    /// pool, unless that is no more than the pool always has free. Short keys need larger indexes than the deleted ones may
+    /// have left, so the pool can grow although blocks are free. That ends a little above the limit.
+    pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
+        let pool_is_used_up = (self.pool.reusable_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
+        let is_overgrown = self.bytes() >= bytes_max.saturating_add(bytes_max / OVERGROWTH_DIVISOR)
+            && self.replicas.bytes >= bytes_max / 4
+            && self.pool.lacks_pieces();
+        self.replicas.bytes >= bytes_max || (self.bytes() >= bytes_max && pool_is_used_up) || is_overgrown
+    }
+
+    /// Another store says whether it has memory for new keys.
+    pub(crate) fn note_full(&mut self, now: Micros, store: StoreLocation, memory_full: bool) {
+        if memory_full {
+            self.full_stores.insert(store, now.plus(FULL_MICROS_MAX));
+        } else {
+            self.full_stores.remove(&store);
+        }
+    }
+
+    /// Whether a voter of this shard has no memory for new keys. All voters have the same keys, but each store has its
+    /// own limit.
+    pub(crate) fn is_full_at_voter(&self, now: Micros, replica: &Replica) -> bool {
+        let is_full = |at: &StoreLocation| self.full_stores.get(at).is_some_and(|until| now < *until);
+        let mut members = replica.group.configuration().1.members().iter().filter(|member| member.incoming);
+        !self.full_stores.is_empty()
+            && members.any(|member| is_full(&member.location))
+            && !mutant!("memory-of-followers-ignored")
+    }
+
+    /// Whether the shards may remember more sessions although there is no memory for new keys.
+    pub(crate) fn has_session_reserve(&self, reserve_bytes: u64) -> bool {
+        self.replicas.session_bytes < reserve_bytes || mutant!("session-reserve-unlimited")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::counters::{Counters, CountersConfig, Increment, REGION_BYTES_MIN};
+    use crate::store::counting::memory_use::*;
+    use crate::types::ids::KeyHash;
+    use crate::types::limits::BLOCK_BYTES;
+    use crate::types::update::Update;
+
+    fn update(counters: &mut Counters, update: Update, number: u64, bytes: usize) {
+        let mut key = number.to_le_bytes().to_vec();
+        key.resize(bytes, 0);
+        let increment = Increment { hash: KeyHash::of(0, &key), key: &key, delta: i64::from(update == Update::Add) };
+        counters.update(update, &[increment], &mut Vec::new());
+    }
+
+    /// Fills the memory with keys of each length in turn, and then deletes all or half of them.
+    #[test]
+    fn what_deleted_keys_free_serves_keys_of_any_length_within_the_limit() {
+        for (lengths, step, limit) in
+            [([62, 302, 8], 1, 8 << 20), ([126, 127, 16], 2, 8 << 20), ([302, 62, 1_024], 2, 24 << 20)]
+        {
+            let pool = Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak());
+            let mut memory = MemoryUse::new(pool.clone(), &mut []);
+            let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 16);
+            let mut counters = Counters::new(CountersConfig { pool: pool.clone(), ..config });
+            for bytes in lengths {
+                let mut added = 0;
+                memory.replicas.bytes = counters.memory_bytes();
+                while !memory.is_full(limit) {
+                    update(&mut counters, Update::Add, added, bytes);
+                    (added, memory.replicas.bytes) = (added + 1, counters.memory_bytes());
+                }
+                let what = format!("{added} keys of {bytes} bytes in {lengths:?}, {} bytes in all", memory.bytes());
+                assert!(memory.bytes() <= limit + limit / 6, "{what}");
+                let usable = if bytes > 16 { limit / 8 * 7 } else { limit / 4 };
+                assert!(memory.replicas.bytes >= usable, "{what}");
+                assert!(memory.bytes() - pool.regions_bytes() as u64 <= limit / 8, "little is on the heap: {what}");
+                assert!(added * bytes as u64 >= limit / 16, "{what}");
+                (0..added).step_by(step).for_each(|number| update(&mut counters, Update::Delete, number, bytes));
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The scans of a replica. Each client reads a snapshot of the shard's counters in pieces: the state when its scan
+//! began.
+//!
+//! A scan takes memory for as long as its client may ask for the next piece (`counters::scan`), so a shard has a few
+//! slots for scans. A new scan gets a slot unless all are busy: it replaces one that is finished, or whose connection
+//! has ended, or else the one that was idle longest. So clients that were killed or that pause do not block others.
+//!
+//! When a connection ends, its gateway reports the scans that it was reading, by asking for the piece [`ABANDONED`]. Such an
+//! abandoned scan is kept for a short while, because a client whose connection broke continues on another one.
+
+use crate::counters::ScanProgress;
+use crate::store::machine::CountingShard;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Index, Micros, ReplicaId, ShardId};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{
+    SCAN_ABANDONED_MICROS_MAX, SCAN_IDLE_MICROS_MAX, SCAN_PAGES_MAX, SCAN_PIECE_BYTES, SCAN_REPLACED_MICROS_MIN,
+    SHARD_SCANS_MAX,
+};
+use crate::types::namespace::PartScope;
+use crate::types::prng::mix;
+use crate::wire::client::{ScanReply, ScanRequest};
+
+/// Asked for in place of a piece, when the connection that reads the scan has ended. An older server has no such piece,
+/// and refuses.
+pub(crate) const ABANDONED: u64 = u64::MAX;
+
+/// The scans of a replica that are under way, and finished ones whose last answer may be asked for again.
+#[derive(Debug, Default)]
+pub(crate) struct Scans {
+    scans: Vec<ClientScan>,
+    /// How many have begun.
+    begun: u64,
+}
+
+/// A scan, as its client sees it.
+#[derive(Debug)]
+struct ClientScan {
+    /// The client's id of it.
+    id: u64,
+    /// Identifies it, for the client and for the counters.
+    cursor: u64,
+    /// The counters that it reads.
+    scope: PartScope,
+    /// The applied index and the number of keys when it began.
+    index: Index,
+    keys_total: u64,
+    /// The next piece, and the answer with the one before it, which may have been lost.
+    next: u64,
+    last_piece: Option<ScanReply>,
+    /// When its client last asked for a piece, and when the scan is given up.
+    last_asked_at: Micros,
+    deadline: Micros,
+    is_abandoned: bool,
+}
+
+/// Which replica is asked, and when.
+#[derive(Clone, Copy)]
+pub(crate) struct ScanContext {
+    pub(crate) now: Micros,
+    pub(crate) shard: ShardId,
+    pub(crate) replica: ReplicaId,
+    pub(crate) applied: Index,
+}
+
+impl ClientScan {
+    /// Whether another scan may replace it. Its client only needs it if an answer was lost or a connection broke.
+    fn is_replaceable(&self) -> bool {
+        self.is_abandoned || self.last_piece.as_ref().is_some_and(|answer| answer.last)
+    }
+
+    fn answer_bytes(&self) -> usize {
+        self.last_piece.as_ref().map_or(0, |answer| answer.keys.size_bytes() + size_of_val(answer.counts.as_slice()))
+    }
+}
+
+impl Scans {
+    /// Answers with a piece. The first one begins the scan and is linearizable. All others show the state at its index.
+    pub(crate) fn piece(
+        &mut self,
+        context: ScanContext,
+        shard: &mut CountingShard,
+        scope: PartScope,
+        request: &ScanRequest,
+    ) -> Result<ScanReply, ErrorCode> {
+        let &ScanRequest { scan: id, piece, cursor, .. } = request;
+        // A late copy of the request for piece 0 may have begun the scan again.
+        // The retention may change between two pieces.
+        let scope = PartScope { periods: None, ..scope };
+        let is_this = |scan: &ClientScan| (scan.id, scan.scope) == (id, scope) && (piece == 0 || scan.cursor == cursor);
+        let position = match self.scans.iter().position(is_this) {
+            Some(position) if piece == ABANDONED => {
+                self.abandon(context.now, position);
+                return Err(ErrorCode::ScanLost);
+            }
+            Some(position) => position,
+            None if piece == 0 && shard.counters_of(scope).is_none() => {
+                // Nothing was counted there yet.
+                let (shard, applied_index) = (context.shard, context.applied);
+                return Ok(ScanReply { shard, applied_index, last: true, ..ScanReply::default() });
+            }
+            None if piece == 0 => self.begin(context, shard, scope, id)?,
+            None => return Err(ErrorCode::ScanLost),
+        };
+        let scan = &mut self.scans[position];
+        (scan.last_asked_at, scan.deadline, scan.is_abandoned) =
+            (context.now, context.now.plus(SCAN_IDLE_MICROS_MAX), false);
+        let is_over = scan.last_piece.as_ref().is_some_and(|answer| answer.last);
+        match &scan.last_piece {
+            Some(answer) if piece.checked_add(1) == Some(scan.next) => return Ok(answer.clone()),
+            _ if piece != scan.next || is_over => return Err(ErrorCode::ScanLost),
+            _ => {}
+        }
+        let (mut keys, mut counts) = (PackedKeys::default(), Vec::new());
+        let mut scanned = ScanProgress::Partly;
+        for _ in 0..SCAN_PAGES_MAX {
+            let counters = shard.counters_of_mut(scan.scope);
+            scanned = counters.map_or(ScanProgress::Lost, |one| one.scan_page(scan.cursor, &mut keys, &mut counts));
+            let bytes = keys.size_bytes() + size_of_val(counts.as_slice());
+            if scanned != ScanProgress::Partly || bytes >= SCAN_PIECE_BYTES {
+                break;
+            }
+        }
+        if scanned == ScanProgress::Lost {
+            self.end(position, shard);
+            return Err(ErrorCode::ScanLost);
+        }
+        let last = scanned == ScanProgress::Whole;
+        if last {
+            shard.counters_of_mut(scan.scope).into_iter().for_each(|counters| counters.end_scan(scan.cursor));
+        }
+        let &mut ClientScan { index: applied_index, cursor, keys_total, .. } = scan;
+        let answer = ScanReply { shard: context.shard, applied_index, cursor, keys_total, last, keys, counts };
+        scan.next += 1;
+        scan.last_piece = Some(answer.clone());
+        Ok(answer)
+    }
+
+    /// Begins a scan, in place of another one if all slots are taken. Returns its position.
+    fn begin(
+        &mut self,
+        context: ScanContext,
+        shard: &mut CountingShard,
+        scope: PartScope,
+        id: u64,
+    ) -> Result<usize, ErrorCode> {
+        let ScanContext { now, replica, applied: index, .. } = context;
+        if self.scans.len() >= SHARD_SCANS_MAX {
+            let may_go =
+                |scan: &ClientScan| scan.is_replaceable() || scan.last_asked_at.plus(SCAN_REPLACED_MICROS_MIN) <= now;
+            let positions = (0..self.scans.len()).filter(|&position| may_go(&self.scans[position]));
+            let position = positions
+                .min_by_key(|&position| (!self.scans[position].is_replaceable(), self.scans[position].last_asked_at));
+            self.end(position.ok_or(ErrorCode::Overloaded)?, shard);
+        }
+        self.begun += 1;
+        // Another replica may have the same counters in other pages, and so may this one after a restart.
+        let cursor = mix(now.0 ^ mix(replica.0 ^ mix(index.0 ^ mix(self.begun))));
+        let counters = shard.counters_of_mut(scope).ok_or(ErrorCode::ScanLost)?;
+        counters.begin_scan(cursor);
+        let (keys_total, next, last_piece) = (counters.len(), 0, None);
+        let scan = ClientScan {
+            id,
+            cursor,
+            scope,
+            index,
+            keys_total,
+            next,
+            last_piece,
+            last_asked_at: now,
+            deadline: now,
+            is_abandoned: false,
+        };
+        self.scans.push(scan);
+        Ok(self.scans.len() - 1)
+    }
+
+    /// The connection that reads it has ended.
+    fn abandon(&mut self, now: Micros, position: usize) {
+        let scan = &mut self.scans[position];
+        scan.is_abandoned = true;
+        scan.deadline = scan.deadline.min(now.plus(SCAN_ABANDONED_MICROS_MAX));
+    }
+
+    fn end(&mut self, position: usize, shard: &mut CountingShard) {
+        let ClientScan { scope, cursor, .. } = self.scans.swap_remove(position);
+        shard.counters_of_mut(scope).into_iter().for_each(|counters| counters.end_scan(cursor));
+    }
+
+    /// Ends scans whose clients have been silent for too long.
+    pub(crate) fn end_idle(&mut self, now: Micros, shard: &mut CountingShard) {
+        for position in (0..self.scans.len()).rev() {
+            if self.scans[position].deadline <= now {
+                self.end(position, shard);
+            }
+        }
+    }
+
+    /// Ends the one that was idle longest.
+    pub(crate) fn end_idlest(&mut self, shard: &mut CountingShard) {
+        if let Some(position) = (0..self.scans.len()).min_by_key(|&position| self.scans[position].last_asked_at) {
+            self.end(position, shard);
+        }
+    }
+
+    /// The counters that are read.
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = PartScope> {
+        self.scans.iter().map(|scan| scan.scope)
+    }
+
+    /// Since when the scan that was idle longest has been idle.
+    pub(crate) fn idle_since(&self) -> Option<Micros> {
+        self.scans.iter().map(|scan| scan.last_asked_at).min()
+    }
+
+    /// When the next scan is given up.
+    pub(crate) fn deadline(&self) -> Option<Micros> {
+        self.scans.iter().map(|scan| scan.deadline).min()
+    }
+
+    /// Bytes of the answers that are kept, because they may have been lost.
+    pub(crate) fn answers_bytes(&self) -> usize {
+        self.scans.iter().map(ClientScan::answer_bytes).sum()
+    }
+}

@@ -1,0 +1,127 @@
+//! One store and its clocks. The simulator checks whole clusters (`sim/world/clocks.rs`).
+
+use std::sync::Arc;
+
+use crate::cluster::ClusterMap;
+use crate::counters::Pool;
+use crate::sim::host::{MemoryDir, StoreHost, store_config};
+use crate::store::StoreConfig;
+use crate::store::input::Input;
+use crate::store::meta::cluster_clock::*;
+use crate::store::peer::PeerMessage;
+use crate::types::ids::Term;
+
+const SECOND: u64 = 1_000_000;
+const HOUR: u64 = 3_600 * SECOND;
+/// The true time when the monotonic clock shows 0.
+const BOOT: u64 = 1_700_000_000 * SECOND;
+const CONTROLLER: StoreLocation = StoreLocation { node: NodeId(2), store: StoreId(0) };
+
+/// Node 1 of a cluster of `nodes`, whose clock is `ahead_micros` ahead.
+fn boot(nodes: u64, ahead_micros: u64) -> StoreHost {
+    let here = StoreLocation { node: NodeId(1), store: StoreId(0) };
+    let ids: Vec<_> = (1..=nodes).map(|node| (NodeId(node), 1)).collect();
+    let config = store_config(Arc::new(ClusterMap::formatted(9, &ids, 1, ids.len())), here);
+    let config = StoreConfig { level: FormatLevel::NEWEST, adopted_level: FormatLevel::NEWEST, ..config };
+    let mut host = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), Micros(0)).expect("it is new");
+    set_own(&mut host, ahead_micros);
+    host
+}
+
+fn set_own(host: &mut StoreHost, ahead_micros: u64) {
+    host.store.set_wall_clock(WallClock::showing(Micros(0), BOOT + ahead_micros));
+    wait(host, 0);
+}
+
+fn wait(host: &mut StoreHost, micros: u64) {
+    host.now = host.now.plus(micros);
+    host.step(Input::Tick);
+    host.turn();
+}
+
+fn hear(host: &mut StoreHost, message: ControlMessage) {
+    host.step(Input::Peer(CONTROLLER, PeerMessage::Control(message)));
+    host.turn();
+}
+
+/// The controller polls the store, and answers its request for the time at once. Returns the reply, which has not arrived yet.
+fn reply_to_poll(host: &mut StoreHost) -> ControlMessage {
+    hear(host, ControlMessage::Poll(Term(1)));
+    let probe = host.said.drain(..).rev().find_map(|(_, message)| match message {
+        PeerMessage::Control(ControlMessage::ClockRequest(probe)) => Some(probe),
+        _ => None,
+    });
+    let (probe, time) = (probe.expect("it asks"), BOOT + host.now.0);
+    ControlMessage::ClockReply(ClockReading {
+        probe,
+        own: time,
+        is_synchronized: true,
+        cluster: time,
+        held_micros: HOUR,
+    })
+}
+
+/// How far the store's time is from the true time.
+fn error_micros(host: &StoreHost) -> Option<u64> {
+    host.store.clock().map(|clock| clock.unix_micros(Micros(0)).abs_diff(BOOT))
+}
+
+#[test]
+fn a_node_has_no_time_until_it_is_told_and_warns_of_its_wrong_clock() {
+    let mut host = boot(3, 2 * HOUR);
+    assert_eq!((error_micros(&host), host.store.clock_warning()), (None, None));
+    wait(&mut host, 5 * SECOND);
+    assert!(host.store.clock_warning().is_some_and(|text| text.contains("not known")));
+    let reply = reply_to_poll(&mut host);
+    hear(&mut host, reply);
+    assert_eq!((error_micros(&host), host.store.clock_offset_micros()), (Some(0), Some(2 * HOUR as i64)));
+    assert!(host.store.clock_warning().is_some_and(|text| text.contains("7200 s ahead")));
+    let daily = Periods { seconds: 86_400, kept: 1 };
+    assert!(host.store.retention_time(daily).is_some(), "the cluster's time has held for long");
+}
+
+#[test]
+fn a_late_reply_neither_sets_nor_moves_the_clock() {
+    let mut host = boot(3, 0);
+    let late = reply_to_poll(&mut host);
+    wait(&mut host, 15 * SECOND);
+    hear(&mut host, late.clone());
+    assert_eq!(error_micros(&host), None);
+    let reply = reply_to_poll(&mut host);
+    hear(&mut host, reply);
+    hear(&mut host, late);
+    assert_eq!((error_micros(&host), host.store.clock_warning()), (Some(0), None));
+}
+
+#[test]
+fn a_delay_that_is_ignored_is_noticed() {
+    crate::mutant::assert_caught("delay-of-the-time-ignored", a_late_reply_neither_sets_nor_moves_the_clock);
+}
+
+#[test]
+fn a_reply_from_before_a_suspension_or_start_is_ignored() {
+    let mut host = boot(3, 0);
+    let reply = reply_to_poll(&mut host);
+    let mut restarted = boot(3, 7);
+    hear(&mut restarted, reply.clone());
+    set_own(&mut host, HOUR);
+    hear(&mut host, reply);
+    assert_eq!((error_micros(&host), error_micros(&restarted)), (None, None));
+}
+
+#[test]
+fn a_single_server_deletes_nothing_until_a_new_time_has_held() {
+    let (hourly, short) = (Periods { seconds: 3_600, kept: 1 }, Periods { seconds: 10, kept: 1 });
+    let mut host = boot(1, 2 * HOUR);
+    for ahead_micros in [2 * HOUR, 0] {
+        set_own(&mut host, ahead_micros);
+        assert_eq!(error_micros(&host), Some(ahead_micros), "it has no other clock");
+        let may_delete = |host: &StoreHost| [hourly, short].map(|kind| host.store.retention_time(kind).is_some());
+        wait(&mut host, 19 * SECOND);
+        assert_eq!(may_delete(&host), [false, false]);
+        wait(&mut host, SECOND);
+        assert_eq!(may_delete(&host), [false, true], "short periods from before the step have expired by any clock");
+        wait(&mut host, CLOCK_HOLD_MICROS - 20 * SECOND);
+        assert_eq!(may_delete(&host), [true, true]);
+    }
+}

@@ -1,0 +1,68 @@
+//! Raft messages on their way to other replicas: held until the log is durable, batched, or coalesced.
+
+use std::collections::VecDeque;
+
+use crate::raft::Envelope;
+use crate::raft::commit_coalescer::CommitCoalescer;
+use crate::raft::heartbeats::{HeartbeatBatch, HeartbeatFrame};
+use crate::store::peer::PeerMessage;
+use crate::types::ids::{Lsn, Micros};
+use crate::types::location::StoreLocation;
+
+/// Raft messages that have not left yet.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    /// Messages awaiting fsync, in the order of their positions in the log.
+    awaiting_fsync: VecDeque<(Lsn, Envelope)>,
+    /// Heartbeats of this loop iteration.
+    heartbeats: HeartbeatBatch,
+    /// Commit indices that other stores have yet to be told.
+    commit_updates: CommitCoalescer,
+}
+
+impl Outbox {
+    /// Holds messages until the log is durable up to a position.
+    pub(crate) fn hold(&mut self, until: Lsn, messages: impl Iterator<Item = Envelope>) {
+        self.awaiting_fsync.extend(messages.map(|envelope| (until, envelope)));
+    }
+
+    /// The next message for which the log is durable far enough.
+    pub(crate) fn next_synced(&mut self, durable: Lsn) -> Option<Envelope> {
+        self.awaiting_fsync.pop_front_if(|(lsn, _)| *lsn <= durable).map(|(_, envelope)| envelope)
+    }
+
+    /// Sends a message to another store: at once, with the heartbeats of this loop iteration, or a little later if it
+    /// only tells the commit index.
+    pub(crate) fn send(
+        &mut self,
+        now: Micros,
+        to: StoreLocation,
+        envelope: Envelope,
+        out: &mut Vec<(StoreLocation, PeerMessage)>,
+    ) {
+        let Err(envelope) = self.heartbeats.gather(to, envelope) else { return };
+        let sent = self.commit_updates.coalesce(now, to, envelope).into_iter().flatten();
+        out.extend(sent.map(|envelope| (to, PeerMessage::Raft(envelope))));
+    }
+
+    /// Sends what was gathered for the end of the loop iteration. Commit updates come last, because entries of the same
+    /// iteration make them superfluous.
+    pub(crate) fn flush(
+        &mut self,
+        now: Micros,
+        (disk_full, memory_full): (bool, bool),
+        out: &mut Vec<(StoreLocation, PeerMessage)>,
+    ) {
+        let updates = self.commit_updates.take_due(now);
+        out.extend(updates.map(|(to, envelope)| (to, PeerMessage::Raft(envelope))));
+        let frames = self.heartbeats.take().into_iter();
+        out.extend(
+            frames.map(|HeartbeatFrame { to, beats }| (to, PeerMessage::Heartbeats { beats, disk_full, memory_full })),
+        );
+    }
+
+    /// When commit updates have to leave.
+    pub(crate) fn deadline(&self) -> Option<Micros> {
+        self.commit_updates.deadline()
+    }
+}

@@ -1,0 +1,60 @@
+//! `dkc-bench` against a real server: after every kind of load the counts equal what was acknowledged.
+
+use crate::harness::server::{Server, bench, run_dkc, stdout};
+
+#[test]
+fn every_kind_of_load_is_counted_exactly() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "2", "--shards", "3"]);
+    let run = |args: &[&str]| {
+        let common = ["run", "--validate", "--keys", "2000", "--batch", "50", "--json"];
+        stdout(&bench(&server, &[&common, args].concat()))
+    };
+    let loads: [&[&str]; 5] = [
+        &["--mix", "increment=6,get=3,top=1", "--connections", "5", "--threads", "2", "--requests", "300"],
+        &["--distribution", "latest", "--mix", "increment=1,get=1", "--requests", "200", "--warmup", "0"],
+        &["--distribution", "hot:0.01:0.9", "--depth", "64", "--values", "--seconds", "0.1", "--warmup", "0.1"],
+        &["--distribution", "zipf:1.2", "--rate", "2000", "--arrivals", "poisson", "--requests", "200"],
+        &["--distribution", "sequential", "--connections", "3"],
+    ];
+    for load in loads {
+        let report = run(load);
+        assert!(report.contains("\"valid\":true") && report.contains("\"failures\":[]"), "{load:?}: {report}");
+    }
+    let sequential = run(loads[4]);
+    assert!(sequential.contains("\"acknowledged\":2000,"), "each key once: {sequential}");
+}
+
+#[test]
+fn validation_detects_increments_of_other_clients() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let args = ["run", "--prefix", "twice", "--keys", "100", "--requests", "10", "--warmup", "0", "--validate"];
+    assert!(stdout(&bench(&server, &args)).contains("every count equals what was acknowledged"));
+    let second = bench(&server, &args);
+    assert_eq!(second.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&second.stdout).contains("NOT VALID"), "{second:?}");
+}
+
+#[test]
+fn comparison_measures_the_raw_machine_and_needs_no_redis() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let disk = folder.path().to_str().expect("a plain path");
+    let args = ["compare", "--seconds", "3", "--rounds", "1", "--dir", disk, "--replicas", "3"];
+    let report = stdout(&bench(&server, &args));
+    let floors = ["dkc / (write + echo)", "library / (write + echo)", "dkc / copied write", "dkc / bare loop"];
+    assert!(floors.iter().all(|floor| report.contains(floor)) && !report.contains("redis"), "{report}");
+}
+
+#[test]
+fn comparison_loads_another_server_in_turns() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [server, other] = folders.each_ref().map(|folder| Server::start(folder.path(), &["--stores", "1"]));
+    let (disk, address) = (folders[0].path().to_str().expect("a plain path"), other.address.as_str());
+    let args =
+        ["compare", "--seconds", "1.5", "--rounds", "1", "--dir", disk, "--loads", "batches", "--other", address];
+    let report = stdout(&bench(&server, &args));
+    assert!(report.contains("rate, dkc / other") && !report.contains("depth 1,"), "{report}");
+    assert_eq!(stdout(&run_dkc(&other, &["top", "-k", "1"])).lines().count(), 1, "it has counted");
+}

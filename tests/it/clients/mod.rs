@@ -1,0 +1,10 @@
+//! What programs see: `dkc`, `dkc-bench`, the client library and Redis clients.
+
+pub(crate) mod bench;
+pub(crate) mod bounds;
+pub(crate) mod count;
+pub(crate) mod exports;
+pub(crate) mod fork;
+pub(crate) mod namespaces;
+pub(crate) mod outsiders;
+pub(crate) mod redis;

@@ -1,0 +1,117 @@
+//! The Redis protocol on real servers: log writes of pipelines, ends of connections, metrics, and partitions.
+
+use crate::admin::get;
+use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::proxy::LinkFault;
+use crate::harness::redis_client::{RedisClient, array};
+use crate::harness::server::{ReservedAddress, Server, await_that, run_dkc, stdout};
+
+/// The sum of all samples of a metric that begin like this.
+fn metric(admin: &str, start: &str) -> u64 {
+    let (_, metrics) = get(admin, "/metrics");
+    let samples = metrics.lines().filter(|line| line.starts_with(start));
+    samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+/// Repeats the commands, each time with another number for `#`.
+fn repeated(commands: &str, count: usize) -> Vec<Vec<u8>> {
+    let all = (1..).flat_map(|number: u32| commands.split(", ").map(move |one| one.replace('#', &number.to_string())));
+    all.take(count).map(|command| array(command.split(' '))).collect()
+}
+
+#[test]
+fn a_mixed_pipeline_takes_one_log_write_for_ten_commands() {
+    let (folder, admin) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
+    let admin = admin.address.to_string();
+    let server = Server::start(folder.path(), &["--stores", "1", "--admin-listen", &admin]);
+    let mut client = RedisClient::connect(&server.address);
+    let session = client.ask("DKC.SESSION").split(' ').nth(1).expect("a token").to_owned();
+    let every_kind = format!(
+        "INCR a#, SET a# 1, INCRBY b# 2, INCRBY c# 1 IDMP {session} #, DECR d#, EXPIRE d# 1, DECRBY e# 2, \
+         INCREX f# UBOUND #, GET a#, HINCRBY h f 1, MGET b# d#, EXISTS e# x#, DEL a#, UNLINK b# d#, ZINCRBY s 1 m#, \
+         ZSCORE s m#, ZMSCORE s m# n#, ZREM s n#, ZCARD s, ZREVRANGE s 0 9, ZRANGE s 0 3 REV, DBSIZE, DKC.TOP 5, \
+         DKC.TOP 5 LAST 60, INFO, CONFIG GET save, COMMAND COUNT, PING, ECHO #, SELECT 0, CLIENT ID, HELLO 2"
+    );
+    for commands in [
+        "INCR k#",
+        "INCR k#, ZINCRBY s 1 m#",
+        "ZINCRBY s 1 m#, ZINCRBY t 1 m#",
+        "INCR k#, GET k#",
+        "DEL k#",
+        "INCREX k# UBOUND #",
+        &every_kind,
+    ] {
+        let before = metric(&admin, "dkc_log_write_duration_seconds_count");
+        let replies = client.pipeline(&repeated(commands, 2_000));
+        let error = replies.iter().find(|reply| reply.starts_with('-') && !reply.starts_with("-UNSUPPORTED"));
+        let writes = metric(&admin, "dkc_log_write_duration_seconds_count") - before;
+        println!("{writes} log writes: {commands}");
+        assert!(writes <= 200 && error.is_none(), "{writes} log writes, {error:?}: {commands}");
+    }
+}
+
+#[test]
+fn the_commands_of_a_client_that_writes_and_closes_are_all_applied() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "2"]);
+    // Each reply reaches a closed socket. The second pipeline is more than a batch.
+    for (commands, count, key) in [("INCR a\nGET a\nZINCRBY s 1 m\n", 40, "a"), ("PING\nINCR b\nGET x\n", 3_000, "b")] {
+        RedisClient::connect(&server.address).send(commands.repeat(count));
+        await_that("all are applied", || server.connect().get(&[key]) == Ok(vec![Some(count as i64)]));
+    }
+}
+
+#[test]
+fn a_pause_within_a_command_ends_with_an_error_that_names_the_setting() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--frame-timeout", "200ms"]);
+    let mut client = RedisClient::connect(&server.address);
+    client.send("INCR a\r\nGET a\r\n*2\r\n$4\r\nINCR\r\n$1");
+    let replies: Vec<String> = std::iter::from_fn(|| client.reply()).collect();
+    let [first, second, error] = &replies[..] else { panic!("{replies:?}") };
+    assert!(first == ":1" && second == "$1 1" && error.contains("--frame-timeout"), "{replies:?}");
+}
+
+#[test]
+fn statistics_and_sets_are_those_of_the_whole_node() {
+    let (folder, admin) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
+    let admin = admin.address.to_string();
+    let server = Server::start(folder.path(), &["--stores", "2", "--admin-listen", &admin]);
+    // Connections are spread over the stores.
+    let ask = |command: &str| RedisClient::connect(&server.address).ask(command);
+    for _ in 0..4 {
+        assert!(ask("EXPIRE k 60").starts_with("-UNSUPPORTED") && ask("my-secret").starts_with("-ERR"));
+    }
+    let info = ask("INFO stats commandstats");
+    assert!(info.contains("total_commands_processed:8") && info.contains("total_commands_refused:8"), "{info}");
+    assert_eq!(metric(&admin, "dkc_redis_commands_refused_total{command=\"expire\"}"), 4);
+    assert_eq!(metric(&admin, "dkc_redis_commands_refused_total{command=\"unknown\"}"), 4);
+
+    for _ in 0..3 {
+        let replies = ["ZINCRBY day 1 x", "EXISTS day", "DEL day other", "EXISTS day", "ZCARD day"].map(ask);
+        assert_eq!(replies, ["$1 1", ":1", ":1", ":0", ":0"]);
+    }
+    stdout(&run_dkc(&server, &["namespace", "create", "logins", "--every", "366d", "--max", "3"]));
+    assert_eq!((ask("ZINCRBY logins 2 ann").as_str(), ask("INCR c").as_str()), ("$1 2", ":1"));
+    let refusal = ask("ZINCRBY logins 2 ann");
+    assert!(refusal.starts_with("-ERR the count would leave its bounds: the count is 2"), "{refusal}");
+    assert!(ask("DEL c logins").starts_with("-ERR this is a sorted set") && ask("EXISTS c logins") == ":2");
+}
+
+/// The last node has no replica, so it learns only from probes that it is not cut off.
+#[test]
+fn a_node_that_is_cut_off_lets_its_clients_go() {
+    let cluster = Cluster::start(Setup { nodes: 4, shards: 1, proxied: true, ..Setup::default() });
+    let connect = |node: usize| RedisClient::connect(&cluster.endpoints()[node]);
+    let has_replicas: Vec<bool> = cluster.statuses().iter().map(|node| !node.stores[0].shards.is_empty()).collect();
+    assert_eq!(has_replicas, [true, true, true, false]);
+    let mut client = connect(0);
+    cluster.isolate(0, LinkFault::Stalled);
+    await_that("PING fails", || connect(0).ask("PING").starts_with("-UNAVAILABLE this node is cut off"));
+    let replies = client.pipeline(&repeated("INCR a, GET a", 20_000));
+    assert!(replies.iter().all(|reply| reply.starts_with("-UNAVAILABLE this node is cut off")));
+    assert_eq!(client.reply(), None, "it closes once all are answered");
+    assert!((1..4).all(|node| connect(node).ask("PING") == "+PONG"));
+    cluster.network.heal();
+    await_that("it serves again", || connect(0).ask("GET a") == "$-1");
+}

@@ -1,0 +1,77 @@
+//! Local reads at a node that was suspended: they may be stale, and report how old their state is.
+
+use std::time::{Duration, Instant};
+
+use dkc::client::blocking::Client;
+use dkc::types::consistency::ReadConsistency;
+use dkc::types::keys::PackedKeys;
+use dkc::wire::client::{Encoder, GetReply, Reply};
+use rustix::process::Signal;
+
+use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::raw::RawConnection;
+use crate::harness::server::TEST_TIMEOUT;
+
+const KEY: &str = "key";
+/// The number of local reads after the node continues. The first ones are answered before it has processed the messages
+/// that waited for it.
+const READS: usize = 30;
+
+fn ask(raw: &mut RawConnection) {
+    let (mut keys, mut bytes) = (PackedKeys::default(), Vec::new());
+    keys.push(KEY.as_bytes());
+    Encoder::new().get(&mut bytes, 2, &keys, ReadConsistency::Local);
+    raw.send(&bytes);
+}
+
+fn answer(raw: &mut RawConnection) -> GetReply {
+    match raw.reply() {
+        Some((_, Reply::Get(reply))) => reply,
+        other => panic!("a local read is answered with {other:?}"),
+    }
+}
+
+/// Suspends a node while others count. Afterwards every local read there must contain what was counted before the age
+/// that it reports.
+fn suspend_and_read(cluster: &Cluster, number: usize, client: &mut Client) {
+    let node = cluster.node(number).expect("it runs");
+    let mut raw = RawConnection::connect_with_hello(&node.address);
+    let since = Instant::now();
+    loop {
+        ask(&mut raw);
+        if answer(&mut raw).age_micros < u64::MAX {
+            break;
+        }
+        assert!(since.elapsed() < TEST_TIMEOUT, "the node does not learn how old its state is");
+    }
+    node.send(Signal::STOP);
+    let (stopped, mut counted) = (Instant::now(), Vec::new());
+    while stopped.elapsed() < Duration::from_secs(1) {
+        let count = client.increment(KEY, 1).expect("the others count");
+        counted.push((Instant::now(), count));
+    }
+    let mut asked = Instant::now();
+    ask(&mut raw);
+    node.send(Signal::CONT);
+    for read in 0..READS {
+        let GetReply { counts, age_micros, .. } = answer(&mut raw);
+        let had_all = asked.checked_sub(Duration::from_micros(age_micros));
+        let known = counted.iter().rfind(|(at, _)| had_all.is_some_and(|had_all| *at < had_all));
+        let (least, found) = (known.map_or(0, |(_, count)| *count), counts[0]);
+        assert!(found >= least, "read {read} says it is {age_micros} us old, finds {found} and lacks {least}");
+        asked = Instant::now();
+        ask(&mut raw);
+    }
+}
+
+#[test]
+fn a_suspended_node_reports_the_age_of_its_local_reads() {
+    let cluster = Cluster::start(Setup { shards: 1, ..Setup::default() });
+    let mut client = cluster.client(TEST_TIMEOUT);
+    client.increment(KEY, 1).expect("counted");
+    for leads in [true, false] {
+        let is_it = |number: &usize| cluster.led_by(*number).iter().any(|shard| shard.0 == 1) == leads;
+        let number = (0..cluster.len()).find(is_it).expect("one leads, and others follow");
+        suspend_and_read(&cluster, number, &mut client);
+    }
+}

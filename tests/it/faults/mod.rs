@@ -1,0 +1,13 @@
+//! Processes that die, disks that fail, networks that split, and clients that break the rules.
+
+pub(crate) mod catch_up;
+pub(crate) mod chaos;
+pub(crate) mod exact;
+pub(crate) mod failover;
+pub(crate) mod hostile;
+pub(crate) mod kill;
+pub(crate) mod killed_checkpoints;
+pub(crate) mod local_reads;
+pub(crate) mod old_copies;
+pub(crate) mod restarts;
+pub(crate) mod wrong_disks;

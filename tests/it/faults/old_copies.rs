@@ -1,0 +1,108 @@
+//! A node that is started from an old copy of its data directory must refuse to serve, every time. A node that crashes
+//! again and again must never be mistaken for an old copy.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::faults::wrong_disks::{copy, remembered_start};
+use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
+
+/// Adds 1 to each of 40 keys, and returns when all are acknowledged.
+fn count(cluster: &Cluster) {
+    let mut client = cluster.client(TEST_TIMEOUT);
+    for key in 0..40 {
+        client.increment(format!("key-{key}"), 1).expect("counted");
+    }
+}
+
+fn total(cluster: &Cluster) -> i64 {
+    let keys: Vec<String> = (0..40).map(|key| format!("key-{key}")).collect();
+    cluster.client(TEST_TIMEOUT).get(&keys).expect("read").into_iter().flatten().sum()
+}
+
+/// If the old copy served, half of the acknowledged increments would be lost without any error.
+#[test]
+fn an_old_backup_of_a_node_is_refused_and_the_node_itself_is_not() {
+    let mut cluster = Cluster::start(Setup::default());
+    count(&cluster);
+    cluster.terminate(1);
+    let (data, backup) = (cluster.data_dir(1), cluster.data_dir(1).with_extension("backup"));
+    copy(&data, &backup);
+    cluster.start_node(1);
+    cluster.await_agreement();
+    await_that("the second start is saved", || remembered_start(&cluster, 2, 1) == 2);
+    cluster.kill(2);
+    // These are acknowledged by the first two nodes only.
+    count(&cluster);
+    cluster.kill(1);
+    let newest = data.with_extension("newest");
+    std::fs::rename(&data, &newest).expect("renamed");
+    copy(&backup, &data);
+    cluster.kill(0);
+    cluster.start_node(2);
+    for _ in 0..3 {
+        let text = cluster.refusal(1);
+        assert!(text.contains("is an old copy of node") && text.contains("used last"), "{text}");
+    }
+    std::fs::remove_dir_all(&data).expect("removed");
+    std::fs::rename(&newest, &data).expect("renamed");
+    cluster.start_node(1);
+    assert_eq!(total(&cluster), 80);
+}
+
+/// Scripts and service managers would go on to the next node.
+#[test]
+fn a_node_that_was_formatted_again_never_says_that_it_is_ready() {
+    let mut cluster = Cluster::start(Setup::default());
+    count(&cluster);
+    cluster.await_agreement();
+    cluster.terminate(1);
+    let log = cluster.format_again(1).expect("it ends before it is ready");
+    assert!(log.contains("was formatted again since it joined the cluster"), "{log}");
+}
+
+#[test]
+fn a_node_that_is_killed_again_and_again_is_never_taken_for_an_old_copy() {
+    let mut cluster = Cluster::start(Setup::default());
+    let kills = variable("DKC_KILLS", 6) as usize;
+    for number in 0..kills {
+        count(&cluster);
+        let node = number % 3;
+        cluster.kill(node);
+        // The node is killed at some point between its start and its first contact with the others.
+        cluster.kill_while_it_starts(node, Duration::from_millis(7 * number as u64 % 100));
+        cluster.start_node(node);
+    }
+    cluster.await_agreement();
+    assert_eq!(total(&cluster), 40 * kills as i64);
+}
+
+/// The sum of the log positions that a node has saved of the two others; `None` until it has saved both.
+fn saved_positions(data: &Path) -> Option<u64> {
+    let text = std::fs::read_to_string(data.join("peers.toml")).ok()?;
+    let positions: Vec<u64> = text.lines().filter_map(|line| line.strip_prefix("position = ")?.parse().ok()).collect();
+    (positions.len() == 2).then(|| positions.iter().sum())
+}
+
+/// Only these positions tell a snapshot of a running node from the node itself.
+#[test]
+fn positions_of_other_nodes_are_saved_while_a_node_runs_and_when_it_stops() {
+    let mut cluster = Cluster::start(Setup::default());
+    let (data, deadline) = (cluster.data_dir(0), Instant::now() + TEST_TIMEOUT);
+    let mut saved = None;
+    // The first file is written because of new starts, and the second one because of positions alone.
+    for _ in 0..2 {
+        while saved_positions(&data) <= saved {
+            assert!(Instant::now() < deadline, "nothing is saved after {saved:?}");
+            count(&cluster);
+        }
+        saved = saved_positions(&data);
+    }
+    cluster.terminate(2);
+    count(&cluster);
+    // Reads need heartbeats between the two nodes that are left, and those carry the positions.
+    assert!(total(&cluster) > 0);
+    cluster.terminate(0);
+    assert!(saved_positions(&data) > saved);
+}

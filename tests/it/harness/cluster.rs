@@ -1,0 +1,613 @@
+//! A cluster of real server processes on free ports of the loopback interface.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use dkc::client::blocking::{Client, Connection};
+use dkc::client::core::Config;
+use dkc::runtime::config::RequestedShape;
+use dkc::runtime::data_dir::cluster_file::ClusterFile;
+use dkc::runtime::data_dir::members::ClusterMember;
+use dkc::runtime::data_dir::node::Node;
+use dkc::runtime::disk::segment_dir::LogDirectory;
+use dkc::types::ids::{Index, NodeId, ReplicaId, ShardId, StoreId, Term};
+use dkc::types::operator::OperatorKey;
+use dkc::wal::{Record, WalConfig, WalIdentity, recover};
+use dkc::wire::client::Status;
+
+use crate::harness::faulty_disk::FaultyDisk;
+use crate::harness::proxy::{LinkFault, Network};
+use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, bare_command, bare_command_of, older_server};
+
+const SEGMENT_BYTES: u64 = 16 << 20;
+
+/// The configuration of a test cluster.
+#[derive(Clone, Copy)]
+pub(crate) struct Setup {
+    pub(crate) nodes: usize,
+    pub(crate) shards: u32,
+    /// Replicas of each shard.
+    pub(crate) copies: usize,
+    /// The traffic between nodes goes through [`Network`], which can disturb it.
+    pub(crate) proxied: bool,
+    /// How many nodes have disks of their own that can have a [`Fault`](super::faulty_disk::Fault), from the first node
+    /// on. None if such disks cannot be mounted here.
+    pub(crate) faulty_disks: usize,
+    /// Whether nodes make checkpoints. Without checkpoints their logs stay complete.
+    pub(crate) checkpoints: bool,
+    /// Whether the [`older_server`] creates the cluster, and runs on all nodes at first.
+    pub(crate) older: bool,
+    /// The path of libfaketime. With it, the clock of each node is 100 ms ahead of that of the node before it.
+    pub(crate) faketime: Option<&'static str>,
+}
+
+impl Default for Setup {
+    fn default() -> Setup {
+        Setup {
+            nodes: 3,
+            shards: 3,
+            copies: 3,
+            proxied: false,
+            faulty_disks: 0,
+            checkpoints: false,
+            older: false,
+            faketime: None,
+        }
+    }
+}
+
+/// Running processes and their data.
+pub(crate) struct Cluster {
+    checkpoints: bool,
+    faketime: Option<&'static str>,
+    /// Declared before `folder`, so that the processes end before their data is removed.
+    nodes: Vec<Option<Server>>,
+    /// The program of an older version, if one is tested, and the nodes that run it.
+    older: Option<PathBuf>,
+    runs_older: BTreeSet<usize>,
+    /// The disks of the first nodes.
+    faulty_disks: Vec<FaultyDisk>,
+    folder: tempfile::TempDir,
+    file: ClusterFile,
+    /// Where each node listens for other nodes. With [`Setup::proxied`], `file` names the proxies instead.
+    peer_listeners: Vec<Arc<ReservedAddress>>,
+    /// Where the nodes listen for clients.
+    clients: Vec<Arc<ReservedAddress>>,
+    /// If node 0 was created as a single server: whether other nodes can connect to it by now.
+    single: Option<bool>,
+    /// The invitations of the nodes that have joined later.
+    invitations: BTreeMap<usize, PathBuf>,
+    /// The nodes that have left the cluster for ever, or lost their disks.
+    former: BTreeSet<usize>,
+    /// The nodes that are started with a wrong clock: the path of libfaketime, and the offset in seconds.
+    pub(crate) wrong_clocks: BTreeMap<usize, (&'static str, f64)>,
+    pub(crate) network: Network,
+}
+
+impl Cluster {
+    /// Formats and starts a cluster of nodes with one store each.
+    pub(crate) fn start(setup: Setup) -> Cluster {
+        let Setup { nodes, shards, copies, proxied, faulty_disks, checkpoints, older, faketime } = setup;
+        let older = older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder"));
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let claim = || (0..nodes).map(|_| Arc::new(ReservedAddress::new())).collect();
+        let (peer_listeners, clients): (Vec<Arc<ReservedAddress>>, Vec<Arc<ReservedAddress>>) = (claim(), claim());
+        let network = Network::default();
+        let ids: Vec<Arc<AtomicU64>> = (0..nodes).map(|_| Arc::default()).collect();
+        let addresses_of = |number: usize| {
+            let listener = peer_listeners[number].address;
+            let peers = if proxied { network.start_proxy(Arc::clone(&ids[number]), listener) } else { listener };
+            (clients[number].address.to_string(), peers.to_string())
+        };
+        let addresses: Vec<_> = (0..nodes).map(addresses_of).collect();
+        let path = folder.path().join("cluster.toml");
+        let run = |command: &mut Command| {
+            let output = command.arg("--cluster-file").arg(&path).output().expect("it runs");
+            assert!(output.status.success(), "{output:?}");
+        };
+        let file = if let Some(program) = &older {
+            let (clients, peers): (Vec<String>, Vec<String>) = addresses.into_iter().unzip();
+            let lists = ["--nodes", &clients.join(","), "--peers", &peers.join(",")];
+            let shape = ["--shards", &shards.to_string(), "--copies", &copies.to_string()];
+            run(bare_command_of(program).arg("new-cluster").args(lists).args(shape));
+            ClusterFile::read(&path).expect("this version reads it")
+        } else {
+            ClusterFile::new(&addresses, 1, shards, copies as u8).expect("possible")
+        };
+        ids.iter().zip(&file.nodes).for_each(|(id, member)| id.store(member.node.0, Ordering::SeqCst));
+        let faulty_disks = (0..faulty_disks).map_while(|_| FaultyDisk::mount(folder.path())).collect();
+        let mut cluster = Cluster {
+            checkpoints,
+            faketime,
+            nodes: Vec::new(),
+            runs_older: (0..nodes).filter(|_| older.is_some()).collect(),
+            older,
+            faulty_disks,
+            folder,
+            file,
+            peer_listeners,
+            clients,
+            single: None,
+            invitations: BTreeMap::new(),
+            former: BTreeSet::new(),
+            wrong_clocks: BTreeMap::new(),
+            network,
+        };
+        for number in 0..nodes {
+            let data = cluster.data_dir(number);
+            if let Some(program) = &cluster.older {
+                let own = ["format", "--wal-segment", "16MiB", "--node", &(number + 1).to_string()];
+                run(bare_command_of(program).args(own).arg("--data-dir").arg(data));
+            } else {
+                cluster.format(number, &data);
+            }
+        }
+        cluster.nodes = (0..nodes).map(|_| None).collect();
+        (0..nodes).for_each(|number| cluster.start_node(number));
+        cluster
+    }
+
+    /// Creates a data directory for one of the nodes that the cluster was created with.
+    pub(crate) fn format(&self, number: usize, data: &Path) {
+        std::fs::create_dir(data).expect("created");
+        self.file.node(number + 1, SEGMENT_BYTES).expect("it is there").format(data).expect("formatted");
+    }
+
+    /// Starts a single server, to which no other node can connect.
+    pub(crate) fn start_single(shards: u32) -> Cluster {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let (peers, clients) = (ReservedAddress::new(), ReservedAddress::new());
+        let addresses = [(clients.address.to_string(), peers.address.to_string())];
+        let mut cluster = Cluster {
+            checkpoints: true,
+            faketime: None,
+            nodes: vec![None],
+            older: None,
+            runs_older: BTreeSet::new(),
+            faulty_disks: Vec::new(),
+            folder,
+            file: ClusterFile::new(&addresses, 1, shards, 1).expect("possible"),
+            peer_listeners: vec![Arc::new(peers)],
+            clients: vec![Arc::new(clients)],
+            single: Some(false),
+            invitations: BTreeMap::new(),
+            former: BTreeSet::new(),
+            wrong_clocks: BTreeMap::new(),
+            network: Network::default(),
+        };
+        cluster.start_node(0);
+        // It has formatted its directory by itself.
+        let node = Node::open(&cluster.data_dir(0), RequestedShape::default()).expect("it was formatted");
+        cluster.file.session_secret = node.session_secret;
+        cluster.file.nodes[0].node = node.node;
+        cluster
+    }
+
+    /// Restarts a single server so that other nodes can connect to it.
+    pub(crate) fn open_to_others(&mut self) {
+        assert_eq!(self.single, Some(false), "a single server");
+        self.terminate(0);
+        self.single = Some(true);
+        self.start_node(0);
+    }
+
+    /// Stops a node gracefully, and restarts it with this version's program or with the older one.
+    pub(crate) fn change_program(&mut self, number: usize, to_older: bool) {
+        self.terminate(number);
+        self.set_program(number, to_older);
+        self.start_node(number);
+    }
+
+    /// Sets the program that a node is started with next.
+    pub(crate) fn set_program(&mut self, number: usize, older: bool) {
+        if older {
+            self.runs_older.insert(number);
+        } else {
+            self.runs_older.remove(&number);
+        }
+    }
+
+    /// Whether a node is started with the older program.
+    pub(crate) fn runs_older(&self, number: usize) -> bool {
+        self.runs_older.contains(&number)
+    }
+
+    /// Whether a node has joined with an invitation.
+    pub(crate) fn was_invited(&self, number: usize) -> bool {
+        self.invitations.contains_key(&number)
+    }
+
+    /// Starts a node that must refuse to start, and returns its log.
+    pub(crate) fn refusal(&self, number: usize) -> String {
+        self.refusal_from(number, &self.data_dir(number))
+    }
+
+    /// The same with another data directory.
+    pub(crate) fn refusal_from(&self, number: usize, data: &Path) -> String {
+        let mut child = self.command_from(number, data).spawn().expect("the server's binary runs");
+        let mut stderr = child.stderr.take().expect("standard error is piped");
+        let log = std::thread::spawn(move || std::io::read_to_string(&mut stderr).unwrap_or_default());
+        let since = Instant::now();
+        let status = loop {
+            match child.try_wait().expect("it can be asked") {
+                Some(status) => break status,
+                None if since.elapsed() > TEST_TIMEOUT => {
+                    child.kill().expect("it runs");
+                    panic!("node {number} runs on:\n{}", log.join().expect("the reader ends"));
+                }
+                None => std::thread::sleep(Duration::from_millis(5)),
+            }
+        };
+        let text = log.join().expect("the reader ends");
+        assert!(!status.success(), "{text}");
+        text
+    }
+
+    /// The data directory of a node.
+    pub(crate) fn data_dir(&self, number: usize) -> PathBuf {
+        let own = || self.folder.path().join(format!("node-{number}"));
+        self.disk(number).map_or_else(own, FaultyDisk::data_dir)
+    }
+
+    fn command(&self, number: usize) -> Command {
+        self.command_from(number, &self.data_dir(number))
+    }
+
+    fn command_from(&self, number: usize, data: &Path) -> Command {
+        let older = self.older.as_deref().filter(|_| self.runs_older.contains(&number));
+        let mut command = older.map_or_else(bare_command, bare_command_of);
+        if older.is_none() && !self.checkpoints {
+            // A node that joins asks for checkpoints, whatever the other setting.
+            command.env("DKC_KEEP_LOG", "true");
+        }
+        let skew = self.faketime.map(|library| (library, 0.1 * (number as f64 - 1.0)));
+        if let Some((library, seconds)) = self.wrong_clocks.get(&number).copied().or(skew) {
+            assert!(Path::new(library).is_file(), "there is no {library}");
+            command.env("LD_PRELOAD", library).env("FAKETIME", format!("{seconds:+.1}"));
+            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
+        let checkpoint_log = if self.checkpoints { "64MiB" } else { "64GiB" };
+        if let Some(invitation) = self.invitations.get(&number) {
+            let member = &self.file.nodes[number];
+            command.arg("join").arg(invitation).args(["--at", &member.clients, "--peers", &member.peers]);
+            command.args(["--stores", "1", "--data-dir"]).arg(data);
+            command.args(["--", "--wal-segment", "16MiB", "--checkpoint-log", checkpoint_log]);
+            command.args(["--admin-listen", "127.0.0.1:0"]);
+            if self.is_proxied() {
+                command.args(["--peer-listen", &self.peer_listeners[number].address.to_string()]);
+            }
+            return command;
+        }
+        command.arg("--data-dir").arg(data).args(["--checkpoint-log", checkpoint_log]);
+        command.args(["--admin-listen", "127.0.0.1:0"]);
+        if number == 0 && self.single.is_some() {
+            command.args(["--listen", &self.clients[0].address.to_string(), "--wal-segment", "16MiB"]);
+            command.args(["--stores", "1", "--shards", &self.file.shards.to_string()]);
+        }
+        if number > 0 || self.single != Some(false) {
+            command.args(["--peer-listen", &self.peer_listeners[number].address.to_string()]);
+        }
+        command
+    }
+
+    /// Adds a node as an operator does, with an invitation, and returns its number in this cluster, from 0 on. A node
+    /// that replaces another one gets its addresses.
+    pub(crate) fn join(&mut self, invited_by: usize, replaces: Option<usize>) -> usize {
+        let number = self.nodes.len();
+        let mut command = bare_command();
+        command.arg("invite").arg("--data-dir").arg(self.data_dir(invited_by));
+        if let Some(replaced) = replaces {
+            command.args(["--replaces", &(replaced + 1).to_string()]);
+        }
+        let invitation = command.output().expect("the server's binary runs");
+        assert!(invitation.status.success(), "{invitation:?}");
+        let path = self.folder.path().join(format!("invitation-{number}.toml"));
+        std::fs::write(&path, invitation.stdout).expect("written");
+        self.invitations.insert(number, path);
+        let address = |of: &[Arc<ReservedAddress>]| match replaces {
+            Some(replaced) => Arc::clone(&of[replaced]),
+            None => Arc::new(ReservedAddress::new()),
+        };
+        let (clients, peers) = (address(&self.clients), address(&self.peer_listeners));
+        let id = Arc::new(AtomicU64::new(0));
+        let peers_told = match self.is_proxied() {
+            true => self.network.start_proxy(Arc::clone(&id), peers.address),
+            false => peers.address,
+        };
+        self.file.nodes.push(ClusterMember {
+            node: NodeId(0),
+            stores: 1,
+            clients: clients.address.to_string(),
+            peers: peers_told.to_string(),
+            met: None,
+        });
+        self.clients.push(clients);
+        self.peer_listeners.push(peers);
+        self.nodes.push(None);
+        self.start_node(number);
+        let node = Node::open(&self.data_dir(number), RequestedShape::default()).expect("it was formatted");
+        self.file.nodes[number].node = node.node;
+        id.store(node.node.0, Ordering::SeqCst);
+        number
+    }
+
+    /// The key with which operators change the cluster.
+    pub(crate) fn operator_key(&self) -> OperatorKey {
+        self.file.session_secret.operator_key()
+    }
+
+    /// Number of nodes.
+    pub(crate) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// The id of a node.
+    pub(crate) fn id(&self, number: usize) -> NodeId {
+        self.file.nodes[number].node
+    }
+
+    /// Starts a node, unless it runs already.
+    pub(crate) fn start_node(&mut self, number: usize) {
+        if self.nodes[number].is_none() {
+            self.nodes[number] = Some(Server::await_ready(&mut self.command(number)));
+        }
+    }
+
+    /// Formats a stopped node again, and starts it. Returns its log if it ends before it is ready.
+    pub(crate) fn format_again(&self, number: usize) -> Option<String> {
+        let data = self.data_dir(number);
+        std::fs::remove_dir_all(&data).expect("removed");
+        self.format(number, &data);
+        Server::await_ready_or_end(&mut self.command(number)).err()
+    }
+
+    /// Starts a node, and kills it soon afterwards.
+    pub(crate) fn kill_while_it_starts(&self, number: usize, after: Duration) {
+        let mut child = self.command(number).spawn().expect("the server's binary runs");
+        std::thread::sleep(after);
+        child.kill().expect("it was not waited for");
+        child.wait().expect("a killed process ends");
+    }
+
+    /// `kill -9`.
+    pub(crate) fn kill(&mut self, number: usize) {
+        if let Some(mut node) = self.nodes[number].take() {
+            node.kill();
+        }
+    }
+
+    /// Kills a node, and takes its disk away for ever.
+    pub(crate) fn lose(&mut self, number: usize) {
+        self.kill(number);
+        self.former.insert(number);
+    }
+
+    /// The nodes that have neither left the cluster nor lost their disks.
+    pub(crate) fn present(&self) -> Vec<usize> {
+        (0..self.len()).filter(|number| !self.former.contains(number)).collect()
+    }
+
+    /// Whether a node that was decommissioned has left the cluster, so that its process has ended by itself.
+    pub(crate) fn has_left(&mut self, number: usize) -> bool {
+        let ended = self.nodes[number].as_mut().and_then(Server::ended);
+        if let Some(status) = ended {
+            assert!(status.success(), "node {number} has ended by itself: {status}");
+            self.former.insert(number);
+            self.nodes[number] = None;
+        }
+        self.former.contains(&number)
+    }
+
+    /// Starts a node that may have been removed from the cluster while it was down.
+    pub(crate) fn start_leaving_node(&mut self, number: usize) {
+        if self.nodes[number].is_none() {
+            self.nodes[number] = Server::await_ready_or_end(&mut self.command(number)).ok();
+        }
+        if self.nodes[number].is_none() {
+            let node = Node::open(&self.data_dir(number), RequestedShape::default()).expect("it was formatted");
+            assert!(node.removed, "node {number} does not start");
+            self.former.insert(number);
+        }
+    }
+
+    /// Stops a node gracefully.
+    pub(crate) fn terminate(&mut self, number: usize) {
+        if let Some(node) = self.nodes[number].take() {
+            assert!(node.terminate().success(), "a graceful end");
+        }
+    }
+
+    /// Waits until a node has stopped by itself.
+    pub(crate) fn await_end(&mut self, number: usize) -> ExitStatus {
+        let node = self.nodes[number].as_mut().expect("it runs");
+        let since = Instant::now();
+        loop {
+            if let Some(status) = node.ended() {
+                self.nodes[number] = None;
+                return status;
+            }
+            assert!(since.elapsed() < TEST_TIMEOUT, "node {number} runs on");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Whether the links between nodes can have faults.
+    pub(crate) fn is_proxied(&self) -> bool {
+        self.file
+            .nodes
+            .iter()
+            .zip(&self.peer_listeners)
+            .all(|(node, listener)| node.peers != listener.address.to_string())
+    }
+
+    /// Disturbs the traffic between a node and all others, in both directions.
+    pub(crate) fn isolate(&self, number: usize, way: LinkFault) {
+        for other in (0..self.len()).filter(|other| *other != number) {
+            self.network.set(self.id(number), self.id(other), way);
+            self.network.set(self.id(other), self.id(number), way);
+        }
+    }
+
+    /// The disk of a node, if it can have faults.
+    pub(crate) fn disk(&self, number: usize) -> Option<&FaultyDisk> {
+        self.faulty_disks.get(number)
+    }
+
+    /// A running node.
+    pub(crate) fn node(&self, number: usize) -> Option<&Server> {
+        self.nodes[number].as_ref()
+    }
+
+    /// The addresses of the nodes for clients.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.file.nodes.iter().map(|member| member.clients.clone()).collect()
+    }
+
+    /// A client that knows all nodes.
+    pub(crate) fn client(&self, timeout: Duration) -> Client {
+        Client::new(Config::new(&self.endpoints()), timeout)
+    }
+
+    /// Waits until more entries have been written and all replicas have nearly caught up. Then another node may be
+    /// stopped.
+    pub(crate) fn await_progress(&self) {
+        let since = Instant::now();
+        let written = || -> u64 {
+            let status = (0..self.len()).map(|number| self.connect(number).status().expect("it answers"));
+            let shards = status.flat_map(|status| status.stores).flat_map(|store| store.shards);
+            shards.filter(|shard| shard.role == "leader").map(|shard| shard.last_index.0).sum()
+        };
+        let before = written();
+        while written() <= before || (0..self.len()).any(|node| self.replica_lag(node) > 1_000) {
+            assert!(since.elapsed() < TEST_TIMEOUT, "nothing goes on");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// The shards that a running node leads.
+    pub(crate) fn led_by(&self, number: usize) -> Vec<ShardId> {
+        let mut connection = self.connect(number);
+        let status = connection.status().expect("it answers");
+        let shards = status.stores.iter().flat_map(|store| &store.shards);
+        shards.filter(|shard| shard.role == "leader").map(|shard| shard.shard).collect()
+    }
+
+    /// Kills the node that leads most shards, and starts it again when others lead them. Repeats that until `is_done`, and
+    /// returns how often it has.
+    pub(crate) fn kill_leaders_until(&mut self, is_done: impl Fn() -> bool) -> u32 {
+        let mut kills = 0;
+        while !is_done() {
+            let leader = (0..self.len()).max_by_key(|&number| self.led_by(number).len()).expect("there are nodes");
+            let led = self.led_by(leader);
+            self.kill(leader);
+            kills += 1;
+            let since = Instant::now();
+            let await_that = |is_so: &dyn Fn() -> bool| {
+                while !is_so() {
+                    assert!(since.elapsed() < TEST_TIMEOUT, "node {leader} was killed, and nothing goes on");
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+            };
+            let others: Vec<usize> = (0..self.len()).filter(|number| *number != leader).collect();
+            await_that(&|| led.iter().all(|shard| others.iter().any(|&other| self.led_by(other).contains(shard))));
+            self.start_node(leader);
+            await_that(&|| is_done() || self.replica_lag(leader) < 1_000);
+        }
+        kills
+    }
+
+    /// Whether a running node reports a full disk.
+    pub(crate) fn is_disk_full(&self, number: usize) -> bool {
+        self.connect(number).status().expect("it answers").stores.iter().any(|store| store.disk_full)
+    }
+
+    /// The replica lag of a running node: how many entries it lacks at most of any shard. The leaders of the shards
+    /// report it; for shards that the node leads it is 0. `u64::MAX` while a shard has no leader that reports.
+    pub(crate) fn replica_lag(&self, number: usize) -> u64 {
+        let (node, mut lag) = (self.id(number), BTreeMap::new());
+        for asked in 0..self.len() {
+            let status = self.connect(asked).status().expect("it answers");
+            for shard in status.stores.into_iter().flat_map(|store| store.shards) {
+                let peer = shard.peers.iter().find(|peer| peer.place.node == node);
+                let lacks = match peer {
+                    Some(peer) => shard.last_index.0 - peer.matched_index.0,
+                    None if asked == number && shard.role == "leader" => 0,
+                    None => u64::MAX,
+                };
+                let known = lag.entry(shard.shard).or_insert(u64::MAX);
+                *known = lacks.min(*known);
+            }
+        }
+        lag.into_values().max().unwrap_or(u64::MAX)
+    }
+
+    /// Whether a node was sent checkpoints. Nodes of such a cluster make none of their own.
+    pub(crate) fn was_sent_checkpoints(&self, number: usize) -> bool {
+        let status = self.connect(number).status().expect("it answers");
+        status.stores.iter().flat_map(|store| &store.shards).any(|shard| shard.checkpoint_index > Index(0))
+    }
+
+    /// The status of each node that runs and answers soon.
+    pub(crate) fn statuses(&self) -> Vec<Status> {
+        let ask = |node: &Server| {
+            Connection::connect(std::slice::from_ref(&node.address), Duration::from_millis(500)).ok()?.status().ok()
+        };
+        self.nodes.iter().flatten().filter_map(ask).collect()
+    }
+
+    /// A connection to a running node.
+    pub(crate) fn connect(&self, number: usize) -> Connection {
+        Connection::connect(&[self.file.nodes[number].clients.clone()], TEST_TIMEOUT).expect("it answers")
+    }
+
+    /// Waits until all replicas have the same logs and have applied them.
+    pub(crate) fn await_agreement(&self) {
+        let since = Instant::now();
+        let mut connections: Vec<Connection> = self.present().into_iter().map(|number| self.connect(number)).collect();
+        loop {
+            let mut ends: BTreeMap<ShardId, BTreeSet<(Term, Index, Index)>> = BTreeMap::new();
+            for connection in &mut connections {
+                let status = connection.status().expect("it answers");
+                for shard in status.stores.into_iter().flat_map(|store| store.shards) {
+                    let end = (shard.term, shard.last_index, shard.applied_index);
+                    ends.entry(shard.shard).or_default().insert(end);
+                }
+            }
+            if ends.values().all(|ends| ends.len() == 1 && ends.iter().all(|(_, last, applied)| last == applied)) {
+                return;
+            }
+            assert!(since.elapsed() < TEST_TIMEOUT, "the nodes do not agree: {ends:?}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// Kills all nodes, and reads the logs of their stores. Those of former nodes end with the removal of their
+    /// replicas, also if these had not heard of it.
+    pub(crate) fn into_logs(mut self) -> Vec<Vec<Record>> {
+        (0..self.len()).for_each(|number| self.kill(number));
+        let read = |number: usize| {
+            let folder = self.data_dir(number);
+            let node = Node::open(&folder, RequestedShape::default()).expect("it was formatted");
+            let identity = WalIdentity { cluster: node.cluster, node: node.node, store: StoreId(0) };
+            let mut directory = LogDirectory::open(&folder, StoreId(0)).expect("there is a log");
+            let mut records = Vec::new();
+            let mut visit = |record| {
+                records.push(record);
+                Ok(())
+            };
+            recover(&mut directory, identity, WalConfig::with_segments_of(SEGMENT_BYTES), true, &mut visit)
+                .expect("a whole log");
+            if self.former.contains(&number) {
+                let shards: BTreeSet<ShardId> = records.iter().map(Record::shard).collect();
+                let removal = |shard| Record::ReplicaRemoved { shard, replica: ReplicaId(u64::MAX) };
+                records.extend(shards.into_iter().map(removal));
+            }
+            records
+        };
+        (0..self.nodes.len()).map(read).collect()
+    }
+}

@@ -1,0 +1,10 @@
+//! What the tests run on: servers, clusters, clients, proxies and disks.
+
+pub(crate) mod cluster;
+pub(crate) mod faulty_disk;
+pub(crate) mod probe;
+pub(crate) mod proxy;
+pub(crate) mod raw;
+pub(crate) mod redis_client;
+pub(crate) mod server;
+pub(crate) mod writers;

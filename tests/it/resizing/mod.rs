@@ -1,0 +1,5 @@
+//! Nodes that join, drain and leave.
+
+pub(crate) mod drain;
+pub(crate) mod grow;
+pub(crate) mod moves;

@@ -1,0 +1,308 @@
+//! One connection under load: its next request, the requests in flight, and the results of the others.
+//!
+//! The next request is always encoded in advance, while earlier ones are in flight. So encoding is not part of any
+//! latency, and the server does not wait for it.
+
+use crate::load::mix::Operation;
+use crate::load::socket::Socket;
+use crate::load::stream::{KeyColumn, RequestStream};
+use crate::load::tally::Tallies;
+use crate::plan::Plan;
+use crate::protocol::{Answer, Protocol, Request};
+use dkc::types::error::ErrorCode;
+use dkc::types::keys::PackedKeys;
+use dkc::types::limits::CONNECTION_REQUESTS_MAX;
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+/// How many requests of one connection that were not fully acknowledged are remembered for the validation.
+const EXCEPTIONS_MAX: usize = 1 << 20;
+/// How many requests have an id at the same time: those in flight, and the next one.
+const SLOTS_MAX: u64 = (CONNECTION_REQUESTS_MAX as u64 + 1).next_power_of_two();
+
+/// The result of a request that was not acknowledged completely.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Exception {
+    /// One code for all increments.
+    Whole(ErrorCode),
+    /// A code for each increment.
+    Each(Vec<ErrorCode>),
+}
+
+impl Exception {
+    /// The result of the increment at this position in the request.
+    pub(crate) fn code(&self, position: usize) -> ErrorCode {
+        match self {
+            Exception::Whole(code) => *code,
+            Exception::Each(codes) => codes[position],
+        }
+    }
+}
+
+/// What one connection did.
+#[derive(Debug, Default)]
+pub(crate) struct Record {
+    /// Requests given to the socket, including those of the warm-up.
+    pub(crate) sent: u64,
+    /// Results of increment requests that were not fully acknowledged, by request number. Only kept for a validation.
+    pub(crate) exceptions: BTreeMap<u64, Exception>,
+    /// Whether there were too many exceptions to remember.
+    pub(crate) exceptions_lost: bool,
+    /// Why the connection failed, if it did.
+    pub(crate) failure: Option<String>,
+}
+
+/// A request in flight.
+#[derive(Clone, Copy, Debug)]
+struct InFlight {
+    /// Its number among the requests of this connection, from 0.
+    number: u64,
+    operation: Operation,
+    keys: usize,
+    /// When its latency starts.
+    since: Instant,
+    measured: bool,
+}
+
+/// Requests in flight, by id. An id consists of the slot's position and the request's number. So a request is found
+/// without a search, and ids that are repeated or were never used are detected.
+#[derive(Debug, Default)]
+struct Slots {
+    /// Grows to the highest number of requests in flight so far, which is low if there are many connections.
+    slots: Vec<Option<InFlight>>,
+    free: Vec<usize>,
+    in_flight: usize,
+}
+
+impl Slots {
+    fn reserve(&mut self) -> usize {
+        self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            debug_assert!(self.slots.len() as u64 <= SLOTS_MAX, "an id for each request in flight, and for the next");
+            self.slots.len() - 1
+        })
+    }
+
+    fn id(slot: usize, number: u64) -> u64 {
+        // Never 0, which is the id of a connection's first request.
+        (number + 1) * SLOTS_MAX + slot as u64
+    }
+
+    fn take(&mut self, id: u64) -> Option<InFlight> {
+        let slot = (id % SLOTS_MAX) as usize;
+        let request = self.slots.get_mut(slot)?.take_if(|request| Slots::id(slot, request.number) == id)?;
+        self.free.push(slot);
+        self.in_flight -= 1;
+        Some(request)
+    }
+}
+
+/// The next request: encoded, but not yet given to the socket.
+#[derive(Clone, Copy, Debug)]
+struct Next {
+    slot: usize,
+    operation: Operation,
+    keys: usize,
+}
+
+/// Buffers for encoding requests, shared by all connections of a thread.
+#[derive(Debug)]
+pub(crate) struct EncodeBuffers<W> {
+    writer: W,
+    column: KeyColumn,
+    deltas: Vec<i64>,
+    /// For top requests.
+    no_keys: PackedKeys,
+}
+
+impl<W: Default> EncodeBuffers<W> {
+    pub(crate) fn new(plan: &Plan) -> EncodeBuffers<W> {
+        let (writer, column) = (W::default(), KeyColumn::new(plan));
+        EncodeBuffers { writer, column, deltas: Vec::new(), no_keys: PackedKeys::default() }
+    }
+}
+
+/// One connection under load.
+pub(crate) struct LoadConnection<P: Protocol> {
+    /// The connection's number, from 0.
+    pub(crate) number: usize,
+    pub(crate) socket: Socket,
+    pub(crate) record: Record,
+    /// When the last answer arrived, or, if that is later, when the first request was sent after a time with none in
+    /// flight.
+    pub(crate) last_progress: Instant,
+    /// Whether the socket's send buffer is full.
+    pub(crate) is_send_buffer_full: bool,
+    protocol: P,
+    stream: RequestStream,
+    slots: Slots,
+    next: Option<Next>,
+    frame: Vec<u8>,
+}
+
+impl<P: Protocol> LoadConnection<P> {
+    pub(crate) fn new(plan: &Plan, number: usize, (socket, protocol): (Socket, P)) -> LoadConnection<P> {
+        LoadConnection {
+            number,
+            socket,
+            record: Record::default(),
+            last_progress: Instant::now(),
+            is_send_buffer_full: false,
+            protocol,
+            stream: RequestStream::new(plan, number),
+            slots: Slots::default(),
+            next: None,
+            frame: Vec::new(),
+        }
+    }
+
+    /// Number of requests without an answer.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.slots.in_flight
+    }
+
+    /// Whether another request may be sent.
+    pub(crate) fn has_free_slot(&self, plan: &Plan) -> bool {
+        self.slots.in_flight < plan.depth && self.protocol.has_free_slot() && self.record.failure.is_none()
+    }
+
+    /// Encodes the next request, unless that is done already. Returns whether there is one.
+    pub(crate) fn prepare(&mut self, plan: &Plan, buffers: &mut EncodeBuffers<P::Writer>) -> bool {
+        if self.next.is_some() || !self.protocol.has_free_slot() {
+            return self.next.is_some();
+        }
+        let EncodeBuffers { writer, column, deltas, no_keys } = buffers;
+        column.clear();
+        let Some(operation) = self.stream.next(|number| column.push(number)) else { return false };
+        let keys = if operation == Operation::Top { no_keys } else { column.keys() };
+        deltas.resize(keys.len(), 1);
+        let slot = self.slots.reserve();
+        let request = Request { operation, keys, deltas, want_values: plan.want_values, top_keys: plan.top_keys };
+        self.protocol.write(writer, &mut self.frame, Slots::id(slot, self.record.sent), &request);
+        self.next = Some(Next { slot, operation, keys: keys.len() });
+        true
+    }
+
+    /// Gives the next request to the socket, which still has to send it.
+    pub(crate) fn submit(&mut self, since: Instant, now: Instant, measured: bool) {
+        let Next { slot, operation, keys } = self.next.take().expect("prepared");
+        self.slots.slots[slot] = Some(InFlight { number: self.record.sent, operation, keys, since, measured });
+        if self.slots.in_flight == 0 {
+            self.last_progress = now;
+        }
+        self.slots.in_flight += 1;
+        self.record.sent += 1;
+        self.socket.push(&mut self.frame);
+    }
+
+    /// Reads what has arrived, and records the answers.
+    ///
+    /// # Errors
+    /// The reason why the connection cannot be used any longer.
+    pub(crate) fn receive(&mut self, plan: &Plan, tallies: &mut Tallies) -> Result<(), String> {
+        let Some(count) = self.socket.read(self.protocol.space())? else { return Ok(()) };
+        let now = Instant::now();
+        self.protocol.filled(count);
+        while let Some((id, answer)) = self.protocol.next_answer()? {
+            let request =
+                self.slots.take(id).ok_or_else(|| format!("an answer to request {id}, which is not in flight"))?;
+            if !answer.fits(request.operation, request.keys) {
+                self.note_whole(plan, tallies, &request, ErrorCode::Unknown);
+                return Err(format!("the answer to request {id} does not match the request"));
+            }
+            self.last_progress = now;
+            self.note(plan, tallies, &request, answer, now);
+        }
+        Ok(())
+    }
+
+    /// Marks the connection as failed. The requests in flight will never be answered.
+    pub(crate) fn fail(&mut self, plan: &Plan, tallies: &mut Tallies, reason: String) {
+        let requests: Vec<InFlight> = self.slots.slots.iter_mut().filter_map(Option::take).collect();
+        requests.iter().for_each(|request| self.note_whole(plan, tallies, request, ErrorCode::Unknown));
+        self.slots.in_flight = 0;
+        self.record.failure.get_or_insert(reason);
+    }
+
+    /// Sends the request that ends the session, if there is one. Returns whether there will be an answer.
+    pub(crate) fn close(&mut self) -> bool {
+        // The next request may be encoded already, but it was never sent.
+        self.frame.clear();
+        let has_session = self.protocol.close(&mut self.frame);
+        self.socket.push(&mut self.frame);
+        has_session && self.socket.flush().is_ok()
+    }
+
+    /// Waits for the answer to [`close`](Self::close).
+    ///
+    /// # Errors
+    /// There was none.
+    pub(crate) fn finish_close(&mut self, deadline: Instant) -> Result<(), String> {
+        self.protocol.finish_close(&mut self.socket, deadline)
+    }
+
+    fn note(&mut self, plan: &Plan, tallies: &mut Tallies, request: &InFlight, answer: Answer, now: Instant) {
+        let keys = match answer {
+            Answer::Refused(code) => return self.note_whole(plan, tallies, request, code),
+            Answer::Acknowledged { keys } | Answer::Counts { keys, .. } | Answer::Top { keys } => keys,
+            Answer::Each(_) => 0,
+        };
+        if request.measured {
+            let tally = tallies.of_mut(request.operation);
+            tally.note_answer(now.saturating_duration_since(request.since));
+            tally.note_keys(ErrorCode::Ok, keys as u64);
+            match &answer {
+                Answer::Counts { found, .. } => tally.found += *found as u64,
+                Answer::Each(codes) => codes.iter().for_each(|&code| tally.note_keys(code, 1)),
+                _ => {}
+            }
+        }
+        if let Answer::Each(codes) = answer {
+            self.remember(plan, request, Exception::Each(codes));
+        }
+    }
+
+    /// Records a request that was refused as a whole, or whose outcome is unknown.
+    fn note_whole(&mut self, plan: &Plan, tallies: &mut Tallies, request: &InFlight, code: ErrorCode) {
+        if request.measured {
+            tallies.of_mut(request.operation).note_keys(code, request.keys.max(1) as u64);
+        }
+        self.remember(plan, request, Exception::Whole(code));
+    }
+
+    fn remember(&mut self, plan: &Plan, request: &InFlight, exception: Exception) {
+        if !plan.validate || request.operation != Operation::Increment {
+            return;
+        }
+        if self.record.exceptions.len() < EXCEPTIONS_MAX {
+            self.record.exceptions.insert(request.number, exception);
+        } else {
+            self.record.exceptions_lost = true;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_id_is_found_once() {
+        let mut slots = Slots::default();
+        let mut ids = Vec::new();
+        for number in 0..3 {
+            let slot = slots.reserve();
+            let request =
+                InFlight { number, operation: Operation::Get, keys: 1, since: Instant::now(), measured: true };
+            slots.slots[slot] = Some(request);
+            slots.in_flight += 1;
+            ids.push(Slots::id(slot, number));
+        }
+        assert!(slots.take(ids[1] + SLOTS_MAX).is_none(), "the slot with another number");
+        assert!(slots.take(ids[1] + 3).is_none(), "no such slot in use");
+        assert!(slots.take(0).is_none());
+        assert_eq!(slots.take(ids[1]).expect("in flight").number, 1);
+        assert!(slots.take(ids[1]).is_none(), "twice");
+        assert_eq!((slots.in_flight, slots.reserve(), slots.reserve()), (2, 1, 3));
+    }
+}

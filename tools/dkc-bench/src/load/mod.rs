@@ -1,0 +1,11 @@
+//! The load: which requests are sent, when, and over which connections.
+
+pub(crate) mod connection;
+pub(crate) mod distribution;
+pub(crate) mod generator;
+pub(crate) mod mix;
+pub(crate) mod owners;
+pub(crate) mod schedule;
+pub(crate) mod socket;
+pub(crate) mod stream;
+pub(crate) mod tally;

@@ -1,0 +1,248 @@
+//! The sequence of requests that a connection sends.
+//!
+//! It depends only on the seed and the connection's number. So nothing has to be stored to know what the counts must
+//! be: the sequences are generated again.
+
+use crate::load::distribution::{Sampler, Share};
+use crate::load::mix::{Mix, Operation};
+use crate::load::owners::Owners;
+use crate::plan::Plan;
+use dkc::types::keys::PackedKeys;
+use dkc::types::prng::{Prng, mix};
+use std::sync::Arc;
+
+/// After this many keys of other stores, a connection concludes that its store owns none.
+const OWNED_DRAWS_MAX: usize = 1 << 20;
+
+/// The operations of one connection, and the numbers of their keys.
+#[derive(Clone, Debug)]
+pub(crate) struct RequestStream {
+    prng: Prng,
+    mix: Mix,
+    sampler: Sampler,
+    batch: usize,
+    store_filter: Option<StoreFilter>,
+}
+
+/// The filter of a connection that only sends keys of its own store.
+#[derive(Clone, Debug)]
+struct StoreFilter {
+    owners: Arc<Owners>,
+    position: usize,
+    column: KeyColumn,
+}
+
+impl StoreFilter {
+    fn new(plan: &Plan, connection: usize) -> Option<StoreFilter> {
+        let owners = plan.owners.clone()?;
+        // Connections are assigned to the stores in turn.
+        let position = connection % owners.stores();
+        Some(StoreFilter { owners, position, column: KeyColumn::new(plan) })
+    }
+
+    fn has(&mut self, number: u64) -> bool {
+        self.column.clear();
+        self.column.push(number);
+        self.owners.of_key(&self.column.keys().bytes) == self.position
+    }
+}
+
+impl RequestStream {
+    /// The sequence of a connection, from its beginning.
+    pub(crate) fn new(plan: &Plan, connection: usize) -> RequestStream {
+        let share = Share { number: connection as u64, of: plan.connections as u64 };
+        RequestStream {
+            prng: Prng::new(plan.seed_of(connection as u64)),
+            mix: plan.mix.clone(),
+            sampler: Sampler::new(plan.distribution, plan.keys, share),
+            batch: plan.batch,
+            store_filter: StoreFilter::new(plan, connection),
+        }
+    }
+
+    fn draw(&mut self, may_add: bool) -> Option<u64> {
+        let Some(store_filter) = &mut self.store_filter else { return self.sampler.draw(&mut self.prng, may_add) };
+        // If there are very few keys, the store may own none of them.
+        (0..OWNED_DRAWS_MAX)
+            .find_map(|_| self.sampler.draw(&mut self.prng, may_add).filter(|&number| store_filter.has(number)))
+    }
+
+    /// The next request: returns its operation, and calls `each` with the number of each key. `None` if there are no
+    /// more.
+    #[inline]
+    pub(crate) fn next(&mut self, mut each: impl FnMut(u64)) -> Option<Operation> {
+        let operation = self.mix.draw(&mut self.prng);
+        if operation == Operation::Top {
+            return Some(operation);
+        }
+        let may_add = operation == Operation::Increment;
+        for position in 0..self.batch {
+            match self.draw(may_add) {
+                Some(number) => each(number),
+                // The last batch may be incomplete.
+                None => return (position > 0).then_some(operation),
+            }
+        }
+        Some(operation)
+    }
+}
+
+/// The seed for a random stream. It is mixed twice, so that neighbouring seeds and streams begin at unrelated points of
+/// the generator's single cycle.
+pub(crate) fn stream_seed(seed: u64, stream: u64) -> u64 {
+    mix(mix(seed.wrapping_add(1)).wrapping_add(stream + 1))
+}
+
+/// Bytes of a key that distinguish it from all other keys of the run.
+pub(crate) const KEY_NAME_BYTES: usize = size_of::<u64>();
+
+/// A column of keys, made from numbers. A key is the prefix, the number scrambled by a bijection, and padding that does
+/// not repeat itself.
+///
+/// All keys of a run have the same length and prefix. So the column's memory is reused, and only the differing bytes
+/// are written, which takes a store or two per key.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyColumn {
+    packed: PackedKeys,
+    /// How many keys of `packed` are in use; the others are from an earlier request.
+    count: usize,
+    /// The prefix, and zeros for the rest of a key.
+    blank: Vec<u8>,
+    prefix_bytes: usize,
+}
+
+impl KeyColumn {
+    /// An empty column for a plan's keys, which have room for [`KEY_NAME_BYTES`] after the prefix.
+    pub(crate) fn new(plan: &Plan) -> KeyColumn {
+        let mut blank = plan.prefix.clone().into_bytes();
+        let prefix_bytes = blank.len();
+        blank.resize(plan.key_bytes, 0);
+        KeyColumn { packed: PackedKeys::default(), count: 0, blank, prefix_bytes }
+    }
+
+    /// Removes all keys.
+    pub(crate) fn clear(&mut self) {
+        self.count = 0;
+    }
+
+    /// Adds the key of a number. Distinct numbers have distinct keys.
+    #[inline]
+    pub(crate) fn push(&mut self, number: u64) {
+        if self.count == self.packed.len() {
+            self.packed.push(&self.blank);
+        }
+        let start = self.count * self.blank.len();
+        self.count += 1;
+        let key = &mut self.packed.bytes[start + self.prefix_bytes..start + self.blank.len()];
+        let mut word = mix(number);
+        let (whole, rest) = key.as_chunks_mut::<KEY_NAME_BYTES>();
+        for chunk in whole {
+            *chunk = word.to_le_bytes();
+            word = mix(word.wrapping_add(1));
+        }
+        if !rest.is_empty() {
+            rest.copy_from_slice(&word.to_le_bytes()[..rest.len()]);
+        }
+    }
+
+    /// The keys of this request.
+    pub(crate) fn keys(&mut self) -> &PackedKeys {
+        if self.count < self.packed.len() {
+            self.packed.ends.truncate(self.count);
+            self.packed.bytes.truncate(self.count * self.blank.len());
+        }
+        &self.packed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn keys_are_distinct_and_have_prefix_and_length() {
+        for (prefix, key_bytes) in [("", "8"), ("abc", "11"), ("abc", "16"), ("abc", "200")] {
+            let plan = Plan::parse(&["--prefix", prefix, "--key-bytes", key_bytes]).expect("valid");
+            let mut column = KeyColumn::new(&plan);
+            (0..10_000).for_each(|number| column.push(number));
+            let distinct: BTreeSet<Vec<u8>> = column.keys().iter().map(<[u8]>::to_vec).collect();
+            assert_eq!(distinct.len(), 10_000);
+            assert!(distinct.iter().all(|key| key.len() == plan.key_bytes && key.starts_with(prefix.as_bytes())));
+        }
+    }
+
+    #[test]
+    fn a_column_is_the_same_whatever_it_held_before() {
+        let plan = Plan::parse(&["--prefix", "abc", "--key-bytes", "21"]).expect("valid");
+        let keys = |column: &mut KeyColumn, numbers: std::ops::Range<u64>| {
+            column.clear();
+            numbers.for_each(|number| column.push(number));
+            column.keys().clone()
+        };
+        let mut used = KeyColumn::new(&plan);
+        for numbers in [0..100, 50..60, 0..0, 7..200] {
+            assert_eq!(keys(&mut used, numbers.clone()), keys(&mut KeyColumn::new(&plan), numbers));
+        }
+    }
+
+    fn numbers(arguments: &[&str], connection: usize, requests: usize) -> Vec<u64> {
+        let mut stream = RequestStream::new(&Plan::parse(arguments).expect("valid"), connection);
+        let mut numbers = Vec::new();
+        for _ in 0..requests {
+            stream.next(|number| numbers.push(number)).expect("no end");
+        }
+        numbers
+    }
+
+    #[test]
+    fn streams_repeat_and_differ_between_connections_and_seeds() {
+        let numbers = |seed: &str, connection| {
+            let arguments =
+                ["--seed", seed, "--distribution", "zipf:0.99", "--batch", "3", "--mix", "increment=2,top=1"];
+            numbers(&arguments, connection, 100)
+        };
+        assert_eq!(numbers("1", 0), numbers("1", 0));
+        let distinct: BTreeSet<Vec<u64>> =
+            ["0", "1", "2"].iter().flat_map(|seed| (0..3).map(|connection| numbers(seed, connection))).collect();
+        assert_eq!(distinct.len(), 9);
+    }
+
+    #[test]
+    fn a_routed_connection_asks_only_for_what_its_store_owns() {
+        let mut plan = Plan::parse(&["--route", "--connections", "4", "--batch", "5"]).expect("valid");
+        plan.owners = Some(Arc::new(crate::load::owners::tests::halves()));
+        let mut column = KeyColumn::new(&plan);
+        let mut all = BTreeSet::new();
+        for connection in 0..4 {
+            let mut stream = RequestStream::new(&plan, connection);
+            for _ in 0..50 {
+                column.clear();
+                stream.next(|number| column.push(number)).expect("no end");
+                assert_eq!(column.keys().len(), 5);
+                for key in column.keys().iter() {
+                    assert_eq!(crate::load::owners::tests::halves().of_key(key), connection % 2);
+                    all.insert(key.to_vec());
+                }
+            }
+        }
+        assert!(all.len() > 900, "drawn from a million");
+        assert!(Plan::parse(&["--route", "--distribution", "sequential"]).is_err());
+    }
+
+    #[test]
+    fn in_sequence_the_last_request_has_what_is_left() {
+        let arguments = ["--distribution", "sequential", "--keys", "10", "--batch", "4", "--connections", "2"];
+        let mut stream = RequestStream::new(&Plan::parse(&arguments).expect("valid"), 1);
+        let mut requests = Vec::new();
+        loop {
+            let mut numbers = Vec::new();
+            match stream.next(|number| numbers.push(number)) {
+                Some(operation) => requests.push((operation, numbers)),
+                None => break,
+            }
+        }
+        let increment = Operation::Increment;
+        assert_eq!(requests, [(increment, vec![1, 3, 5, 7]), (increment, vec![9])]);
+    }
+}

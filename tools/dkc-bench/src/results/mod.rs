@@ -1,0 +1,6 @@
+//! The results of a run, and the machine that they were measured on.
+
+pub(crate) mod environment;
+pub(crate) mod hgrm;
+pub(crate) mod processor;
+pub(crate) mod report;
