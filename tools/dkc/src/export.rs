@@ -7,15 +7,12 @@
 //! A server that is restarted has forgotten its scans, and a scan also ends if too many keys change. Then that shard is
 //! scanned again from its start, and its rows are taken back. That is not possible if they have gone into a pipe.
 
-mod atomic_file;
 mod sort;
 mod spool;
 
-pub(crate) use atomic_file::AtomicFile;
-
 use crate::args::{ExportArgs, Format};
-use crate::backup;
 use crate::commands::namespace;
+use crate::output::atomic_file::{AtomicFile, is_standard_output};
 use crate::output::keys::escape;
 use crate::output::spreadsheet::tsv_key;
 use crate::output::{Row, write_line};
@@ -37,8 +34,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-/// Names of standard output. It may be a file that other programs write to as well, so it must not be replaced.
-const STANDARD_OUTPUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 /// Bytes per write.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How often a shard is scanned before the export fails: several restarts of a rolling upgrade may hit the same one.
@@ -76,9 +71,6 @@ impl RowFormat {
 /// # Errors
 /// Those of the cluster and of the output. An incomplete file is removed.
 pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<u8> {
-    if args.all {
-        return backup::export_all(client, args);
-    }
     in_one_period(client, |client| write(client, format, args))?;
     if client.scope() == Scope::default() {
         let others = namespace::names(client);
@@ -100,7 +92,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let shards = scan::shards(client)?;
     let (mark, prefix) = (if args.bom { BYTE_ORDER_MARK } else { b"" }, Vec::new());
     let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };
-    let path = args.file.as_deref().filter(|path| !STANDARD_OUTPUT.contains(&path.to_string_lossy().as_ref()));
+    let path = args.file.as_deref().filter(|path| !is_standard_output(path));
     let exported = match path {
         None => export.write_open(File::from(io::stdout().as_fd().try_clone_to_owned()?)),
         Some(path) => export.write_file(path).with_context(|| format!("{} was not written", path.display())),

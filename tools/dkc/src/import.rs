@@ -15,7 +15,7 @@ use crate::input::source::{PausableReader, Source, shown};
 use crate::interrupt::Interrupt;
 use crate::output::{Row, write_line};
 use crate::requests::periods::{advise_absolute_time, in_scope};
-use crate::{EXIT_OTHER, backup, warn};
+use crate::{EXIT_OTHER, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
@@ -38,9 +38,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// # Errors
 /// The file cannot be read. Errors of the cluster are printed here.
 pub(crate) fn run(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
-    if args.all {
-        return backup::import_all(client, format, args);
-    }
     if args.dry_run {
         return show(ReadOptions::of(args), format, &args.file);
     }
@@ -48,7 +45,7 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ImportArgs) -> any
     in_scope(client, client.scope(), |client| import(client, args, None))
 }
 
-/// Adds the counts of a file of a backup to the selected namespace and period. Returns the exit code.
+/// Adds the counts of a file of `dkc export --all` to the selected namespace and period. Returns the exit code.
 ///
 /// # Errors
 /// As for [`run`]. Also if the file no longer has the content that was `checked`.
@@ -68,7 +65,7 @@ pub(crate) fn count_rows(file: File, args: &ImportArgs) -> anyhow::Result<u64> {
     }
 }
 
-/// Imports a file. `checked` is its content, if it belongs to a backup.
+/// Imports a file. `checked` is its content, if it belongs to an export of all namespaces.
 fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> anyhow::Result<u8> {
     let reading = ReadOptions::of(args);
     let (started, interrupt) = (Instant::now(), Interrupt::listen()?);

@@ -6,10 +6,10 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads files and clocks")]
 
-mod backup;
 mod commands;
 mod count;
 mod export;
+mod export_folder;
 mod import;
 mod input;
 mod inspect;
@@ -204,11 +204,12 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
         Command::Status { watch: true, .. } => return operator::watch(client, &mut out, format),
         Command::Export(args) => {
             drop(out);
-            return export::run(client, format, args);
+            return if args.all { export_folder::export_all(client, args) } else { export::run(client, format, args) };
         }
         Command::Import(args) => {
             drop(out);
-            return import::run(client, format, args);
+            let run = if args.all { export_folder::import_all } else { import::run };
+            return run(client, format, args);
         }
         Command::Inspect(what) => {
             drop(out);

@@ -1,5 +1,6 @@
 //! Prints keys and counts.
 
+pub(crate) mod atomic_file;
 pub(crate) mod keys;
 pub(crate) mod nodes;
 pub(crate) mod recent;

@@ -1,14 +1,14 @@
-//! Backups: `dkc export --all` writes each namespace and period to a file of its own, and then a [`manifest`].
-//! `dkc import --all` reads such a folder ([`restore`]).
+//! Exports of all namespaces: `dkc export --all` writes each namespace and period to a file in a folder, and then a
+//! [`manifest`]. `dkc import --all` reads such a folder.
 
+mod import_all;
 mod manifest;
-mod restore;
 
-pub(crate) use restore::import_all;
+pub(crate) use import_all::import_all;
 
 use crate::args::{ExportArgs, Format};
-use crate::export::AtomicFile;
 use crate::import::Content;
+use crate::output::atomic_file::AtomicFile;
 use crate::output::keys::escape;
 use crate::requests::periods::{Retention, in_scope, unless_expired};
 use crate::{export, warn};
@@ -37,34 +37,34 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
         bail!("{} has an export already; choose a new folder", folder.display());
     }
     let namespaces = client.namespaces()?;
-    let mut backup = Backup { folder, args, files: Vec::new() };
-    in_scope(client, Scope::default(), |client| backup.add(client, Table::default()))?;
+    let mut all = FolderExport { folder, args, files: Vec::new() };
+    in_scope(client, Scope::default(), |client| all.add(client, Table::default()))?;
     for namespace in &namespaces {
-        let files_before = backup.files.len();
-        match backup.add_namespace(client, namespace) {
+        let files_before = all.files.len();
+        match all.add_namespace(client, namespace) {
             Err(error) if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::NoNamespace) => {
                 warn(&format!(
                     "namespace {} was dropped meanwhile, and is left out",
                     escape(namespace.name.as_bytes())
                 ));
-                backup.files.truncate(files_before);
+                all.files.truncate(files_before);
             }
             result => result?,
         }
     }
-    let written = write_atomically(&list, &manifest::encode(&backup.files));
+    let written = write_atomically(&list, &manifest::encode(&all.files));
     written.with_context(|| format!("the export is incomplete: {} was not written", list.display()))?;
     Ok(0)
 }
 
-/// A backup that is being written.
-struct Backup<'a> {
+/// An export that is being written.
+struct FolderExport<'a> {
     folder: &'a Path,
     args: &'a ExportArgs,
     files: Vec<(Table, Summary)>,
 }
 
-impl Backup<'_> {
+impl FolderExport<'_> {
     /// Writes the present period of a namespace, and its kept periods that have keys.
     fn add_namespace(&mut self, client: &mut Client, namespace: &Namespace) -> anyhow::Result<()> {
         let table = |period| Table { namespace: Some(namespace.clone()), period };

@@ -10,11 +10,19 @@ use std::fs::{self, File, Permissions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// Maximum number of symbolic links to follow, as in the kernel.
 const LINKS_MAX: usize = 40;
+/// The mode of a new file. It has all keys, so only its owner may read it.
+const MODE: u32 = 0o600;
+
+/// Whether a path names standard output. That may be a file that other programs write to as well, so it must not be
+/// replaced.
+pub(crate) fn is_standard_output(path: &Path) -> bool {
+    ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].iter().any(|name| path.as_os_str() == *name)
+}
 
 pub(crate) struct AtomicFile {
     file: File,
@@ -112,7 +120,7 @@ fn resolve(path: &Path) -> anyhow::Result<PathBuf> {
 
 /// Creates a file without a name, if the file system supports it.
 fn create_unnamed(folder: &Path) -> Option<File> {
-    let mode = Mode::from_raw_mode(0o666);
+    let mode = Mode::from_raw_mode(MODE);
     let file = File::from(rustix::fs::open(folder, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, mode).ok()?);
     // The file gets its name through this path.
     fs::metadata(format!("/proc/self/fd/{}", file.as_raw_fd())).ok().map(|_| file)
@@ -121,7 +129,7 @@ fn create_unnamed(folder: &Path) -> Option<File> {
 /// Creates an empty file and locks it against other exports. A leftover file is reused.
 fn create_locked(path: &Path) -> anyhow::Result<File> {
     loop {
-        let file = File::options().write(true).create(true).truncate(false).open(path)?;
+        let file = File::options().write(true).create(true).truncate(false).mode(MODE).open(path)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => bail!("another export is writing to {}", path.display()),
@@ -133,6 +141,8 @@ fn create_locked(path: &Path) -> anyhow::Result<File> {
         // Otherwise, another export has just finished, and this is its complete file.
         if fs::metadata(path).is_ok_and(|there| there.ino() == inode) {
             file.set_len(0)?;
+            // Some file systems have no modes.
+            let _ = file.set_permissions(Permissions::from_mode(MODE));
             return Ok(file);
         }
     }

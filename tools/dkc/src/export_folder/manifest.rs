@@ -1,4 +1,4 @@
-//! The manifest of a backup, `namespaces.json`: one JSON object per line, for the files `0.csv`, `1.csv` and so on.
+//! The manifest of an export, `namespaces.json`: one JSON object per line, for the files `0.csv`, `1.csv` and so on.
 //!
 //! | field | meaning |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! `dkc import --all`: checks a whole backup, and then adds its counts.
+//! `dkc import --all`: checks a whole export, and then adds its counts.
 
 use super::manifest::{self, Summary, Table};
 use super::note_unused_scope;
@@ -37,7 +37,7 @@ struct CheckedFile {
 /// Those of the cluster and of the folder. It can be repeated: what was imported is not added again.
 pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
     note_unused_scope(client);
-    let files = check_backup(args);
+    let files = check_export(args);
     let files = files.with_context(|| format!("nothing was imported: {} has no whole export", args.file.display()))?;
     if args.dry_run {
         print_files(format, &files)?;
@@ -70,7 +70,7 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
 }
 
 /// Reads the manifest and all files.
-fn check_backup(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
+fn check_export(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
     let folder = args.file.as_path();
     let entries = read_manifest(&folder.join(manifest::FILE)).context(manifest::FILE)?;
     if entries.iter().any(|(_, summary)| summary.is_none()) {
@@ -146,7 +146,7 @@ fn print_files(format: Format, files: &[CheckedFile]) -> io::Result<()> {
     out.flush()
 }
 
-/// Creates the namespaces of a backup, and checks that the cluster can take their periods. Returns them by name.
+/// Creates the namespaces of an export, and checks that the cluster can take their periods. Returns them by name.
 fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<BTreeMap<String, Namespace>> {
     let tables = || files.iter().filter_map(|file| Some((file.table.namespace.as_ref()?, &file.table)));
     let mut created = BTreeMap::new();
