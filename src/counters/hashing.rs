@@ -50,6 +50,7 @@ impl std::fmt::Debug for HashSecret {
 #[derive(Clone)]
 pub(super) struct Hashing {
     start: u64,
+    last: u64,
     shift: u32,
     routing_seed: u64,
     secret: HashSecret,
@@ -76,7 +77,7 @@ impl Hashing {
     ) -> Hashing {
         let (start, last) = (hashes.start().0, hashes.end().0);
         assert!(start <= last, "a shard owns at least one hash");
-        Hashing { start, shift: (last - start).leading_zeros(), routing_seed, secret, route }
+        Hashing { start, last, shift: (last - start).leading_zeros(), routing_seed, secret, route }
     }
 
     /// The key of the secret hash.
@@ -101,6 +102,25 @@ impl Hashing {
         debug_assert!(hash.0 >= self.start, "the hash is in the shard's range");
         // A range of one hash has a shift of 64 and a single position.
         skew(hash.0.wrapping_sub(self.start).checked_shl(self.shift).unwrap_or(0))
+    }
+
+    /// The last hash of the shard's range.
+    pub(super) fn last(&self) -> KeyHash {
+        KeyHash(self.last)
+    }
+
+    /// The last hash of the shard's range whose position is below this one, which is not 0. Found by bisection.
+    pub(super) fn last_before(&self, position: u64) -> KeyHash {
+        let (mut low, mut high) = (self.start, self.last);
+        while low < high {
+            let middle = high - (high - low) / 2;
+            if self.position(KeyHash(middle)) < position {
+                low = middle;
+            } else {
+                high = middle - 1;
+            }
+        }
+        KeyHash(low)
     }
 
     /// Whether the position of a key begins with the same `depth` bits as `prefix`.

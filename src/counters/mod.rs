@@ -12,6 +12,7 @@
 //! | `compaction` | shrinks a large candidate set in slices |
 //! | `recent` | the keys whose counts rose most in the last minutes, hours or days |
 //! | `scan` | consistent snapshots that are read page by page while increments continue |
+//! | `range` | reads by hash range, which do not depend on the layout of pages |
 //! | `checkpoint` | saves pages to a checkpoint, and restores counters from one |
 //! | `simple` | a simple reference implementation, for tests and benches |
 //!
@@ -50,6 +51,7 @@ mod long_keys;
 mod page;
 mod pool;
 mod prefetch;
+mod range;
 mod recent;
 mod scan;
 #[cfg(any(test, feature = "sim"))]
@@ -83,6 +85,7 @@ use top::CandidateSet;
 
 pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{BlockBytes, Pool, REGION_BYTES_MIN};
+pub use range::RangeRead;
 pub use recent::RecentTop;
 pub use scan::ScanProgress;
 pub use table::dropped::DroppedCounters;
@@ -156,6 +159,16 @@ pub struct Counter<'a> {
     pub key: &'a [u8],
     /// Its count.
     pub count: i64,
+}
+
+impl Counter<'_> {
+    /// A hash of key and count. The wrapping sum of these is the digest of a set of counters. Replicas of different versions
+    /// compare such sums, so it must never change.
+    #[must_use]
+    pub fn digest(self) -> u64 {
+        // The count is mixed separately: as a seed of the hash it would cancel against the bytes of short keys.
+        mix(xxh3_64(self.key) ^ mix(self.count as u64))
+    }
 }
 
 /// The counters of one page.
@@ -538,9 +551,7 @@ impl Counters {
     /// Visits all keys.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        // The count is mixed separately: as a seed of the hash it would cancel against the bytes of short keys.
-        let pair = |counter: Counter<'_>| mix(xxh3_64(counter.key) ^ mix(counter.count as u64));
-        self.pages().flat_map(PageView::counters).map(pair).fold(0, u64::wrapping_add)
+        self.pages().flat_map(PageView::counters).map(Counter::digest).fold(0, u64::wrapping_add)
     }
 
     /// Checks the invariants of the table and the candidate set, and panics if one is violated. Visits all keys.

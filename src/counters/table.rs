@@ -62,6 +62,16 @@ pub(super) struct Cursor {
 
 impl Cursor {
     pub(super) const START: Cursor = Cursor { position: 0, second: 0 };
+
+    /// The cursor of the page with a position. In a subtable, that of its first page.
+    pub(super) fn at(position: u64) -> Cursor {
+        Cursor { position, second: 0 }
+    }
+
+    /// The position, unless the cursor is in the middle of a subtable.
+    pub(super) fn position_if_first(self) -> Option<u64> {
+        (self.second == 0).then_some(self.position)
+    }
 }
 
 /// Identifies a key of the candidate set by its hashes, because table entries move too often.

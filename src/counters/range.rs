@@ -1,0 +1,191 @@
+//! Reads by hash range, for backups and replica checks.
+//!
+//! Replicas have the same keys, but may divide them into other pages. So these reads are defined by hashes and keys alone,
+//! and a reader can continue at any replica, after any change of the table.
+//!
+//! A subtable has no hash order, so a read that touches one visits all its pages. The result is bounded all the same.
+
+use std::iter;
+use std::ops::RangeInclusive;
+
+use super::table::Cursor;
+use super::{Counter, Counters, PageCursor, PageView};
+use crate::types::ids::KeyHash;
+
+/// Pages that one range spans, at most. A subtable counts as one. Deletes can leave any number of empty pages.
+const RANGE_PAGES_MAX: usize = 64;
+
+/// The result of [`Counters::read_range`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct RangeRead<'a> {
+    /// Ascending by hash and key. May be empty although more follow.
+    pub counters: Vec<Counter<'a>>,
+    /// Where the next read begins; `None` at the end of the shard. The key is empty unless the read ended between two keys
+    /// with the same hash.
+    pub next: Option<(KeyHash, &'a [u8])>,
+}
+
+impl<'a> Counter<'a> {
+    fn sort_key(&self) -> (KeyHash, &'a [u8]) {
+        (self.hash, self.key)
+    }
+}
+
+impl Counters {
+    /// The next counters from a hash and a key on, including that key. It returns at most `keys_max` of them, whose keys
+    /// take at most `key_bytes_max` bytes; but one counter always fits. The hash must be in the shard's range.
+    #[must_use]
+    pub fn read_range(&self, from: (KeyHash, &[u8]), keys_max: usize, key_bytes_max: usize) -> RangeRead<'_> {
+        let keys_max = keys_max.max(1);
+        let last = self.range_end(from.0, keys_max);
+        let mut counters = Vec::new();
+        for counter in self.counters_in(from.0..=last).filter(|counter| counter.sort_key() >= from) {
+            // One more than fits is kept: the next read begins there.
+            if counters.len() / 2 > keys_max {
+                counters.select_nth_unstable_by_key(keys_max, Counter::sort_key);
+                counters.truncate(keys_max + 1);
+            }
+            counters.push(counter);
+        }
+        counters.sort_unstable_by_key(Counter::sort_key);
+        let mut key_bytes = 0;
+        let fits = |counter: &&Counter<'_>| {
+            key_bytes += counter.key.len();
+            key_bytes <= key_bytes_max
+        };
+        let count = counters.iter().take(keys_max).take_while(fits).count().max(1);
+        let next = match counters.get(count) {
+            Some(next) if next.hash == counters[count - 1].hash => Some(next.sort_key()),
+            Some(next) => Some((next.hash, &[][..])),
+            None => (last < self.table.hashing().last()).then(|| (KeyHash(last.0 + 1), &[][..])),
+        };
+        counters.truncate(count);
+        RangeRead { counters, next }
+    }
+
+    /// The last hash of a range that begins at `first` and ends with a page. It has as many pages as hold `keys_max` keys
+    /// together, but at least one. `first` must be in the shard's range.
+    #[must_use]
+    pub fn range_end(&self, first: KeyHash, keys_max: usize) -> KeyHash {
+        let hashing = self.table.hashing();
+        let mut end = hashing.position(first);
+        let mut keys = 0;
+        for taken in 0..RANGE_PAGES_MAX {
+            let (mut next, mut pages) = (None, self.pages_from(end));
+            for page in &mut pages {
+                keys += page.len();
+                next = page.next().and_then(|cursor| cursor.0.position_if_first());
+                if next.is_some() {
+                    break;
+                }
+            }
+            match next {
+                _ if taken > 0 && keys > keys_max => break,
+                Some(next) => end = next,
+                None => return hashing.last(),
+            }
+        }
+        hashing.last_before(end)
+    }
+
+    /// The counters with these hashes, in no particular order. The hashes must be in the shard's range.
+    pub fn counters_in(&self, hashes: RangeInclusive<KeyHash>) -> impl Iterator<Item = Counter<'_>> {
+        let hashing = self.table.hashing();
+        let last = hashing.position(*hashes.end());
+        let pages = self.pages_from(hashing.position(*hashes.start()));
+        let pages = pages.take_while(move |page| page.extent().position <= last);
+        pages.flat_map(PageView::counters).filter(move |counter| hashes.contains(&counter.hash))
+    }
+
+    /// The pages from the one with this position on. In a subtable they begin with its first page.
+    fn pages_from(&self, position: u64) -> impl Iterator<Item = PageView<'_>> {
+        let first = self.page(PageCursor(Cursor::at(position)));
+        iter::successors(Some(first), |page| page.next().map(|cursor| self.page(cursor)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::counters::range::*;
+    use crate::counters::{CountersConfig, HashSecret, Increment};
+    use crate::types::prng::Prng;
+    use crate::types::update::Update;
+
+    /// A routing hash for tests: the first eight bytes of the key.
+    fn first_bytes(_: u64, key: &[u8]) -> KeyHash {
+        KeyHash(u64::from_be_bytes(key[..8].try_into().expect("test keys begin with their hash")))
+    }
+
+    fn update(counters: &mut Counters, update: Update, keys: &[Vec<u8>]) {
+        let increments: Vec<_> =
+            keys.iter().map(|key| Increment { hash: first_bytes(0, key), key, delta: 1 }).collect();
+        counters.update(update, &increments, &mut Vec::new());
+    }
+
+    fn replica((first, last): (u64, u64), page_keys_max: usize, keys: &[Vec<u8>]) -> Counters {
+        let config = CountersConfig::new(KeyHash(first)..=KeyHash(last), 0, 4);
+        let secret = HashSecret([page_keys_max as u64, 1]);
+        let mut counters = Counters::with_hash(CountersConfig { page_keys_max, secret, ..config }, first_bytes);
+        update(&mut counters, Update::Add, keys);
+        counters
+    }
+
+    /// Keys at both ends of the range, random ones, many with one hash, and many with nearly the same.
+    fn keys((first, last): (u64, u64)) -> Vec<Vec<u8>> {
+        let mut prng = Prng::new(first ^ last);
+        let width = u128::from(last - first) + 1;
+        let random: Vec<u64> = (0..300).map(|_| first + ((u128::from(prng.bits()) * width) >> 64) as u64).collect();
+        let colliding = (0..60).flat_map(|nth| [random[0], random[1].saturating_add(nth).min(last)]);
+        let hashes = [first, last].into_iter().chain(colliding).chain(random.iter().copied());
+        hashes.zip(0u32..).map(|(hash, nth)| [&hash.to_be_bytes()[..], &nth.to_le_bytes()].concat()).collect()
+    }
+
+    const RANGES: [(u64, u64); 5] =
+        [(0, u64::MAX), (5, 5), (0, 999), (u64::MAX - 1_000, u64::MAX), (3 << 61, (5 << 61) + 12_345)];
+
+    #[test]
+    fn reads_return_each_key_once_although_they_alternate_between_replicas() {
+        for range in RANGES {
+            let mut keys = keys(range);
+            let replicas = [4, 16, 7].map(|page_keys_max| replica(range, page_keys_max, &keys));
+            keys.sort();
+            for (keys_max, key_bytes_max) in [(1, 1_000), (10, 1_000), (50, 30), (50, 0), (1_000, usize::MAX)] {
+                let (mut from, mut found) = (Some((KeyHash(range.0), &[][..])), Vec::new());
+                for replica in replicas.iter().cycle() {
+                    let Some(start) = from else { break };
+                    let RangeRead { counters, next } = replica.read_range(start, keys_max, key_bytes_max);
+                    assert!(counters.len() <= keys_max.min(key_bytes_max / 12).max(1));
+                    assert!(next.is_none_or(|next| next > start), "each read makes progress");
+                    found.extend(counters.iter().map(|counter| counter.key.to_vec()));
+                    from = next;
+                }
+                assert_eq!(found, keys, "{range:?}, {keys_max} keys at a time");
+            }
+        }
+    }
+
+    #[test]
+    fn a_range_of_one_replica_has_the_same_counters_on_another() {
+        for range in RANGES {
+            let keys = keys(range);
+            let (leader, follower) = (replica(range, 16, &keys), replica(range, 5, &keys));
+            let (mut first, mut total) = (Some(range.0), 0);
+            while let Some(start) = first.map(KeyHash) {
+                let last = leader.range_end(start, 20);
+                let expected = keys.iter().filter(|key| (start..=last).contains(&first_bytes(0, key))).count();
+                assert_eq!([&leader, &follower].map(|one| one.counters_in(start..=last).count()), [expected; 2]);
+                (first, total) = ((last.0 < range.1).then(|| last.0 + 1), total + expected);
+            }
+            assert_eq!(total, keys.len());
+        }
+    }
+
+    #[test]
+    fn a_read_skips_a_bounded_number_of_empty_pages() {
+        let keys = keys(RANGES[0]);
+        let mut counters = replica(RANGES[0], 2, &keys);
+        update(&mut counters, Update::Delete, &keys);
+        let read = counters.read_range((KeyHash(0), &[]), 100, 1_000);
+        assert!(read.counters.is_empty() && read.next.is_some());
+    }
+}
