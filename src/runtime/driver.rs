@@ -473,7 +473,7 @@ impl Driver {
             replies,
             expired_up_to,
             neighbours,
-            nodes,
+            cluster: nodes,
             sessions_ended,
             has_background_work: _,
             deadline,

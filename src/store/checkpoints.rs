@@ -218,7 +218,7 @@ impl Store {
         self.redirect_reads(position);
         let replica = &mut self.replicas[position];
         replica.machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
-        if replica.contradicts(&self.config.founding_map) {
+        if replica.machine.contradicts(&self.config.founding_map) {
             return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
         }
         self.checkpoints.unfinished_tables.insert(shard);
@@ -238,13 +238,7 @@ impl Store {
             return;
         };
         let replica = &mut self.replicas[position];
-        let goes_on = match &mut replica.machine {
-            StateMachine::Counters(counting) => {
-                counting.counters.run_maintenance_slice() || counting.tables.run_maintenance_slice()
-            }
-            StateMachine::Meta(_) => false,
-        };
-        if !goes_on {
+        if !replica.machine.counting_mut().is_some_and(|counting| counting.tables.run_maintenance_slice()) {
             self.checkpoints.unfinished_tables.remove(&shard);
         }
         self.memory.update(replica);
@@ -252,6 +246,6 @@ impl Store {
 
     /// What a checkpoint of this shard must match, and the settings of its counters.
     pub(super) fn wanted(&self, shard: ShardId) -> LoadOptions {
-        wanted(&self.config, self.memory.pool(), shard, self.config.founding_map.range_of(shard).unwrap_or_default())
+        wanted(&self.config, self.memory.pool(), shard, self.cluster.map().range_of(shard).unwrap_or_default())
     }
 }

@@ -131,7 +131,7 @@ impl Store {
     /// Begins a replica that the group's leader has added and now writes to. Returns its position.
     fn begin_replica(&mut self, envelope: &Envelope) -> Option<usize> {
         let (shard, replica) = (envelope.shard, envelope.to);
-        let range = self.config.founding_map.range_of(shard)?;
+        let range = self.cluster.map().range_of(shard)?;
         let writes = matches!(envelope.message, Message::Append { .. } | Message::Chunk(_));
         let was_here = self.membership.was_removed(shard, replica);
         if !writes || (was_here && !mutant!("removed-replicas-begin-again")) {
@@ -385,9 +385,9 @@ impl Store {
         let mut watch = |shard, entry: &crate::raft::Entry| self.applied_entries[1].push((shard, entry.clone()));
         #[cfg(not(any(test, feature = "sim")))]
         let mut watch = |_, _: &crate::raft::Entry| {};
-        let seed = self.config.founding_map.routing_seed;
+        let seed = self.cluster.map().routing_seed;
         let applied = replica.apply_committed(seed, &mut self.output.replies, &mut watch);
-        if matches!(&replica.machine, StateMachine::Counters(shard) if shard.tables.has_dropped()) {
+        if replica.machine.counting().is_some_and(|shard| shard.tables.has_dropped()) {
             self.checkpoints.unfinished_tables.insert(replica.shard);
         }
         self.memory.update(replica);
@@ -396,7 +396,7 @@ impl Store {
             self.wal.poison(format!("entry {index} of shard {} cannot be applied: {error}", replica.shard));
             return;
         }
-        if lacked_map && replica.contradicts(&self.config.founding_map) {
+        if lacked_map && replica.machine.contradicts(&self.config.founding_map) {
             return self.wal.poison(super::OpenError::ClusterMapMismatch.to_string());
         }
         if replica.shard == ShardId::META && replica.expired_up_to() > self.sessions.expired_up_to {

@@ -31,7 +31,7 @@ pub enum Input {
     SessionsExpired(SessionId),
     /// Sessions in these ranges, which are ascending, have ended. May be late, repeated or lost: it is sent again.
     SessionsEnded(Arc<[SessionRange]>),
-    /// The nodes of the cluster have changed: another store of this node says so. An older state changes nothing.
+    /// The cluster state has changed: a store of this node says so. An older state changes nothing.
     Cluster(Arc<ClusterState>),
     /// A message of a store of another node; from or to the controller, also of another store of this node.
     Peer(StoreLocation, PeerMessage),

@@ -3,7 +3,6 @@
 use crate::cluster::state::ClusterState;
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
-use crate::store::machine::StateMachine;
 use crate::types::cluster::ClusterStatus;
 use crate::types::ids::{FormatLevel, SessionId};
 use crate::types::location::StoreLocation;
@@ -18,19 +17,19 @@ impl Store {
     /// What `dkc node list` would show, if this store is the controller.
     #[must_use]
     pub fn controller_status(&self) -> Option<ClusterStatus> {
-        self.controlled_state().map(|state| self.cluster_status(state))
+        self.controlled_state().map(|state| self.controller.status(self.now, state, self.cluster.map()))
     }
 
     /// The nodes and settings that this store knows.
     #[must_use]
     pub fn known_cluster(&self) -> &ClusterState {
-        &self.cluster.nodes
+        &self.cluster.state
     }
 
     /// The sessions that have expired, if the meta shard has a replica here. `with_ended` adds those that ended earlier.
     #[must_use]
     pub fn sessions_over(&self, with_ended: bool) -> Vec<SessionRange> {
-        let Some(StateMachine::Meta(meta)) = self.replicas.first().map(|replica| &replica.machine) else {
+        let Some(meta) = self.replicas.first().and_then(|replica| replica.machine.meta()) else {
             return Vec::new();
         };
         let mut over = vec![(SessionId::NONE, meta.registry.expired_up_to())];
@@ -43,9 +42,9 @@ impl Store {
     /// Whether a replica here has the deduplication window of one of these sessions.
     #[must_use]
     pub fn keeps_windows(&self, sessions: &[SessionRange]) -> bool {
-        self.replicas.iter().any(|replica| match &replica.machine {
-            StateMachine::Counters(shard) => shard.windows.keeps_any(sessions),
-            StateMachine::Meta(_) => false,
-        })
+        self.replicas
+            .iter()
+            .filter_map(|replica| replica.machine.counting())
+            .any(|shard| shard.windows.keeps_any(sessions))
     }
 }

@@ -14,22 +14,20 @@
 //!
 //! | file | what it decides |
 //! |---|---|
+//! | `machine` | which state machine applies an entry |
+//! | `counting/` | the state machine of counting shards: tables, increments, reads, namespaces |
+//! | `meta/` | that of the meta shard: cluster state and sessions. Also the controller, and the cluster's clock |
+//! | `replica` | which requests wait for a Raft group and its state machine |
 //! | `recovery` | what a start finds, and which checkpoint it uses |
 //! | `proposals` | which parts become entries |
-//! | `meta/cluster_clock` | what time it is, by the clocks of most nodes |
-//! | `meta/sessions` | how all shards learn which sessions have expired or ended |
 //! | `reads` | when a read may be answered, and which reads wait |
 //! | `groups` | what happens to a group's effects, and which replicas begin and end here |
 //! | `schedule` | which replicas have something to do, and when |
 //! | `peer/outbox` | when a message to another replica leaves: after fsync, in a batch, or coalesced |
 //! | `maintenance` | background maintenance: who should lead, and where a group should be |
-//! | `meta/controller` | as the leader of the meta shard: where the replicas of all shards should be |
 //! | `checkpoints` | the store's own checkpoints, and snapshot transfers |
-//! | `counting/namespaces` | how shards learn of namespaces, and which requests wait for that |
-//! | `counting/tables` | the counters of namespaces |
 //! | `disk_health` | whether disks hang or are full, here and at other stores |
 //! | `warnings` | what operators must be told |
-//! | `counting/memory_use` | whether there is memory for new keys |
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
 
@@ -71,7 +69,6 @@ use crate::raft::Effects;
 use crate::raft::{Entry, Group};
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
-use crate::store::machine::StateMachine;
 use crate::store::output::Output;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::store::replica::Replica;
@@ -89,8 +86,9 @@ use counting::memory_use::MemoryUse;
 use disk_health::DiskHealth;
 use maintenance::Membership;
 use meta::cluster_clock::ClusterClock;
+use meta::cluster_view::ClusterView;
 pub use meta::controller::CONTROLLER_POLL_MICROS;
-use meta::controller::{ClusterView, Controller};
+use meta::controller::Controller;
 use meta::sessions::SessionExpiry;
 use peer::outbox::Outbox;
 use reads::Reads;
@@ -111,7 +109,7 @@ pub struct StoreConfig {
     /// This store.
     pub store: StoreId,
     /// The map with which the cluster was created: the shards, their hash ranges, and the stores of their first
-    /// replicas. The meta shard is in store 0.
+    /// replicas. The meta shard is in store 0. A running store reads the present map from its `ClusterView`.
     pub founding_map: Arc<ClusterMap>,
     /// All stores of the cluster, ascending, as far as that is known without `nodes`.
     pub stores: Arc<[StoreLocation]>,
@@ -210,7 +208,7 @@ pub struct Store {
     memory: MemoryUse,
     sessions: SessionExpiry,
     clock: ClusterClock,
-    /// The nodes of the cluster, and who is the controller.
+    /// The cluster state and the map, and who is the controller.
     cluster: ClusterView,
     /// Used while this store is the controller.
     controller: Controller,
@@ -253,7 +251,7 @@ impl Store {
             let newest_at = wal.total_disk_bytes_before(shard, begins);
             scheduler.adopt(shard, kept, newest_at, unreadable, wal.first_index(shard));
         }
-        let cluster = ClusterView::new(now, Arc::clone(&config.nodes), Arc::clone(&config.stores));
+        let cluster = ClusterView::new(now, &config);
         let ended = opened.log.groups.iter().filter(|(_, group)| group.has_ended);
         let mut store = Store {
             here: config.location(),
@@ -317,7 +315,7 @@ impl Store {
             Input::Checkpoint(done) => self.checkpoint_file(done),
             Input::Part(request) => self.part(request),
             Input::Disk(done) => self.disk(done),
-            Input::Cluster(nodes) => self.learn_cluster(nodes),
+            Input::Cluster(state) => self.learn_cluster(state),
             Input::Peer(from, message) => self.peer(from, message),
             Input::PeerDown(node) => self.peer_down(node),
             Input::SessionsExpired(expired_up_to) => self.expire_sessions(expired_up_to),
@@ -453,13 +451,13 @@ impl Store {
     #[must_use]
     pub fn namespace_sizes(&self) -> Vec<NamespaceSize> {
         let mut sizes: BTreeMap<NamespaceId, NamespaceSize> = BTreeMap::new();
-        for namespace in self.cluster.nodes.namespaces().all() {
+        for namespace in self.cluster.state.namespaces().all() {
             sizes.insert(namespace.id, NamespaceSize { name: namespace.name.clone(), keys: 0, memory_bytes: 0 });
         }
         for replica in &self.replicas {
-            let StateMachine::Counters(shard) = &replica.machine else { continue };
+            let Some(shard) = replica.machine.counting() else { continue };
             for ((namespace, _), table) in shard.tables.iter() {
-                // A dropped one has no name any more, and its tables go soon.
+                // The default namespace has no name. Nor has a dropped one, whose tables go soon.
                 let Some(size) = sizes.get_mut(&namespace) else { continue };
                 size.keys += if replica.group.is_leader() { table.counters.len() } else { 0 };
                 size.memory_bytes += table.counters.memory_bytes();
@@ -480,10 +478,7 @@ impl Store {
     /// have equal digests.
     pub fn digests(&self) -> impl Iterator<Item = (ShardId, Index, u64)> {
         let whole = self.replicas.iter().filter(|replica| replica.machine.is_consistent());
-        whole.filter_map(|replica| match &replica.machine {
-            StateMachine::Counters(shard) => Some((replica.shard, replica.group.applied(), shard.digest())),
-            StateMachine::Meta(_) => None,
-        })
+        whole.filter_map(|replica| Some((replica.shard, replica.group.applied(), replica.machine.counting()?.digest())))
     }
 
     /// The position of a shard's replica, if there is one here.
@@ -499,7 +494,7 @@ impl Store {
         }
         let Some(position) = self.position_of(shard) else {
             // Its replicas may have moved since the cluster was formatted. Other stores know where they are.
-            let body = match self.config.founding_map.locations_of(shard) {
+            let body = match self.cluster.map().locations_of(shard) {
                 [] => PartAnswer::Refused { code: ErrorCode::WrongShard },
                 _ => PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) },
             };

@@ -105,8 +105,8 @@ pub struct Output {
     pub expired_up_to: Option<SessionId>,
     /// Messages from or to the controller for other stores of this node. Each may be lost.
     pub neighbours: Vec<(StoreId, ControlMessage)>,
-    /// The nodes of the cluster have changed. The runtime saves this, and tells every store and gateway of the node.
-    pub nodes: Option<Arc<ClusterState>>,
+    /// The cluster state has changed. The runtime saves it, and tells every store and gateway of the node.
+    pub cluster: Option<Arc<ClusterState>>,
     /// Sessions in these ranges have ended: every store of the node has to be told.
     pub sessions_ended: Vec<Arc<[SessionRange]>>,
     /// Whether background work waits (`Input::Idle`), so that the next loop iteration should come soon.
@@ -131,7 +131,7 @@ impl Output {
             && self.expired_up_to.is_none()
             && self.sessions_ended.is_empty()
             && self.neighbours.is_empty()
-            && self.nodes.is_none()
+            && self.cluster.is_none()
             && self.poisoned.is_none()
     }
 }

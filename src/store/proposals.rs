@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use crate::raft::PeerView;
 use crate::store::Store;
 use crate::store::command;
+use crate::store::counting::CountingShard;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::store::replica::WaitingPart;
 use crate::types::error::ErrorCode;
@@ -87,7 +88,7 @@ impl Store {
         // Nothing is applied within this loop, so it stays true.
         let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
-        let routing_seed = self.config.founding_map.routing_seed;
+        let routing_seed = self.cluster.map().routing_seed;
         let time = self.entry_time();
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
@@ -105,13 +106,15 @@ impl Store {
             let Some(part) = replica.next_waiting() else { continue };
             let bytes = target.max(part.encoded.len()) + RECORD_HEADER_BYTES + ENTRY_OVERHEAD_BYTES;
             let no_growth = memory_full || self.checkpoints.scheduler.is_short_of_room();
+            let needs_memory =
+                |shard: &CountingShard| !shard.needs_no_memory(routing_seed, time, &part.encoded, has_session_reserve);
             let refusal = if !self.wal.accepts(bytes) {
                 if !self.wal.is_disk_full() {
                     blocked.push_back(shard);
                     continue;
                 }
                 Some(ErrorCode::DiskFull)
-            } else if no_growth && !replica.needs_no_memory(routing_seed, time, part, has_session_reserve) {
+            } else if no_growth && replica.machine.counting().is_some_and(needs_memory) {
                 Some(if memory_full { ErrorCode::MemoryFull } else { ErrorCode::DiskFull })
             } else {
                 None

@@ -122,12 +122,8 @@ impl Store {
         }
         let what = match body {
             PartBody::Get { keys, .. } => {
-                let body = replica.get(
-                    self.config.founding_map.routing_seed,
-                    scope,
-                    &keys,
-                    replica.age_micros(self.now, reading),
-                );
+                let body =
+                    replica.get(self.cluster.map().routing_seed, scope, &keys, replica.age_micros(self.now, reading));
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
             PartBody::ListSessions { after, limit } => {

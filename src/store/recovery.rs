@@ -270,7 +270,7 @@ impl Recovering {
         rejected: Vec<(CheckpointFile, LoadError)>,
     ) -> Recovering {
         let (from, to) = checkpoint.map_or_else(Default::default, |reference| (reference.from, reference.to));
-        let (pages, _) = machine.pages_and_passed_over();
+        let pages = machine.page_count() as u64;
         let restored = RecoveredShard { shard, checkpoint, rejected, passed_over: 0, pages_split: 0 };
         Recovering {
             own,
@@ -328,7 +328,7 @@ impl Recovering {
             let outcome = self.machine.apply(routing_seed, &entry, applied);
             outcome.map_err(|error| format!("entry {} cannot be applied: {error}", entry.index))?;
             // Nobody waits yet, and later entries need the memory.
-            if let StateMachine::Counters(shard) = &mut self.machine {
+            if let Some(shard) = self.machine.counting_mut() {
                 shard.tables.free_dropped();
             }
             self.applied = entry.id();
@@ -403,9 +403,9 @@ impl Recovering {
 
     /// Notes what replay has done so far. The state machine forgets it at the checkpoint's end.
     fn note_replay(&mut self) {
-        if !self.machine.is_consistent() {
-            let (pages, passed_over) = self.machine.pages_and_passed_over();
-            (self.restored.pages_split, self.restored.passed_over) = (pages.saturating_sub(self.pages), passed_over);
+        if let Some(shard) = self.machine.counting().filter(|shard| !shard.is_consistent()) {
+            self.restored.pages_split = (shard.tables.page_count() as u64).saturating_sub(self.pages);
+            self.restored.passed_over = shard.skipped_increments();
         }
     }
 
@@ -456,8 +456,5 @@ pub fn digest_of_log<'a>(
         let entry = Entry { term: *term, index: *index, payload: payload.clone() };
         machine.apply(config.founding_map.routing_seed, &entry, &mut effects).map_err(|error| error.to_string())?;
     }
-    match &machine {
-        StateMachine::Counters(shard) => Ok(shard.digest()),
-        StateMachine::Meta(_) => Err("the meta shard counts nothing".into()),
-    }
+    Ok(machine.counting().ok_or("the meta shard counts nothing")?.digest())
 }

@@ -1,4 +1,4 @@
-//! A replica: one shard's copy in one store. It connects a Raft group, a state machine, and the requests that wait for
+//! A replica of a shard. It connects a Raft group, a state machine, and the requests that wait for
 //! them.
 //!
 //! ```text
@@ -9,41 +9,31 @@
 //! proposed: this is the store's backpressure. Everything else is decided by the state machine when the entry is
 //! applied.
 
+mod reads;
 mod sessions;
 
 pub use sessions::SessionLimits;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::RangeInclusive;
+use std::collections::VecDeque;
 
-use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
-use crate::counters::{Counters, Increment, RecentTop};
-use crate::mutant::mutant;
 use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
-use crate::store::command::{self, Batch, CommandPart};
+use crate::store::command;
+use crate::store::counting::batch::{overflowed, values};
 use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
-use crate::store::counting::scans::{ScanContext, Scans};
-use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine, overflowed, values};
+use crate::store::counting::scans::Scans;
+use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine};
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
 use crate::types::cluster::ClusterChange;
-use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixSeconds};
-use crate::types::keys::PackedKeys;
 use crate::types::limits::{
-    CAUGHT_UP_MICROS_MAX, GROUP_MEMBERS_MAX, SESSION_WINDOW_BYTES_REDUCED, SHARD_UNCOMMITTED_BYTES_MAX,
-    TRANSFER_PIN_MICROS_MAX, TURN_TOP_PAGES_MAX,
+    CAUGHT_UP_MICROS_MAX, GROUP_MEMBERS_MAX, SHARD_UNCOMMITTED_BYTES_MAX, TRANSFER_PIN_MICROS_MAX,
 };
 use crate::types::location::StoreLocation;
-use crate::types::namespace::PartScope;
-use crate::types::session::RequestSeq;
 use crate::types::status::{PeerStatus, ShardStatus};
-use crate::types::totals::{TopWindow, Totals};
-use crate::types::update::Update;
-use crate::wire::client::ScanRequest;
 use sessions::SessionProposals;
 
 /// How long a leader leads, at least, before it transfers leadership to the preferred replica.
@@ -291,12 +281,9 @@ impl Replica {
     }
 
     /// Whether it needs periodic maintenance. The meta shard always does, because its leader tells other nodes which
-    /// sessions have expired. The tables of namespaces may have to go although nobody counts.
+    /// sessions have expired. The tables of namespaces may have to go although no increments come.
     pub(super) fn needs_maintenance(&self) -> bool {
-        match &self.machine {
-            StateMachine::Counters(shard) => self.has_peers() || shard.tables.iter().next().is_some(),
-            StateMachine::Meta(_) => true,
-        }
+        self.machine.counting().is_none_or(|shard| self.has_peers() || shard.tables.has_namespaces())
     }
 
     /// The redirect for a part that another replica has to answer. It returns the part itself.
@@ -320,10 +307,7 @@ impl Replica {
 
     /// Memory that it uses at present.
     pub(super) fn memory(&self) -> ReplicaMemory {
-        let session_bytes = match &self.machine {
-            StateMachine::Counters(shard) => shard.windows.memory_bytes(),
-            StateMachine::Meta(_) => 0,
-        };
+        let session_bytes = self.machine.counting().map_or(0, |shard| shard.windows.memory_bytes());
         ReplicaMemory { bytes: self.machine.memory_bytes() + self.scans.answers_bytes() as u64, session_bytes }
     }
 
@@ -508,187 +492,6 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether there is a consistent state to answer reads from, linearizable or not.
-    pub(super) fn is_readable(&self) -> bool {
-        self.machine.is_consistent() && self.group.applied() > Index(0)
-    }
-
-    /// The replica lag that readers are told: how long ago, at most, this replica had everything that was committed.
-    /// Linearizable reads have none.
-    pub(super) fn age_micros(&self, now: Micros, reading: ReadConsistency) -> u64 {
-        match reading {
-            ReadConsistency::Linearizable => 0,
-            ReadConsistency::Local => self.group.caught_up_at(now).map_or(u64::MAX, |at| now.0.saturating_sub(at.0)),
-        }
-    }
-
-    /// Reads counts from the applied state.
-    pub(super) fn get(&self, routing_seed: u64, scope: PartScope, keys: &PackedKeys, age_micros: u64) -> PartAnswer {
-        let refused = |code| PartAnswer::Refused { code };
-        let index = self.group.applied();
-        let StateMachine::Counters(shard) = &self.machine else { return refused(ErrorCode::WrongShard) };
-        if shard.tables.list.was_dropped(scope.namespace) {
-            return refused(ErrorCode::NoNamespace);
-        }
-        let seed = scope.namespace.routing_seed(routing_seed);
-        let hashed: Vec<_> = keys.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
-        // Ownership is checked at the moment of reading, whatever cluster map the client used.
-        let owned = self.first_hash..=self.last_hash;
-        if !hashed.iter().all(|(hash, _)| owned.contains(hash)) {
-            return refused(ErrorCode::WrongShard);
-        }
-        let mut counts = Vec::with_capacity(keys.len());
-        match shard.counters_of(scope) {
-            Some(counters) => counters.counts(&hashed, &mut counts),
-            None => counts.resize(keys.len(), None),
-        }
-        PartAnswer::Counts { index, age_micros, counts }
-    }
-
-    /// Reads the highest counts from the applied state. `None` if that takes a walk through the table: then a bounded
-    /// piece of the walk has been done, and the read has to be tried again.
-    pub(super) fn top(&mut self, scope: PartScope, k: u32, age_micros: u64) -> Option<PartAnswer> {
-        let refused = |code| Some(PartAnswer::Refused { code });
-        let index = self.group.applied();
-        let StateMachine::Counters(shard) = &mut self.machine else { return refused(ErrorCode::WrongShard) };
-        if shard.tables.list.was_dropped(scope.namespace) {
-            return refused(ErrorCode::NoNamespace);
-        }
-        let Some(counters) = shard.counters_of_mut(scope) else { return Some(nothing_counted(index, age_micros)) };
-        let mut slices_left = TURN_TOP_PAGES_MAX;
-        while slices_left > 0 {
-            if let Some(top) = counters.try_top(k as usize) {
-                let (keys, counts, exhausted) = (top.keys, top.counts, top.exhausted);
-                let totals = Some(counters.totals());
-                return Some(PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, window: None });
-            }
-            slices_left -= 1;
-            while counters.run_maintenance_slice() {
-                if slices_left == 0 {
-                    return None;
-                }
-                slices_left -= 1;
-            }
-        }
-        None
-    }
-
-    /// The keys whose counts rose most in a window that ends now, from the applied state.
-    pub(super) fn top_recent(
-        &self,
-        scope: PartScope,
-        k: u32,
-        window: RangeInclusive<UnixSeconds>,
-        age_micros: u64,
-    ) -> PartAnswer {
-        let StateMachine::Counters(shard) = &self.machine else {
-            return PartAnswer::Refused { code: ErrorCode::WrongShard };
-        };
-        if shard.tables.list.was_dropped(scope.namespace) {
-            return PartAnswer::Refused { code: ErrorCode::NoNamespace };
-        }
-        let (top, totals) = match shard.counters_of(scope) {
-            Some(counters) => (counters.top_recent(k as usize, window), counters.totals()),
-            None => (RecentTop { since: *window.start(), ..RecentTop::default() }, Totals::default()),
-        };
-        let RecentTop { keys, rises, errors, unlisted_max, since, total } = top;
-        PartAnswer::Top {
-            index: self.group.applied(),
-            age_micros,
-            exhausted: rises.len() < k as usize,
-            keys,
-            counts: rises,
-            totals: Some(Totals { sum: total, ..totals }),
-            window: Some(TopWindow { since, errors, unlisted_max }),
-        }
-    }
-
-    /// A piece of a scan.
-    pub(super) fn scan(&mut self, now: Micros, scope: PartScope, request: &ScanRequest) -> PartAnswer {
-        let context =
-            ScanContext { now, shard: self.shard, replica: self.group.replica(), applied: self.group.applied() };
-        let piece = match &mut self.machine {
-            StateMachine::Counters(shard) => self.scans.piece(context, shard, scope, request),
-            StateMachine::Meta(_) => Err(ErrorCode::WrongShard),
-        };
-        piece.map_or_else(|code| PartAnswer::Refused { code }, PartAnswer::Scanned)
-    }
-
-    /// Memory of its scans, in bytes: what they remember, and the answers that are kept.
-    pub(super) fn scans_bytes(&self) -> usize {
-        match &self.machine {
-            StateMachine::Counters(shard) => {
-                let scanned: BTreeSet<PartScope> = self.scans.scopes().collect();
-                let counters = scanned.into_iter().filter_map(|scope| shard.counters_of(scope));
-                counters.map(Counters::scans_bytes).sum::<usize>() + self.scans.answers_bytes()
-            }
-            StateMachine::Meta(_) => 0,
-        }
-    }
-
-    /// Ends scans whose clients have been silent for too long.
-    pub(super) fn end_idle_scans(&mut self, now: Micros) {
-        if let StateMachine::Counters(shard) = &mut self.machine {
-            self.scans.end_idle(now, shard);
-        }
-    }
-
-    /// Ends the scan that was idle longest.
-    pub(super) fn end_idlest_scan(&mut self) {
-        if let StateMachine::Counters(shard) = &mut self.machine {
-            self.scans.end_idlest(shard);
-        }
-    }
-
-    /// Whether applying a part takes hardly any memory: its keys exist, and its session has little to remember. A session
-    /// that the shard does not know is admitted only if `has_session_reserve`. False for a part that cannot be read.
-    pub(super) fn needs_no_memory(
-        &self,
-        routing_seed: u64,
-        time: Option<UnixSeconds>,
-        part: &WaitingPart,
-        has_session_reserve: bool,
-    ) -> bool {
-        let StateMachine::Counters(shard) = &self.machine else { return true };
-        let is_admitted = |session| has_session_reserve || shard.windows.knows(session);
-        let mut batch = Batch::of_part(&part.encoded);
-        match batch.next_part() {
-            // Otherwise nothing could ever free memory.
-            Ok(Some(CommandPart::Increments { update: Update::Delete, .. }))
-                if !mutant!("deletes-refused-when-memory-is-full") =>
-            {
-                true
-            }
-            // It counts nothing. The keys of a retry may be gone by now, with their period.
-            Ok(Some(CommandPart::Increments { scope, bounds_from, stamped, .. }))
-                if shard.tables.refusal(scope, bounds_from, time) == Some(ErrorCode::NoPeriod)
-                    || shard.was_applied(stamped.as_ref()) =>
-            {
-                true
-            }
-            Ok(Some(CommandPart::Increments { scope, count, stamped, .. })) => {
-                let seed = scope.namespace.routing_seed(routing_seed);
-                let counters = shard.counters_of(scope);
-                let is_settled = |stamp: &RequestSeq| {
-                    is_admitted(stamp.session) && shard.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED)
-                };
-                stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
-                    && (0..count).all(|_| {
-                        let increment = batch.next_increment(seed);
-                        let count =
-                            |one: Increment<'_>| counters.and_then(|counters| counters.count(one.hash, one.key));
-                        increment.is_ok_and(|one| count(one).is_some())
-                    })
-            }
-            Ok(Some(CommandPart::Attach { session, .. } | CommandPart::Resolve(RequestSeq { session, .. }))) => {
-                is_admitted(session)
-            }
-            // It frees memory.
-            Ok(Some(CommandPart::Namespaces(_))) => true,
-            _ => false,
-        }
-    }
-
     /// All sessions up to this one have expired, as far as this shard knows.
     pub(super) fn expired_up_to(&self) -> SessionId {
         match &self.machine {
@@ -697,16 +500,9 @@ impl Replica {
         }
     }
 
-    /// Whether the meta shard's log has another cluster map than this one.
-    pub(super) fn contradicts(&self, map: &ClusterMap) -> bool {
-        self.machine.contradicts(map)
-    }
-
     pub(super) fn status(&self, now: Micros) -> ShardStatus {
         let (keys, sessions, sessions_max) = match &self.machine {
-            StateMachine::Counters(shard) => {
-                (shard.counters.len() + shard.tables.key_count(), shard.windows.len(), self.room.shard_max)
-            }
+            StateMachine::Counters(shard) => (shard.tables.key_count(), shard.windows.len(), self.room.shard_max),
             StateMachine::Meta(meta) => (0, meta.registry.len(), self.room.open_max),
         };
         let (_, configuration) = self.group.configuration();
@@ -740,19 +536,6 @@ impl Replica {
             checkpoint_index: Index(0),
             checkpoint_bytes: 0,
         }
-    }
-}
-
-/// The highest counts where nothing was counted yet.
-fn nothing_counted(index: Index, age_micros: u64) -> PartAnswer {
-    PartAnswer::Top {
-        index,
-        age_micros,
-        keys: PackedKeys::default(),
-        counts: Vec::new(),
-        exhausted: true,
-        totals: Some(Totals::default()),
-        window: None,
     }
 }
 

@@ -32,6 +32,6 @@ impl Store {
     /// The number of each node, by which operators know it. Empty at format level 0.
     #[must_use]
     pub fn node_numbers(&self) -> BTreeMap<NodeId, NodeNumber> {
-        self.cluster.nodes.nodes().map(|(number, node)| (node.description.node, number)).collect()
+        self.cluster.state.nodes().map(|(number, node)| (node.description.node, number)).collect()
     }
 }

@@ -286,7 +286,7 @@ impl World {
                 .inbox
                 .push_back(Event::Input(Input::Peer(from, PeerMessage::Control(message))));
         }
-        if let Some(nodes) = &output.nodes {
+        if let Some(nodes) = &output.cluster {
             process.stores[store].gateway.cluster_changed(nodes);
             if nodes.nodes_revision() > process.nodes.nodes_revision() {
                 process.nodes = Arc::clone(nodes);
@@ -318,7 +318,7 @@ impl World {
             let power = self.prng.chance(1, 2);
             return self.crash(node, power);
         }
-        if let Some(nodes) = &output.nodes {
+        if let Some(nodes) = &output.cluster {
             self.note(&format!("store {site} learns of revision {} of the nodes", nodes.nodes_revision()));
             self.save_cluster(node, nodes);
             self.check_level(node, nodes.level(), "a cluster state")?;

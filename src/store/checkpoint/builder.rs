@@ -16,8 +16,9 @@ use crate::mutant::mutant;
 use crate::raft::configuration::Configuration;
 use crate::sessions::ended;
 use crate::sessions::window::DedupTable;
-use crate::store::counting::tables::{NamespaceTable, TableKey};
-use crate::store::machine::{CountingShard, StateMachine};
+use crate::store::counting::CountingShard;
+use crate::store::counting::tables::{Table, TableKey};
+use crate::store::machine::StateMachine;
 use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, Index, KeyHash, Revision};
 use crate::types::limits::{ARCHIVE_PIECE_BYTES, CHECKPOINT_WRITE_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::Periods;
@@ -42,11 +43,8 @@ pub struct CheckpointBuilder {
     /// Number of pages that the table had when the last one was copied.
     pages_seen: usize,
     page: PagePiece,
-    /// The tables of namespaces that existed at A and whose turn has not come, with the entry that made each; the next one
-    /// last.
+    /// The tables that existed at A and are not finished, in reverse order: the pages of the last one are being copied.
     tables: Vec<(TableKey, TablePiece)>,
-    /// The table whose pages are copied. `None` for the default namespace.
-    table: Option<(TableKey, TablePiece)>,
     /// Whether an earlier table was divided too finely.
     is_out_of_proportion: bool,
 }
@@ -57,7 +55,7 @@ enum Stage {
     Beginning(SessionPieces),
     /// The page at a cursor of the current table.
     Pages(PageCursor),
-    /// The next table of a namespace.
+    /// The envelope that announces the next table. Table 0 comes first, and has none.
     Table,
     /// Sessions and recent rises at B, and the session up to which all had expired at B.
     Ending(SessionPieces, u64),
@@ -85,9 +83,9 @@ fn cluster_pieces(state: &ClusterState) -> Vec<SessionPiece> {
     bytes.chunks(ARCHIVE_PIECE_BYTES).map(piece).collect()
 }
 
-/// The tables of namespaces, in reverse order.
+/// The tables, in reverse order.
 fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece)> {
-    let piece = |((namespace, period), table): (TableKey, &NamespaceTable)| {
+    let piece = |((namespace, period), table): (TableKey, &Table)| {
         let (period_seconds, periods_kept) = Periods::numbers(table.periods);
         let (id, born) = (namespace.0, table.born.0);
         let piece = TablePiece { namespace: id, period, period_seconds, periods_kept, born, is_gone: 0 };
@@ -98,13 +96,12 @@ fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece)> {
     all
 }
 
-/// Recent rises in all namespaces.
+/// The trends of all tables.
 fn slices(shard: &CountingShard) -> Vec<SessionPiece> {
-    let of = |namespace: u32, counters: &Counters| -> Vec<SessionPiece> {
-        counters.slices().map(|slice| SessionPiece::Slice(SlicePiece { namespace, ..slice })).collect()
+    let of_table = |((namespace, _), table): (TableKey, &Table)| {
+        table.counters.slices().map(move |slice| SessionPiece::Slice(SlicePiece { namespace: namespace.0, ..slice }))
     };
-    let others = shard.tables.iter().flat_map(|((namespace, _), table)| of(namespace.0, &table.counters));
-    of(0, &shard.counters).into_iter().chain(others).collect()
+    shard.tables.iter().flat_map(of_table).collect()
 }
 
 /// The session state of a counting shard.
@@ -136,7 +133,7 @@ impl CheckpointBuilder {
             StateMachine::Counters(shard) => {
                 head.epoch = shard.epoch.0;
                 head.mark = shard.windows.expired_up_to().0;
-                head.secret = shard.counters.secret().0;
+                head.secret = shard.tables.secret().0;
                 let has_list = shard.tables.list.revision > Revision(0);
                 let namespaces = has_list.then(|| NamespacesPiece { list: shard.tables.saved_list().encode() });
                 Box::new(sessions(&shard.windows).chain(namespaces.map(SessionPiece::Namespaces)))
@@ -162,10 +159,9 @@ impl CheckpointBuilder {
             pages: 0,
             keys: 0,
             proportion: DirectorySizeCheck::default(),
-            pages_seen: page_count(machine),
+            pages_seen: machine.page_count(),
             page: PagePiece::default(),
-            tables: if let StateMachine::Counters(shard) = machine { tables(shard) } else { Vec::new() },
-            table: None,
+            tables: machine.counting().map(tables).unwrap_or_default(),
             is_out_of_proportion: false,
         };
         builder.seal(EnvelopeKind::CheckpointHeader, &head);
@@ -175,56 +171,21 @@ impl CheckpointBuilder {
     /// Encodes the next piece. The shard's state is as of entry `at`. Returns the number of bytes added to the file.
     pub(crate) fn step(&mut self, machine: &StateMachine, at: EntryId) -> usize {
         let before = self.file.len();
+        let counting = || machine.counting().expect("only a counting shard gets to the stages of tables");
         match std::mem::replace(&mut self.stage, Stage::Whole) {
-            Stage::Beginning(mut pieces) => match (pieces.next(), machine) {
+            Stage::Beginning(mut pieces) => match (pieces.next(), machine.meta()) {
                 (Some(piece), _) => {
                     self.seal_piece(&piece);
                     self.stage = Stage::Beginning(pieces);
                 }
-                (None, StateMachine::Counters(_)) => self.stage = Stage::Pages(PageCursor::START),
+                (None, None) => self.stage = Stage::Pages(PageCursor::START),
                 // All state of the meta shard was captured when the checkpoint began.
-                (None, StateMachine::Meta(meta)) => {
-                    self.stage = Stage::Ending(Box::new(iter::empty()), meta.registry.expired_up_to().0);
+                (None, Some(meta)) => {
+                    self.stage = Stage::Ending(Box::new(iter::empty()), meta.registry.expired_up_to().0)
                 }
             },
-            Stage::Pages(cursor) => {
-                let StateMachine::Counters(shard) = machine else { unreachable!("the meta shard has no pages") };
-                let counters = match &self.table {
-                    None => Some(&shard.counters),
-                    Some((key, piece)) => same_table(shard, *key, piece),
-                };
-                let next = match counters {
-                    Some(counters) => self.take_page(counters, page_count(machine), cursor, at.index),
-                    None => {
-                        // It has gone since its last page. There may be another one of the same namespace by now.
-                        if let Some((_, piece)) = self.table.take() {
-                            self.seal(EnvelopeKind::Table, &TablePiece { is_gone: 1, ..piece });
-                        }
-                        None
-                    }
-                };
-                self.stage = next.map_or(Stage::Table, Stage::Pages);
-            }
-            Stage::Table => {
-                let StateMachine::Counters(shard) = machine else { unreachable!("the meta shard has no tables") };
-                self.is_out_of_proportion |= !std::mem::take(&mut self.proportion).is_within_limit();
-                self.stage = match self.tables.pop() {
-                    Some((key, mut piece)) => {
-                        let is_same = same_table(shard, key, &piece).is_some();
-                        piece.is_gone = u8::from(!is_same);
-                        self.seal(EnvelopeKind::Table, &piece);
-                        self.table = Some((key, piece));
-                        if is_same { Stage::Pages(PageCursor::START) } else { Stage::Table }
-                    }
-                    None => {
-                        self.to = at;
-                        let same = at == self.from;
-                        let pieces = (!same).then(|| sessions(&shard.windows));
-                        let pieces = pieces.into_iter().flatten().chain(slices(shard));
-                        Stage::Ending(Box::new(pieces), shard.windows.expired_up_to().0)
-                    }
-                };
-            }
+            Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index),
+            Stage::Table => self.stage = self.next_table(counting(), at),
             Stage::Ending(mut pieces, mark) => match pieces.next() {
                 Some(piece) => {
                     self.seal_piece(&piece);
@@ -240,6 +201,36 @@ impl CheckpointBuilder {
             Stage::Whole => {}
         }
         self.file.len() - before
+    }
+
+    /// Copies a page of the current table. Returns the next stage.
+    fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index) -> Stage {
+        let Some((key, piece)) = self.tables.last() else { return Stage::Table };
+        match same_table(shard, *key, piece) {
+            Some(counters) => {
+                self.take_page(counters, shard.tables.page_count(), cursor, applied).map_or(Stage::Table, Stage::Pages)
+            }
+            // It has gone since its last page. There may be another one of the same namespace by now.
+            None => {
+                self.seal(EnvelopeKind::Table, &TablePiece { is_gone: 1, ..piece.clone() });
+                Stage::Table
+            }
+        }
+    }
+
+    /// Ends the current table, and announces the next one. Returns the next stage.
+    fn next_table(&mut self, shard: &CountingShard, at: EntryId) -> Stage {
+        self.is_out_of_proportion |= !std::mem::take(&mut self.proportion).is_within_limit();
+        self.tables.pop();
+        let Some((key, piece)) = self.tables.last() else {
+            self.to = at;
+            let pieces = (at != self.from).then(|| sessions(&shard.windows));
+            let pieces = pieces.into_iter().flatten().chain(slices(shard));
+            return Stage::Ending(Box::new(pieces), shard.windows.expired_up_to().0);
+        };
+        let is_same = same_table(shard, *key, piece).is_some();
+        self.seal(EnvelopeKind::Table, &TablePiece { is_gone: u8::from(!is_same), ..piece.clone() });
+        if is_same { Stage::Pages(PageCursor::START) } else { Stage::Table }
     }
 
     /// Copies one page. Returns the position of the next one.
@@ -296,7 +287,7 @@ impl CheckpointBuilder {
 
     /// How many pages the table has gained since the last one was copied.
     pub(crate) fn pages_gained(&self, machine: &StateMachine) -> usize {
-        page_count(machine).saturating_sub(self.pages_seen)
+        machine.page_count().saturating_sub(self.pages_seen)
     }
 
     /// Whether the last piece has been encoded.
@@ -363,11 +354,4 @@ fn same_table<'a>(shard: &'a CountingShard, key: TableKey, piece: &TablePiece) -
         .get(key)
         .filter(|table| table.born.0 == piece.born || mutant!("later-tables-in-checkpoints"))
         .map(|table| &table.counters)
-}
-
-fn page_count(machine: &StateMachine) -> usize {
-    match machine {
-        StateMachine::Counters(shard) => shard.counters.page_count() + shard.tables.page_count(),
-        StateMachine::Meta(_) => 0,
-    }
 }

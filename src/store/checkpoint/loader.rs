@@ -1,6 +1,8 @@
 //! Reading a checkpoint. Every envelope is verified before its content is used. If any part is damaged, the whole
 //! checkpoint is rejected.
 
+use std::collections::BTreeMap;
+
 use rkyv::util::AlignedVec;
 
 use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, EnvelopeKind, PREAMBLE_BYTES, Preamble};
@@ -17,7 +19,7 @@ use crate::counters::{Counters, CountersConfig, HashSecret};
 use crate::raft::configuration::Configuration;
 use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
-use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, NamespaceTable, NamespaceTables, SavedList};
+use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tables};
 use crate::types::ids::{EntryId, Index, KeyHash, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::Periods;
@@ -63,18 +65,29 @@ pub struct LoadedMeta {
 
 /// The state of a counting shard. Its pages are as of different entries, its session state as of A and of B.
 pub struct LoadedCounters {
-    /// The counters of the default namespace.
-    pub counters: Counters,
-    /// Those of the other namespaces.
-    pub(in crate::store) tables: NamespaceTables,
-    /// For each part of the table, the last entry that has been applied to it.
-    pub applied: AppliedUpTo,
+    /// Its tables.
+    pub(in crate::store) tables: Tables,
     /// The deduplication table at A.
     pub windows: DedupTable,
     /// The deduplication table at B; none if B is A.
     pub windows_at_end: Option<DedupTable>,
     /// The shard's epoch at A.
     pub epoch: ShardEpoch,
+}
+
+impl LoadedCounters {
+    /// Number of keys in all tables.
+    #[must_use]
+    pub fn key_count(&self) -> u64 {
+        self.tables.key_count()
+    }
+
+    /// The counters of the default namespace, and for each of their pages the last entry that it has. For tests.
+    #[must_use]
+    pub fn into_default_table(self) -> (Counters, AppliedUpTo) {
+        let table = self.tables.into_default();
+        (table.counters, table.applied.unwrap_or_default())
+    }
 }
 
 /// What the checkpoint must match, and what its counters are created with.
@@ -143,10 +156,8 @@ pub(super) struct Assembly {
     to: EntryId,
     head: Option<CheckpointHeader>,
     foot: Option<CheckpointFooter>,
-    /// None for the meta shard.
-    restoring: Option<CountersRestore>,
     namespaces: SavedList,
-    /// Tables of namespaces. One without pages was gone when its turn came.
+    /// Table 0 first; empty for the meta shard. A table without pages was gone when its turn came.
     tables: Vec<(TablePiece, CountersRestore)>,
     windows: DedupTable,
     windows_at_end: DedupTable,
@@ -168,7 +179,6 @@ impl Assembly {
             to,
             head: None,
             foot: None,
-            restoring: None,
             namespaces: SavedList::default(),
             tables: Vec::new(),
             windows: DedupTable::default(),
@@ -210,14 +220,17 @@ impl Assembly {
         if named != self.from || head.range != [range.0.0, range.1.0] {
             return Err("its first index, term or key range contradicts the log or the cluster map".into());
         }
-        let setup = self.wanted.setup.clone().map(|setup| CountersConfig { secret: HashSecret(head.secret), ..setup });
-        self.restoring = setup.map(CountersRestore::new);
+        if let Some(setup) = &mut self.wanted.setup {
+            setup.secret = HashSecret(head.secret);
+            // No envelope announces table 0.
+            self.tables.push((TablePiece::default(), CountersRestore::new(setup.clone())));
+        }
         self.head = Some(head);
         Ok(())
     }
 
     fn take_piece(&mut self, kind: EnvelopeKind, archive: &[u8]) -> Result<(), &'static str> {
-        match (kind, &mut self.restoring) {
+        match (kind, &self.wanted.setup) {
             (EnvelopeKind::DedupTable, Some(_)) => {
                 let windows = if self.pages == 0 { &mut self.windows } else { &mut self.windows_at_end };
                 windows.add(&DedupPiece::restore(archive)?)?;
@@ -230,20 +243,21 @@ impl Assembly {
                 let list = NamespacesPiece::restore(archive)?.list;
                 self.namespaces = SavedList::decode(&list).map_err(|_| "the list of namespaces cannot be decoded")?;
             }
-            (EnvelopeKind::Table, Some(_)) if self.tables.len() <= NAMESPACE_TABLES_MAX => {
+            (EnvelopeKind::Table, Some(setup)) if self.tables.len() <= NAMESPACE_TABLES_MAX + 1 => {
                 let piece = TablePiece::restore(archive)?;
-                let setup = self.wanted.setup.clone().ok_or("the meta shard has no counters")?;
-                let secret = self.head.as_ref().map_or(setup.secret, |head| HashSecret(head.secret));
+                if NamespaceId(piece.namespace) == NamespaceId::DEFAULT {
+                    return Err("it has a second table of the default namespace");
+                }
                 let routing_seed = NamespaceId(piece.namespace).routing_seed(setup.routing_seed);
                 // A table that went before all of its pages were copied.
                 let name = (piece.namespace, piece.period);
                 if piece.is_gone != 0 {
                     self.tables.pop_if(|(last, _)| (last.namespace, last.period) == name);
                 }
-                self.tables.push((piece, CountersRestore::new(CountersConfig { secret, routing_seed, ..setup })));
+                self.tables.push((piece, CountersRestore::new(CountersConfig { routing_seed, ..setup.clone() })));
             }
-            (EnvelopeKind::Page, Some(restoring)) if self.windows_at_end.is_blank() && !restoring.has_slices() => {
-                let restoring = self.tables.last_mut().map_or(restoring, |(_, restoring)| restoring);
+            (EnvelopeKind::Page, Some(_)) if self.windows_at_end.is_blank() && !self.has_slices() => {
+                let (_, restoring) = self.tables.last_mut().ok_or("a page belongs to no table")?;
                 let page = archive::page(archive)?;
                 let second = (page.crowded != 0).then(|| (page.second.to_native(), page.second_depth.to_native()));
                 let extent = Extent { position: page.position.to_native(), depth: page.depth.to_native(), second };
@@ -252,15 +266,12 @@ impl Assembly {
                 self.pages += 1;
                 self.keys += keys as u64;
             }
-            (EnvelopeKind::Slice, Some(restoring)) => {
+            (EnvelopeKind::Slice, Some(_)) => {
                 let slice = SlicePiece::restore(archive)?;
                 let of_slice = |(piece, _): &&mut (TablePiece, CountersRestore)| piece.namespace == slice.namespace;
-                let table = self.tables.iter_mut().find(of_slice).map(|(_, restoring)| restoring);
-                match table.filter(|_| slice.namespace > 0) {
-                    Some(table) => table.slice(slice)?,
-                    None if slice.namespace == 0 => restoring.slice(slice)?,
-                    // The table was made after A, so the log has all of it.
-                    None => {}
+                // A table that is not there was created after A, so the log has all of it.
+                if let Some((_, restoring)) = self.tables.iter_mut().find(of_slice) {
+                    restoring.slice(slice)?;
                 }
             }
             (EnvelopeKind::SessionRegistry, None) => self.registry.push(RegistryPiece::restore(archive)?),
@@ -272,6 +283,11 @@ impl Assembly {
         Ok(())
     }
 
+    /// Whether the trends have begun, which follow all pages.
+    fn has_slices(&self) -> bool {
+        self.tables.first().is_some_and(|(_, restoring)| restoring.has_slices())
+    }
+
     /// The decoded state, after the last envelope.
     pub(super) fn finish(self) -> Result<LoadedCheckpoint, String> {
         let (Some(head), Some(foot)) = (self.head, self.foot) else { return Err("it is incomplete".into()) };
@@ -281,7 +297,7 @@ impl Assembly {
         if (self.pages, self.keys) != (foot.pages, foot.keys) {
             return Err("the number of pages or counters contradicts its footer".into());
         }
-        let state = match self.restoring {
+        let state = match self.wanted.setup {
             None => {
                 let registry = SessionRegistry::of_pieces(&head, &self.registry, &self.ended, &self.inputs)?;
                 let cluster = match &self.cluster[..] {
@@ -290,26 +306,18 @@ impl Assembly {
                 };
                 LoadedState::Meta(Box::new(LoadedMeta { registry, map: ClusterMap::decode(&head.map)?, cluster }))
             }
-            Some(restoring) => {
-                let (counters, applied) = restoring.finish()?;
-                if !applied.lies_within(Index(head.index), Index(foot.index)) {
-                    return Err("a page was copied before the checkpoint began or after it ended".into());
-                }
-                let mut tables = Vec::with_capacity(self.tables.len());
+            Some(setup) => {
+                let mut tables = BTreeMap::new();
                 for (piece, restoring) in self.tables {
                     let (counters, applied) = restoring.finish_table(piece.is_gone != 0)?;
                     if !applied.lies_within(Index(head.index), Index(foot.index)) {
-                        return Err(
-                            "a page of a namespace was copied before the checkpoint began or after it ended".into()
-                        );
+                        return Err("a page was copied before the checkpoint began or after it ended".into());
                     }
                     let periods = Periods::of_numbers(piece.period_seconds, piece.periods_kept);
-                    let table = NamespaceTable::new(counters, periods, Index(piece.born), Some(applied));
-                    tables.push(((NamespaceId(piece.namespace), piece.period), table));
+                    let table = Table::new(counters, periods, Index(piece.born), Some(applied));
+                    tables.insert((NamespaceId(piece.namespace), piece.period), table);
                 }
-                let setup = self.wanted.setup.clone().ok_or("the meta shard has no counters")?;
-                let setup = CountersConfig { secret: HashSecret(head.secret), ..setup };
-                let tables = NamespaceTables::restored(setup, self.namespaces, tables);
+                let tables = Tables::restored(setup, self.namespaces, tables);
                 let windows_at_end = match head.index == foot.index {
                     true if self.windows_at_end.is_blank() => None,
                     true => {
@@ -319,14 +327,7 @@ impl Assembly {
                 };
                 let windows = self.windows.with_expired_up_to(SessionId(head.mark))?;
                 let epoch = ShardEpoch(head.epoch);
-                LoadedState::Counters(Box::new(LoadedCounters {
-                    counters,
-                    tables,
-                    applied,
-                    windows,
-                    windows_at_end,
-                    epoch,
-                }))
+                LoadedState::Counters(Box::new(LoadedCounters { tables, windows, windows_at_end, epoch }))
             }
         };
         Ok(LoadedCheckpoint { configuration: (Index(head.configured_at), configuration), state })

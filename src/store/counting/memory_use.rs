@@ -2,11 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::counters::Pool;
+use crate::counters::{Increment, Pool};
 use crate::mutant::mutant;
+use crate::store::command::{Batch, CommandPart};
+use crate::store::counting::CountingShard;
 use crate::store::replica::Replica;
-use crate::types::ids::Micros;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Micros, UnixSeconds};
+use crate::types::limits::SESSION_WINDOW_BYTES_REDUCED;
 use crate::types::location::StoreLocation;
+use crate::types::session::RequestSeq;
+use crate::types::update::Update;
 
 /// A store's memory counts as full although up to this fraction of it is free in its pool.
 const MEMORY_FREE_DIVISOR: u64 = 16;
@@ -113,13 +119,62 @@ impl MemoryUse {
     }
 }
 
+impl CountingShard {
+    /// Whether applying a part takes hardly any memory: its keys exist, and its session has little to remember. A session
+    /// that the shard does not know is admitted only if `has_session_reserve`. False for a part that cannot be read.
+    pub(crate) fn needs_no_memory(
+        &self,
+        routing_seed: u64,
+        time: Option<UnixSeconds>,
+        encoded: &[u8],
+        has_session_reserve: bool,
+    ) -> bool {
+        let is_admitted = |session| has_session_reserve || self.windows.knows(session);
+        let mut batch = Batch::of_part(encoded);
+        match batch.next_part() {
+            // Otherwise nothing could ever free memory.
+            Ok(Some(CommandPart::Increments { update: Update::Delete, .. }))
+                if !mutant!("deletes-refused-when-memory-is-full") =>
+            {
+                true
+            }
+            // It counts nothing. The keys of a retry may be gone by now, with their period.
+            Ok(Some(CommandPart::Increments { scope, bounds_from, stamped, .. }))
+                if self.tables.refusal(scope, bounds_from, time) == Some(ErrorCode::NoPeriod)
+                    || self.was_applied(stamped.as_ref()) =>
+            {
+                true
+            }
+            Ok(Some(CommandPart::Increments { scope, count, stamped, .. })) => {
+                let seed = scope.namespace.routing_seed(routing_seed);
+                let counters = self.counters_of(scope);
+                let is_settled = |stamp: &RequestSeq| {
+                    is_admitted(stamp.session) && self.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED)
+                };
+                stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
+                    && (0..count).all(|_| {
+                        let increment = batch.next_increment(seed);
+                        let count =
+                            |one: Increment<'_>| counters.and_then(|counters| counters.count(one.hash, one.key));
+                        increment.is_ok_and(|one| count(one).is_some())
+                    })
+            }
+            Ok(Some(CommandPart::Attach { session, .. } | CommandPart::Resolve(RequestSeq { session, .. }))) => {
+                is_admitted(session)
+            }
+            // It frees memory.
+            Ok(Some(CommandPart::Namespaces(_))) => true,
+            _ => false,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::counters::{Counters, CountersConfig, Increment, REGION_BYTES_MIN};
+    use crate::counters::{Counters, CountersConfig, REGION_BYTES_MIN};
     use crate::store::counting::memory_use::*;
     use crate::types::ids::KeyHash;
     use crate::types::limits::BLOCK_BYTES;
-    use crate::types::update::Update;
 
     fn update(counters: &mut Counters, update: Update, number: u64, bytes: usize) {
         let mut key = number.to_le_bytes().to_vec();

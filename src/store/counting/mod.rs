@@ -1,6 +1,121 @@
-//! What only counting shards have: tables of counters, their namespaces and their scans.
+//! The state machine of a counting shard: tables of counters, and a deduplication window for each session that has used
+//! the shard.
+//!
+//! | file | what it decides |
+//! |---|---|
+//! | `tables` | which tables exist, and when periods are deleted |
+//! | `batch` | what a batch of increments does |
+//! | `replay` | which increments a fuzzy checkpoint already has |
+//! | `reads`, `scans` | what reads return |
+//! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
+//! | `memory_use` | whether there is memory for new keys |
 
+pub(super) mod batch;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
+mod reads;
+mod replay;
 pub(crate) mod scans;
 pub(super) mod tables;
+
+use crate::counters::{Counters, CountersConfig};
+use crate::mutant::mutant;
+use crate::sessions::window::DedupTable;
+use crate::store::checkpoint::loader::LoadedCounters;
+use crate::store::command::Command;
+use crate::store::machine::{ApplyError, EntryResults};
+use crate::types::ids::{Index, ShardEpoch};
+use crate::types::namespace::PartScope;
+use crate::types::prng::mix;
+use replay::CheckpointReplay;
+use tables::{Tables, key_of};
+
+/// The replicated state of a counting shard.
+pub(crate) struct CountingShard {
+    pub(crate) tables: Tables,
+    pub(crate) windows: DedupTable,
+    pub(crate) epoch: ShardEpoch,
+    /// Set after a checkpoint was loaded, until all entries that the checkpoint spans have been replayed.
+    replay: Option<Box<CheckpointReplay>>,
+}
+
+impl CountingShard {
+    /// An empty shard.
+    pub(crate) fn new(setup: CountersConfig) -> CountingShard {
+        CountingShard { tables: Tables::new(setup), windows: DedupTable::default(), epoch: ShardEpoch(1), replay: None }
+    }
+
+    /// The state of a checkpoint that spans entries up to `until`.
+    pub(crate) fn of_checkpoint(loaded: LoadedCounters, until: Index) -> CountingShard {
+        let LoadedCounters { mut tables, windows, windows_at_end, epoch } = loaded;
+        let replay = windows_at_end.map(|windows| Box::new(CheckpointReplay::new(until, windows)));
+        if replay.is_none() {
+            tables.end_replay();
+        }
+        CountingShard { tables, windows, epoch, replay }
+    }
+
+    /// Applies one committed entry.
+    #[inline]
+    pub(crate) fn apply(
+        &mut self,
+        routing_seed: u64,
+        index: Index,
+        command: Command<'_>,
+        results: &mut EntryResults,
+    ) -> Result<(), ApplyError> {
+        match command {
+            Command::NoOp | Command::Configuration => {}
+            Command::Batch(batch) => self.apply_batch(routing_seed, index, batch, results)?,
+            Command::Expire(expired_up_to) => self.windows.expire(expired_up_to),
+            Command::Ended(ranges) => self.windows.end(&ranges),
+            Command::Periods(expired) => self.tables.expire(&expired),
+            Command::Map(_) | Command::Meta(_) => return Err(ApplyError::WrongShard),
+        }
+        self.finish_replay(index);
+        Ok(())
+    }
+
+    /// Notes that an entry has been applied. At B the sessions are replaced by the second copy in the checkpoint: only
+    /// that one has the results of the increments that replay has skipped (rule C3).
+    fn finish_replay(&mut self, index: Index) {
+        if let Some(replay) = self.replay.take_if(|replay| replay.until <= index)
+            && !mutant!("sessions-at-the-end-ignored")
+        {
+            self.windows = replay.windows;
+            self.tables.end_replay();
+        }
+    }
+
+    /// Whether all pages are as of the same entry. Only then may the state be read.
+    pub(crate) fn is_consistent(&self) -> bool {
+        self.replay.is_none()
+    }
+
+    /// Increments that the replay over a checkpoint has skipped so far; 0 once it has ended.
+    pub(crate) fn skipped_increments(&self) -> u64 {
+        self.replay.as_ref().map_or(0, |replay| replay.skipped)
+    }
+
+    /// Memory in use, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.tables.memory_bytes() + self.windows.memory_bytes()
+    }
+
+    /// A hash of the state, which does not depend on its order and layout in memory.
+    pub(crate) fn digest(&self) -> u64 {
+        debug_assert!(self.is_consistent(), "C3: an inconsistent state has no digest");
+        mix(self.tables.digest() ^ mix(self.windows.digest() ^ self.epoch.0))
+    }
+
+    /// The counters that a part is about. `None` if nothing was counted there yet.
+    #[inline]
+    pub(crate) fn counters_of(&self, scope: PartScope) -> Option<&Counters> {
+        self.tables.get(key_of(scope)).map(|table| &table.counters)
+    }
+
+    /// The same, to change them.
+    pub(crate) fn counters_of_mut(&mut self, scope: PartScope) -> Option<&mut Counters> {
+        self.tables.get_mut(key_of(scope)).map(|table| &mut table.counters)
+    }
+}

@@ -15,8 +15,8 @@ use crate::cluster::state::ClusterCommand;
 use crate::mutant::mutant;
 use crate::store::Store;
 use crate::store::command::{self, BoundsFrom, ExpiredPeriods};
+use crate::store::counting::CountingShard;
 use crate::store::counting::tables::TableKey;
-use crate::store::machine::{CountingShard, StateMachine};
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::replica::Replica;
 use crate::types::cluster::ClusterChange;
@@ -50,13 +50,6 @@ pub(crate) enum ReadObstacle {
 }
 
 impl Replica {
-    fn counting(&self) -> Option<&CountingShard> {
-        match &self.machine {
-            StateMachine::Counters(shard) => Some(shard),
-            StateMachine::Meta(_) => None,
-        }
-    }
-
     fn has_namespace_entry_under_way(&self) -> bool {
         let (term, index) = self.namespace_proposals.entry;
         term == self.group.term() && self.group.applied() < index
@@ -98,15 +91,15 @@ impl Store {
                 let has_time = self.entry_time().is_some();
                 let replica = &mut self.replicas[position];
                 replica.namespace_proposals.received = list.revision.max(replica.namespace_proposals.received);
-                has_time || replica.counting().is_none_or(|shard| !shard.tables.needs_time_to_learn())
+                has_time || replica.machine.counting().is_none_or(|shard| !shard.tables.needs_time_to_learn())
             }
             _ => true,
         }
     }
 
     fn admits_increments(&mut self, position: usize, scope: PartScope, from: BoundsFrom) -> bool {
-        let (replica, known) = (&self.replicas[position], self.cluster.nodes.namespaces());
-        let Some(shard) = replica.counting() else { return true };
+        let (replica, known) = (&self.replicas[position], self.cluster.state.namespaces());
+        let Some(shard) = replica.machine.counting() else { return true };
         let list = &shard.tables.list;
         // Otherwise the log may have a clear that neither the state nor this store knows.
         let knows_log = replica.group.has_applied_own_term()
@@ -135,8 +128,8 @@ impl Store {
         scope: PartScope,
         reading: ReadConsistency,
     ) -> Option<ReadObstacle> {
-        let shard = self.replicas[position].counting().filter(|_| !scope.is_default())?;
-        let (known, id) = (self.cluster.nodes.namespaces(), scope.namespace);
+        let shard = self.replicas[position].machine.counting().filter(|_| !scope.is_default())?;
+        let (known, id) = (self.cluster.state.namespaces(), scope.namespace);
         if reading == ReadConsistency::Linearizable && is_unsettled(known, shard, id) {
             return Some(ReadObstacle::Wait);
         }
@@ -154,9 +147,9 @@ impl Store {
 
     /// As a leader: tells the shard the namespaces that this store knows. Returns whether its log has them now.
     pub(crate) fn propose_namespaces(&mut self, position: usize) -> bool {
-        let (time, known) = (self.entry_time(), self.cluster.nodes.namespaces());
+        let (time, known) = (self.entry_time(), self.cluster.state.namespaces());
         let replica = &mut self.replicas[position];
-        let Some(shard) = replica.counting() else { return false };
+        let Some(shard) = replica.machine.counting() else { return false };
         let proposal = (replica.group.term(), known.version());
         let is_known = known.last() == NamespaceId::DEFAULT || shard.tables.list.version() >= known.version();
         if is_known || replica.namespace_proposals.list == proposal {
@@ -183,7 +176,7 @@ impl Store {
     /// As a leader: deletes the periods that are due (`tables/retention.rs`).
     pub(crate) fn propose_expired_periods(&mut self, position: usize) {
         let replica = &self.replicas[position];
-        let (Some(shard), Some(time)) = (replica.counting(), self.entry_time()) else { return };
+        let (Some(shard), Some(time)) = (replica.machine.counting(), self.entry_time()) else { return };
         if replica.has_namespace_entry_under_way() {
             return;
         }
@@ -195,7 +188,7 @@ impl Store {
                 (self.now.0 - since.0) / 1_000_000 > periods.start(u64::from(periods.kept) + 1).0
             };
             let mut periods = shard.tables.due(time, |periods| self.retention_time(periods), has_outlived);
-            periods.retain(|(id, _)| !has_newer_retention(self.cluster.nodes.namespaces(), shard, *id));
+            periods.retain(|(id, _)| !has_newer_retention(self.cluster.state.namespaces(), shard, *id));
             if !periods.is_empty() {
                 entry = ExpiredPeriods { time, revision: shard.tables.list.revision, periods }.entry();
             }
@@ -213,12 +206,12 @@ impl Store {
 
     /// The controller polls this store. If a clear or a drop is not settled, says which list the shards here know.
     pub(crate) fn report_namespaces(&mut self, controller: StoreLocation) {
-        if self.cluster.nodes.namespaces().unsettled().is_none() || mutant!("only-gateways-settle") {
+        if self.cluster.state.namespaces().unsettled().is_none() || mutant!("only-gateways-settle") {
             return;
         }
         let led = self.replicas.iter().filter(|replica| replica.group.is_leader());
         let known: Vec<_> =
-            led.filter_map(|replica| Some((replica.shard, replica.counting()?.tables.list.revision))).collect();
+            led.filter_map(|replica| Some((replica.shard, replica.machine.counting()?.tables.list.revision))).collect();
         // A shard with one replica and no tables has no maintenance that would do it.
         for (shard, _) in &known {
             if let Some(position) = self.position_of(*shard) {
@@ -232,7 +225,7 @@ impl Store {
     /// As the controller: settles what all shards know.
     pub(crate) fn settle_namespaces(&mut self, reported: &[(ShardId, Revision)]) {
         let Some(position) = self.position_of(ShardId::META) else { return };
-        let (meta, map) = (&mut self.replicas[position], &self.config.founding_map);
+        let (meta, map) = (&mut self.replicas[position], self.cluster.map());
         let known = &mut meta.namespace_proposals.known;
         for &(shard, revision) in reported.iter().filter(|(shard, _)| !map.locations_of(*shard).is_empty()) {
             let known = known.entry(shard).or_default();

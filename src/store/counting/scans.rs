@@ -9,7 +9,7 @@
 //! abandoned scan is kept for a short while, because a client whose connection broke continues on another one.
 
 use crate::counters::ScanProgress;
-use crate::store::machine::CountingShard;
+use crate::store::counting::CountingShard;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, ReplicaId, ShardId};
 use crate::types::keys::PackedKeys;

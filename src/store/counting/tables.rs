@@ -1,5 +1,5 @@
-//! The counters of namespaces: one table for each namespace and period that has keys in the shard. The default namespace is
-//! not among them, because every shard has it.
+//! The tables of a shard: one for each namespace and period that has keys in it. The default namespace is table 0. It always
+//! exists, and is otherwise a table like any other.
 //!
 //! Parts say which table they are about. A table is made for its first key. It goes when its namespace is dropped or
 //! cleared, and when its period has expired. All this depends on log entries alone, and so do the settings of namespaces.
@@ -13,10 +13,11 @@ mod retention;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::iter;
 
 use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::counters::checkpoint::AppliedUpTo;
-use crate::counters::{Counters, CountersConfig, DroppedCounters};
+use crate::counters::{Counters, CountersConfig, DroppedCounters, HashSecret};
 use crate::mutant::mutant;
 use crate::store::command::BoundsFrom;
 use crate::types::error::ErrorCode;
@@ -26,50 +27,55 @@ use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::prng::mix;
 use retention::{EXTRA_PERIODS, late_seconds, newest_period, unreadable_seconds};
 
-/// Tables of a shard, at most: those within the retention, and twice as many that a wrong clock can leave outside it.
+/// Tables of a shard besides table 0, at most: those within the retention, and twice as many that a wrong clock can leave outside it.
 pub(crate) const NAMESPACE_TABLES_MAX: usize = 3 * (NAMESPACE_PERIODS_MAX + EXTRA_PERIODS * NAMESPACES_MAX);
 
 /// Namespace and period.
 pub(crate) type TableKey = (NamespaceId, u64);
 
+/// The table of the default namespace.
+pub(crate) const DEFAULT_TABLE: TableKey = (NamespaceId::DEFAULT, 0);
+
 /// The tables of a shard.
-pub(crate) struct NamespaceTables {
+pub(crate) struct Tables {
     setup: CountersConfig,
     /// Which namespaces exist, as far as the shard has been told.
     pub(crate) list: NamespaceList,
     /// For each namespace, the period after the newest one that was deleted. Empty below format level 4.
     deleted_below: BTreeMap<NamespaceId, u64>,
-    tables: BTreeMap<TableKey, NamespaceTable>,
+    /// Table 0. It is kept outside the map, so that most increments need no lookup.
+    default: Table,
+    others: BTreeMap<TableKey, Table>,
     /// Large tables that are gone, until they are freed in the background. Not part of the replicated state.
     dropped: Vec<DroppedCounters>,
-    /// Memory of all tables, without the dropped ones.
-    bytes: u64,
+    /// Memory of `others`. There may be thousands, so the sum is kept up to date.
+    others_bytes: u64,
     /// A time at which no table is expired. It saves the search for the other entries of that second.
     none_expired_at: Option<UnixSeconds>,
 }
 
 /// The counters of a namespace, or of one of its periods.
-pub(crate) struct NamespaceTable {
+pub(crate) struct Table {
     pub(crate) counters: Counters,
     pub(crate) periods: Option<Periods>,
-    /// The entry that made it.
+    /// The entry that created it; 0 for table 0.
     pub(crate) born: Index,
     /// After a checkpoint was loaded: which entries its pages have already.
     pub(crate) applied: Option<AppliedUpTo>,
-    /// Its memory when it was last looked at.
+    /// Its share of `Tables::others_bytes`.
     bytes: u64,
 }
 
-impl NamespaceTable {
+impl Table {
     pub(crate) fn new(counters: Counters, periods: Option<Periods>, born: Index, applied: Option<AppliedUpTo>) -> Self {
         let bytes = counters.memory_bytes();
-        NamespaceTable { counters, periods, born, applied, bytes }
+        Table { counters, periods, born, applied, bytes }
     }
 }
 
 /// The table that a part is about.
 pub(crate) fn key_of(scope: PartScope) -> TableKey {
-    (scope.namespace, scope.period)
+    if scope.is_default() { DEFAULT_TABLE } else { (scope.namespace, scope.period) }
 }
 
 /// What a checkpoint has about namespaces besides their tables.
@@ -94,24 +100,22 @@ impl Encode for SavedList {
     }
 }
 
-impl NamespaceTables {
-    /// No tables. `setup` is that of the default namespace.
-    pub(crate) fn new(setup: CountersConfig) -> NamespaceTables {
-        NamespaceTables::restored(setup, SavedList::default(), Vec::new())
+impl Tables {
+    /// Only table 0, which is empty. `setup` is that of the default namespace.
+    pub(crate) fn new(setup: CountersConfig) -> Tables {
+        Tables::restored(setup, SavedList::default(), BTreeMap::new())
     }
 
-    /// Tables of a checkpoint, until [`NamespaceTables::end_replay`].
-    pub(crate) fn restored(
-        setup: CountersConfig,
-        saved: SavedList,
-        tables: Vec<(TableKey, NamespaceTable)>,
-    ) -> NamespaceTables {
-        NamespaceTables {
+    /// The tables of a checkpoint, until [`Tables::end_replay`].
+    pub(crate) fn restored(setup: CountersConfig, saved: SavedList, mut tables: BTreeMap<TableKey, Table>) -> Tables {
+        let empty = || Table::new(Counters::new(setup.clone()), None, Index(0), None);
+        Tables {
+            default: tables.remove(&DEFAULT_TABLE).unwrap_or_else(empty),
             setup,
             list: saved.list,
             deleted_below: saved.deleted_below.into_iter().collect(),
-            bytes: tables.iter().map(|(_, table)| table.bytes).sum(),
-            tables: tables.into_iter().collect(),
+            others_bytes: tables.values().map(|table| table.bytes).sum(),
+            others: tables,
             dropped: Vec::new(),
             none_expired_at: None,
         }
@@ -124,12 +128,12 @@ impl NamespaceTables {
 
     /// All entries that a checkpoint spans have been replayed.
     pub(crate) fn end_replay(&mut self) {
-        for table in self.tables.values_mut() {
+        for table in self.values_mut() {
             table.applied = None;
             table.counters.end_replay();
             table.bytes = table.counters.memory_bytes();
         }
-        self.bytes = self.tables.values().map(|table| table.bytes).sum();
+        self.others_bytes = self.others.values().map(|table| table.bytes).sum();
     }
 
     /// Why an entry of this time can count nothing there, if it cannot.
@@ -153,7 +157,7 @@ impl NamespaceTables {
         if lacks_time && !mutant!("periods-unchecked-without-a-time") {
             return Some(ErrorCode::Unavailable);
         }
-        if self.tables.len() >= NAMESPACE_TABLES_MAX && self.get(key_of(scope)).is_none() {
+        if self.others.len() >= NAMESPACE_TABLES_MAX && self.get(key_of(scope)).is_none() {
             return Some(ErrorCode::Overloaded);
         }
         let (asked, time) = (scope.periods?, time?);
@@ -164,42 +168,48 @@ impl NamespaceTables {
         is_refused.then_some(ErrorCode::NoPeriod)
     }
 
-    /// Returns the table that an entry increments, and creates it if it does not exist.
-    pub(crate) fn enter(&mut self, scope: PartScope, index: Index, time: Option<UnixSeconds>) -> &mut NamespaceTable {
+    /// A batch of increments begins. Table 0 is entered now, because its time windows move on with every entry.
+    #[inline]
+    pub(crate) fn begin_entry(&mut self, index: Index, time: Option<UnixSeconds>) {
+        self.default.counters.begin_entry(index, time);
+        self.expire_by_entry_time(time);
+    }
+
+    /// Prepares a table for the increments of an entry, and creates it if it does not exist.
+    pub(crate) fn enter(&mut self, scope: PartScope, index: Index, time: Option<UnixSeconds>) -> &mut Table {
         let key = key_of(scope);
-        if !self.tables.contains_key(&key) {
+        if self.get(key).is_none() {
             let routing_seed = scope.namespace.routing_seed(self.setup.routing_seed);
             let counters = Counters::new(CountersConfig { routing_seed, ..self.setup.clone() });
-            let table = NamespaceTable::new(counters, scope.periods, index, None);
-            self.bytes += table.bytes;
-            self.tables.insert(key, table);
+            let table = Table::new(counters, scope.periods, index, None);
+            self.others_bytes += table.bytes;
+            self.others.insert(key, table);
             self.none_expired_at = None;
             if let Some(periods) = scope.periods.filter(|_| self.deletes_by_entry_time()) {
-                self.limit_periods(
-                    scope.namespace,
-                    periods,
-                    time.map_or(scope.period, |time| periods.number(time)),
-                    key,
-                );
+                let present = time.map_or(scope.period, |time| periods.number(time));
+                self.limit_periods(scope.namespace, periods, present, key);
             }
         }
-        let table = self.tables.get_mut(&key).expect("it was there, or has just been made");
+        let table = self.get_mut(key).expect("it was there, or has just been created");
         // Periodic tables track no trends.
         table.counters.begin_entry(index, time.filter(|_| table.periods.is_none()));
         table
     }
 
-    /// Notes the memory of a table after increments.
+    /// Notes the memory of a table after a change.
+    #[inline]
     pub(crate) fn account(&mut self, key: TableKey) {
-        if let Some(table) = self.tables.get_mut(&key) {
+        if key != DEFAULT_TABLE
+            && let Some(table) = self.others.get_mut(&key)
+        {
             let before = std::mem::replace(&mut table.bytes, table.counters.memory_bytes());
-            self.bytes = self.bytes - before + table.bytes;
+            self.others_bytes = self.others_bytes - before + table.bytes;
         }
     }
 
     fn remove(&mut self, key: TableKey) {
-        if let Some(table) = self.tables.remove(&key) {
-            self.bytes -= table.bytes;
+        if let Some(table) = self.others.remove(&key) {
+            self.others_bytes -= table.bytes;
             if table.counters.len() > PAGE_KEYS_MAX as u64 {
                 self.dropped.push(DroppedCounters::new(table.counters));
             }
@@ -228,35 +238,58 @@ impl NamespaceTables {
         let cleared = |list: &NamespaceList, id| list.cleared(id).unwrap_or_default();
         let is_emptied = |id| self.list.was_dropped(id) || cleared(&self.list, id) > cleared(&before, id);
         self.deleted_below.retain(|id, _| !is_emptied(*id));
-        let emptied: Vec<TableKey> = self.tables.keys().copied().filter(|(id, _)| is_emptied(*id)).collect();
+        let emptied: Vec<TableKey> = self.others.keys().copied().filter(|(id, _)| is_emptied(*id)).collect();
         emptied.into_iter().for_each(|key| self.remove(key));
     }
 
-    pub(crate) fn get(&self, key: TableKey) -> Option<&NamespaceTable> {
-        self.tables.get(&key)
+    #[inline]
+    pub(crate) fn get(&self, key: TableKey) -> Option<&Table> {
+        if key == DEFAULT_TABLE { Some(&self.default) } else { self.others.get(&key) }
     }
 
-    pub(crate) fn get_mut(&mut self, key: TableKey) -> Option<&mut NamespaceTable> {
-        self.tables.get_mut(&key)
+    #[inline]
+    pub(crate) fn get_mut(&mut self, key: TableKey) -> Option<&mut Table> {
+        if key == DEFAULT_TABLE { Some(&mut self.default) } else { self.others.get_mut(&key) }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (TableKey, &NamespaceTable)> {
-        self.tables.iter().map(|(key, table)| (*key, table))
+    /// All tables, ascending by key. Table 0 is the first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (TableKey, &Table)> {
+        iter::once((DEFAULT_TABLE, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, table)))
+    }
+
+    fn values_mut(&mut self) -> impl Iterator<Item = &mut Table> {
+        iter::once(&mut self.default).chain(self.others.values_mut())
+    }
+
+    /// Whether there are tables besides table 0.
+    pub(crate) fn has_namespaces(&self) -> bool {
+        !self.others.is_empty()
+    }
+
+    /// Table 0, without the others.
+    pub(crate) fn into_default(self) -> Table {
+        self.default
+    }
+
+    /// The key of the secret hash, which all tables share.
+    pub(crate) fn secret(&self) -> HashSecret {
+        self.setup.secret
     }
 
     /// Bytes in use.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.bytes + self.dropped.iter().map(DroppedCounters::memory_bytes).sum::<u64>()
+        let dropped: u64 = self.dropped.iter().map(DroppedCounters::memory_bytes).sum();
+        self.default.counters.memory_bytes() + self.others_bytes + dropped
     }
 
     /// Number of keys of all tables.
     pub(crate) fn key_count(&self) -> u64 {
-        self.tables.values().map(|table| table.counters.len()).sum()
+        self.iter().map(|(_, table)| table.counters.len()).sum()
     }
 
     /// Number of pages of all tables.
     pub(crate) fn page_count(&self) -> usize {
-        self.tables.values().map(|table| table.counters.page_count()).sum()
+        self.iter().map(|(_, table)| table.counters.page_count()).sum()
     }
 
     /// Does one slice of background work. Returns whether there is more to do.
@@ -265,15 +298,15 @@ impl NamespaceTables {
             self.dropped.pop_if(|dropped| !dropped.free_slice());
             return true;
         }
-        self.tables.values_mut().any(|table| table.counters.run_maintenance_slice())
+        self.values_mut().any(|table| table.counters.run_maintenance_slice())
     }
 
     /// A hash of all tables, for comparing replicas.
     pub(crate) fn digest(&self) -> u64 {
-        let table = |((namespace, period), table): (&TableKey, &NamespaceTable)| {
+        let table = |((namespace, period), table): (TableKey, &Table)| {
             mix(table.counters.digest() ^ mix(period ^ mix(u64::from(namespace.0))))
         };
         let deleted = self.deleted_below.iter().map(|(namespace, period)| mix(!period ^ mix(namespace.0.into())));
-        self.tables.iter().map(table).chain(deleted).fold(self.list.revision.0, u64::wrapping_add)
+        self.iter().map(table).chain(deleted).fold(self.list.revision.0, u64::wrapping_add)
     }
 }

@@ -236,7 +236,7 @@ impl Store {
 
     /// The cluster's format level, as far as this store knows.
     pub(crate) fn level(&self) -> FormatLevel {
-        self.config.level.max(self.cluster.nodes.level())
+        self.config.level.max(self.cluster.state.level())
     }
 
     fn is_single_server(&self) -> bool {
@@ -373,7 +373,7 @@ impl Store {
             Synchronization::Searching(search) => search.began.is_some_and(|began| since(now, began) > poll_micros),
             Synchronization::Synchronized { .. } => true,
         };
-        let map = &self.config.founding_map;
+        let map = self.cluster.map();
         let shards = map.shards.iter().map(|home| home.shard).chain([ShardId::META]);
         let locations = |shard| state.placement(shard).map_or(map.locations_of(shard), |placed| &placed.locations[..]);
         let with_replicas: BTreeSet<NodeId> = shards.flat_map(locations).map(|at| at.node).collect();

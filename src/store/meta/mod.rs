@@ -1,5 +1,97 @@
-//! What only the meta shard has: the cluster state and its controller, the list of sessions, and the cluster's clock.
+//! The state machine of the meta shard: the founding map, the cluster state and the session registry. Also what its leader
+//! does for the whole cluster.
+//!
+//! | file | what it decides |
+//! |---|---|
+//! | `controller` | where the replicas of all shards should be |
+//! | `control` | when the controller runs |
+//! | `cluster_view` | what every store knows of the cluster, and reports |
+//! | `cluster_clock` | what time it is, by the clocks of most nodes |
+//! | `sessions` | how all shards learn which sessions have expired or ended |
 
 pub(super) mod cluster_clock;
+pub(super) mod cluster_view;
+mod control;
 pub(super) mod controller;
 pub(super) mod sessions;
+
+use crate::cluster::ClusterMap;
+use crate::cluster::codec::Encode;
+use crate::cluster::state::{ClusterCommand, ClusterState};
+use crate::sessions::registry::SessionRegistry;
+use crate::store::checkpoint::loader::LoadedMeta;
+use crate::store::command::{Command, MetaBatch, MetaPart};
+use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
+use crate::types::ids::FormatLevel;
+
+/// The replicated state of the meta shard.
+#[derive(Debug, Default)]
+pub(crate) struct MetaShard {
+    /// The founding map, once it is in the log.
+    pub(crate) map: Option<ClusterMap>,
+    pub(crate) registry: SessionRegistry,
+    /// Empty at format level 0.
+    pub(crate) cluster: ClusterState,
+}
+
+impl MetaShard {
+    /// The state of a checkpoint.
+    pub(crate) fn of_checkpoint(loaded: LoadedMeta) -> MetaShard {
+        let LoadedMeta { registry, map, mut cluster } = loaded;
+        // A cluster state without nodes is not in the checkpoint.
+        cluster.note_level(registry.level());
+        MetaShard { map: Some(map), registry, cluster }
+    }
+
+    /// Applies one committed entry.
+    pub(crate) fn apply(&mut self, command: Command<'_>, results: &mut EntryResults) -> Result<(), ApplyError> {
+        match command {
+            Command::NoOp | Command::Configuration => {}
+            Command::Map(encoded) => self.map = Some(ClusterMap::decode(encoded).map_err(ApplyError::Map)?),
+            Command::Meta(batch) => self.apply_batch(batch, results)?,
+            Command::Batch(_) | Command::Expire(_) | Command::Ended(_) | Command::Periods(_) => {
+                return Err(ApplyError::WrongShard);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_batch(&mut self, mut batch: MetaBatch<'_>, results: &mut EntryResults) -> Result<(), ApplyError> {
+        self.registry.advance(batch.elapsed_micros);
+        while let Some(part) = batch.next_part()? {
+            let registered = match part {
+                MetaPart::Open { name: &[], .. } => self.registry.open(),
+                MetaPart::Open { name, opening, tracks_input } => self.registry.open_named(name, opening, tracks_input),
+                MetaPart::Close { session, epoch, progress } => {
+                    self.registry.close_keeping_slot(session, epoch, progress)
+                }
+                MetaPart::Leave { session, epoch, progress, input } => {
+                    self.registry.close_and_free_slot(session, epoch, progress, input)
+                }
+                MetaPart::Forget { name, version } => self.registry.forget(name, version),
+                MetaPart::Expire(expired_up_to) => {
+                    self.registry.expire(expired_up_to);
+                    continue;
+                }
+                MetaPart::Evict(session) => {
+                    self.registry.evict(session);
+                    continue;
+                }
+                MetaPart::Level(level) if level > FormatLevel::NEWEST => return Err(ApplyError::Level(level)),
+                MetaPart::Level(level) => {
+                    self.registry.raise_level(level);
+                    self.cluster.raise_level(self.registry.level());
+                    results.part_outcomes.push(PartOutcome::Level(self.registry.level()));
+                    continue;
+                }
+                MetaPart::Cluster(bytes) => {
+                    let command = ClusterCommand::decode(bytes).map_err(ApplyError::Cluster)?;
+                    results.part_outcomes.push(PartOutcome::Cluster(self.cluster.apply(&command)));
+                    continue;
+                }
+            };
+            results.part_outcomes.push(PartOutcome::Registered(registered));
+        }
+        Ok(())
+    }
+}

@@ -52,7 +52,7 @@ impl Store {
 
     /// Another store says that it leads a shard. A former leader's late announcement is ignored.
     pub(in crate::store) fn take_announcement(&mut self, leader: StoreLocation, shard: ShardId, term: Term) {
-        if self.config.founding_map.locations_of(shard).is_empty() {
+        if self.cluster.map().locations_of(shard).is_empty() {
             return;
         }
         let known = self.membership.announcements.terms.entry(shard).or_default();

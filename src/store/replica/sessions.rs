@@ -10,7 +10,6 @@ use crate::raft::Effects;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::SessionRegistry;
 use crate::store::command;
-use crate::store::machine::StateMachine;
 use crate::store::meta::sessions::reachable_from;
 use crate::types::ids::{FormatLevel, Index, Micros, SessionId, Term};
 use crate::types::limits::{
@@ -98,21 +97,18 @@ impl SessionProposals {
 
 impl Replica {
     fn registry(&self) -> Option<&SessionRegistry> {
-        match &self.machine {
-            StateMachine::Meta(meta) => Some(&meta.registry),
-            StateMachine::Counters(_) => None,
-        }
+        self.machine.meta().map(|meta| &meta.registry)
     }
 
     /// Whether the shard has room to remember a request's outcome.
     pub(crate) fn has_room_for(&self, stamp: &RequestSeq) -> bool {
-        let StateMachine::Counters(shard) = &self.machine else { return false };
+        let Some(shard) = self.machine.counting() else { return false };
         shard.windows.has_room(stamp) && self.has_room_for_session(stamp.session)
     }
 
     /// Whether the shard remembers a session already, or has room for one more.
     pub(crate) fn has_room_for_session(&self, session: SessionId) -> bool {
-        let StateMachine::Counters(shard) = &self.machine else { return false };
+        let Some(shard) = self.machine.counting() else { return false };
         shard.windows.len() < self.room.shard_max || shard.windows.knows(session)
     }
 
@@ -222,11 +218,11 @@ impl Replica {
     pub(crate) fn propose_expiry(&mut self, expired_up_to: SessionId, effects: &mut Effects) {
         self.propose_ended_waiting(effects);
         if mutant!("mark-not-logged")
-            && let StateMachine::Counters(shard) = &mut self.machine
+            && let Some(shard) = self.machine.counting_mut()
         {
             return shard.windows.expire(expired_up_to);
         }
-        let StateMachine::Counters(shard) = &self.machine else { return };
+        let Some(shard) = self.machine.counting() else { return };
         if !self.group.is_leader() || shard.windows.expired_up_to() >= expired_up_to {
             return;
         }
@@ -242,7 +238,7 @@ impl Replica {
     /// As a leader: refuses ended sessions from now on, if the shard remembers any of them. What it leaves out is
     /// announced again.
     pub(crate) fn propose_ended(&mut self, ranges: &[SessionRange], effects: &mut Effects) {
-        let StateMachine::Counters(shard) = &self.machine else { return };
+        let Some(shard) = self.machine.counting() else { return };
         if self.group.is_leader() {
             self.session_proposals.ended_waiting = cut_after(ranges, reachable_from(shard.windows.newest()));
             self.propose_ended_waiting(effects);
@@ -255,7 +251,7 @@ impl Replica {
             return;
         }
         let waiting = std::mem::take(&mut self.session_proposals.ended_waiting);
-        let StateMachine::Counters(shard) = &self.machine else { return };
+        let Some(shard) = self.machine.counting() else { return };
         if !shard.windows.keeps_any(&waiting) {
             return;
         }

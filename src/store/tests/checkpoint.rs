@@ -260,7 +260,7 @@ fn manifests_match_the_log_and_detect_every_flipped_byte() {
         let checker = CheckpointChecker { store: manifest.preamble.store, map: &map, pool: &pool };
         let loaded = checker.check(&mut dir, &named).expect("it is whole");
         if let LoadedState::Counters(loaded) = loaded.state {
-            assert_eq!(loaded.counters.len(), manifest.contents.pages.1);
+            assert_eq!(loaded.key_count(), manifest.contents.pages.1);
         }
         let other = CheckpointRef { digest: reference.digest ^ 1, ..reference };
         let other = ReferencedCheckpoint { reference: other, ..named };

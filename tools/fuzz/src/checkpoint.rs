@@ -172,16 +172,16 @@ fn check(preamble: Preamble, bytes: Vec<u8>) {
     match loaded {
         Err(_) => {}
         Ok(LoadedCheckpoint { state: LoadedState::Meta(loaded), .. }) => check_meta(&preamble, &loaded),
-        Ok(LoadedCheckpoint { state: LoadedState::Counters(loaded), .. }) => {
-            let LoadedCounters { counters, windows, windows_at_end, .. } = *loaded;
+        Ok(LoadedCheckpoint { state: LoadedState::Counters(mut loaded), .. }) => {
+            let windows = loaded.windows_at_end.take().unwrap_or_else(|| std::mem::take(&mut loaded.windows));
+            let (counters, _) = loaded.into_default_table();
             counters.invariants();
-            let windows = windows_at_end.unwrap_or(windows);
             let mut writer = CheckpointWriter::begin(&windows, manifest.foot.index);
             counters.pages().for_each(|page| writer.page(page, manifest.foot.index));
             let again = writer.end(&windows, manifest.foot.index).load();
             assert!(again.windows_at_end.is_none(), "its entries are one");
-            assert_eq!(again.counters.digest(), counters.digest(), "counters change by being saved");
             assert_eq!(again.windows.digest(), windows.digest(), "sessions change by being saved");
+            assert_eq!(again.into_default_table().0.digest(), counters.digest(), "counters change by being saved");
         }
     }
 }
@@ -369,23 +369,20 @@ fn history(script: &mut Script<'_>, fault: Fault) {
         }
     };
     let mut loaded = writer.end(&live.windows, live.index).load();
+    let windows = loaded.windows_at_end.take().unwrap_or_else(|| std::mem::take(&mut loaded.windows));
+    let (mut counters, applied) = loaded.into_default_table();
     for &(index, key, delta) in &live.since {
         // The planted fault: the entry right before a page was saved is applied to it again.
         let asked = Index(index + u64::from(fault.is_planted()));
         let mut includes = [false];
-        loaded.counters.already_include(&loaded.applied, &[increment(&key, delta)], asked, &mut includes);
+        counters.already_include(&applied, &[increment(&key, delta)], asked, &mut includes);
         if !includes[0] {
-            apply(&mut loaded.counters, index, key, delta);
+            apply(&mut counters, index, key, delta);
         }
     }
-    loaded.counters.invariants();
-    assert_eq!(
-        loaded.counters.digest(),
-        live.counters.digest(),
-        "the checkpoint and the rest of the log make another state"
-    );
-    assert!(loaded.counters.top(5) == live.counters.top(5), "other keys are the highest");
-    let windows = loaded.windows_at_end.unwrap_or(loaded.windows);
+    counters.invariants();
+    assert_eq!(counters.digest(), live.counters.digest(), "the checkpoint and the rest of the log make another state");
+    assert!(counters.top(5) == live.counters.top(5), "other keys are the highest");
     assert_eq!(windows.digest(), live.windows.digest(), "sessions are others");
 }
 

@@ -12,7 +12,7 @@
 //!
 //! Until a shard has learned a list of format level 4, the time of any entry deletes periods. Old logs need those rules.
 
-use super::{NamespaceTables, TableKey, key_of};
+use super::{TableKey, Tables, key_of};
 use crate::mutant::mutant;
 use crate::store::command::ExpiredPeriods;
 use crate::types::ids::{NamespaceId, UnixSeconds};
@@ -49,7 +49,7 @@ fn has_expired(periods: Periods, period: u64, time: UnixSeconds) -> bool {
     unreadable_seconds(periods, period, time).is_some_and(|over| over >= grace)
 }
 
-impl NamespaceTables {
+impl Tables {
     /// Whether the period of a part is outside the retention `periods`, or was deleted. A gateway has checked the retention
     /// that is in its part, so only a higher one is checked again: the period may have ended on the way.
     pub(in crate::store) fn lacks(&self, scope: PartScope, periods: Periods, time: UnixSeconds) -> bool {
@@ -76,7 +76,7 @@ impl NamespaceTables {
         for (namespace, periods) in all.filter_map(|settings| Some((settings.id, settings.periods?))) {
             let trusted = trusted(periods);
             let mut waiting = Vec::new();
-            for (&key, table) in self.tables.range((namespace, 0)..=(namespace, u64::MAX)) {
+            for (&key, table) in self.others.range((namespace, 0)..=(namespace, u64::MAX)) {
                 let is_ahead = key.1 > newest_period(periods, time);
                 let is_expired = |time| has_expired(periods, key.1, time);
                 if trusted.is_some_and(is_expired) || (is_ahead && has_outlived(key, periods)) {
@@ -140,8 +140,8 @@ impl NamespaceTables {
         all.filter(move |(key, periods)| is_expired(*periods, key.1))
     }
 
-    /// Level 3: an entry of this time begins.
-    pub(in crate::store) fn begin_entry(&mut self, time: Option<UnixSeconds>) {
+    /// Level 3: deletes the periods that have expired by the time of an entry.
+    pub(super) fn expire_by_entry_time(&mut self, time: Option<UnixSeconds>) {
         if let Some(time) = time.filter(|time| self.none_expired_at != Some(*time) && self.deletes_by_entry_time()) {
             self.expired(time).collect::<Vec<_>>().into_iter().for_each(|(key, _)| self.remove(key));
             self.none_expired_at = Some(time);
@@ -153,8 +153,8 @@ impl NamespaceTables {
         let all = (namespace, 0)..=(namespace, u64::MAX);
         let kept = periods.kept as usize + 2;
         let present = if mutant!("oldest-period-goes") { u64::MAX } else { present };
-        while self.tables.range(all.clone()).count() > kept {
-            let others = self.tables.range(all.clone()).map(|(key, _)| *key).filter(|key| *key != new);
+        while self.others.range(all.clone()).count() > kept {
+            let others = self.others.range(all.clone()).map(|(key, _)| *key).filter(|key| *key != new);
             let Some(farthest) = others.max_by_key(|(_, period)| period.abs_diff(present)) else { return };
             self.remove(farthest);
         }

@@ -11,8 +11,8 @@ use crate::types::update::{Bounds, Update};
 
 const DAILY: Periods = Periods { seconds: 86_400, kept: 2 };
 
-fn tables() -> NamespaceTables {
-    NamespaceTables::new(CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 7, 16))
+fn tables() -> Tables {
+    Tables::new(CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 7, 16))
 }
 
 fn scope(namespace: u32, period: Option<u64>) -> PartScope {
@@ -24,7 +24,7 @@ fn noon(day: u64) -> Option<UnixSeconds> {
     Some(UnixSeconds(day * 86_400 + 43_200))
 }
 
-fn count(tables: &mut NamespaceTables, scope: PartScope, time: Option<UnixSeconds>) {
+fn count(tables: &mut Tables, scope: PartScope, time: Option<UnixSeconds>) {
     let last = tables.iter().map(|(_, table)| table.born).max().unwrap_or_default();
     let table = tables.enter(scope, Index(last.0 + 1), time);
     let increment = Increment { hash: KeyHash::of(scope.namespace.routing_seed(7), b"a"), key: b"a", delta: 1 };
@@ -34,8 +34,8 @@ fn count(tables: &mut NamespaceTables, scope: PartScope, time: Option<UnixSecond
     tables.account(key_of(scope));
 }
 
-fn periods(tables: &NamespaceTables) -> Vec<u64> {
-    tables.iter().map(|((_, period), _)| period).collect()
+fn periods(tables: &Tables) -> Vec<u64> {
+    tables.others.keys().map(|(_, period)| *period).collect()
 }
 
 fn list(revision: u64, last: u32, existing: &[(u32, u64)]) -> NamespaceList {
@@ -80,10 +80,10 @@ fn a_period_that_cannot_be_read_goes_after_the_grace_period() {
         tables.refusal(scope(1, Some(97)), BoundsFrom::Gateway, after_midnight(LATE_INCREMENT_SECONDS - 1)),
         None
     );
-    tables.begin_entry(after_midnight(PERIOD_GRACE_SECONDS - 1));
-    tables.begin_entry(noon(475));
+    tables.expire_by_entry_time(after_midnight(PERIOD_GRACE_SECONDS - 1));
+    tables.expire_by_entry_time(noon(475));
     assert_eq!(periods(&tables), [97, 98, 99], "also with a clock that is wrong by a year");
-    tables.begin_entry(after_midnight(PERIOD_GRACE_SECONDS));
+    tables.expire_by_entry_time(after_midnight(PERIOD_GRACE_SECONDS));
     assert_eq!(periods(&tables), [98, 99]);
     // Otherwise its counts would begin at 0 again, and a limit would be exceeded.
     let behind = after_midnight(LATE_INCREMENT_SECONDS);
@@ -100,12 +100,12 @@ fn what_was_dropped_stays_away() {
     count(&mut tables, scope(1, None), noon(1));
     count(&mut tables, scope(2, Some(1)), noon(1));
     count(&mut tables, scope(3, None), noon(1));
-    let (empty, all) = (tables.tables[&(NamespaceId(1), 0)].counters.memory_bytes(), tables.memory_bytes());
+    let (empty, all) = (tables.others[&(NamespaceId(1), 0)].counters.memory_bytes(), tables.memory_bytes());
     tables.learn(list(5, 2, &[(1, 0), (2, 0)]), None);
-    assert_eq!((tables.iter().count(), tables.memory_bytes()), (3, all), "3 is newer than the list");
+    assert_eq!((tables.others.len(), tables.memory_bytes()), (3, all), "3 is newer than the list");
     tables.learn(list(6, 3, &[(1, 6), (3, 0)]), None);
-    assert_eq!(tables.iter().map(|(key, _)| key).collect::<Vec<_>>(), [(NamespaceId(3), 0)]);
-    assert_eq!(tables.memory_bytes(), empty);
+    assert_eq!(tables.iter().map(|(key, _)| key).collect::<Vec<_>>(), [DEFAULT_TABLE, (NamespaceId(3), 0)]);
+    assert_eq!(tables.others_bytes, empty);
     tables.learn(list(5, 2, &[(1, 0), (2, 0)]), None);
     assert_eq!(
         tables.refusal(scope(2, None), BoundsFrom::Gateway, noon(1)),
@@ -115,7 +115,7 @@ fn what_was_dropped_stays_away() {
     assert_eq!(tables.refusal(scope(1, None), BoundsFrom::Gateway, noon(1)), None, "it was only cleared");
     count(&mut tables, scope(1, None), noon(1));
     tables.learn(list(7, 3, &[(1, 6), (3, 0)]), None);
-    assert_eq!(tables.iter().count(), 2, "what was counted since stays");
+    assert_eq!(tables.others.len(), 2, "what was counted since stays");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn keeping(revision: u64, periods: Periods) -> NamespaceList {
 }
 
 /// Tables of format level 4, with counts on days 98 to 100.
-fn three_days() -> NamespaceTables {
+fn three_days() -> Tables {
     let mut tables = tables();
     tables.learn(keeping(1, DAILY), None);
     (98..=100).for_each(|day| count(&mut tables, scope(1, Some(day)), noon(day)));
@@ -145,13 +145,13 @@ fn three_days() -> NamespaceTables {
 }
 
 /// What a leader would delete.
-fn due(tables: &NamespaceTables, time: Option<UnixSeconds>, is_trusted: bool) -> ExpiredPeriods {
+fn due(tables: &Tables, time: Option<UnixSeconds>, is_trusted: bool) -> ExpiredPeriods {
     let time = time.expect("a time");
     let periods = tables.due(time, |_| is_trusted.then_some(time), |_, _| false);
     ExpiredPeriods { time, revision: tables.list.revision, periods }
 }
 
-fn refusal_on(tables: &NamespaceTables, day: u64, today: u64) -> Option<ErrorCode> {
+fn refusal_on(tables: &Tables, day: u64, today: u64) -> Option<ErrorCode> {
     tables.refusal(scope(1, Some(day)), BoundsFrom::Namespace, noon(today))
 }
 
@@ -165,7 +165,7 @@ fn periods_of_every_length_expire_however_late_that_is_noticed() {
         assert_eq!(due(&tables, after(late_seconds(every)), true).periods, []);
         assert_eq!(due(&tables, after(PERIOD_GRACE_SECONDS), true).periods, [(NamespaceId(1), 100)]);
         tables.expire(&due(&tables, after(1_000_000), true));
-        assert_eq!(tables.memory_bytes(), 0);
+        assert_eq!(tables.memory_bytes(), tables.default.counters.memory_bytes());
     }
 }
 
@@ -174,7 +174,7 @@ fn a_wrong_clock_that_is_not_trusted_deletes_no_true_period() {
     for wrong in [101, 2_000, 10] {
         let mut tables = three_days();
         for day in wrong..wrong + 50 {
-            tables.begin_entry(noon(day));
+            tables.expire_by_entry_time(noon(day));
             count(&mut tables, scope(1, Some(day)), noon(day));
             tables.expire(&due(&tables, noon(day), false));
         }
@@ -202,7 +202,7 @@ fn a_deleted_period_stays_refused_when_the_retention_is_raised() {
     tables.expire(&due(&tables, noon(101), true));
     tables.learn(keeping(2, Periods { kept: 30, ..DAILY }), noon(101));
     let saved = SavedList::decode(&tables.saved_list().encode()).expect("it was encoded");
-    let tables = NamespaceTables::restored(tables.setup, saved, tables.tables.into_iter().collect());
+    let tables = Tables::restored(tables.setup, saved, tables.others);
     assert_eq!([refusal_on(&tables, 98, 110), refusal_on(&tables, 99, 110)], [Some(ErrorCode::NoPeriod), None]);
     assert_eq!(refusal_on(&tables, 101, 110), None, "nothing was counted on that day");
 }
@@ -212,7 +212,7 @@ fn a_period_that_format_level_3_has_deleted_stays_refused() {
     let mut tables = tables();
     tables.learn(list(1, 1, &[(1, 0)]), None);
     count(&mut tables, scope(1, Some(97)), noon(97));
-    tables.begin_entry(noon(100));
+    tables.expire_by_entry_time(noon(100));
     tables.learn(keeping(2, Periods { kept: 30, ..DAILY }), noon(100));
     assert_eq!([refusal_on(&tables, 97, 100), refusal_on(&tables, 98, 100)], [Some(ErrorCode::NoPeriod), None]);
 }

@@ -1,6 +1,10 @@
 //! Tests of what the controller makes of reports.
 
+use crate::store::meta::controller::drain::DrainCheck;
+use crate::store::meta::controller::progress::count_replicas;
 use crate::store::meta::controller::*;
+use crate::types::cluster::{ClusterChange, ClusterStatus, MemberLoad, NodeStatus};
+use crate::types::ids::FormatLevel;
 use crate::types::warning::WarningKind;
 
 const NOW: Micros = Micros(30_000_000);

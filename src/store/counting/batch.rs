@@ -1,0 +1,294 @@
+//! Applies a batch: the entry with the requests of clients to a counting shard.
+//!
+//! It takes two passes. The first goes through the parts in order: the sessions decide whether a part is applied, and
+//! increments go to their table in chunks that may span several parts. The second records the outcomes of single
+//! increments, and replies to parts that repeat or resolve other requests, which may be in the same entry. Sessions never
+//! depend on counters, and counters depend on sessions only for which parts are applied. That is why a checkpoint can be
+//! taken page by page.
+
+use crate::cluster::codec::Encode;
+use crate::counters::{Increment, IncrementOutcome};
+use crate::mutant::mutant;
+use crate::sessions::window::{Decision, IncrementResults, RequestOutcome};
+use crate::store::command::{Batch, BoundsFrom, CommandError, CommandPart, Stamped};
+use crate::store::counting::CountingShard;
+use crate::store::counting::tables::{DEFAULT_TABLE, Table, TableKey, key_of};
+use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Index, UnixSeconds};
+use crate::types::limits::APPLY_CHUNK_KEYS;
+use crate::types::namespace::{Limit, NamespaceList, PartScope};
+use crate::types::session::RequestSeq;
+use crate::types::update::{Bounds, Update};
+
+/// What the second pass has to do for a part, which is given by its number in the entry.
+enum DeferredAnswer<'a> {
+    /// Record its outcomes.
+    Remember(usize, Stamped<'a>),
+    /// Give the original answer.
+    Repeat(usize, Stamped<'a>),
+    /// Say what became of a request.
+    Resolve(usize, RequestSeq),
+}
+
+/// What the increments of one chunk have in common.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Target {
+    table: TableKey,
+    update: Update,
+    /// Whether the bounds of the namespace apply.
+    is_bounded: bool,
+}
+
+impl Target {
+    /// Plain increments in table 0. Every entry has entered that table already.
+    const DEFAULT: Target = Target { table: DEFAULT_TABLE, update: Update::Add, is_bounded: false };
+}
+
+/// Increments that are applied to a table together.
+struct Chunk<'a> {
+    /// The entry.
+    index: Index,
+    target: Target,
+    /// At most [`APPLY_CHUNK_KEYS`].
+    increments: Vec<Increment<'a>>,
+    /// Increments of the entry so far.
+    taken: usize,
+}
+
+impl<'a> Chunk<'a> {
+    fn new(index: Index, batch: &Batch<'a>) -> Chunk<'a> {
+        let increments = Vec::with_capacity(batch.increments_max().min(APPLY_CHUNK_KEYS));
+        Chunk { index, target: Target::DEFAULT, increments, taken: 0 }
+    }
+
+    /// Takes as many as fit of the increments that are `left` in the batch's current part. Returns whether it is full.
+    fn fill(&mut self, batch: &mut Batch<'a>, routing_seed: u64, left: &mut usize) -> Result<bool, CommandError> {
+        let count = (APPLY_CHUNK_KEYS - self.increments.len()).min(*left);
+        batch.next_increments(routing_seed, count, &mut self.increments)?;
+        *left -= count;
+        self.taken += count;
+        Ok(self.increments.len() == APPLY_CHUNK_KEYS)
+    }
+}
+
+impl CountingShard {
+    pub(super) fn apply_batch(
+        &mut self,
+        routing_seed: u64,
+        index: Index,
+        mut batch: Batch<'_>,
+        results: &mut EntryResults,
+    ) -> Result<(), ApplyError> {
+        // An entry of another epoch was routed by another hash range: nothing in it is applied, and no request number
+        // is used up.
+        let fits = batch.epoch == self.epoch;
+        self.tables.begin_entry(index, batch.time);
+        let mut chunk = Chunk::new(index, &batch);
+        let mut position = 0;
+        let mut deferred = Vec::new();
+        while let Some(part) = batch.next_part()? {
+            let nth = results.part_outcomes.len();
+            let part_outcome = match part {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped } => {
+                    let refusal = self.tables.refusal(scope, bounds_from, batch.time);
+                    let decision = match &stamped {
+                        _ if !fits => Decision::Refuse(ErrorCode::WrongShard),
+                        // A retry gets the reply of the first attempt, even if its period is over by now.
+                        stamped if let Some(code) = refusal.filter(|_| !self.was_applied(stamped.as_ref())) => {
+                            Decision::Refuse(code)
+                        }
+                        None => Decision::Apply,
+                        Some(stamped) => self.windows.decide(&stamped.stamp, stamped.digest, index, position, count),
+                    };
+                    let (first, first_position) = (chunk.taken, position);
+                    position += count;
+                    match decision {
+                        Decision::Apply => {
+                            self.aim(&mut chunk, (scope, update, bounds_from), batch.time, &mut results.outcomes);
+                            let (seed, mut left) = (scope.namespace.routing_seed(routing_seed), count as usize);
+                            while chunk.fill(&mut batch, seed, &mut left)? {
+                                self.flush(&mut chunk, &mut results.outcomes);
+                            }
+                            deferred.extend(stamped.map(|stamped| DeferredAnswer::Remember(nth, stamped)));
+                            let limit = self.limit(scope, update, bounds_from);
+                            PartOutcome::Applied { outcomes: first..chunk.taken, first_position, limit }
+                        }
+                        Decision::Repeat => {
+                            batch.skip_increments(count)?;
+                            deferred.extend(stamped.map(|stamped| DeferredAnswer::Repeat(nth, stamped)));
+                            PartOutcome::Refused(ErrorCode::Forgotten)
+                        }
+                        Decision::Refuse(code) => {
+                            batch.skip_increments(count)?;
+                            PartOutcome::Refused(code)
+                        }
+                    }
+                }
+                CommandPart::Namespaces(encoded) => {
+                    self.end_chunk(&mut chunk, &mut results.outcomes);
+                    self.tables.learn(NamespaceList::decode(encoded).map_err(ApplyError::Cluster)?, batch.time);
+                    PartOutcome::NamespacesLearned
+                }
+                CommandPart::Attach { .. } | CommandPart::Resolve(_) if !fits => {
+                    PartOutcome::Refused(ErrorCode::WrongShard)
+                }
+                CommandPart::Attach { session, epoch } => {
+                    self.windows.attach(session, epoch).map_or_else(PartOutcome::Refused, PartOutcome::Attached)
+                }
+                CommandPart::Resolve(stamp) => {
+                    self.windows.resolve(&stamp, index).map_or_else(PartOutcome::Refused, |()| {
+                        deferred.push(DeferredAnswer::Resolve(nth, stamp));
+                        PartOutcome::Resolved(RequestOutcome::Forgotten)
+                    })
+                }
+            };
+            results.part_outcomes.push(part_outcome);
+        }
+        self.flush(&mut chunk, &mut results.outcomes);
+        deferred.iter().try_for_each(|deferred| self.second_pass(deferred, index, results))
+    }
+
+    /// Makes the chunk take the increments of a part. If they have another target, it is flushed first.
+    #[inline]
+    fn aim(
+        &mut self,
+        chunk: &mut Chunk<'_>,
+        (scope, update, bounds_from): (PartScope, Update, BoundsFrom),
+        time: Option<UnixSeconds>,
+        outcomes: &mut Vec<IncrementOutcome>,
+    ) {
+        let scope = match scope.periods.zip(time) {
+            Some((periods, time)) if mutant!("periods-by-the-leaders-clock") => {
+                PartScope { period: periods.number(time), ..scope }
+            }
+            _ => scope,
+        };
+        let target = Target { table: key_of(scope), update, is_bounded: bounds_from == BoundsFrom::Namespace };
+        if chunk.target != target {
+            self.flush(chunk, outcomes);
+            self.tables.enter(scope, chunk.index, time);
+            chunk.target = target;
+        }
+    }
+
+    /// To be called before a part that changes tables or settings: the increments before it must not see the change, and
+    /// those after it must enter their table again.
+    fn end_chunk(&mut self, chunk: &mut Chunk<'_>, outcomes: &mut Vec<IncrementOutcome>) {
+        self.flush(chunk, outcomes);
+        chunk.target = Target::DEFAULT;
+    }
+
+    /// Applies the increments of a chunk, and empties it.
+    fn flush(&mut self, chunk: &mut Chunk<'_>, outcomes: &mut Vec<IncrementOutcome>) {
+        let Target { table: key, update, is_bounded } = chunk.target;
+        let settings = if is_bounded { self.tables.list.settings_of(key.0) } else { None };
+        let bounds = settings.map(|settings| settings.bounds).filter(|bounds| *bounds != Bounds::NONE);
+        let Table { counters, applied, .. } = self.tables.get_mut(key).expect("the table of a chunk was entered");
+        let mut apply = |update, increments: &[Increment<'_>]| {
+            let overflows = |one: &Increment<'_>| {
+                counters.count(one.hash, one.key).is_some_and(|count| count.checked_add(one.delta).is_none())
+            };
+            if mutant!("overflow-refuses-others") && increments.iter().any(overflows) {
+                return outcomes.extend(increments.iter().map(|_| IncrementOutcome::Overflow));
+            }
+            match (&mut self.replay, &*applied) {
+                (Some(replay), Some(applied)) => {
+                    replay.apply(applied, update, increments, chunk.index, counters, outcomes)
+                }
+                _ => counters.update(update, increments, outcomes),
+            }
+        };
+        match bounds {
+            _ if chunk.increments.is_empty() => {}
+            None => apply(update, &chunk.increments),
+            // A step towards the bounds is allowed, so the direction decides which of them applies.
+            Some(bounds) => {
+                chunk.increments.chunk_by(|one, next| one.delta.signum() == next.delta.signum()).for_each(|run| {
+                    let ahead =
+                        if mutant!("steps-towards-bounds-refused") { bounds } else { bounds.ahead_of(run[0].delta) };
+                    apply(Update::AddWithin(ahead), run);
+                })
+            }
+        }
+        chunk.increments.clear();
+        self.tables.account(key);
+    }
+
+    /// Whether a request of a session has been applied.
+    pub(crate) fn was_applied(&self, stamped: Option<&Stamped<'_>>) -> bool {
+        stamped.is_some_and(|one| self.windows.applied(one.stamp.session, one.stamp.sequence).is_some())
+    }
+
+    /// What the increments of a part have to respect now.
+    fn limit(&self, scope: PartScope, update: Update, bounds_from: BoundsFrom) -> Option<Limit> {
+        let bounds = match bounds_from {
+            BoundsFrom::Gateway => return None,
+            BoundsFrom::Request => update.bounds(),
+            BoundsFrom::Namespace => self.tables.list.settings_of(scope.namespace).map(|settings| settings.bounds),
+        };
+        let resets_at = scope.periods.map(|periods| periods.start(scope.period.saturating_add(1)));
+        Some(Limit { bounds: bounds.unwrap_or(Bounds::NONE), resets_at })
+    }
+
+    /// The second pass, in the order of the parts. By now every increment of the entry has its outcome.
+    fn second_pass(
+        &mut self,
+        deferred: &DeferredAnswer<'_>,
+        index: Index,
+        results: &mut EntryResults,
+    ) -> Result<(), ApplyError> {
+        match *deferred {
+            DeferredAnswer::Remember(nth, ref stamped) => {
+                let PartOutcome::Applied { outcomes, limit, .. } = &results.part_outcomes[nth] else { return Ok(()) };
+                let outcomes = &results.outcomes[outcomes.clone()];
+                let mut overflowed = overflowed(outcomes);
+                if mutant!("refusals-decided-again") {
+                    overflowed.retain(|position| outcomes[*position as usize] == IncrementOutcome::Overflow);
+                }
+                if stamped.want_values || !overflowed.is_empty() {
+                    let limit = limit.filter(|_| !overflowed.is_empty() && !mutant!("limits-not-recorded"));
+                    let values = if stamped.want_values { values(outcomes, limit).into() } else { Box::default() };
+                    let detail = IncrementResults {
+                        positions: stamped.positions()?,
+                        overflowed: overflowed.into(),
+                        values,
+                        limit,
+                    };
+                    self.windows.record(stamped.stamp.session, stamped.stamp.sequence, detail);
+                }
+            }
+            DeferredAnswer::Repeat(nth, ref stamped) => {
+                // A later part of the entry may have acknowledged the request. Then its results stay forgotten.
+                if let Some(applied) = self.windows.applied(stamped.stamp.session, stamped.stamp.sequence) {
+                    let (overflowed, values) = applied.answer_to(stamped.positions()?.as_deref());
+                    let index = if mutant!("retry-answered-from-now") { index } else { applied.index };
+                    let first_position = applied.first_position;
+                    let limit = applied.detail.as_ref().and_then(|detail| detail.limit);
+                    results.part_outcomes[nth] =
+                        PartOutcome::Repeated { index, first_position, overflowed, values, limit };
+                }
+            }
+            DeferredAnswer::Resolve(nth, stamp) => {
+                results.part_outcomes[nth] = PartOutcome::Resolved(self.windows.fate(stamp.session, stamp.sequence));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Positions of the increments that were refused.
+pub(crate) fn overflowed(outcomes: &[IncrementOutcome]) -> Vec<u32> {
+    let refused = outcomes.iter().enumerate().filter(|(_, outcome)| outcome.is_refused());
+    refused.map(|(nth, _)| nth as u32).collect()
+}
+
+/// The numbers that the answer has for them. With a limit, a saturating increment that would overflow has its own delta: no
+/// other capped one can have that.
+pub(crate) fn values(outcomes: &[IncrementOutcome], limit: Option<Limit>) -> Vec<i64> {
+    let value = |outcome: &IncrementOutcome| match *outcome {
+        IncrementOutcome::TooFar(delta) if limit.is_some() => delta,
+        outcome => outcome.value(),
+    };
+    outcomes.iter().map(value).collect()
+}

@@ -1,0 +1,111 @@
+//! Reads of counts and of the highest counts, from the applied state of a counting shard.
+
+use std::ops::RangeInclusive;
+
+use crate::counters::RecentTop;
+use crate::store::counting::CountingShard;
+use crate::store::part::PartAnswer;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::TURN_TOP_PAGES_MAX;
+use crate::types::namespace::PartScope;
+use crate::types::totals::{TopWindow, Totals};
+
+/// The state that a read sees: the applied index, and the replica lag in microseconds.
+type ReadAt = (Index, u64);
+
+const NO_NAMESPACE: PartAnswer = PartAnswer::Refused { code: ErrorCode::NoNamespace };
+
+impl CountingShard {
+    /// The counts of keys. Their hashes must be in the range that the shard `owns`.
+    #[inline]
+    pub(crate) fn get(
+        &self,
+        (routing_seed, owns): (u64, RangeInclusive<KeyHash>),
+        scope: PartScope,
+        keys: &PackedKeys,
+        (index, age_micros): ReadAt,
+    ) -> PartAnswer {
+        if self.tables.list.was_dropped(scope.namespace) {
+            return NO_NAMESPACE;
+        }
+        let seed = scope.namespace.routing_seed(routing_seed);
+        let hashed: Vec<_> = keys.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
+        // Ownership is checked at the moment of reading, whatever cluster map the client used.
+        if !hashed.iter().all(|(hash, _)| owns.contains(hash)) {
+            return PartAnswer::Refused { code: ErrorCode::WrongShard };
+        }
+        let mut counts = Vec::with_capacity(keys.len());
+        match self.counters_of(scope) {
+            Some(counters) => counters.counts(&hashed, &mut counts),
+            None => counts.resize(keys.len(), None),
+        }
+        PartAnswer::Counts { index, age_micros, counts }
+    }
+
+    /// The highest counts. `None` if that takes a walk through the table: then a bounded piece of the walk has been done,
+    /// and the read has to be tried again.
+    pub(crate) fn top(&mut self, scope: PartScope, k: u32, (index, age_micros): ReadAt) -> Option<PartAnswer> {
+        if self.tables.list.was_dropped(scope.namespace) {
+            return Some(NO_NAMESPACE);
+        }
+        let Some(counters) = self.counters_of_mut(scope) else { return Some(nothing_counted(index, age_micros)) };
+        let mut slices_left = TURN_TOP_PAGES_MAX;
+        while slices_left > 0 {
+            if let Some(top) = counters.try_top(k as usize) {
+                let (keys, counts, exhausted) = (top.keys, top.counts, top.exhausted);
+                let totals = Some(counters.totals());
+                return Some(PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, window: None });
+            }
+            slices_left -= 1;
+            while counters.run_maintenance_slice() {
+                if slices_left == 0 {
+                    return None;
+                }
+                slices_left -= 1;
+            }
+        }
+        None
+    }
+
+    /// The trending keys of a window that ends now.
+    pub(crate) fn top_recent(
+        &self,
+        scope: PartScope,
+        k: u32,
+        window: RangeInclusive<UnixSeconds>,
+        (index, age_micros): ReadAt,
+    ) -> PartAnswer {
+        if self.tables.list.was_dropped(scope.namespace) {
+            return NO_NAMESPACE;
+        }
+        let (top, totals) = match self.counters_of(scope) {
+            Some(counters) => (counters.top_recent(k as usize, window), counters.totals()),
+            None => (RecentTop { since: *window.start(), ..RecentTop::default() }, Totals::default()),
+        };
+        let RecentTop { keys, rises, errors, unlisted_max, since, total } = top;
+        PartAnswer::Top {
+            index,
+            age_micros,
+            exhausted: rises.len() < k as usize,
+            keys,
+            counts: rises,
+            totals: Some(Totals { sum: total, ..totals }),
+            window: Some(TopWindow { since, errors, unlisted_max }),
+        }
+    }
+}
+
+/// The highest counts where nothing was counted yet.
+fn nothing_counted(index: Index, age_micros: u64) -> PartAnswer {
+    PartAnswer::Top {
+        index,
+        age_micros,
+        keys: PackedKeys::default(),
+        counts: Vec::new(),
+        exhausted: true,
+        totals: Some(Totals::default()),
+        window: None,
+    }
+}

@@ -1,0 +1,54 @@
+//! Replay of the log over a fuzzy checkpoint. `store::checkpoint` explains why it restores the exact state.
+
+use crate::counters::checkpoint::AppliedUpTo;
+use crate::counters::{Counters, Increment, IncrementOutcome};
+use crate::mutant::mutant;
+use crate::sessions::window::DedupTable;
+use crate::types::ids::Index;
+use crate::types::limits::APPLY_CHUNK_KEYS;
+use crate::types::update::Update;
+
+/// What a shard that was loaded from a checkpoint needs until it has applied B, the last entry that the checkpoint spans.
+pub(super) struct CheckpointReplay {
+    /// The index of B.
+    pub(super) until: Index,
+    /// The sessions as of B.
+    pub(super) windows: DedupTable,
+    /// Increments that replay has skipped.
+    pub(super) skipped: u64,
+    /// Reused for each chunk.
+    outcomes: Vec<IncrementOutcome>,
+}
+
+impl CheckpointReplay {
+    pub(super) fn new(until: Index, windows: DedupTable) -> CheckpointReplay {
+        CheckpointReplay { until, windows, skipped: 0, outcomes: Vec::new() }
+    }
+
+    /// Applies the increments of an entry, except for those in pages that were copied after it. The outcomes of the
+    /// skipped ones do not matter, because the sessions are replaced before they are read.
+    pub(super) fn apply(
+        &mut self,
+        applied: &AppliedUpTo,
+        update: Update,
+        increments: &[Increment<'_>],
+        index: Index,
+        counters: &mut Counters,
+        outcomes: &mut Vec<IncrementOutcome>,
+    ) {
+        let mut past = [false; APPLY_CHUNK_KEYS];
+        if !mutant!("replay-over-newer-pages") {
+            counters.already_include(applied, increments, index, &mut past);
+        }
+        let mut left = Vec::with_capacity(increments.len());
+        left.extend(increments.iter().zip(&past).filter(|(_, past)| !**past).map(|(increment, _)| *increment));
+        self.skipped += (increments.len() - left.len()) as u64;
+        self.outcomes.clear();
+        counters.update(update, &left, &mut self.outcomes);
+        let mut applied = self.outcomes.drain(..);
+        outcomes.extend(past[..increments.len()].iter().map(|past| match past {
+            true => IncrementOutcome::Applied(0),
+            false => applied.next().expect("an outcome for each that was applied"),
+        }));
+    }
+}

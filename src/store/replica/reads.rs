@@ -1,0 +1,88 @@
+//! Reads from the applied state of a replica. `store::reads` decides when they may run.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use crate::counters::Counters;
+use crate::store::counting::scans::ScanContext;
+use crate::store::part::PartAnswer;
+use crate::store::replica::Replica;
+use crate::types::consistency::ReadConsistency;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Index, Micros, UnixSeconds};
+use crate::types::keys::PackedKeys;
+use crate::types::namespace::PartScope;
+use crate::wire::client::ScanRequest;
+
+/// The reply of the meta shard to a read of counters.
+const WRONG_SHARD: PartAnswer = PartAnswer::Refused { code: ErrorCode::WrongShard };
+
+impl Replica {
+    /// Whether there is a consistent state to answer reads from, linearizable or not.
+    pub(crate) fn is_readable(&self) -> bool {
+        self.machine.is_consistent() && self.group.applied() > Index(0)
+    }
+
+    /// The replica lag that readers are told: how long ago, at most, this replica had everything that was committed.
+    /// Linearizable reads have none.
+    pub(crate) fn age_micros(&self, now: Micros, reading: ReadConsistency) -> u64 {
+        match reading {
+            ReadConsistency::Linearizable => 0,
+            ReadConsistency::Local => self.group.caught_up_at(now).map_or(u64::MAX, |at| now.0.saturating_sub(at.0)),
+        }
+    }
+
+    /// The counts of keys.
+    pub(crate) fn get(&self, routing_seed: u64, scope: PartScope, keys: &PackedKeys, age_micros: u64) -> PartAnswer {
+        let Some(shard) = self.machine.counting() else { return WRONG_SHARD };
+        shard.get((routing_seed, self.first_hash..=self.last_hash), scope, keys, (self.group.applied(), age_micros))
+    }
+
+    /// The highest counts. `None` if the read has to be tried again.
+    pub(crate) fn top(&mut self, scope: PartScope, k: u32, age_micros: u64) -> Option<PartAnswer> {
+        let Some(shard) = self.machine.counting_mut() else { return Some(WRONG_SHARD) };
+        shard.top(scope, k, (self.group.applied(), age_micros))
+    }
+
+    /// The trending keys of a window that ends now.
+    pub(crate) fn top_recent(
+        &self,
+        scope: PartScope,
+        k: u32,
+        window: RangeInclusive<UnixSeconds>,
+        age_micros: u64,
+    ) -> PartAnswer {
+        let Some(shard) = self.machine.counting() else { return WRONG_SHARD };
+        shard.top_recent(scope, k, window, (self.group.applied(), age_micros))
+    }
+
+    /// A piece of a scan.
+    pub(crate) fn scan(&mut self, now: Micros, scope: PartScope, request: &ScanRequest) -> PartAnswer {
+        let Some(shard) = self.machine.counting_mut() else { return WRONG_SHARD };
+        let context =
+            ScanContext { now, shard: self.shard, replica: self.group.replica(), applied: self.group.applied() };
+        let piece = self.scans.piece(context, shard, scope, request);
+        piece.map_or_else(|code| PartAnswer::Refused { code }, PartAnswer::Scanned)
+    }
+
+    /// Memory of its scans, in bytes: the old counts that they need, and the replies that are kept.
+    pub(crate) fn scans_bytes(&self) -> usize {
+        let scanned: BTreeSet<PartScope> = self.scans.scopes().collect();
+        let counters = scanned.into_iter().filter_map(|scope| self.machine.counting()?.counters_of(scope));
+        counters.map(Counters::scans_bytes).sum::<usize>() + self.scans.answers_bytes()
+    }
+
+    /// Ends scans whose clients have been idle for too long.
+    pub(crate) fn end_idle_scans(&mut self, now: Micros) {
+        if let Some(shard) = self.machine.counting_mut() {
+            self.scans.end_idle(now, shard);
+        }
+    }
+
+    /// Ends the scan that was idle longest.
+    pub(crate) fn end_idlest_scan(&mut self) {
+        if let Some(shard) = self.machine.counting_mut() {
+            self.scans.end_idlest(shard);
+        }
+    }
+}
