@@ -6,6 +6,7 @@
 //! | [`blocking`] | a client for synchronous code: it runs in the calling thread, without a runtime |
 //! | `tokio` | an async client (feature `tokio`): clone it to use it from several tasks |
 //! | [`core`] | the logic of both, without I/O: sequence numbers, routing, retries, hedged requests |
+//! | [`Options`] | a builder for the options of all clients |
 //! | [`batch`] | many increments in one request |
 //! | [`request_id`], [`resolved`] | the id of a request, and its outcome, which can be looked up later |
 //! | [`blocking::Connection`] | one low-level connection without a session, for tests and measurements |
@@ -41,17 +42,21 @@ pub mod core;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod mock_server;
+mod options;
 mod pipeline;
 mod process;
 pub mod request_id;
 pub mod resolved;
 #[cfg(feature = "tokio")]
 pub mod tokio;
+mod transport;
 
 #[cfg(all(test, feature = "sim"))]
 mod socket_tests;
 
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
+pub use options::Options;
+pub use transport::Transport;
 
 use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;

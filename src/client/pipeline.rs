@@ -5,17 +5,15 @@
 //! connection.
 
 use super::batch::Batch;
+use super::options::Options;
+use super::transport::Transport;
 use crate::types::consistency::ReadConsistency;
-use crate::types::ids::NodeId;
+use crate::types::ids::{ClusterId, NodeId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::REPLY_BYTES_MAX;
 use crate::types::namespace::Scope;
-use crate::wire::client::{Encoder, Hello, Reply, ScanRequest, decode_reply};
-use crate::wire::frame::{Decoder, FrameKind};
+use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, ScanRequest, decode_reply};
+use crate::wire::frame::FrameKind;
 use std::collections::{BTreeMap, VecDeque};
-
-/// Maximum number of bytes that a client reads from its socket at a time.
-const CLIENT_READ_BYTES: usize = 64 << 10;
 
 /// What a valid reply to a request looks like.
 #[derive(Clone, Copy, Debug)]
@@ -85,12 +83,7 @@ struct Waiting {
 #[derive(Debug)]
 pub(super) struct Pipeline {
     encoder: Encoder,
-    decoder: Decoder,
-    /// Encoded requests; `out[..out_sent]` are sent.
-    out: Vec<u8>,
-    out_sent: usize,
-    /// Bytes sent since the connection began.
-    sent: u64,
+    transport: Transport,
     last_id: u64,
     waiting: BTreeMap<u64, Waiting>,
     replies: VecDeque<(u64, Reply)>,
@@ -106,10 +99,7 @@ impl Pipeline {
     pub(super) fn new() -> Pipeline {
         Pipeline {
             encoder: Encoder::new(),
-            decoder: Decoder::new(REPLY_BYTES_MAX),
-            out: Vec::new(),
-            out_sent: 0,
-            sent: 0,
+            transport: Transport::plain(),
             last_id: 0,
             waiting: BTreeMap::new(),
             replies: VecDeque::new(),
@@ -119,8 +109,11 @@ impl Pipeline {
         }
     }
 
-    pub(super) fn hello(&mut self, hello: &Hello<'_>) -> u64 {
-        self.request(Expected::Welcome, |encoder, out, id| encoder.hello(out, id, hello))
+    /// Introduces the client, and requests the shard map. A server of another cluster than `cluster_id` refuses.
+    pub(super) fn hello(&mut self, options: &Options, cluster_id: Option<ClusterId>) -> u64 {
+        let client_name = &options.config.client_name;
+        let hello = Hello { protocol_min: PROTOCOL_VERSION, protocol_max: PROTOCOL_VERSION, cluster_id, client_name };
+        self.request(Expected::Welcome, |encoder, out, id| encoder.hello(out, id, &hello))
     }
 
     pub(super) fn increment(&mut self, batch: &Batch, want_values: bool) -> u64 {
@@ -154,36 +147,30 @@ impl Pipeline {
     /// Appends a request of any kind, and returns its id.
     pub(super) fn request(&mut self, expected: Expected, write: impl FnOnce(&mut Encoder, &mut Vec<u8>, u64)) -> u64 {
         self.last_id += 1;
-        // Sent bytes are removed once they fill more than half of the buffer. So its size stays in proportion to what
-        // is unsent, even if there is always more to send.
-        if self.out_sent > self.out.len() / 2 {
-            self.out.drain(..self.out_sent);
-            self.out_sent = 0;
-        }
-        write(&mut self.encoder, &mut self.out, self.last_id);
-        let end = self.sent + self.unsent().len() as u64;
+        write(&mut self.encoder, self.transport.queue(), self.last_id);
+        let end = self.transport.queued_bytes();
         self.waiting.insert(self.last_id, Waiting { expected, end });
         self.last_id
     }
 
     /// The bytes to send next.
     pub(super) fn unsent(&self) -> &[u8] {
-        &self.out[self.out_sent..]
+        self.transport.unsent()
+    }
+
+    /// Number of bytes that wait to be sent.
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.transport.backlog_bytes()
     }
 
     /// Records that the first `count` of the [`unsent`](Self::unsent) bytes were sent.
     pub(super) fn note_sent(&mut self, count: usize) {
-        self.out_sent += count;
-        self.sent += count as u64;
-        if self.out_sent == self.out.len() {
-            self.out.clear();
-            self.out_sent = 0;
-        }
+        self.transport.note_sent(count);
     }
 
     /// The buffer to read into.
     pub(super) fn space(&mut self) -> &mut [u8] {
-        self.decoder.space(CLIENT_READ_BYTES)
+        self.transport.space()
     }
 
     /// Records that `count` bytes were read into [`space`](Self::space), and decodes the replies among them.
@@ -191,10 +178,10 @@ impl Pipeline {
     /// # Errors
     /// How the server violated the protocol, or why it ends the connection. Nothing more can be read from it.
     pub(super) fn note_read(&mut self, count: usize) -> Result<(), String> {
-        self.decoder.filled(count);
-        let speaks_http = !self.has_received_frame && self.decoder.pending().starts_with(b"HTTP/");
+        self.transport.note_read(count);
+        let speaks_http = !self.has_received_frame && self.transport.received().pending().starts_with(b"HTTP/");
         loop {
-            let frame = match self.decoder.next_frame() {
+            let frame = match self.transport.received().next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return Ok(()),
                 Err(error) => {
@@ -223,6 +210,11 @@ impl Pipeline {
             self.waiting.remove(&frame.request_id);
             self.replies.push_back((frame.request_id, reply));
         }
+    }
+
+    /// Gives up the protocol's state.
+    pub(super) fn into_transport(self) -> Transport {
+        self.transport
     }
 
     /// Whether the other side speaks another protocol.
@@ -262,14 +254,14 @@ impl Pipeline {
     /// Whether a server may have received a request: all of its bytes were sent, or its reply is here and was not taken
     /// yet.
     pub(super) fn was_sent(&self, request_id: u64) -> bool {
-        self.waiting.get(&request_id).is_some_and(|waiting| waiting.end <= self.sent)
+        self.waiting.get(&request_id).is_some_and(|waiting| waiting.end <= self.transport.sent_bytes())
             || self.replies.iter().any(|(answered, _)| *answered == request_id)
     }
 
     /// Number of increments that a server may have received and has not answered.
     pub(super) fn unknown_increments(&self) -> u64 {
         let increments = |waiting: &Waiting| match waiting.expected {
-            Expected::Increments { count, .. } if waiting.end <= self.sent => count as u64,
+            Expected::Increments { count, .. } if waiting.end <= self.transport.sent_bytes() => count as u64,
             _ => 0,
         };
         self.waiting.values().map(increments).sum()
@@ -282,6 +274,7 @@ mod tests {
     use crate::types::error::ErrorCode;
     use crate::types::limits::REQUEST_BYTES_MAX;
     use crate::wire::client::{GetReply, IncrementReply, Part, TopKReply};
+    use crate::wire::frame::Decoder;
 
     fn batch(count: usize) -> Batch {
         let mut batch = Batch::new();

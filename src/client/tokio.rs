@@ -27,7 +27,7 @@ use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, O
 use super::process::{self, Process};
 use super::request_id::RequestId;
 use super::resolved::Resolved;
-use super::{BoundedCount, ClientError, SaturatedCount, TIMEOUT_MAX, first_address};
+use super::{BoundedCount, ClientError, Options, SaturatedCount, first_address};
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -90,10 +90,19 @@ impl Client {
     /// Outside of a tokio runtime.
     #[must_use]
     pub fn new(config: core::Config, timeout: Duration) -> Client {
+        Client::with_options(&Options::from(config).timeout(timeout))
+    }
+
+    /// Like [`Client::new`], with any options.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    #[must_use]
+    pub fn with_options(options: &Options) -> Client {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let process = Process::current();
         let mut driver = Driver {
-            core: core::Client::new(config, process::seed()),
+            core: core::Client::with_options(options.clone(), process::seed()),
             process,
             origin: Instant::now(),
             commands: receiver,
@@ -106,7 +115,7 @@ impl Client {
             deadline: None,
         };
         ::tokio::spawn(poll_fn(move |context| driver.poll(context)));
-        Client { commands, process, timeout: timeout.min(TIMEOUT_MAX), scope: Scope::default() }
+        Client { commands, process, timeout: options.timeout, scope: Scope::default() }
     }
 
     /// Creates a client with default settings, and waits until it is connected to a server.

@@ -7,20 +7,23 @@
 //! Each call is bounded by the connection's timeout. After a failure the connection stays failed, but replies that
 //! arrived before can still be received.
 
-use super::lookup::{resolve, resolve_within};
+use super::dial::dial;
 use crate::client::batch::Batch;
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::process::Process;
-use crate::client::{ClientError, TIMEOUT_MAX, TOO_LATE, batch_of, check_top_k, pack, unexpected_reply};
-use crate::types::cluster::ClusterStatus;
+use crate::client::{
+    ClientError, Options, TIMEOUT_MAX, TOO_LATE, Transport, batch_of, check_top_k, pack, unexpected_reply,
+};
+use crate::types::cluster::{ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::NodeId;
+use crate::types::ids::{NodeId, NodeNumber};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::CONNECTION_REQUESTS_MAX;
 #[cfg(doc)]
 use crate::types::limits::TOP_KEYS_MAX;
-use crate::wire::client::{FinalizeReply, Hello, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
+use crate::types::operator::Invitation;
+use crate::wire::client::{FinalizeReply, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -51,15 +54,22 @@ impl Connection {
     /// [`ClientError::Unreachable`] names each endpoint with its error. [`ClientError::Refused`] and
     /// [`ClientError::Protocol`] are from the last server that answered.
     pub fn connect(endpoints: &[String], timeout: Duration) -> Result<Connection, ClientError> {
-        let timeout = timeout.min(TIMEOUT_MAX);
-        let deadline = Instant::now() + timeout;
+        Connection::open(&Options::new(endpoints).timeout(timeout))
+    }
+
+    /// Like [`Connection::connect`], with any options.
+    ///
+    /// # Errors
+    /// As for [`Connection::connect`].
+    pub fn open(options: &Options) -> Result<Connection, ClientError> {
+        let (endpoints, deadline) = (options.endpoints(), Instant::now() + options.timeout);
         let mut reasons = Vec::new();
         let mut answer = None;
         for (attempt, endpoint) in endpoints.iter().enumerate() {
             // An equal share of what is left, so that one silent endpoint leaves time for the others.
             let left = deadline.saturating_duration_since(Instant::now());
             let share = left / (endpoints.len() - attempt) as u32;
-            match Connection::open(endpoint, Instant::now() + share, timeout) {
+            match Connection::greet(options, endpoint, Instant::now() + share) {
                 Ok(connection) => return Ok(connection),
                 Err(ClientError::Unreachable { reason }) => reasons.push(reason),
                 Err(error) => answer = Some(error),
@@ -72,25 +82,19 @@ impl Connection {
         Err(answer.unwrap_or(ClientError::Unreachable { reason }))
     }
 
-    fn open(endpoint: &str, deadline: Instant, timeout: Duration) -> Result<Connection, ClientError> {
-        let stream = dial(endpoint, deadline)
-            .map_err(|reason| ClientError::Unreachable { reason: format!("{endpoint}: {reason}") })?;
+    fn greet(options: &Options, endpoint: &str, deadline: Instant) -> Result<Connection, ClientError> {
+        let stream = dial(endpoint, deadline)?;
         let mut connection = Connection {
             process: Process::current(),
             stream,
             endpoint: endpoint.to_owned(),
-            timeout,
+            timeout: options.timeout,
             pipeline: Pipeline::new(),
             welcome: Welcome::default(),
             failure: None,
             send_failure: None,
         };
-        let request_id = connection.pipeline.hello(&Hello {
-            protocol_min: PROTOCOL_VERSION,
-            protocol_max: PROTOCOL_VERSION,
-            cluster_id: None,
-            client_name: concat!("dkc ", env!("CARGO_PKG_VERSION")),
-        });
+        let request_id = connection.pipeline.hello(options, options.cluster);
         match connection.receive_until(Some(request_id), deadline)?.1 {
             Reply::Welcome(welcome) if welcome.protocol == PROTOCOL_VERSION => {
                 connection.welcome = welcome;
@@ -111,6 +115,17 @@ impl Connection {
     #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
+    }
+
+    /// Sets the timeout of later calls.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout.min(TIMEOUT_MAX);
+    }
+
+    /// Hands the socket and its buffers to a program that has an event loop of its own, such as a load generator.
+    #[must_use]
+    pub fn into_parts(self) -> (TcpStream, Transport) {
+        (self.stream, self.pipeline.into_transport())
     }
 
     /// Adds deltas to counts, in order, and returns the new counts. Each increment succeeds or fails by itself: see
@@ -202,12 +217,29 @@ impl Connection {
     pub fn finalize_without(&mut self, lost: &[NodeId]) -> Result<FinalizeReply, ClientError> {
         self.ready_to_send()?;
         let request_id = self.pipeline.finalize(lost);
-        let in_doubt = |error| match error {
-            ClientError::Unreachable { reason } => ClientError::InDoubt { reason, last: None },
-            error => error,
-        };
         match self.receive_until(Some(request_id), self.deadline()).map_err(in_doubt)?.1 {
             Reply::Finalize(reply) => Ok(reply),
+            Reply::Error { code, text } => Err(in_doubt(ClientError::from_code(code, text, 0))),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Joins the cluster as a new node. Returns its number, and the cluster state as it is encoded in the log. This is
+    /// for servers. Idempotent.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn join_cluster(
+        &mut self,
+        invitation: &Invitation,
+        description: &NodeDescription,
+    ) -> Result<(NodeNumber, Vec<u8>), ClientError> {
+        self.ready_to_send()?;
+        let request_id = self
+            .pipeline
+            .request(Expected::Joining, |encoder, out, id| encoder.join_cluster(out, id, invitation, description));
+        match self.receive_until(Some(request_id), self.deadline()).map_err(in_doubt)?.1 {
+            Reply::JoinCluster { number, state } => Ok((number, state)),
             Reply::Error { code, text } => Err(in_doubt(ClientError::from_code(code, text, 0))),
             _ => Err(unexpected_reply()),
         }
@@ -286,7 +318,7 @@ impl Connection {
             let text = format!("{CONNECTION_REQUESTS_MAX} requests are in flight; receive a reply first");
             return Err(ClientError::Refused { code: ErrorCode::Overloaded, text });
         }
-        if self.pipeline.unsent().len() >= CLIENT_FLUSH_BYTES {
+        if self.pipeline.backlog_bytes() >= CLIENT_FLUSH_BYTES {
             self.flush()?;
         }
         Ok(())
@@ -391,30 +423,6 @@ impl Connection {
     }
 }
 
-/// A connected, non-blocking socket with `TCP_NODELAY`, so that small writes are not delayed.
-fn dial(endpoint: &str, deadline: Instant) -> Result<TcpStream, String> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    let addresses = resolve_within(endpoint, left, resolve).map_err(|error| error.to_string())?;
-    let mut reason = "the name has no address".to_owned();
-    for (attempt, address) in addresses.iter().enumerate() {
-        // An equal share of the time that is left, so that one silent address leaves time for the others.
-        let left = deadline.saturating_duration_since(Instant::now()) / (addresses.len() - attempt) as u32;
-        if left.is_zero() {
-            return Err(TOO_LATE.to_owned());
-        }
-        let connected = TcpStream::connect_timeout(address, left).and_then(|stream| {
-            stream.set_nodelay(true)?;
-            stream.set_nonblocking(true)?;
-            Ok(stream)
-        });
-        match connected {
-            Ok(stream) => return Ok(stream),
-            Err(error) => reason = error.to_string(),
-        }
-    }
-    Err(reason)
-}
-
 fn is_transient(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
@@ -424,6 +432,14 @@ fn refuse_empty(count: usize) -> Result<(), ClientError> {
         return Ok(());
     }
     Err(ClientError::Refused { code: ErrorCode::Malformed, text: "the batch is empty".to_owned() })
+}
+
+/// A change of the cluster that got no reply may have been applied.
+fn in_doubt(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Unreachable { reason } => ClientError::InDoubt { reason, last: None },
+        error => error,
+    }
 }
 
 fn unreachable(reason: String) -> ClientError {

@@ -1,13 +1,23 @@
-//! Non-blocking connects, which try the addresses of a host name one after another.
+//! Opens TCP connections, for all clients without a runtime. The addresses of a host name are tried in turn.
 
-use rustix::event::{PollFd, PollFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with, sockopt};
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::Instant;
 
-use super::lookup::{Lookup, Resolver};
-use crate::client::first_address;
+use super::lookup::{Lookup, Resolver, is_unknown_name, resolve};
+use crate::client::{ClientError, TOO_LATE, first_address};
+
+/// Connects to `endpoint` (`host:port`). The socket is non-blocking, and has `TCP_NODELAY`. This is for programs that
+/// speak another protocol over a [`Transport`](crate::client::Transport).
+///
+/// # Errors
+/// [`ClientError::Unreachable`]: no address of the host accepted before `deadline`.
+pub fn dial(endpoint: &str, deadline: Instant) -> Result<TcpStream, ClientError> {
+    let connected = Dialling::new(endpoint, 0, resolve).finish(deadline);
+    connected.map_err(|reason| ClientError::Unreachable { reason: format!("{endpoint}: {reason}") })
+}
 
 /// A connection that is being established.
 #[derive(Debug)]
@@ -45,11 +55,11 @@ impl Dialling {
     /// The lookup has ended: starts to connect.
     pub(super) fn end_lookup(&mut self) {
         let Some(lookup) = self.lookup.take() else { return };
-        match lookup.wait(Duration::ZERO) {
+        match lookup.result() {
             Ok(addresses) => self.connect_to(addresses),
             Err(error) => {
                 self.reason = error.to_string();
-                self.is_misdirected = is_lasting(&self.reason);
+                self.is_misdirected = is_unknown_name(&error);
             }
         }
     }
@@ -90,6 +100,30 @@ impl Dialling {
         None
     }
 
+    /// Blocks until the connection is established.
+    ///
+    /// # Errors
+    /// Why the last address failed.
+    pub(super) fn finish(mut self, deadline: Instant) -> Result<TcpStream, String> {
+        while let Some(event) = self.event() {
+            // An equal share of the remaining time, so that an unreachable address leaves time for the others.
+            let share = deadline.saturating_duration_since(Instant::now()) / (self.rest.len() as u32 + 1);
+            // A timeout that the kernel cannot express is as good as none.
+            match poll(&mut [event], Timespec::try_from(share).ok().as_ref()) {
+                Ok(0) if self.is_looking_up() => return Err("the name server did not reply in time".to_owned()),
+                Ok(0) => {
+                    (self.stream, self.reason) = (None, TOO_LATE.to_owned());
+                    self.go_on();
+                }
+                Ok(_) if self.is_looking_up() => self.end_lookup(),
+                Ok(_) if let Some(stream) = self.take() => return Ok(stream),
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Err(self.reason)
+    }
+
     fn go_on(&mut self) {
         while let Some(address) = self.rest.pop_front() {
             match begin(&address) {
@@ -101,18 +135,6 @@ impl Dialling {
             }
         }
     }
-}
-
-/// Whether a DNS lookup failed because the name does not exist, and not because no resolver could be reached. Only the
-/// text of the error tells them apart; these are the texts of glibc and musl.
-fn is_lasting(reason: &str) -> bool {
-    const NO_SUCH_NAME: [&str; 4] = [
-        "Name or service not known",
-        "No address associated with hostname",
-        "Name does not resolve",
-        "Name has no usable address",
-    ];
-    NO_SUCH_NAME.iter().any(|text| reason.contains(text))
 }
 
 fn begin(address: &SocketAddr) -> rustix::io::Result<TcpStream> {

@@ -7,8 +7,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::Duration;
+use std::sync::mpsc::{Receiver, channel};
 
 /// Finds the addresses of `host:port`. It may block for any time.
 pub(super) type Resolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
@@ -46,32 +45,35 @@ impl Lookup {
         self.ended.as_fd()
     }
 
-    /// Waits for the result.
-    pub(super) fn wait(&self, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
-        self.result.recv_timeout(timeout).unwrap_or_else(|error| match error {
-            RecvTimeoutError::Timeout => Err(io::Error::other("the name server did not reply in time")),
-            RecvTimeoutError::Disconnected => {
-                Err(io::Error::other("the lookup of the host name ended without a result"))
-            }
-        })
+    /// The result, once [`file`](Self::file) is readable.
+    pub(super) fn result(self) -> io::Result<Vec<SocketAddr>> {
+        let lost = |_| Err(io::Error::other("the lookup of the host name ended without a result"));
+        self.result.try_recv().unwrap_or_else(lost)
     }
 }
 
-/// The addresses of an endpoint, or an error after `timeout`. An IP address needs no thread.
-pub(super) fn resolve_within(endpoint: &str, timeout: Duration, resolver: Resolver) -> io::Result<Vec<SocketAddr>> {
-    match endpoint.parse() {
-        Ok(address) => Ok(vec![address]),
-        Err(_) => Lookup::start(endpoint, resolver)?.wait(timeout),
-    }
+/// Whether a lookup failed because the name does not exist, and not because no name server could be reached. The
+/// standard library hides the code of `getaddrinfo`, so this has to read the message. These are those of glibc and musl.
+pub(super) fn is_unknown_name(error: &io::Error) -> bool {
+    const MESSAGES: [&str; 4] = [
+        "Name or service not known",
+        "No address associated with hostname",
+        "Name does not resolve",
+        "Name has no usable address",
+    ];
+    let message = error.to_string();
+    MESSAGES.iter().any(|known| message.contains(known))
 }
 
 #[cfg(all(test, feature = "sim"))]
 mod tests {
     use crate::client::ClientError;
     use crate::client::blocking::Client;
+    use crate::client::blocking::dial::Dialling;
     use crate::client::blocking::lookup::*;
     use crate::client::core::Config;
     use crate::client::mock_server::Server;
+    use std::time::{Duration, Instant};
 
     /// Never returns for the host `unanswered`. Every other host is the loopback address.
     fn resolver(endpoint: &str) -> io::Result<Vec<SocketAddr>> {
@@ -108,6 +110,6 @@ mod tests {
             matches!(&result, Err(ClientError::Unreachable { reason }) if reason.contains("looked up")),
             "{result:?}"
         );
-        assert!(resolve_within("unanswered:1", timeout, resolver).is_err());
+        assert!(Dialling::new("unanswered:1", 0, resolver).finish(Instant::now() + timeout).is_err());
     }
 }

@@ -49,15 +49,16 @@ mod producer;
 mod survey;
 
 pub use connection::Connection;
+pub use dial::dial;
 pub use producer::{Failed, Producer, Tally};
-pub use survey::{NodeReport, Survey, survey};
+pub use survey::{NodeReport, Survey, survey, survey_with};
 
 use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, OpId, SubmitError};
 use super::process::{self, Process};
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{
-    BoundedCount, ClientError, SaturatedCount, TIMEOUT_MAX, batch_of, bounded_count, deleted_counts, deletion_of,
+    BoundedCount, ClientError, Options, SaturatedCount, batch_of, bounded_count, deleted_counts, deletion_of,
     find_namespace, pack, saturated_count, single, single_count, whole_seconds,
 };
 use crate::client::batch::Batch;
@@ -92,7 +93,6 @@ pub struct Client {
     origin: Instant,
     /// When the last call ended its last loop iteration. Since then the sockets have not been read.
     called: Instant,
-    timeout: Duration,
     resolver: lookup::Resolver,
     dialling: BTreeMap<LinkId, Dialling>,
     sockets: BTreeMap<LinkId, Socket>,
@@ -114,12 +114,17 @@ impl Client {
     /// first used. `timeout` bounds each later call.
     #[must_use]
     pub fn new(config: core::Config, timeout: Duration) -> Client {
+        Client::with_options(&Options::from(config).timeout(timeout))
+    }
+
+    /// Creates a client with any options. It connects when it is first used.
+    #[must_use]
+    pub fn with_options(options: &Options) -> Client {
         Client {
-            core: core::Client::new(config, process::seed()),
+            core: core::Client::with_options(options.clone(), process::seed()),
             process: Process::current(),
             origin: Instant::now(),
             called: Instant::now(),
-            timeout: timeout.min(TIMEOUT_MAX),
             resolver: lookup::resolve,
             dialling: BTreeMap::new(),
             sockets: BTreeMap::new(),
@@ -133,6 +138,12 @@ impl Client {
     #[must_use]
     pub fn endpoints(&self) -> &[String] {
         self.core.endpoints()
+    }
+
+    /// The options that the client was created with.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        self.core.options()
     }
 
     /// The cluster's shards. Empty until the client has connected to a server.
@@ -152,7 +163,7 @@ impl Client {
     /// The timeout of each call.
     #[must_use]
     pub fn timeout(&self) -> Duration {
-        self.timeout
+        self.options().timeout
     }
 
     /// Creates a client with default settings, and waits until it is connected to a server.
@@ -462,7 +473,7 @@ impl Client {
     /// The operation is invalid, or too many others were in flight until the timeout. It was not sent.
     pub fn submit(&mut self, op: Op) -> Result<OpId, ClientError> {
         self.resume();
-        let deadline = self.now().plus(self.timeout.as_micros() as u64);
+        let deadline = self.now().plus(self.timeout().as_micros() as u64);
         let mut op = op;
         loop {
             if self.interactive.is_stopped() {

@@ -1,7 +1,7 @@
 //! Reads the status of every node of a cluster.
 
 use super::Connection;
-use crate::client::ClientError;
+use crate::client::{ClientError, Options};
 use crate::types::ids::{NodeId, NodeNumber, ShardId};
 use crate::wire::client::Status;
 use std::thread::Builder;
@@ -35,7 +35,15 @@ pub struct Survey {
 /// # Errors
 /// None of the endpoints answered.
 pub fn survey(endpoints: &[String], timeout: Duration) -> Result<Survey, ClientError> {
-    let mut first = Connection::connect(endpoints, timeout)?;
+    survey_with(&Options::new(endpoints).timeout(timeout))
+}
+
+/// Like [`survey`], with any options.
+///
+/// # Errors
+/// None of the endpoints replied.
+pub fn survey_with(options: &Options) -> Result<Survey, ClientError> {
+    let mut first = Connection::open(options)?;
     let shards = first.welcome().shards.iter().map(|range| range.shard).collect();
     let mut nodes: Vec<(NodeId, String)> = Vec::new();
     for store in &first.welcome().stores {
@@ -49,7 +57,7 @@ pub fn survey(endpoints: &[String], timeout: Duration) -> Result<Survey, ClientE
     nodes.retain(|(other, _)| *other != node);
     let cluster = first.welcome().cluster_id;
     let ask = |node: NodeId, address: &String| {
-        let mut connection = Connection::connect(std::slice::from_ref(address), timeout)?;
+        let mut connection = Connection::open(&options.clone().with_endpoints(std::slice::from_ref(address)))?;
         let there = connection.welcome();
         if (there.cluster_id, there.node) != (cluster, node) {
             let reason = format!("node {} of cluster {:032x} answered instead", there.node, there.cluster_id.0);

@@ -20,7 +20,8 @@
 use super::LinkId;
 use super::operation::Attempt;
 use crate::client::TOO_LATE;
-use crate::client::pipeline::{Expected, Pipeline};
+use crate::client::options::Options;
+use crate::client::pipeline::Pipeline;
 use crate::types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
 use crate::types::limits::{
     CLIENT_AVOID_DOUBLINGS_MAX, CLIENT_AVOID_MICROS_MIN, CLIENT_AVOIDED_NODES_MAX, CLIENT_DIAL_AFTER,
@@ -28,7 +29,7 @@ use crate::types::limits::{
     CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX, CLIENT_SEEDS_MAX, CLIENT_SILENCE_MICROS_MAX, CONNECTION_REQUESTS_MAX,
 };
 use crate::types::prng::Prng;
-use crate::wire::client::{Hello, PROTOCOL_VERSION, ShardRange, Welcome};
+use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -76,7 +77,7 @@ impl Link {
     fn has_room(&self) -> bool {
         self.phase == Phase::Up
             && self.pipeline.waiting() < CONNECTION_REQUESTS_MAX
-            && self.pipeline.unsent().len() < CLIENT_LINK_BYTES_MAX
+            && self.pipeline.backlog_bytes() < CLIENT_LINK_BYTES_MAX
     }
 
     fn is_avoided(&self, now: Micros) -> bool {
@@ -131,7 +132,7 @@ impl Link {
 
     /// The link's load: requests in flight, then bytes to send.
     fn load(&self) -> (usize, usize) {
-        (self.pipeline.waiting(), self.pipeline.unsent().len())
+        (self.pipeline.waiting(), self.pipeline.backlog_bytes())
     }
 
     /// Whether the link takes no more requests because it waits for answers to operations that have ended.
@@ -140,15 +141,8 @@ impl Link {
     }
 
     /// Asks for the shard map. The first time, this also introduces the client.
-    fn greet(&mut self, cluster_id: ClusterId, client_name: &str) {
-        let hello = Hello {
-            protocol_min: PROTOCOL_VERSION,
-            protocol_max: PROTOCOL_VERSION,
-            cluster_id: (cluster_id != ClusterId(0)).then_some(cluster_id),
-            client_name,
-        };
-        let write = |encoder: &mut crate::wire::client::Encoder, out: &mut Vec<u8>, id| encoder.hello(out, id, &hello);
-        self.greeting = Some(self.pipeline.request(Expected::Welcome, write));
+    fn greet(&mut self, options: &Options, cluster: ClusterId) {
+        self.greeting = Some(self.pipeline.hello(options, (cluster != ClusterId(0)).then_some(cluster)));
     }
 }
 
@@ -198,7 +192,7 @@ fn is_tried(attempts: &[Attempt], id: LinkId) -> bool {
 /// All links of a client.
 #[derive(Debug)]
 pub(super) struct Links {
-    client_name: String,
+    pub(super) options: Options,
     prng: Prng,
     cluster: ClusterId,
     map: Option<Map>,
@@ -216,11 +210,13 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub(super) fn new(seeds: &[String], client_name: &str, prng: Prng) -> Links {
+    pub(super) fn new(options: Options, prng: Prng) -> Links {
+        let seeds: Vec<Arc<str>> =
+            options.endpoints().iter().take(CLIENT_SEEDS_MAX).map(|seed| seed.as_str().into()).collect();
         let mut links = Links {
-            client_name: client_name.to_owned(),
+            cluster: options.cluster.unwrap_or(ClusterId(0)),
+            options,
             prng,
-            cluster: ClusterId(0),
             map: None,
             endpoints: BTreeMap::new(),
             order: Vec::new(),
@@ -230,8 +226,7 @@ impl Links {
             dials: Vec::new(),
             closes: Vec::new(),
         };
-        for seed in seeds.iter().take(CLIENT_SEEDS_MAX) {
-            let seed: Arc<str> = seed.as_str().into();
+        for seed in seeds {
             links.order.push(Arc::clone(&seed));
             links.endpoints.insert(seed, Endpoint { seed: true, listed: true, ..Endpoint::default() });
         }
@@ -273,7 +268,7 @@ impl Links {
         if let Phase::Dialling { until } = link.phase {
             link.phase = Phase::Greeting { until };
             link.note_bytes(now);
-            link.greet(self.cluster, &self.client_name);
+            link.greet(&self.options, self.cluster);
         }
     }
 
@@ -325,7 +320,7 @@ impl Links {
         if let Some(link) = self.links.get_mut(&id)
             && link.greeting.is_none()
         {
-            link.greet(self.cluster, &self.client_name);
+            link.greet(&self.options, self.cluster);
         }
     }
 
@@ -634,7 +629,7 @@ impl Links {
     /// How many links, endpoints and unsent bytes there are, to test their bounds.
     #[cfg(test)]
     pub(super) fn sizes(&self) -> (usize, usize, usize) {
-        let unsent = self.links.values().map(|link| link.pipeline.unsent().len()).sum();
+        let unsent = self.links.values().map(|link| link.pipeline.backlog_bytes()).sum();
         (self.links.len(), self.endpoints.len(), unsent)
     }
 }

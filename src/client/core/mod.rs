@@ -56,6 +56,8 @@ mod fault_injection_tests;
 mod tests;
 
 use super::batch::Batch;
+pub use super::options::Config;
+use super::options::Options;
 use super::request_id::RequestId;
 use super::{BELONGS_TO_PARENT, ClientError, check_top_k};
 use crate::mutant::mutant;
@@ -63,10 +65,7 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{
-    CLIENT_NAME_BYTES_MAX, CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT, SESSION_NAME_BYTES_MAX,
-    SESSIONS_LISTED_MAX, TOP_RECENT_SECONDS_MAX,
-};
+use crate::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX, TOP_RECENT_SECONDS_MAX};
 use crate::types::namespace::Scope;
 use crate::types::prng::Prng;
 use crate::types::session::{Credentials, InputProgress};
@@ -85,33 +84,6 @@ use std::sync::Arc;
 const REASON_CHARACTERS_MAX: usize = 300;
 /// Endpoints that an error names, each with its reason.
 const REASONS_MAX: usize = 8;
-
-/// The settings of a client.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Servers to connect to first (`host:port`), in this order. The client learns the others from the cluster's shard
-    /// map.
-    pub endpoints: Vec<String>,
-    /// The name that the client tells to servers; cut to [`CLIENT_NAME_BYTES_MAX`] bytes.
-    pub client_name: String,
-    /// Operations in flight, at most.
-    pub requests_max: usize,
-    /// Bytes of the operations in flight, at most. A single operation is accepted whatever its size.
-    pub request_bytes_max: usize,
-}
-
-impl Config {
-    /// The default settings, with these servers.
-    #[must_use]
-    pub fn new(endpoints: &[String]) -> Config {
-        Config {
-            endpoints: endpoints.to_vec(),
-            client_name: concat!("dkc ", env!("CARGO_PKG_VERSION")).to_owned(),
-            requests_max: CLIENT_REQUESTS_DEFAULT,
-            request_bytes_max: CLIENT_REQUEST_BYTES_DEFAULT,
-        }
-    }
-}
 
 /// Identifies an operation. Never reused in a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -291,7 +263,6 @@ pub enum SubmitError {
 /// A client of a cluster, without I/O.
 #[derive(Debug)]
 pub struct Client {
-    config: Config,
     prng: Prng,
     /// The counters that new operations are about.
     scope: Scope,
@@ -328,14 +299,16 @@ pub struct Client {
 impl Client {
     /// Creates a client without connections. `seed` determines all jitter.
     #[must_use]
-    pub fn new(mut config: Config, seed: u64) -> Client {
+    pub fn new(config: Config, seed: u64) -> Client {
+        Client::with_options(config.into(), seed)
+    }
+
+    /// Like [`Client::new`], with all options. Their timeout is not used: each operation has a deadline of its own.
+    #[must_use]
+    pub fn with_options(options: Options, seed: u64) -> Client {
         let mut prng = Prng::new(seed);
-        while config.client_name.len() > CLIENT_NAME_BYTES_MAX {
-            config.client_name.pop();
-        }
-        let links = Links::new(&config.endpoints, &config.client_name, Prng::new(prng.bits()));
+        let links = Links::new(options, Prng::new(prng.bits()));
         Client {
-            config,
             prng,
             scope: Scope::default(),
             links,
@@ -364,7 +337,7 @@ impl Client {
     /// Starts over in a forked process, where this client is a copy: without sessions, connections and operations,
     /// which belong to the parent. Operations that were in flight end with an error here.
     pub fn begin_anew(&mut self, seed: u64) {
-        let fresh = Client { scope: self.scope, ..Client::new(self.config.clone(), seed) };
+        let fresh = Client { scope: self.scope, ..Client::with_options(self.options().clone(), seed) };
         let before = std::mem::replace(self, fresh);
         (self.last_operation, self.links.last_link) = (before.last_operation, before.links.last_link);
         self.output.done = before.output.done;
@@ -412,8 +385,9 @@ impl Client {
         let closing = if matches!(op, Op::Close | Op::CloseTracked { .. }) { Some(self.closing()?) } else { None };
         let bytes = operation::bytes(&op);
         let taken = self.in_flight().max(self.output.done.len());
-        let full = taken > 0 && self.bytes + bytes > self.config.request_bytes_max;
-        if full || taken >= self.config.requests_max || !self.has_room(number, &op) {
+        let Config { requests_max, request_bytes_max, .. } = self.options().config;
+        let full = taken > 0 && self.bytes + bytes > request_bytes_max;
+        if full || taken >= requests_max || !self.has_room(number, &op) {
             return Err(SubmitError::Full(op));
         }
         let opening = OpeningId(self.prng.bits() | 1);
@@ -596,7 +570,13 @@ impl Client {
     /// The endpoints that the client was created with.
     #[must_use]
     pub fn endpoints(&self) -> &[String] {
-        &self.config.endpoints
+        self.options().endpoints()
+    }
+
+    /// The options that the client was created with.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        &self.links.options
     }
 
     /// Reports time that the clock of [`Client::step`] does not show. Sessions have aged by it on the servers.

@@ -435,7 +435,7 @@ fn stores_are_connected_to_when_a_few_requests_wanted_them() {
 #[test]
 fn what_is_accepted_is_bounded_and_so_are_the_links() {
     let mut script = Script::new(&["s0", "s1", "s2"]);
-    let room = script.client.config.requests_max;
+    let room = script.client.links.options.config.requests_max;
     let mut accepted = 0;
     while script.submit("a", LONG).is_ok() {
         accepted += 1;
@@ -448,7 +448,7 @@ fn what_is_accepted_is_bounded_and_so_are_the_links() {
         assert!(links <= 3 && endpoints == 3 && unsent == 0);
     }
     let mut heavy = Script::new(&["s0"]);
-    heavy.client.config.request_bytes_max = 5_000;
+    heavy.client.links.options.config.request_bytes_max = 5_000;
     assert!((0..100).any(|_| heavy.submit("a", LONG).is_err()));
     assert!(heavy.client.bytes <= 5_000);
 }

@@ -7,12 +7,13 @@
 //! `node.toml` has the invitation and the identity of the node before anybody is asked. So a command that was
 //! interrupted goes on with the same identity, and the cluster gives the same answer again.
 
-use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use crate::client::blocking::Connection;
+use crate::client::{ClientError, Options};
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
 use crate::runtime::config::{Config, JoinSettings, Listen};
@@ -20,29 +21,18 @@ use crate::runtime::data_dir::invitation_file::InvitationFile;
 use crate::runtime::data_dir::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use crate::runtime::data_dir::node::{Node, NodeError, random_id};
 use crate::runtime::data_dir::nodes_file;
-use crate::runtime::os::clock::Clock;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{ClusterId, Micros, NodeId, NodeNumber};
-use crate::types::limits::{CLIENT_DIAL_MICROS_MAX, PEER_PORTS_ABOVE, REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
+use crate::types::ids::{ClusterId, NodeId, NodeNumber};
+use crate::types::limits::{CLIENT_SILENCE_MICROS_MAX, PEER_PORTS_ABOVE};
 use crate::types::operator::Invitation;
-use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, decode_reply};
-use crate::wire::frame::{Decoder, FrameKind};
 
 /// First pause before the cluster is asked again. It doubles each time.
 const ASK_AGAIN_MICROS_MIN: u64 = 250_000;
 /// Longest pause before the cluster is asked again.
 const ASK_AGAIN_MICROS_MAX: u64 = 10_000_000;
-/// How long one server may take to answer: somewhat longer than its own timeout.
-const ANSWER_MICROS_MAX: u64 = REQUEST_WAIT_MICROS_MAX + 2_000_000;
-/// How many bytes of an answer are read at once.
-const READ_BYTES: usize = 16 << 10;
-
-/// The ids of the two requests.
-const HELLO: u64 = 1;
-const JOIN: u64 = 2;
 
 /// Opens the data directory of a node that joins, or has joined. Formats it if it is new; the second value tells
 /// whether it was.
@@ -142,7 +132,6 @@ pub(crate) fn await_admission(
     manager: &ServiceManager,
 ) -> Result<Option<ClusterState>, ServeError> {
     let Some(record) = node.join.clone() else { return Ok(None) };
-    let question = Question { cluster: node.cluster, invitation: record.invitation(), description };
     if let Some(warning) = loopback_warning(description, &record.contacts) {
         tracing::warn!("{warning}");
     }
@@ -151,7 +140,7 @@ pub(crate) fn await_admission(
         let mut problems = Vec::new();
         // It may have the address of a lost node. Its own port is bound already, but nobody answers there yet.
         for contact in record.contacts.iter().filter(|contact| !is_same_address(contact, &description.clients)) {
-            match question.ask(contact) {
+            match request_admission(node.cluster, contact, &record.invitation(), description) {
                 Ok((number, state)) => {
                     if let Err(error) = nodes_file::write(data_dir, &state) {
                         tracing::warn!(path = %error.path.display(), error = %error.error, "cannot save the nodes of the cluster");
@@ -162,7 +151,7 @@ pub(crate) fn await_admission(
                     return Ok(Some(state));
                 }
                 Err(Failure::Refused(why)) => return Err(ServeError::NotAdmitted(why)),
-                Err(Failure::NoAnswer(why)) => problems.push(format!("{contact}: {why}")),
+                Err(Failure::NoAnswer(why)) => problems.push(why),
             }
         }
         let problems = problems.join("; ");
@@ -197,85 +186,31 @@ fn loopback_warning(own: &NodeDescription, contacts: &[String]) -> Option<&'stat
 enum Failure {
     /// The cluster refuses it.
     Refused(String),
-    /// This server does not answer, or cannot know.
+    /// This server does not reply, or cannot know. The text names the server.
     NoAnswer(String),
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::NoAnswer(error.to_string())
-    }
-}
-
-/// What the cluster is asked.
-struct Question<'a> {
+/// Sends the request to join to one server. Returns the number of this node, and the nodes of the cluster.
+fn request_admission(
     cluster: ClusterId,
-    invitation: Invitation,
-    description: &'a NodeDescription,
-}
-
-impl Question<'_> {
-    /// Asks one server. Returns the number of this node, and the nodes of the cluster.
-    fn ask(&self, contact: &str) -> Result<(NodeNumber, ClusterState), Failure> {
-        let clock = Clock::start();
-        let mut stream = connect(contact)?;
-        stream.set_write_timeout(Some(Duration::from_micros(ANSWER_MICROS_MAX)))?;
-        stream.write_all(&self.encode())?;
-        let mut decoder = Decoder::new(REPLY_BYTES_MAX);
-        loop {
-            while let Some(frame) = decoder.next_frame().map_err(|error| Failure::NoAnswer(error.to_string()))? {
-                // It does not matter here who leads the shards.
-                if frame.kind == FrameKind::MapChanged as u8 {
-                    continue;
-                }
-                let reply = decode_reply(frame.kind, frame.payload).map_err(|error| Failure::NoAnswer(error.text))?;
-                if let Some(answer) = self.answer(frame.request_id, reply) {
-                    return answer;
-                }
-            }
-            let left = Micros(ANSWER_MICROS_MAX).0.saturating_sub(clock.now().0);
-            if left == 0 {
-                return Err(Failure::NoAnswer("it did not answer in time".into()));
-            }
-            stream.set_read_timeout(Some(Duration::from_micros(left)))?;
-            match stream.read(decoder.space(READ_BYTES)) {
-                Ok(0) => return Err(Failure::NoAnswer("it has closed the connection".into())),
-                Ok(count) => decoder.filled(count),
-                // A signal, or the timeout.
-                Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let (mut encoder, mut out) = (Encoder::new(), Vec::new());
-        let hello = Hello {
-            protocol_min: PROTOCOL_VERSION,
-            protocol_max: PROTOCOL_VERSION,
-            cluster_id: Some(self.cluster),
-            client_name: "dkc-server join",
-        };
-        encoder.hello(&mut out, HELLO, &hello);
-        encoder.join_cluster(&mut out, JOIN, &self.invitation, self.description);
-        out
-    }
-
-    /// What a reply means. `None`: another one follows.
-    fn answer(&self, request: u64, reply: Reply) -> Option<Result<(NodeNumber, ClusterState), Failure>> {
-        match reply {
-            Reply::JoinCluster { number, state } => {
-                let state = ClusterState::decode(&state).ok();
-                let state = state.filter(|state| state.find(self.description.node).is_some());
-                let missing = || Failure::NoAnswer("its answer does not name this node".into());
-                Some(state.map(|state| (number, state)).ok_or_else(missing))
-            }
-            // The address may belong to another cluster by now, which says nothing about this one.
-            Reply::Error { code, text } if request != JOIN || code.is_transient() => Some(Err(Failure::NoAnswer(text))),
-            Reply::Error { text, .. } => Some(Err(Failure::Refused(text))),
-            _ => None,
-        }
-    }
+    contact: &str,
+    invitation: &Invitation,
+    description: &NodeDescription,
+) -> Result<(NodeNumber, ClusterState), Failure> {
+    let options = Options::new(&[contact.to_owned()])
+        .timeout(Duration::from_micros(CLIENT_SILENCE_MICROS_MAX))
+        .client_name("dkc-server join")
+        .cluster(cluster);
+    // A refusal of the connection is not final: the address may belong to another cluster by now.
+    let mut connection = Connection::open(&options).map_err(|error| Failure::NoAnswer(error.to_string()))?;
+    let (number, state) = connection.join_cluster(invitation, description).map_err(|error| match error {
+        ClientError::Refused { code, text } if !code.is_transient() => Failure::Refused(text),
+        ClientError::InDoubt { reason, .. } => Failure::NoAnswer(reason),
+        error => Failure::NoAnswer(format!("{contact}: {error}")),
+    })?;
+    let state = ClusterState::decode(&state).ok().filter(|state| state.find(description.node).is_some());
+    let missing = || Failure::NoAnswer(format!("{contact}: its reply does not name this node"));
+    state.map(|state| (number, state)).ok_or_else(missing)
 }
 
 /// Whether two HOST:PORT name the same server.
@@ -289,20 +224,9 @@ fn is_same_address(one: &str, other: &str) -> bool {
     one == other || (port(one) == port(other) && has_same_host())
 }
 
-/// Connects to the first address of a server that accepts.
-fn connect(contact: &str) -> io::Result<TcpStream> {
-    let mut failed = io::Error::other("the host name has no address");
-    for address in contact.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, Duration::from_micros(CLIENT_DIAL_MICROS_MAX)) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failed = error,
-        }
-    }
-    Err(failed)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io::{self, Read, Write};
     use std::net::TcpListener;
     use std::sync::mpsc;
 
@@ -313,7 +237,8 @@ mod tests {
     use crate::types::cluster::ClusterChange;
     use crate::types::error::ErrorCode;
     use crate::types::limits::REQUEST_BYTES_MAX;
-    use crate::wire::client::{Request, decode_request};
+    use crate::wire::client::{Encoder, PROTOCOL_VERSION, Request, Welcome, decode_request};
+    use crate::wire::frame::Decoder;
 
     /// What a server answers: the change that admits the node, or an error.
     type Answer = Result<(), (ErrorCode, &'static str)>;
@@ -326,11 +251,16 @@ mod tests {
             let (mut stream, _) = listener.accept().expect("the node connects");
             let (mut decoder, mut encoder, mut out) = (Decoder::new(REQUEST_BYTES_MAX), Encoder::new(), Vec::new());
             while out.is_empty() {
-                let count = stream.read(decoder.space(READ_BYTES)).expect("the node asks");
+                let count = stream.read(decoder.space(4096)).expect("the node asks");
                 decoder.filled(count);
                 while let Some(frame) = decoder.next_frame().expect("frames") {
                     let request = decode_request(frame.kind, frame.payload).expect("valid");
-                    let Request::JoinCluster { invitation, description } = request else { continue };
+                    let Request::JoinCluster { invitation, description } = request else {
+                        let welcome = Welcome { protocol: PROTOCOL_VERSION, ..Welcome::default() };
+                        encoder.welcome(&mut out, frame.request_id, &welcome);
+                        stream.write_all(&std::mem::take(&mut out)).expect("the node waits");
+                        continue;
+                    };
                     encoder.map_changed(&mut out);
                     let join = ClusterChange::Join { invitation: invitation.number, replaces: None, description };
                     match answer {

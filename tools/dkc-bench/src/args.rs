@@ -4,6 +4,7 @@ use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::schedule::Arrivals;
 use clap::{Parser, Subcommand};
+use dkc::client::Options;
 use dkc::types::limits::{
     BATCH_KEYS_MAX, CONNECTION_REQUESTS_MAX, GROUP_VOTERS_MAX, KEY_BYTES_MAX, LOCAL_NODES_MAX, SHARDS_MAX, TOP_KEYS_MAX,
 };
@@ -74,6 +75,13 @@ pub(crate) struct ServerArgs {
     /// Timeout for answers, in seconds: how long a connection may wait without receiving any
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "15")]
     pub(crate) timeout: Duration,
+}
+
+impl ServerArgs {
+    /// How to connect to the servers.
+    pub(crate) fn options(&self) -> Options {
+        Options::new(&self.endpoints).client_name(concat!("dkc-bench ", env!("CARGO_PKG_VERSION")))
+    }
 }
 
 #[derive(clap::Args, Debug)]

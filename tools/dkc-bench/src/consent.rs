@@ -1,10 +1,10 @@
 //! Warns before a run about what it leaves behind: its keys stay in the server, which may already contain counts that
 //! somebody needs.
 
-use crate::dkc_protocol::ControlConnection;
+use crate::control;
 use crate::load::mix::Operation;
 use crate::plan::Plan;
-use dkc::client::blocking::{Survey, survey};
+use dkc::client::blocking::{Survey, survey_with};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -17,11 +17,12 @@ pub(crate) fn ask(plan: &Plan, is_given: bool) -> anyhow::Result<bool> {
     if !plan.mix.has(Operation::Increment) {
         return Ok(true);
     }
-    let control = ControlConnection::connect(&plan.endpoints, plan.dial_timeout, plan.timeout)?;
-    let keys = keys_of(&survey(std::slice::from_ref(&control.endpoint), plan.dial_timeout)?);
+    let endpoint = control::connect(plan, &plan.options)?.endpoint().to_owned();
+    let options = plan.options.clone().with_endpoints(std::slice::from_ref(&endpoint)).timeout(plan.dial_timeout);
+    let keys = keys_of(&survey_with(&options)?);
     let is_asked = !is_given && io::stdin().is_terminal() && io::stderr().is_terminal();
     let answers = is_asked.then(|| io::stdin().lock());
-    Ok(decide(&control.endpoint, keys, plan.keys, answers, &mut io::stderr())?)
+    Ok(decide(&endpoint, keys, plan.keys, answers, &mut io::stderr())?)
 }
 
 /// The number of keys in a cluster. Each shard has replicas on some of the nodes; one that lags may have fewer keys.

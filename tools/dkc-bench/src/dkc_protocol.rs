@@ -1,39 +1,32 @@
-//! The protocol of dkc servers, for the generator and for the requests before and after a run.
+//! The protocol of dkc servers, for the generator.
 //!
-//! It uses the wire format directly, not the client library: a benchmark has to know when bytes are sent, and must
-//! never retry. No other file of this tool knows the wire format, so this is the one to change when the protocol grows.
+//! The client library opens the connection. From then on this uses the wire format directly: a benchmark has to know
+//! when bytes are sent, and must never retry.
 
 use crate::load::mix::Operation;
-use crate::load::socket::{ConnectError, Socket};
+use crate::load::socket::Socket;
 use crate::plan::Plan;
 use crate::protocol::{Answer, Protocol, Request};
+use dkc::client::ClientError;
+use dkc::client::blocking::Connection;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Sequence;
-use dkc::types::keys::PackedKeys;
-use dkc::types::limits::{CONNECTION_RECEIVE_BYTES, REPLY_BYTES_MAX, SESSION_SPAN_MAX};
+use dkc::types::limits::SESSION_SPAN_MAX;
 use dkc::types::session::Credentials;
-use dkc::wire::client::{
-    GetReply, Hello, IncrementReply, PROTOCOL_VERSION, Reply, SessionStamp, Status, Welcome, decode_reply,
-};
+use dkc::wire::client::{Encoder, GetReply, IncrementReply, Reply, SessionStamp, decode_reply};
 use dkc::wire::frame::{Decoder, Frame, FrameKind};
 use std::collections::VecDeque;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-pub(crate) use dkc::wire::client::Encoder;
-
-/// Ids of the first requests of a connection. All later ids are higher, except that of the last request, which closes the
-/// session and has the id of the one that opened it.
-const HELLO_ID: u64 = 0;
+/// The id of an error that belongs to no request, and ends the connection.
+const NO_REQUEST: u64 = 0;
+/// The id of the requests that open and close the session. All other ids are higher.
 const SESSION_ID: u64 = 1;
-
-const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// One connection's state of the protocol.
 #[derive(Debug)]
 pub(crate) struct DkcProtocol {
-    decoder: Decoder,
     session: Option<Session>,
     read_consistency: ReadConsistency,
 }
@@ -77,75 +70,46 @@ impl Session {
     }
 }
 
-impl DkcProtocol {
-    fn new() -> DkcProtocol {
-        DkcProtocol {
-            decoder: Decoder::new(REPLY_BYTES_MAX),
-            session: None,
-            read_consistency: ReadConsistency::Linearizable,
+fn next_reply(received: &mut Decoder) -> Result<Option<(u64, Reply)>, String> {
+    while let Some(Frame { kind, request_id, payload }) = received.next_frame().map_err(|error| error.to_string())? {
+        // Requests keep their connection after a change of the map: any store accepts them.
+        if kind != FrameKind::MapChanged as u8 {
+            return Ok(Some((request_id, decode_reply(kind, payload).map_err(|error| error.text)?)));
         }
     }
+    Ok(None)
+}
 
-    fn next_reply(&mut self) -> Result<Option<(u64, Reply)>, String> {
-        while let Some(Frame { kind, request_id, payload }) =
-            self.decoder.next_frame().map_err(|error| error.to_string())?
-        {
-            // Requests keep their connection after a change of the map: any store accepts them.
-            if kind != FrameKind::MapChanged as u8 {
-                return Ok(Some((request_id, decode_reply(kind, payload).map_err(|error| error.text)?)));
-            }
+fn await_reply(socket: &mut Socket, deadline: Instant) -> Result<(u64, Reply), String> {
+    loop {
+        if let Some(reply) = next_reply(socket.received())? {
+            return Ok(reply);
         }
-        Ok(None)
+        socket.exchange(deadline)?;
     }
+}
 
-    /// Connects and performs the handshake. Also returns the server's welcome.
-    fn greet(endpoint: &str, deadline: Instant) -> Result<(Socket, DkcProtocol, Welcome), ConnectError> {
-        let (mut socket, mut protocol) = (Socket::connect(endpoint, deadline)?, DkcProtocol::new());
-        let hello = Hello {
-            protocol_min: PROTOCOL_VERSION,
-            protocol_max: PROTOCOL_VERSION,
-            cluster_id: None,
-            client_name: concat!("dkc-bench ", env!("CARGO_PKG_VERSION")),
-        };
-        let mut bytes = Vec::new();
-        Encoder::new().hello(&mut bytes, HELLO_ID, &hello);
-        socket.push(&mut bytes);
-        match protocol.wait(&mut socket, deadline).map_err(|reason| ConnectError::unreachable(endpoint, reason))? {
-            (HELLO_ID, Reply::Welcome(welcome)) if welcome.protocol == PROTOCOL_VERSION => {
-                Ok((socket, protocol, welcome))
-            }
-            (_, Reply::Error { code, text }) => Err(ConnectError::refused(endpoint, format!("{code:?}: {text}"))),
-            _ => Err(ConnectError::refused(endpoint, "unexpected answer to the handshake")),
-        }
-    }
-
-    fn wait(&mut self, socket: &mut Socket, deadline: Instant) -> Result<(u64, Reply), String> {
-        loop {
-            if let Some(reply) = self.next_reply()? {
-                return Ok(reply);
-            }
-            let count = socket.exchange(self.space(), deadline)?;
-            self.filled(count);
-        }
+fn open_session(socket: &mut Socket, endpoint: &str, deadline: Instant) -> Result<Session, ClientError> {
+    let mut bytes = Vec::new();
+    Encoder::new().open_session(&mut bytes, SESSION_ID, None);
+    socket.push(&mut bytes);
+    match await_reply(socket, deadline) {
+        Ok((SESSION_ID, Reply::OpenSession(opened))) => Ok(Session::new(opened.credentials)),
+        Ok((_, Reply::Error { code, text })) => Err(ClientError::Refused { code, text: format!("{endpoint}: {text}") }),
+        Ok((_, reply)) => Err(ClientError::Protocol { reason: format!("{endpoint}: {}", unexpected(&reply)) }),
+        Err(reason) => Err(ClientError::Unreachable { reason: format!("{endpoint}: {reason}") }),
     }
 }
 
 impl Protocol for DkcProtocol {
     type Writer = Encoder;
 
-    fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, DkcProtocol), ConnectError> {
-        let (mut socket, mut protocol, _) = DkcProtocol::greet(endpoint, deadline)?;
-        protocol.read_consistency = plan.read_consistency;
-        if plan.sessions && plan.mix.has(Operation::Increment) {
-            let mut bytes = Vec::new();
-            Encoder::new().open_session(&mut bytes, SESSION_ID, None);
-            socket.push(&mut bytes);
-            match protocol.wait(&mut socket, deadline).map_err(|reason| ConnectError::unreachable(endpoint, reason))? {
-                (SESSION_ID, Reply::OpenSession(opened)) => protocol.session = Some(Session::new(opened.credentials)),
-                (_, reply) => return Err(ConnectError::refused(endpoint, unexpected(&reply))),
-            }
-        }
-        Ok((socket, protocol))
+    fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, DkcProtocol), ClientError> {
+        let options = plan.options.clone().with_endpoints(&[endpoint.to_owned()]);
+        let mut socket = Connection::open(&options.timeout(deadline.saturating_duration_since(Instant::now())))?.into();
+        let has_session = plan.sessions && plan.mix.has(Operation::Increment);
+        let session = has_session.then(|| open_session(&mut socket, endpoint, deadline)).transpose()?;
+        Ok((socket, DkcProtocol { session, read_consistency: plan.read_consistency }))
     }
 
     fn has_free_slot(&self) -> bool {
@@ -163,16 +127,8 @@ impl Protocol for DkcProtocol {
         }
     }
 
-    fn space(&mut self) -> &mut [u8] {
-        self.decoder.space(CONNECTION_RECEIVE_BYTES)
-    }
-
-    fn filled(&mut self, count: usize) {
-        self.decoder.filled(count);
-    }
-
-    fn next_answer(&mut self) -> Result<Option<(u64, Answer)>, String> {
-        let Some((id, reply)) = self.next_reply()? else { return Ok(None) };
+    fn next_answer(&mut self, received: &mut Decoder) -> Result<Option<(u64, Answer)>, String> {
+        let Some((id, reply)) = next_reply(received)? else { return Ok(None) };
         if let Some(session) = &mut self.session {
             session.note_answer(id);
         }
@@ -180,7 +136,7 @@ impl Protocol for DkcProtocol {
             Reply::Increment(reply) => increments(&reply),
             Reply::Get(reply) => counts(&reply),
             Reply::TopK(reply) => Answer::Top { keys: reply.counts.len() },
-            Reply::Error { code, text } if id == HELLO_ID => {
+            Reply::Error { code, text } if id == NO_REQUEST => {
                 return Err(format!("the server closed the connection with {code:?}: {text}"));
             }
             Reply::Error { code, .. } => Answer::Refused(code),
@@ -196,9 +152,9 @@ impl Protocol for DkcProtocol {
     }
 
     fn finish_close(&mut self, socket: &mut Socket, deadline: Instant) -> Result<(), String> {
-        match self.wait(socket, deadline)? {
+        match await_reply(socket, deadline)? {
             (SESSION_ID, Reply::CloseSession) => Ok(()),
-            (_, reply) => Err(unexpected(&reply).to_string()),
+            (_, reply) => Err(unexpected(&reply)),
         }
     }
 }
@@ -216,111 +172,10 @@ fn counts(reply: &GetReply) -> Answer {
     Answer::Counts { keys: reply.counts.len(), found: reply.found.iter().map(|&found| usize::from(found)).sum() }
 }
 
-/// A connection for requests before and after a run, one at a time.
-#[derive(Debug)]
-pub(crate) struct ControlConnection {
-    pub(crate) endpoint: String,
-    pub(crate) welcome: Welcome,
-    socket: Socket,
-    protocol: DkcProtocol,
-    encoder: Encoder,
-    timeout: Duration,
-    last_id: u64,
-}
-
-impl ControlConnection {
-    /// Connects to the first endpoint that answers. Each attempt has `dial_timeout`; each later answer has `timeout`.
-    ///
-    /// # Errors
-    /// The error of the last endpoint.
-    pub(crate) fn connect(
-        endpoints: &[String],
-        dial_timeout: Duration,
-        timeout: Duration,
-    ) -> Result<ControlConnection, ConnectError> {
-        let mut failure = ConnectError::unreachable("any server", "no endpoint is given");
-        for endpoint in endpoints {
-            match DkcProtocol::greet(endpoint, Instant::now() + dial_timeout) {
-                Ok((socket, protocol, welcome)) => {
-                    let (endpoint, encoder) = (endpoint.clone(), Encoder::new());
-                    return Ok(ControlConnection {
-                        endpoint,
-                        welcome,
-                        socket,
-                        protocol,
-                        encoder,
-                        timeout,
-                        last_id: HELLO_ID,
-                    });
-                }
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
-    }
-
-    /// Connects again. The server may be restarting, so this retries for as long as it would wait for an answer.
-    ///
-    /// # Errors
-    /// The error of the last attempt.
-    pub(crate) fn reconnect(
-        &self,
-        endpoints: &[String],
-        dial_timeout: Duration,
-    ) -> Result<ControlConnection, ConnectError> {
-        let deadline = Instant::now() + self.timeout;
-        loop {
-            match ControlConnection::connect(endpoints, dial_timeout, self.timeout) {
-                // There is no notification when a server begins to listen.
-                Err(error) if error.is_unreachable && Instant::now() < deadline => thread::sleep(RECONNECT_PAUSE),
-                result => return result,
-            }
-        }
-    }
-
-    /// The addresses of all stores, as the server sent them.
-    pub(crate) fn store_addresses(&self) -> impl Iterator<Item = &str> {
-        self.welcome.stores.iter().map(|store| store.address.as_str())
-    }
-
-    /// The server's status.
-    ///
-    /// # Errors
-    /// The request failed.
-    pub(crate) fn status(&mut self) -> anyhow::Result<Status> {
-        match self.call(|encoder, out, id| encoder.status(out, id))? {
-            Reply::Status(status) => Ok(status),
-            reply => Err(unexpected(&reply)),
-        }
-    }
-
-    /// Reads counts; 0 for a key that does not exist.
-    ///
-    /// # Errors
-    /// The request failed.
-    pub(crate) fn get(&mut self, keys: &PackedKeys) -> anyhow::Result<Vec<i64>> {
-        match self.call(|encoder, out, id| encoder.get(out, id, keys, ReadConsistency::Linearizable))? {
-            Reply::Get(reply) if reply.counts.len() == keys.len() => Ok(reply.counts),
-            reply => Err(unexpected(&reply)),
-        }
-    }
-
-    fn call(&mut self, write: impl FnOnce(&mut Encoder, &mut Vec<u8>, u64)) -> anyhow::Result<Reply> {
-        self.last_id += 1;
-        let mut bytes = Vec::new();
-        write(&mut self.encoder, &mut bytes, self.last_id);
-        self.socket.push(&mut bytes);
-        let (id, reply) =
-            self.protocol.wait(&mut self.socket, Instant::now() + self.timeout).map_err(anyhow::Error::msg)?;
-        anyhow::ensure!(id == self.last_id, "an answer with the id of another request");
-        Ok(reply)
-    }
-}
-
-fn unexpected(reply: &Reply) -> anyhow::Error {
+fn unexpected(reply: &Reply) -> String {
     match reply {
-        Reply::Error { code, text } => anyhow::anyhow!("refused with {code:?}: {text}"),
-        _ => anyhow::anyhow!("unexpected type of answer"),
+        Reply::Error { code, text } => format!("refused with {code:?}: {text}"),
+        _ => "unexpected type of answer".to_owned(),
     }
 }
 
@@ -328,14 +183,14 @@ fn unexpected(reply: &Reply) -> anyhow::Error {
 mod tests {
     use super::*;
     use dkc::types::ids::{SessionEpoch, SessionId, SessionToken};
-    use dkc::wire::client::{Part, TopKReply};
+    use dkc::wire::client::{Part, Status, TopKReply};
 
     fn answers(write: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Result<Option<(u64, Answer)>, String> {
-        let (mut protocol, mut bytes) = (DkcProtocol::new(), Vec::new());
+        let (mut received, mut bytes) = (Decoder::new(1 << 10), Vec::new());
         write(&mut Encoder::new(), &mut bytes);
-        protocol.space()[..bytes.len()].copy_from_slice(&bytes);
-        protocol.filled(bytes.len());
-        protocol.next_answer()
+        received.space(bytes.len())[..bytes.len()].copy_from_slice(&bytes);
+        received.filled(bytes.len());
+        DkcProtocol { session: None, read_consistency: ReadConsistency::Linearizable }.next_answer(&mut received)
     }
 
     #[test]
@@ -382,7 +237,7 @@ mod tests {
 
     #[test]
     fn what_ends_a_connection_is_no_answer() {
-        assert!(answers(|e, out| e.error(out, HELLO_ID, ErrorCode::ShuttingDown, "bye")).is_err());
+        assert!(answers(|e, out| e.error(out, NO_REQUEST, ErrorCode::ShuttingDown, "bye")).is_err());
         assert!(answers(|e, out| e.status_reply(out, 3, &Status::default())).is_err());
         assert!(answers(|_, out| out.extend([0; 64])).is_err());
         assert_eq!(answers(|_, out| out.extend([0; 5])), Ok(None));

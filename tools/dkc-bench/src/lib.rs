@@ -6,7 +6,8 @@
 //! | `mix`, `distribution`, `stream` | choose operations and keys from a seed, so that each run can be repeated |
 //! | `schedule` | when the requests of an open loop are due |
 //! | `generator`, `connection`, `socket` | the event loop of a thread, one of its connections, and that one's socket |
-//! | `protocol`, `link` | what the generator needs of a server's protocol, and its implementation for dkc |
+//! | `control` | the connection for requests before and after a run |
+//! | `protocol`, `dkc_protocol` | what the generator needs of a server's protocol, and its implementation for dkc |
 //! | `run`, `tally` | starts and joins the threads; what they measure |
 //! | `validate` | reads all counts afterwards, and compares them with the acknowledged increments |
 //! | `environment`, `report`, `hgrm` | report the results, and the machine they were measured on |
@@ -21,6 +22,7 @@ mod args;
 mod clusters;
 mod compare;
 mod consent;
+mod control;
 mod dkc_protocol;
 mod load;
 mod plan;
@@ -31,7 +33,7 @@ mod validate;
 
 use args::{Args, Command};
 use clap::{CommandFactory, FromArgMatches, builder::Resettable, error::ErrorKind};
-use load::socket::ConnectError;
+use dkc::client::ClientError;
 use plan::Plan;
 use results::environment::Environment;
 use results::report::Report;
@@ -74,7 +76,7 @@ pub fn main() -> ExitCode {
         Ok(false) => ExitCode::from(EXIT_OTHER),
         Err(error) => {
             warn(&format!("{error:#}"));
-            let is_unreachable = error.downcast_ref::<ConnectError>().is_some_and(|error| error.is_unreachable);
+            let is_unreachable = matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. }));
             ExitCode::from(if is_unreachable { EXIT_UNREACHABLE } else { EXIT_OTHER })
         }
     }
@@ -94,10 +96,14 @@ fn execute(mut plan: Plan, json: bool) -> anyhow::Result<bool> {
     let mut failures: Vec<String> = measured.failures().map(str::to_owned).collect();
     if !failures.is_empty() {
         // If connections broke, this one may be broken too. If it cannot be replaced, the requests below fail.
-        outcome.control = outcome.control.reconnect(&plan.endpoints, plan.dial_timeout).unwrap_or(outcome.control);
+        outcome.control = control::reconnect(plan).unwrap_or(outcome.control);
     }
     let mut note = |error: anyhow::Error| failures.push(format!("{error:#}"));
-    let status = outcome.control.status().map_err(|error| note(error.context("cannot read the server's status"))).ok();
+    let status = outcome
+        .control
+        .status()
+        .map_err(|error| note(anyhow::Error::new(error).context("cannot read the server's status")))
+        .ok();
     results::hgrm::write_files(plan, &measured.tallies).unwrap_or_else(&mut note);
     let validate = || validate::validate(plan, &measured.records, &mut outcome.control);
     let validation = plan.validate.then(validate).and_then(|validation| validation.map_err(&mut note).ok());

@@ -6,6 +6,7 @@ use crate::load::mix::{Mix, Operation};
 use crate::load::owners::Owners;
 use crate::load::schedule::Arrivals;
 use crate::load::stream::{KEY_NAME_BYTES, stream_seed};
+use dkc::client::Options;
 use dkc::client::batch::Batch;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::limits::CONNECTION_REQUESTS_MAX;
@@ -40,7 +41,8 @@ pub(crate) enum LoopKind {
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    pub(crate) endpoints: Vec<String>,
+    /// The servers, and how to connect to them.
+    pub(crate) options: Options,
     pub(crate) dial_timeout: Duration,
     pub(crate) timeout: Duration,
     pub(crate) connections: usize,
@@ -97,7 +99,7 @@ impl Plan {
         let loop_kind = args.rate.map_or(LoopKind::Closed, |rate| LoopKind::Open { rate, arrivals: args.arrivals });
         let depth = args.depth.map(|depth| depth as usize);
         let plan = Plan {
-            endpoints: args.server.endpoints,
+            options: args.server.options(),
             dial_timeout: args.server.dial_timeout,
             timeout: args.server.timeout,
             connections: args.connections as usize,

@@ -4,10 +4,12 @@
 //! drives both, so its cost is the same for both.
 
 use crate::load::mix::Operation;
-use crate::load::socket::{ConnectError, Socket};
+use crate::load::socket::Socket;
 use crate::plan::Plan;
+use dkc::client::ClientError;
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
+use dkc::wire::frame::Decoder;
 use std::time::Instant;
 
 /// A request to encode.
@@ -61,7 +63,7 @@ pub(crate) trait Protocol: Sized {
     ///
     /// # Errors
     /// The connection failed.
-    fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Self), ConnectError>;
+    fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Self), ClientError>;
 
     /// Whether the protocol allows another request before more answers arrive.
     fn has_free_slot(&self) -> bool {
@@ -71,18 +73,11 @@ pub(crate) trait Protocol: Sized {
     /// Appends an encoded request. No other request in flight has the same id.
     fn write(&mut self, writer: &mut Self::Writer, out: &mut Vec<u8>, id: u64, request: &Request<'_>);
 
-    /// Buffer for received bytes.
-    fn space(&mut self) -> &mut [u8];
-
-    /// Tells that `count` bytes were read into [`space`](Self::space).
-    fn filled(&mut self, count: usize);
-
-    /// The next complete answer, with the id of its request. Call [`space`](Self::space) again only after this returns
-    /// `None`.
+    /// Takes the next complete answer from the received bytes. Returns it with the id of its request.
     ///
     /// # Errors
     /// The server violated the protocol, or ended the connection with a reason.
-    fn next_answer(&mut self) -> Result<Option<(u64, Answer)>, String>;
+    fn next_answer(&mut self, received: &mut Decoder) -> Result<Option<(u64, Answer)>, String>;
 
     /// Appends the request that ends the connection's session, if it has one. Returns whether there will be an answer.
     fn close(&mut self, _out: &mut Vec<u8>) -> bool {

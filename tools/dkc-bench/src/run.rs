@@ -1,6 +1,7 @@
 //! Runs a plan: connects, starts the generators, and collects what they measured.
 
-use crate::dkc_protocol::{ControlConnection, DkcProtocol};
+use crate::control;
+use crate::dkc_protocol::DkcProtocol;
 use crate::load::connection::{LoadConnection, Record};
 use crate::load::distribution::Share;
 use crate::load::generator::{Generator, Lateness, ThreadResults};
@@ -8,6 +9,7 @@ use crate::load::owners::Owners;
 use crate::load::tally::Tallies;
 use crate::plan::Plan;
 use crate::protocol::Protocol;
+use dkc::client::blocking::Connection;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::Arc;
 use std::thread::{self, ScopedJoinHandle};
@@ -53,7 +55,7 @@ pub(crate) struct Outcome {
     pub(crate) addresses: Vec<String>,
     pub(crate) measured: Measured,
     /// A connection besides the load, for requests before and after it.
-    pub(crate) control: ControlConnection,
+    pub(crate) control: Connection,
 }
 
 /// Runs a plan, after completing it with the server's map.
@@ -61,15 +63,15 @@ pub(crate) struct Outcome {
 /// # Errors
 /// A connection could not be opened; then nothing was sent. Connections that fail later are part of the outcome.
 pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
-    let mut control = ControlConnection::connect(&plan.endpoints, plan.dial_timeout, plan.timeout)?;
+    let mut control = control::connect(plan, &plan.options)?;
     if plan.route {
         let deadline = Instant::now() + SPREAD_MAX;
         let owners = loop {
-            match Owners::of(&control.welcome) {
+            match Owners::of(control.welcome()) {
                 Err(_) if Instant::now() < deadline => thread::sleep(SPREAD_PAUSE),
                 owners => break owners?,
             }
-            control = ControlConnection::connect(&plan.endpoints, plan.dial_timeout, plan.timeout)?;
+            control = control::connect(plan, &plan.options)?;
         };
         plan.owners = Some(Arc::new(owners));
     }
@@ -134,13 +136,13 @@ fn gather(plan: &Plan, start: Instant, driven: Vec<ThreadResults>) -> Measured {
 }
 
 /// The addresses for the connections, in turn.
-pub(crate) fn addresses(plan: &Plan, control: &ControlConnection) -> Vec<String> {
+pub(crate) fn addresses(plan: &Plan, control: &Connection) -> Vec<String> {
     let mut addresses: Vec<String> = Vec::new();
     if plan.spread {
-        addresses.extend(control.store_addresses().map(str::to_owned));
+        addresses = control::store_addresses(control);
     }
     if addresses.is_empty() {
-        addresses.push(control.endpoint.clone());
+        addresses.push(control.endpoint().to_owned());
     }
     addresses.truncate(plan.connections);
     addresses
@@ -265,6 +267,6 @@ mod tests {
     fn nobody_to_connect_to_is_an_error() {
         let closed = ClosedPort::new();
         let error = measure::<Redis>(&plan(&[]), &[closed.endpoint().to_owned()]).err().expect("nobody listens");
-        assert!(error.downcast_ref::<crate::load::socket::ConnectError>().is_some_and(|error| error.is_unreachable));
+        assert!(matches!(error.downcast_ref(), Some(dkc::client::ClientError::Unreachable { .. })));
     }
 }

@@ -4,12 +4,12 @@
 //! its acknowledged increments, and in addition those that may have been applied although no answer came. Then all keys
 //! are read, also those that were never counted.
 
-use crate::dkc_protocol::ControlConnection;
 use crate::load::connection::Record;
 use crate::load::mix::Operation;
 use crate::load::stream::{KeyColumn, RequestStream};
 use crate::plan::Plan;
 use anyhow::{Context, bail};
+use dkc::client::blocking::Connection;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
 
@@ -68,7 +68,7 @@ impl Validation {
 ///
 /// # Errors
 /// The counts could not be read, or so many requests were refused that not all were recorded.
-pub(crate) fn validate(plan: &Plan, records: &[Record], control: &mut ControlConnection) -> anyhow::Result<Validation> {
+pub(crate) fn validate(plan: &Plan, records: &[Record], control: &mut Connection) -> anyhow::Result<Validation> {
     let expected = expected(plan, records)?;
     let mut validation = Validation {
         acknowledged: expected.iter().map(|key| key.acknowledged).sum(),
@@ -128,7 +128,7 @@ fn expected(plan: &Plan, records: &[Record]) -> anyhow::Result<Vec<Expected>> {
 fn read_all(
     plan: &Plan,
     key_count: u64,
-    control: &mut ControlConnection,
+    control: &mut Connection,
     mut each: impl FnMut(usize, i64),
 ) -> anyhow::Result<()> {
     // Half of the maximum request size, which leaves room for the other columns, whatever the length of keys.
@@ -139,9 +139,10 @@ fn read_all(
         let end = (start + batch).min(key_count);
         column.clear();
         (start..end).for_each(|number| column.push(number));
-        let counts = control.get(column.keys()).context("cannot read the counts for the validation")?;
+        let keys: Vec<&[u8]> = column.keys().iter().collect();
+        let counts = control.get(&keys).context("cannot read the counts for the validation")?;
         for (number, count) in (start..end).zip(counts) {
-            each(number as usize, count);
+            each(number as usize, count.unwrap_or(0));
         }
         start = end;
     }

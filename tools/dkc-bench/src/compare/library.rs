@@ -4,7 +4,9 @@
 
 use crate::load::tally::{histogram, record};
 use anyhow::Context;
+use dkc::client::Options;
 use dkc::client::blocking::Client;
+use dkc::client::core::Op;
 use hdrhistogram::Histogram;
 use std::time::{Duration, Instant};
 
@@ -21,8 +23,9 @@ impl Library {
     ///
     /// # Errors
     /// No endpoint answers.
-    pub(crate) fn connect(endpoints: &[String], timeout: Duration, prefix: &str, keys: u64) -> anyhow::Result<Library> {
-        let client = Client::connect(endpoints, timeout).context("the client library failed")?;
+    pub(crate) fn connect(options: &Options, prefix: &str, keys: u64) -> anyhow::Result<Library> {
+        let mut client = Client::with_options(options);
+        client.call(Op::Connect).context("the client library failed")?;
         Ok(Library { client, prefix: prefix.to_owned(), keys, increments: 0 })
     }
 

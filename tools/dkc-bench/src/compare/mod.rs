@@ -15,7 +15,8 @@ pub(crate) mod redis;
 mod summary;
 
 use crate::args::{CompareArgs, Load};
-use crate::dkc_protocol::{ControlConnection, DkcProtocol};
+use crate::control;
+use crate::dkc_protocol::DkcProtocol;
 use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::owners::Owners;
@@ -27,6 +28,7 @@ use crate::run::{addresses, measure};
 use anyhow::Context;
 use bare_loop::BareLoop;
 use baseline::{DurableFile, Echo};
+use dkc::client::blocking::Connection;
 use dkc::types::consistency::ReadConsistency;
 use hdrhistogram::Histogram;
 use library::Library;
@@ -139,23 +141,23 @@ struct Contest<'a> {
 /// A server cannot be reached, or a request failed or was refused: then there is nothing to compare.
 pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
     let server = &args.server;
-    let mut control = ControlConnection::connect(&server.endpoints, server.dial_timeout, server.timeout)?;
+    let prefix = random_prefix().map_err(anyhow::Error::msg)?;
+    let all = plan(args, Load::Many, &prefix);
+    let mut control = control::connect(&all, &all.options)?;
     let environment = Environment::new(Some(&control.status()?));
     let redis_settings =
         args.redis.as_ref().map(|endpoint| RedisSettings::ask(endpoint, Instant::now() + server.dial_timeout));
     let redis_settings = redis_settings.transpose()?;
-    let prefix = random_prefix().map_err(anyhow::Error::msg)?;
-    let all = plan(args, Load::Many, &prefix);
     let other = match args.other.as_slice() {
         [] => Default::default(),
         endpoints => {
-            let control = ControlConnection::connect(endpoints, server.dial_timeout, server.timeout)?;
+            let control = control::connect(&all, &all.options.clone().with_endpoints(endpoints))?;
             (addresses(&all, &control), processes_of(&control))
         }
     };
     let addresses = addresses(&all, &control);
     let file = DurableFile::create(&args.dir)?;
-    let library = Library::connect(&server.endpoints, server.timeout, &prefix, args.keys)?;
+    let library = Library::connect(&all.options.clone().timeout(server.timeout), &prefix, args.keys)?;
     let mut contest = Contest {
         dkc_processes: processes_of(&control),
         other,
@@ -163,7 +165,7 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         args,
         prefix,
         addresses,
-        owners: Arc::new(Owners::of(&control.welcome)?),
+        owners: Arc::new(Owners::of(control.welcome())?),
         file,
         echo: Echo::start()?,
         bare_loop: BareLoop::start(&args.dir)?,
@@ -201,14 +203,14 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
 }
 
 /// The processes of all nodes, if they run on this machine.
-fn processes_of(control: &ControlConnection) -> Vec<u32> {
-    listening_at(&control.store_addresses().map(str::to_owned).collect::<Vec<_>>())
+fn processes_of(control: &Connection) -> Vec<u32> {
+    listening_at(&control::store_addresses(control))
 }
 
 fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
     let (connections, depth, batch) = load.shape(args);
     Plan {
-        endpoints: args.server.endpoints.clone(),
+        options: args.server.options(),
         dial_timeout: args.server.dial_timeout,
         timeout: args.server.timeout,
         connections,

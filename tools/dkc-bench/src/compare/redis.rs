@@ -4,27 +4,26 @@
 //! last of them is. Redis answers in the order of the commands.
 
 use crate::load::mix::Operation;
-use crate::load::socket::{ConnectError, Socket};
+use crate::load::socket::Socket;
 use crate::plan::Plan;
 use crate::protocol::{Answer, Protocol, Request};
 use anyhow::{Context, bail};
+use dkc::client::ClientError;
+use dkc::wire::frame::Decoder;
 use std::collections::VecDeque;
 use std::io::Write;
 use std::time::Instant;
 
-/// Bytes received by one system call, at most; the same as for dkc.
-const RECEIVE_BYTES: usize = 64 << 10;
+/// The longest line that can be the reply to an increment.
+const LINE_BYTES_MAX: usize = 64 << 10;
 /// Limits for replies that are not numbers: the length of a text, the elements of a list, the depth of nested lists.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 const LIST_LENGTH_MAX: usize = 1_024;
 const LIST_DEPTH_MAX: usize = 4;
 
 /// One connection's side of the protocol.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Redis {
-    buffer: Vec<u8>,
-    start: usize,
-    end: usize,
     waiting: VecDeque<Waiting>,
 }
 
@@ -42,31 +41,11 @@ pub(crate) struct Header {
     bytes: Vec<u8>,
 }
 
-impl Redis {
-    fn new() -> Redis {
-        Redis { buffer: vec![0; RECEIVE_BYTES], start: 0, end: 0, waiting: VecDeque::new() }
-    }
-
-    /// The next line, without its line end.
-    fn line(&mut self) -> Result<Option<&[u8]>, String> {
-        let pending = &self.buffer[self.start..self.end];
-        match pending.iter().position(|&byte| byte == b'\n') {
-            Some(length) => {
-                self.start += length + 1;
-                let line = &pending[..length];
-                Ok(Some(line.strip_suffix(b"\r").unwrap_or(line)))
-            }
-            None if pending.len() == self.buffer.len() => Err("Redis sent a line that is too long".to_owned()),
-            None => Ok(None),
-        }
-    }
-}
-
 impl Protocol for Redis {
     type Writer = Header;
 
-    fn open(_plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Redis), ConnectError> {
-        Ok((Socket::connect(endpoint, deadline)?, Redis::new()))
+    fn open(_plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Redis), ClientError> {
+        Ok((Socket::connect(endpoint, deadline)?, Redis::default()))
     }
 
     fn write(&mut self, header: &mut Header, out: &mut Vec<u8>, id: u64, request: &Request<'_>) {
@@ -88,22 +67,14 @@ impl Protocol for Redis {
         self.waiting.push_back(Waiting { id, keys: request.keys.len(), answered: 0 });
     }
 
-    fn space(&mut self) -> &mut [u8] {
-        self.buffer.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        &mut self.buffer[self.end..]
-    }
-
-    fn filled(&mut self, count: usize) {
-        self.end += count;
-    }
-
-    fn next_answer(&mut self) -> Result<Option<(u64, Answer)>, String> {
-        while let Some(line) = self.line()? {
+    fn next_answer(&mut self, received: &mut Decoder) -> Result<Option<(u64, Answer)>, String> {
+        while let Some(length) = received.pending().iter().position(|&byte| byte == b'\n') {
+            let line = &received.pending()[..length];
             if line.first() != Some(&b':') {
-                return Err(format!("unexpected answer of Redis to an increment: {:?}", String::from_utf8_lossy(line)));
+                let line = String::from_utf8_lossy(line.trim_ascii_end());
+                return Err(format!("unexpected answer of Redis to an increment: {line:?}"));
             }
+            received.consume(length + 1);
             let waiting = self.waiting.front_mut().ok_or("Redis sent an answer without a request")?;
             waiting.answered += 1;
             if waiting.answered == waiting.keys {
@@ -112,7 +83,27 @@ impl Protocol for Redis {
                 return Ok(Some(answer));
             }
         }
-        Ok(None)
+        if received.pending().len() >= LINE_BYTES_MAX {
+            Err("Redis sent a line that is too long".to_owned())
+        } else {
+            Ok(None)
+        }
+    }
+}
+
+/// Sends one command, and waits for its reply.
+fn call(socket: &mut Socket, words: &[&str], deadline: Instant) -> anyhow::Result<Value> {
+    let mut command = format!("*{}\r\n", words.len());
+    words.iter().for_each(|word| command += &format!("${}\r\n{word}\r\n", word.len()));
+    socket.push(&mut command.into_bytes());
+    loop {
+        socket.exchange(deadline).map_err(anyhow::Error::msg)?;
+        let pending = socket.received().pending();
+        if let Some((value, rest)) = value(pending, LIST_DEPTH_MAX).context("cannot parse an answer of Redis")? {
+            let length = pending.len() - rest.len();
+            socket.received().consume(length);
+            return Ok(value);
+        }
     }
 }
 
@@ -131,19 +122,7 @@ impl RedisSettings {
     /// It cannot be reached, or does not answer like Redis.
     pub(crate) fn ask(endpoint: &str, deadline: Instant) -> anyhow::Result<RedisSettings> {
         let mut socket = Socket::connect(endpoint, deadline)?;
-        let mut ask = |words: &[&str]| {
-            let mut command = format!("*{}\r\n", words.len());
-            words.iter().for_each(|word| command += &format!("${}\r\n{word}\r\n", word.len()));
-            socket.push(&mut command.into_bytes());
-            let (mut received, mut space) = (Vec::new(), vec![0; RECEIVE_BYTES]);
-            loop {
-                let count = socket.exchange(&mut space, deadline).map_err(anyhow::Error::msg)?;
-                received.extend_from_slice(&space[..count]);
-                if let Some((value, _)) = value(&received, LIST_DEPTH_MAX).context("cannot parse an answer of Redis")? {
-                    return anyhow::Ok(value);
-                }
-            }
-        };
+        let mut ask = |words: &[&str]| call(&mut socket, words, deadline);
         let info = ask(&["INFO", "server"])?;
         let Value::Text(info) = info else { bail!("unexpected answer of Redis to INFO: {info:?}") };
         let version = info.lines().find_map(|line| line.strip_prefix("redis_version:")).unwrap_or_default();
@@ -228,10 +207,9 @@ mod tests {
     use super::*;
     use dkc::types::keys::PackedKeys;
 
-    fn feed(redis: &mut Redis, bytes: &[u8]) -> Vec<(u64, Answer)> {
-        redis.space()[..bytes.len()].copy_from_slice(bytes);
-        redis.filled(bytes.len());
-        std::iter::from_fn(|| redis.next_answer().expect("valid")).collect()
+    fn fill(received: &mut Decoder, bytes: &[u8]) {
+        received.space(bytes.len())[..bytes.len()].copy_from_slice(bytes);
+        received.filled(bytes.len());
     }
 
     fn ask(redis: &mut Redis, id: u64, keys: &[&[u8]], deltas: &[i64]) -> Vec<u8> {
@@ -245,27 +223,32 @@ mod tests {
 
     #[test]
     fn a_pipeline_is_answered_with_its_last_increment() {
-        let mut redis = Redis::new();
+        let mut redis = Redis::default();
         let bytes = ask(&mut redis, 7, &[b"ab", b"\r\n\0"], &[1, -25]);
         let commands: [&[u8]; 2] =
             [b"*3\r\n$6\r\nINCRBY\r\n$2\r\nab\r\n$1\r\n1\r\n", b"*3\r\n$6\r\nINCRBY\r\n$3\r\n\r\n\0\r\n$3\r\n-25\r\n"];
         assert_eq!(bytes, commands.concat());
         ask(&mut redis, 8, &[b"c"], &[1]);
-        assert_eq!(feed(&mut redis, b":1\r\n:"), []);
+        let mut received = Decoder::new(0);
+        let mut feed = |bytes: &[u8]| {
+            fill(&mut received, bytes);
+            std::iter::from_fn(|| redis.next_answer(&mut received).expect("valid")).collect::<Vec<_>>()
+        };
+        assert_eq!(feed(b":1\r\n:"), []);
         let (first, second) = (Answer::Acknowledged { keys: 2 }, Answer::Acknowledged { keys: 1 });
-        assert_eq!(feed(&mut redis, b"-24\r\n:1\r\n"), [(7, first), (8, second)]);
+        assert_eq!(feed(b"-24\r\n:1\r\n"), [(7, first), (8, second)]);
     }
 
     #[test]
     fn what_is_no_number_is_an_error() {
-        for (bytes, asked) in [(&b"-ERR no\r\n"[..], true), (b":1\r\n", false), (&[b'x'; RECEIVE_BYTES], true)] {
-            let mut redis = Redis::new();
+        for (bytes, asked) in [(&b"-ERR no\r\n"[..], true), (b":1\r\n", false), (&[b'x'; LINE_BYTES_MAX], true)] {
+            let mut redis = Redis::default();
             if asked {
                 ask(&mut redis, 1, &[b"a"], &[1]);
             }
-            redis.space()[..bytes.len()].copy_from_slice(bytes);
-            redis.filled(bytes.len());
-            assert!(redis.next_answer().is_err());
+            let mut received = Decoder::new(0);
+            fill(&mut received, bytes);
+            assert!(redis.next_answer(&mut received).is_err());
         }
     }
 

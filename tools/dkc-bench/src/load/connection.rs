@@ -200,10 +200,11 @@ impl<P: Protocol> LoadConnection<P> {
     /// # Errors
     /// The reason why the connection cannot be used any longer.
     pub(crate) fn receive(&mut self, plan: &Plan, tallies: &mut Tallies) -> Result<(), String> {
-        let Some(count) = self.socket.read(self.protocol.space())? else { return Ok(()) };
+        if !self.socket.read()? {
+            return Ok(());
+        }
         let now = Instant::now();
-        self.protocol.filled(count);
-        while let Some((id, answer)) = self.protocol.next_answer()? {
+        while let Some((id, answer)) = self.protocol.next_answer(self.socket.received())? {
             let request =
                 self.slots.take(id).ok_or_else(|| format!("an answer to request {id}, which is not in flight"))?;
             if !answer.fits(request.operation, request.keys) {

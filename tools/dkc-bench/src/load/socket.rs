@@ -1,37 +1,13 @@
-//! A connected non-blocking socket, with a buffer for unsent bytes.
+//! A connected non-blocking socket, with the buffers of the client library. It sends only when it is told to.
 
+use dkc::client::blocking::{Connection, dial};
+use dkc::client::{ClientError, Transport};
+use dkc::wire::frame::Decoder;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use std::fmt;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
-
-/// Why a connection could not be opened.
-#[derive(Debug)]
-pub(crate) struct ConnectError {
-    /// Whether no server was reached. Otherwise a server refused the connection.
-    pub(crate) is_unreachable: bool,
-    text: String,
-}
-
-impl ConnectError {
-    pub(crate) fn unreachable(endpoint: &str, reason: impl fmt::Display) -> ConnectError {
-        ConnectError { is_unreachable: true, text: format!("cannot reach {endpoint}: {reason}") }
-    }
-
-    pub(crate) fn refused(endpoint: &str, reason: impl fmt::Display) -> ConnectError {
-        ConnectError { is_unreachable: false, text: format!("{endpoint}: {reason}") }
-    }
-}
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for ConnectError {}
 
 /// The reason after a timeout.
 pub(crate) const TIMED_OUT: &str = "timed out waiting for an answer";
@@ -40,52 +16,35 @@ pub(crate) const TIMED_OUT: &str = "timed out waiting for an answer";
 #[derive(Debug)]
 pub(crate) struct Socket {
     stream: TcpStream,
-    /// The send buffer.
-    unsent: Vec<u8>,
-    /// How many of its bytes were sent.
-    sent: usize,
+    transport: Transport,
+}
+
+impl From<Connection> for Socket {
+    fn from(connection: Connection) -> Socket {
+        let (stream, transport) = connection.into_parts();
+        Socket { stream, transport }
+    }
 }
 
 impl Socket {
-    /// Connects. If a host name has several addresses, tries them in turn.
+    /// Connects to a server of another protocol.
     ///
     /// # Errors
     /// Nothing listens there, or the timeout passed.
-    pub(crate) fn connect(endpoint: &str, deadline: Instant) -> Result<Socket, ConnectError> {
-        let addresses = endpoint.to_socket_addrs().map_err(|error| ConnectError::unreachable(endpoint, error))?;
-        let mut reason = "the name has no address".to_owned();
-        for address in addresses {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(ConnectError::unreachable(endpoint, TIMED_OUT));
-            }
-            let connected = TcpStream::connect_timeout(&address, left).and_then(|stream| {
-                stream.set_nodelay(true)?;
-                stream.set_nonblocking(true)?;
-                Ok(stream)
-            });
-            match connected {
-                Ok(stream) => return Ok(Socket { stream, unsent: Vec::new(), sent: 0 }),
-                Err(error) if error.kind() == ErrorKind::TimedOut => reason = TIMED_OUT.to_owned(),
-                Err(error) => reason = error.to_string(),
-            }
-        }
-        Err(ConnectError::unreachable(endpoint, reason))
+    pub(crate) fn connect(endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
+        Ok(Socket { stream: dial(endpoint, deadline)?, transport: Transport::plain() })
     }
 
     /// Number of unsent bytes.
     pub(crate) fn unsent(&self) -> usize {
-        self.unsent.len() - self.sent
+        self.transport.backlog_bytes()
     }
 
     /// Appends all of `bytes` to the send buffer, and leaves an empty buffer in its place.
     pub(crate) fn push(&mut self, bytes: &mut Vec<u8>) {
-        if self.unsent() == 0 {
-            self.unsent.clear();
-            self.sent = 0;
-            std::mem::swap(&mut self.unsent, bytes);
-        } else {
-            self.unsent.append(bytes);
+        match self.transport.queue() {
+            queue if queue.is_empty() => std::mem::swap(queue, bytes),
+            queue => queue.append(bytes),
         }
     }
 
@@ -94,9 +53,9 @@ impl Socket {
     /// # Errors
     /// The connection is broken.
     pub(crate) fn flush(&mut self) -> Result<(), String> {
-        while self.unsent() > 0 {
-            match self.stream.write(&self.unsent[self.sent..]) {
-                Ok(count) => self.sent += count,
+        while !self.transport.unsent().is_empty() {
+            match self.stream.write(self.transport.unsent()) {
+                Ok(count) => self.transport.note_sent(count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.to_string()),
@@ -105,31 +64,38 @@ impl Socket {
         Ok(())
     }
 
-    /// Reads what has arrived; `None` if that is nothing.
+    /// Reads what has arrived. Returns whether that was anything.
     ///
     /// # Errors
     /// The connection is broken, or the server closed it.
-    pub(crate) fn read(&mut self, space: &mut [u8]) -> Result<Option<usize>, String> {
-        match self.stream.read(space) {
-            Ok(0) => Err("the server closed the connection".to_owned()),
-            Ok(count) => Ok(Some(count)),
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(None),
-            Err(error) => Err(error.to_string()),
+    pub(crate) fn read(&mut self) -> Result<bool, String> {
+        match self.stream.read(self.transport.space()) {
+            Ok(0) => return Err("the server closed the connection".to_owned()),
+            Ok(count) => self.transport.note_read(count),
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(false),
+            Err(error) => return Err(error.to_string()),
         }
+        Ok(true)
     }
 
-    /// Sends what is in the buffer, and waits for received bytes. Returns their number.
+    /// The bytes that were read and not consumed yet.
+    pub(crate) fn received(&mut self) -> &mut Decoder {
+        self.transport.received()
+    }
+
+    /// Sends what is in the buffer, and waits until bytes arrive.
     ///
     /// # Errors
     /// The connection is broken, or nothing arrived before `deadline`.
-    pub(crate) fn exchange(&mut self, space: &mut [u8], deadline: Instant) -> Result<usize, String> {
+    pub(crate) fn exchange(&mut self, deadline: Instant) -> Result<(), String> {
         loop {
             self.flush()?;
-            if let Some(count) = self.read(space)? {
-                return Ok(count);
+            if self.read()? {
+                return Ok(());
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            let events = if self.unsent() > 0 { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
+            let events =
+                if self.transport.unsent().is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
             let ready = poll(&mut [PollFd::new(&self.stream, events)], Some(&timespec(left)));
             match ready {
                 Ok(0) => return Err(TIMED_OUT.to_owned()),
@@ -177,9 +143,8 @@ mod tests {
             peer.write_all(b"done").expect("connected");
             received
         });
-        let mut answer = [0; 8];
-        assert_eq!(socket.exchange(&mut answer, deadline).expect("answered"), 4);
-        assert_eq!((&answer[..4], socket.unsent()), (&b"done"[..], 0));
+        socket.exchange(deadline).expect("answered");
+        assert_eq!((socket.unsent(), socket.received().pending()), (0, &b"done"[..]));
         assert!(reader.join().expect("no panic") == sent);
     }
 
@@ -188,10 +153,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let endpoint = listener.local_addr().expect("bound").to_string();
         let mut socket = Socket::connect(&endpoint, Instant::now() + Duration::from_secs(60)).expect("listening");
-        assert_eq!(socket.exchange(&mut [0; 8], Instant::now()), Err(TIMED_OUT.to_owned()));
+        assert_eq!(socket.exchange(Instant::now()), Err(TIMED_OUT.to_owned()));
         drop(listener);
-        assert!(Socket::connect(&endpoint, Instant::now() + Duration::from_secs(60)).expect_err("gone").is_unreachable);
-        let late = Socket::connect(&endpoint, Instant::now()).expect_err("no time");
-        assert!(late.to_string().contains(TIMED_OUT), "{late}");
+        let gone = Socket::connect(&endpoint, Instant::now() + Duration::from_secs(60));
+        assert!(matches!(gone, Err(ClientError::Unreachable { .. })), "{gone:?}");
     }
 }
