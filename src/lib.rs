@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`types`] | ids, limits, error codes and other plain values that all modules share |
 //! | [`wire`] | frames, and the protocol between clients and servers |
+//! | `tls` (feature `tls`) | TLS without I/O, and the certificate authority of a cluster |
 //! | [`client`] | the client library, for applications |
 //! | [`wal`] | the write-ahead log: one stream for all shards of a store |
 //! | [`raft`] | consensus: elections and replication for one shard |
@@ -46,6 +47,8 @@ pub mod redis;
 pub mod sessions;
 #[cfg(feature = "engine")]
 pub mod store;
+#[cfg(feature = "tls")]
+pub mod tls;
 pub mod types;
 #[cfg(feature = "engine")]
 pub mod wal;
