@@ -12,6 +12,7 @@ mod values;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
@@ -36,6 +37,9 @@ use values::{
 
 /// Longest time that a starting server can be told to wait for its network.
 const NETWORK_WAIT_MICROS_MAX: u64 = 3_600_000_000;
+
+/// Shortest and longest interval of scrubbing.
+const SCRUB_EVERY_MICROS: RangeInclusive<u64> = 100_000..=365 * 24 * 3_600_000_000;
 
 /// A server's configuration, checked for consistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +73,8 @@ pub struct Config {
     pub checkpoints: CheckpointConfig,
     /// Whether to keep the parts of the log that nothing needs any more.
     pub keep_log: bool,
+    /// Interval of scrubbing and of replica checks; 0 if they are off.
+    pub scrub_every_micros: u64,
     /// How long a client's session lives, at least.
     pub session_age_micros: u64,
     /// Limits for the clients of each store.
@@ -276,6 +282,10 @@ struct Flags {
     )]
     keep_log: bool,
 
+    /// Check all files for damage at this interval, and repair them from memory (scrubbing); 0 is never
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_scrub_every)]
+    scrub_every: u64,
+
     /// Minimum lifetime of a client's session, such as 90m or 24h. Retries of an expired session are refused
     #[arg(
         long, value_name = "TIME", default_value = "24h",
@@ -335,6 +345,10 @@ fn parse_timeout(text: &str) -> Result<u64, String> {
 
 fn parse_network_wait(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { parse_duration(text, 0..=NETWORK_WAIT_MICROS_MAX) }
+}
+
+fn parse_scrub_every(text: &str) -> Result<u64, String> {
+    if text == "0" { Ok(0) } else { parse_duration(text, SCRUB_EVERY_MICROS) }
 }
 
 /// 0 stands for no timeout.
@@ -514,6 +528,7 @@ impl From<Flags> for Config {
             huge_pages: flags.huge_pages,
             checkpoints: CheckpointConfig { log_bytes: flags.checkpoint_log, bytes_per_second: flags.checkpoint_rate },
             keep_log: flags.keep_log,
+            scrub_every_micros: flags.scrub_every,
             session_age_micros: flags.session_age,
             clients: ClientLimits {
                 connections: flags.connections_max as usize,
@@ -627,6 +642,7 @@ mod tests {
         assert!(config.memory_bytes_for(2) > 0);
         assert_eq!(config.session_age_micros, 24 * 3_600_000_000);
         assert_eq!(config.checkpoints, CheckpointConfig::default());
+        assert_eq!(config.scrub_every_micros, 24 * 3_600_000_000);
         assert_eq!(config.clients.idle_micros, Some(600_000_000));
         assert_eq!(config.clients.connections, STORE_CONNECTIONS_MAX);
         let shape = config.shape.or_default();
@@ -653,6 +669,7 @@ mod tests {
             "--checkpoint-log=1GiB",
             "--checkpoint-rate=5MiB",
             "--keep-log",
+            "--scrub-every=0",
             "--connections-max=7",
             "--hello-timeout=1s",
             "--frame-timeout=2s",
@@ -672,7 +689,7 @@ mod tests {
         assert_eq!(config.log_level, "warn,dkc=debug");
         assert_eq!(config.session_age_micros, 5_400_000_000);
         assert_eq!(config.checkpoints, CheckpointConfig { log_bytes: 1 << 30, bytes_per_second: 5 << 20 });
-        assert!(config.keep_log);
+        assert!(config.keep_log && config.scrub_every_micros == 0);
         let clients = ClientLimits {
             connections: 7,
             redis_protocol: true,

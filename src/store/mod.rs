@@ -125,6 +125,8 @@ pub struct StoreConfig {
     pub wal: WalConfig,
     /// When checkpoints are made, and how fast.
     pub checkpoints: CheckpointConfig,
+    /// Interval of scrubbing and of replica checks; 0 if they are off.
+    pub scrub_every_micros: u64,
     /// Keys in a page of the table, at most: [`PAGE_KEYS_MAX`](crate::types::limits::PAGE_KEYS_MAX) except in tests.
     pub page_keys_max: usize,
     /// Members of the sketch of recent rises, at most. The same in all stores. `None` except in simulations: then it

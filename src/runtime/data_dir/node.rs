@@ -284,6 +284,7 @@ impl Node {
             controller_poll_micros: CONTROLLER_POLL_MICROS,
             wal: WalConfig { keeps_all: config.keep_log, ..WalConfig::with_segments_of(shape.segment_bytes) },
             checkpoints: config.checkpoints,
+            scrub_every_micros: config.scrub_every_micros,
             page_keys_max: PAGE_KEYS_MAX,
             sketch_members_max: None,
             cache_bytes_max: STORE_CACHE_BYTES_MAX,

@@ -34,6 +34,7 @@ pub fn store_config(map: Arc<ClusterMap>, location: StoreLocation) -> StoreConfi
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         memory_bytes_max: u64::MAX,
         checkpoints: CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: u64::MAX },
+        scrub_every_micros: 0,
         page_keys_max: PAGE_KEYS_MAX,
         sketch_members_max: None,
         cache_bytes_max: STORE_CACHE_BYTES_MAX,
