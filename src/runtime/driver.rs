@@ -21,6 +21,7 @@ use crate::runtime::disk::Disk;
 use crate::runtime::links::{LinkEvent, Links};
 use crate::runtime::net::{Clients, Listener, TurnBudget};
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::fair_scheduler::FairScheduler;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
@@ -599,7 +600,7 @@ impl Driver {
     }
 
     /// Answers all status requests.
-    fn report_status(&self, askers: &[Sender<StoreReport>], state: &LoopState) {
+    fn report_status(&self, askers: &[ReplyTo<StoreReport>], state: &LoopState) {
         let (status, namespaces) = (self.store.status(), self.store.namespace_sizes());
         let mut report = StoreReport {
             status,
@@ -618,10 +619,7 @@ impl Driver {
         report.metrics.detours = self.links.detours() as u64;
         report.metrics.wakeups = self.mailbox.wakeups();
         report.metrics.refused_commands = self.clients.refused_commands();
-        for tell in askers {
-            // The thread that asked may have stopped waiting.
-            let _ = tell.send(report.clone());
-        }
+        askers.iter().for_each(|reply_to| reply_to.send(report.clone()));
     }
 
     fn apply_phase(&mut self, now: Micros, phase: Phase, state: &mut LoopState) {

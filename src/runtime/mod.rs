@@ -2,8 +2,8 @@
 //!
 //! There is one thread per store, with one glommio executor and one [`driver`] on it. If there are enough stores, each
 //! thread is pinned to a core. Stores share nothing. Each has a [mailbox](reactor::mailbox), through which the other stores of the node
-//! send it messages ([`reactor::mesh`]), the main thread tells it to serve, to drain or to stop ([`reactor::lifecycle`]), and other
-//! threads ask it for its status ([`admin`]).
+//! send it messages ([`reactor::mesh`]), the main thread tells it to serve, to drain or to stop ([`reactor::lifecycle`]), and tasks
+//! of the [background executor](os::tasks) ask it for its status ([`admin`]).
 //!
 //! ```text
 //! main thread    config ─► lock, node, checks, ports ─► server (phases, signals)
@@ -11,6 +11,7 @@
 //! store thread   net (clients) ─┐                          ▼                │
 //!                mailbox, links ┼─► epoll ─► driver: gateway, store ─► disk, mesh, links, net
 //!                disk ──────────┘
+//! background     admin ─► mailboxes
 //! ```
 //!
 //! A store sleeps in one place (`Driver::sleep`), and epoll says what is ready ([`reactor::inbox`]). The driver handles everything
@@ -20,7 +21,7 @@
 //!
 //! | folder | holds |
 //! |---|---|
-//! | `os` | clocks, threads, memory, signals |
+//! | `os` | clocks, threads, executors, memory, signals |
 //! | `reactor` | what wakes a store |
 //! | `config` | settings and logging |
 //! | `data_dir` | the files that identify a node |

@@ -49,7 +49,7 @@ use crate::runtime::net::{Clients, RedisStatistics};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
-use crate::runtime::os::{executors, memory};
+use crate::runtime::os::{executors, memory, tasks};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::Mailbox;
@@ -117,9 +117,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         identity_saves: SaveAttempts::default(),
         level_saves: SaveAttempts::default(),
     };
-    if let Some(listener) = admin_listener {
-        server.admin().serve(listener).map_err(|error| ServeError::Process("start a thread", error))?;
-    }
+    server.start_background(admin_listener)?;
     server.start_stores(config, limits, ports, &told, &description, &events)?;
     if !server.wait_until_ready()? {
         return Ok(());
@@ -276,15 +274,18 @@ struct Server {
 }
 
 impl Server {
-    fn admin(&self) -> Admin {
-        Admin {
+    /// Starts the background executor with its tasks.
+    fn start_background(&self, admin_listener: Option<TcpListener>) -> Result<(), ServeError> {
+        let admin = Admin {
             cluster: self.node.cluster,
             node: self.node.node,
             map_epoch: self.node.cluster_map().epoch,
             clock: self.clock,
             lifecycle: self.lifecycle.clone(),
             stores: self.mailboxes.clone(),
-        }
+        };
+        tasks::start_executor(move |replies| admin.spawn(admin_listener, &replies))
+            .map_err(|error| ServeError::Process("start the background executor", error))
     }
 
     fn start_stores(
@@ -427,7 +428,6 @@ impl Server {
 
     /// Waits for a signal, or until this node was removed from the cluster.
     fn serve(&mut self) -> Result<(), ServeError> {
-        self.admin().log_readiness().map_err(|error| ServeError::Process("start a thread", error))?;
         loop {
             match self.next_event(None)? {
                 Some(ServerEvent::Signal(signal)) => {

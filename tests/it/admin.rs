@@ -3,6 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use dkc::types::limits::ADMIN_CONNECTIONS_MAX;
+
 use crate::harness::server::{ReservedAddress, Server};
 
 /// Sends a request and returns the status code and the body.
@@ -19,6 +21,33 @@ fn ask(address: &str, request: &str) -> (u16, String) {
 
 pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     ask(address, &format!("GET {path} HTTP/1.1\r\nHost: dkc\r\n\r\n"))
+}
+
+/// The sum of the samples of a metric.
+pub(crate) fn metric(address: &str, name: &str) -> f64 {
+    let (_, metrics) = get(address, "/metrics");
+    let samples = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+    samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+}
+
+#[test]
+fn idle_connections_do_not_make_health_checks_fail() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let address = server.admin.clone().expect("it has an admin port");
+    let mut idle = Vec::new();
+    for number in 0..4 * ADMIN_CONNECTIONS_MAX {
+        let mut stream = TcpStream::connect(&address).unwrap();
+        // It sends nothing, half of a request, or a whole one without closing afterwards.
+        stream.write_all(["", "GET /livez HT", "GET / HTTP/1.1\r\n\r\n"][number % 3].as_bytes()).unwrap();
+        idle.push(stream);
+        if number >= ADMIN_CONNECTIONS_MAX {
+            assert_eq!(get(&address, "/livez"), (200, "ok\n".into()), "beside {number} idle connections");
+        }
+    }
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest one was closed");
+    assert_eq!(metric(&address, "dkc_stores_unresponsive"), 0.0);
+    assert!(server.terminate().success(), "open connections do not keep it from stopping");
 }
 
 #[test]

@@ -1,15 +1,9 @@
-//! A minimal HTTP server for GET requests: one request per connection, read and answered within a limited time.
+//! Minimal HTTP: parses GET and HEAD requests, and encodes responses.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Timeout for receiving a request on the admin port.
-const ADMIN_HEAD_MICROS_MAX: u64 = 2_000_000;
-/// Timeout of a whole request on the admin port, until its answer is sent.
-const ADMIN_REQUEST_MICROS_MAX: u64 = 10_000_000;
 /// Maximum size of a request on the admin port, bytes.
-const ADMIN_REQUEST_BYTES_MAX: usize = 8 << 10;
+pub(super) const REQUEST_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of headers of a request on the admin port.
 const ADMIN_HEADERS_MAX: usize = 64;
 
@@ -19,7 +13,7 @@ pub(super) struct HttpRequest {
     pub(super) path: String,
     pub(super) is_verbose: bool,
     /// Whether only the headers of the answer are wanted.
-    is_head: bool,
+    pub(super) is_head: bool,
 }
 
 /// An answer.
@@ -36,7 +30,7 @@ impl Response {
         Response { code, kind: "text/plain; charset=utf-8", body }
     }
 
-    fn encode(&self, is_head: bool) -> Vec<u8> {
+    pub(super) fn encode(&self, is_head: bool) -> Vec<u8> {
         let reason = match self.code {
             200 => "OK",
             400 => "Bad Request",
@@ -111,63 +105,8 @@ fn unescaped(path: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Serves one connection, and closes it if the client is too slow.
-pub(super) fn serve(stream: &mut TcpStream, answer: impl FnOnce(&HttpRequest) -> Response) {
-    let began = Instant::now();
-    let deadline = began + Duration::from_micros(ADMIN_REQUEST_MICROS_MAX);
-    let (response, is_head) = match receive(stream, began + Duration::from_micros(ADMIN_HEAD_MICROS_MAX)) {
-        Ok(request) => (answer(&request), request.is_head),
-        Err(Some(code)) => (Response::text(code, "expected a GET or HEAD request\n".into()), false),
-        Err(None) => return,
-    };
-    if send(stream, &response.encode(is_head), deadline).is_some() {
-        // If bytes were left unread, the kernel would reset the connection and discard the answer.
-        let _ = stream.shutdown(Shutdown::Write);
-        let mut rest = [0; 1_024];
-        for _ in 0..ADMIN_REQUEST_BYTES_MAX / rest.len() {
-            let Some(left) = left(deadline) else { break };
-            if stream.set_read_timeout(Some(left)).is_err() || !stream.read(&mut rest).is_ok_and(|count| count > 0) {
-                break;
-            }
-        }
-    }
-}
-
-/// The time until a deadline; `None` if it has passed.
-fn left(deadline: Instant) -> Option<Duration> {
-    Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
-}
-
-/// Reads a request. The error is the status code to answer with, or `None` if the client is gone or too slow.
-fn receive(stream: &mut TcpStream, deadline: Instant) -> Result<HttpRequest, Option<u16>> {
-    let (mut bytes, mut piece) = (Vec::new(), [0; 1_024]);
-    loop {
-        stream.set_read_timeout(Some(left(deadline).ok_or(None)?)).map_err(|_| None)?;
-        let count = match stream.read(&mut piece) {
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-            read => read.ok().filter(|count| *count > 0).ok_or(None)?,
-        };
-        bytes.extend_from_slice(&piece[..count]);
-        if let Some(request) = parse(&bytes).map_err(Some)? {
-            return Ok(request);
-        }
-        if bytes.len() >= ADMIN_REQUEST_BYTES_MAX {
-            return Err(Some(431));
-        }
-    }
-}
-
-fn send(stream: &mut TcpStream, mut bytes: &[u8], deadline: Instant) -> Option<()> {
-    while !bytes.is_empty() {
-        stream.set_write_timeout(Some(left(deadline)?)).ok()?;
-        let count = stream.write(bytes).ok().filter(|count| *count > 0)?;
-        bytes = &bytes[count..];
-    }
-    Some(())
-}
-
 /// Parses a request. `None` until all of its head has arrived; the error is the status code to answer with.
-fn parse(bytes: &[u8]) -> Result<Option<HttpRequest>, u16> {
+pub(super) fn parse(bytes: &[u8]) -> Result<Option<HttpRequest>, u16> {
     let mut headers = [httparse::EMPTY_HEADER; ADMIN_HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     match request.parse(bytes) {

@@ -1,23 +1,24 @@
 //! The admin port: `/metrics`, `/livez`, `/readyz` and `/status`, by HTTP.
 //!
-//! It has threads of its own, which ask the stores for reports ([`Mailbox::ask_status`]), each for a limited
-//! time. A store that does not answer is missing from the result, and makes `/livez` fail.
+//! It runs as tasks on the [background executor](tasks). They ask the stores for reports ([`Mailbox::ask_status`]), each
+//! for a limited time. A store that does not answer is missing from the result, and makes `/livez` fail.
 
+mod connections;
 mod exposition;
 mod health;
 mod http;
 
-use std::io;
 use std::net::TcpListener;
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::tasks::{self, Replies};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
 use crate::runtime::reactor::mailbox::Mailbox;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
-use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_ANSWER_MICROS_MAX, ADMIN_CONNECTIONS_MAX};
+use crate::types::limits::ADMIN_ANSWER_MICROS_MAX;
 use crate::wire::client::Status;
 use http::{HttpRequest, Response};
 
@@ -44,83 +45,63 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Serves until the process ends.
-    ///
-    /// # Errors
-    /// If its thread cannot be started.
-    pub fn serve(self, listener: TcpListener) -> io::Result<()> {
-        let admin = Arc::new(self);
-        std::thread::Builder::new().name("admin".into()).spawn(move || {
-            // Each thread that serves a connection holds a copy of this, which counts them.
-            let seats = Arc::new(());
-            loop {
-                let Ok((mut stream, _)) = listener.accept() else {
-                    std::thread::sleep(Duration::from_micros(ACCEPT_RETRY_MICROS));
-                    continue;
-                };
-                if Arc::strong_count(&seats) > ADMIN_CONNECTIONS_MAX {
-                    continue;
-                }
-                let (admin, seat) = (Arc::clone(&admin), Arc::clone(&seats));
-                // If the thread cannot be started, the connection is closed, and the client can try
-                // again.
-                let _ = std::thread::Builder::new().name("admin".into()).spawn(move || {
-                    http::serve(&mut stream, |request| admin.answer(request));
-                    drop(seat);
-                });
-            }
-        })?;
-        Ok(())
+    /// Starts its tasks on the background executor: one that serves the port, if there is one, and one that logs why the
+    /// node is not ready.
+    pub fn spawn(self, listener: Option<TcpListener>, replies: &Replies) {
+        let admin = Rc::new(self);
+        if let Some(listener) = listener {
+            let (admin, replies) = (Rc::clone(&admin), replies.clone());
+            let answer = async move |request: &HttpRequest| admin.answer(request, &replies).await;
+            tasks::spawn(connections::serve(tasks::adopt_listener(listener), answer));
+        }
+        let replies = replies.clone();
+        tasks::spawn(async move { admin.log_readiness(&replies).await });
     }
 
-    fn answer(&self, request: &HttpRequest) -> Response {
+    async fn answer(&self, request: &HttpRequest, replies: &Replies) -> Response {
+        let (phase, reports) = (self.lifecycle.phase(), self.reports(replies));
         match &request.path[..] {
             "/" => Response::text(200, PATHS.into()),
-            "/metrics" => Response { kind: exposition::CONTENT_TYPE, ..Response::text(200, self.metrics()) },
-            "/livez" => health::live(self.lifecycle.phase(), &self.reports()).response(request.is_verbose),
-            "/readyz" => health::ready(self.lifecycle.phase(), &self.reports()).response(request.is_verbose),
-            "/status" => Response { kind: "application/json", ..Response::text(200, self.status()) },
+            "/metrics" => {
+                Response { kind: exposition::CONTENT_TYPE, ..Response::text(200, self.metrics(reports.await)) }
+            }
+            "/livez" => health::live(phase, &reports.await).response(request.is_verbose),
+            "/readyz" => health::ready(phase, &reports.await).response(request.is_verbose),
+            "/status" => Response { kind: "application/json", ..Response::text(200, self.status(reports.await)) },
             _ => Response::text(404, format!("not found; there are\n{PATHS}")),
         }
     }
 
     /// Logs what is missing until the node is ready for the first time: the ports listen from the start, even if no
-    /// majority of the nodes runs, and the operator may think that all is well. On a thread of its own, because a store
-    /// that hangs is waited for.
-    ///
-    /// # Errors
-    /// If the thread cannot be started.
-    pub fn log_readiness(self) -> io::Result<()> {
-        let watch = move || {
-            let mut was_logged = false;
-            loop {
-                std::thread::sleep(Duration::from_micros(READY_CHECK_MICROS));
-                let wrong = health::ready(self.lifecycle.phase(), &self.reports()).wrong();
-                match wrong {
-                    // It is stopping.
-                    _ if self.lifecycle.phase() != Phase::Serving => return,
-                    None => {
-                        if was_logged {
-                            tracing::info!("ready: all shards on this node have a leader and are caught up");
-                        }
-                        return;
+    /// majority of the nodes runs, and the operator may think that all is well.
+    async fn log_readiness(&self, replies: &Replies) {
+        self.lifecycle.await_serving().await;
+        let mut was_logged = false;
+        loop {
+            tasks::sleep(READY_CHECK_MICROS).await;
+            match health::ready(Phase::Serving, &self.reports(replies).await).wrong() {
+                // It is stopping.
+                _ if self.lifecycle.phase() != Phase::Serving => return,
+                None => {
+                    if was_logged {
+                        tracing::info!("ready: all shards on this node have a leader and are caught up");
                     }
-                    Some(wrong) if !std::mem::replace(&mut was_logged, true) => {
-                        tracing::warn!(wrong, "not ready yet; check that the other nodes run and accept this one");
-                    }
-                    Some(_) => {}
+                    return;
                 }
+                Some(wrong) if !std::mem::replace(&mut was_logged, true) => {
+                    tracing::warn!(wrong, "not ready yet; check that the other nodes run and accept this one");
+                }
+                Some(_) => {}
             }
-        };
-        std::thread::Builder::new().name("readiness".into()).spawn(watch).map(drop)
+        }
     }
 
-    fn metrics(&self) -> String {
-        let reports: Vec<StoreReport> = self.reports().into_iter().flatten().collect();
+    fn metrics(&self, reports: Vec<Option<StoreReport>>) -> String {
+        let reports: Vec<StoreReport> = reports.into_iter().flatten().collect();
         exposition::write(self.node, self.cluster, self.clock.now(), self.stores.len(), &reports)
     }
 
-    fn status(&self) -> String {
+    fn status(&self, reports: Vec<Option<StoreReport>>) -> String {
         let status = Status {
             server_version: env!("CARGO_PKG_VERSION").into(),
             cluster_id: self.cluster,
@@ -128,28 +109,28 @@ impl Admin {
             uptime_micros: self.clock.now().0,
             map_epoch: self.map_epoch,
             level_newest: FormatLevel::NEWEST,
-            stores: self.reports().into_iter().flatten().map(|report| report.status).collect(),
+            stores: reports.into_iter().flatten().map(|report| report.status).collect(),
         };
         serde_json::to_string(&status).expect("numbers and text are always JSON") + "\n"
     }
 
     /// The reports of all stores, in order; `None` for a store that does not answer in time.
-    fn reports(&self) -> Vec<Option<StoreReport>> {
+    async fn reports(&self, replies: &Replies) -> Vec<Option<StoreReport>> {
         // A store that is still opening does not answer, and that may take minutes.
         if self.lifecycle.phase() < Phase::Serving {
             return self.stores.iter().map(|_| None).collect();
         }
-        let ask = |store: &Arc<Mailbox>| {
-            let (tell, told) = mpsc::channel();
-            store.ask_status(tell);
-            told
+        let request = |store: &Arc<Mailbox>| {
+            let (reply_to, reply) = replies.channel();
+            store.ask_status(reply_to);
+            reply
         };
-        let asked: Vec<_> = self.stores.iter().map(ask).collect();
+        let pending: Vec<_> = self.stores.iter().map(request).collect();
         let until = self.clock.now().plus(ADMIN_ANSWER_MICROS_MAX);
-        let answer = |told: mpsc::Receiver<StoreReport>| {
-            let left = until.0.saturating_sub(self.clock.now().0);
-            told.recv_timeout(Duration::from_micros(left)).ok()
-        };
-        asked.into_iter().map(answer).collect()
+        let mut reports = Vec::with_capacity(pending.len());
+        for reply in pending {
+            reports.push(tasks::timeout(until.0.saturating_sub(self.clock.now().0), reply).await);
+        }
+        reports
     }
 }

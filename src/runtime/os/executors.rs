@@ -2,7 +2,7 @@
 //!
 //! The store's driver is the one task of its executor, and sleeps in epoll itself (`epoll.rs`). Waking up through
 //! glommio 0.9 takes a dozen system calls more, and a wake-up may come seconds late there: its loop can go to sleep
-//! although a task is ready.
+//! although a task is ready. The work that does wait in glommio has an executor of its own (`tasks.rs`).
 
 use std::io;
 use std::thread::JoinHandle;
@@ -69,8 +69,8 @@ fn run<F: AsyncFnOnce() -> Result<(), String>>(core: Option<usize>, body: F) -> 
 
 /// The thread is pinned here and not by glommio, which needs a complete /sys, and sandboxes often lack
 /// that. glommio would register 10 MiB of memory by default, more than an ordinary user may lock, and
-/// nothing here reads files through it.
-fn executor() -> glommio::Result<LocalExecutor, ()> {
+/// nothing here uses registered buffers.
+pub(super) fn executor() -> glommio::Result<LocalExecutor, ()> {
     let builder = LocalExecutorBuilder::new(Placement::Unbound);
     builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(PREEMPT_AFTER).make()
 }

@@ -9,3 +9,4 @@ pub(crate) mod prefault;
 pub(crate) mod read_ahead;
 pub(crate) mod sd_notify;
 pub(crate) mod signals;
+pub mod tasks;

@@ -3,9 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::cluster::state::ClusterState;
+use crate::runtime::os::tasks;
 use crate::runtime::reactor::mailbox::Mailbox;
 pub use crate::runtime::reactor::phase::Phase;
 use crate::types::ids::{FormatLevel, NodeId, StoreId};
+
+/// How often a background task checks whether the server has begun to serve.
+const SERVING_CHECK_MICROS: u64 = 250_000;
 
 /// What the stores and the signal handler tell the main thread.
 #[derive(Debug)]
@@ -53,6 +57,13 @@ impl Lifecycle {
         let before = std::mem::replace(&mut *self.phase.lock().unwrap_or_else(PoisonError::into_inner), phase);
         assert!(before < phase, "phases only move forward");
         self.stores.iter().for_each(|store| store.enter(phase));
+    }
+
+    /// Lets a task of the background executor wait until the stores have opened.
+    pub async fn await_serving(&self) {
+        while self.phase() < Phase::Serving {
+            tasks::sleep(SERVING_CHECK_MICROS).await;
+        }
     }
 
     /// The current phase.

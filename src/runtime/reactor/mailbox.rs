@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
+use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
 use crate::sessions::ended::SessionRange;
@@ -76,8 +76,8 @@ struct State {
 pub struct Mail {
     /// Messages from other stores of the node, in the order in which each of them sent its own.
     pub messages: VecDeque<(StoreId, MeshMessage)>,
-    /// Threads that wait for the store's status.
-    pub status_requests: Vec<Sender<StoreReport>>,
+    /// Tasks that wait for the store's status.
+    pub status_requests: Vec<ReplyTo<StoreReport>>,
     /// The phase that the server has entered last.
     pub phase: Option<Phase>,
 }
@@ -130,13 +130,13 @@ impl Mailbox {
 
     /// Asks for a report, which comes through the channel. If the channel is closed instead, too many others have asked
     /// since.
-    pub fn ask_status(&self, tell: Sender<StoreReport>) {
+    pub fn ask_status(&self, reply_to: ReplyTo<StoreReport>) {
         self.change(|state| {
             // A store that is still opening answers nobody, so the queue must be bounded.
             if state.mail.status_requests.len() >= ADMIN_CONNECTIONS_MAX {
                 state.mail.status_requests.remove(0);
             }
-            state.mail.status_requests.push(tell);
+            state.mail.status_requests.push(reply_to);
         });
     }
 
@@ -257,7 +257,7 @@ mod tests {
         mailbox.take(&mut mail);
         assert_eq!(mail.phase, Some(Phase::Serving));
         let (tell, told) = std::sync::mpsc::channel();
-        (0..2 * ADMIN_CONNECTIONS_MAX).for_each(|_| mailbox.ask_status(tell.clone()));
+        (0..2 * ADMIN_CONNECTIONS_MAX).for_each(|_| mailbox.ask_status(ReplyTo::channel_only(tell.clone())));
         drop(tell);
         assert!(!mailbox.fall_asleep());
         mailbox.take(&mut mail);

@@ -72,9 +72,10 @@ pub fn run(stores: u16, others: Option<usize>, connections: usize) -> Result<usi
 /// Executors register buffers with io_uring. These count as locked memory, and an executor does not start with less
 /// than a minimum.
 fn locked_memory(stores: u64) -> Result<(), CheckError> {
-    let registered = stores * 3 * EXECUTOR_IO_BYTES as u64;
-    let needed = registered.max(EXECUTOR_MEMLOCK_BYTES_MIN);
-    let allowed = raise(Resource::Memlock, needed);
+    let limit_for = |executors: u64| (executors * 3 * EXECUTOR_IO_BYTES as u64).max(EXECUTOR_MEMLOCK_BYTES_MIN);
+    let needed = limit_for(stores);
+    // The background executor gets its share if the limit allows. It also works without registered buffers.
+    let allowed = raise(Resource::Memlock, limit_for(stores + 1));
     if allowed < needed { Err(CheckError::LockedMemory { allowed, needed }) } else { Ok(()) }
 }
 

@@ -1,0 +1,138 @@
+//! The connections of the admin port: a task for each, and at most [`ADMIN_CONNECTIONS_MAX`] of them.
+//!
+//! A connection carries one request. If all places are taken, a new connection replaces the oldest one that waits for
+//! its client. So idle connections cannot make a health check fail.
+
+use std::cell::Cell;
+use std::net::Shutdown;
+use std::rc::Rc;
+
+use futures_lite::{AsyncReadExt, AsyncWriteExt};
+use glommio::Task;
+use glommio::net::{TcpListener, TcpStream};
+
+use super::http::{self, HttpRequest, REQUEST_BYTES_MAX, Response};
+use crate::runtime::os::tasks::{sleep, timeout};
+use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_CONNECTIONS_MAX};
+
+/// Timeout for receiving a request.
+const HEAD_MICROS_MAX: u64 = 2_000_000;
+/// Timeout of a whole connection.
+const CONNECTION_MICROS_MAX: u64 = 10_000_000;
+/// Pause after each accepted connection. In it the executor reads the requests that have arrived, so a flood of
+/// connections cannot replace one whose request is waiting.
+const ACCEPT_PAUSE_MICROS: u64 = 250;
+/// Size of one read.
+const READ_BYTES: usize = 4 << 10;
+
+/// What a connection is doing. A new connection replaces one of the lowest stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// Its task has ended.
+    Closed,
+    /// It waits for the request, or for the client to close.
+    Idle,
+    /// It waits for the client to read the response.
+    Sending,
+    /// It waits for the stores. It is never replaced.
+    Answering,
+}
+
+/// Serves connections for ever.
+pub(super) async fn serve(listener: TcpListener, answer: impl AsyncFn(&HttpRequest) -> Response + 'static) {
+    let answer = Rc::new(answer);
+    // Oldest first. Dropping a task closes its connection.
+    let mut open: Vec<(Rc<Cell<Stage>>, Task<()>)> = Vec::new();
+    loop {
+        let Ok(stream) = listener.accept().await else {
+            sleep(ACCEPT_RETRY_MICROS).await;
+            continue;
+        };
+        open.retain(|(stage, _)| stage.get() != Stage::Closed);
+        if open.len() == ADMIN_CONNECTIONS_MAX
+            && let Some(position) = to_replace(open.iter().map(|(stage, _)| stage.get()))
+        {
+            drop(open.remove(position));
+        }
+        if open.len() < ADMIN_CONNECTIONS_MAX {
+            let stage = Rc::new(Cell::new(Stage::Idle));
+            let (shared, answer) = (Rc::clone(&stage), Rc::clone(&answer));
+            let task = glommio::spawn_local(async move {
+                timeout(CONNECTION_MICROS_MAX, Connection { stream }.serve(&shared, &*answer)).await;
+                shared.set(Stage::Closed);
+            });
+            open.push((stage, task));
+        }
+        sleep(ACCEPT_PAUSE_MICROS).await;
+    }
+}
+
+/// The position of the connection to close, among connections in the order of their arrival.
+fn to_replace(stages: impl Iterator<Item = Stage>) -> Option<usize> {
+    let replaceable = stages.enumerate().filter(|(_, stage)| *stage != Stage::Answering);
+    replaceable.min_by_key(|(_, stage)| *stage).map(|(position, _)| position)
+}
+
+/// One connection. Its methods return `None` if the client is gone.
+struct Connection {
+    stream: TcpStream,
+}
+
+impl Connection {
+    async fn serve(mut self, stage: &Cell<Stage>, answer: &impl AsyncFn(&HttpRequest) -> Response) -> Option<()> {
+        let request = timeout(HEAD_MICROS_MAX, self.receive_request()).await?;
+        stage.set(Stage::Answering);
+        let response = match request {
+            Ok(request) => answer(&request).await.encode(request.is_head),
+            Err(code) => Response::text(code, "expected a GET or HEAD request\n".into()).encode(false),
+        };
+        stage.set(Stage::Sending);
+        self.stream.write_all(&response).await.ok()?;
+        stage.set(Stage::Idle);
+        self.close().await
+    }
+
+    /// Reads a request. The error is the status code to answer with.
+    async fn receive_request(&mut self) -> Option<Result<HttpRequest, u16>> {
+        let mut bytes = Vec::new();
+        while bytes.len() < REQUEST_BYTES_MAX {
+            self.read(&mut bytes).await?;
+            bytes.truncate(REQUEST_BYTES_MAX);
+            if let Some(request) = http::parse(&bytes).transpose() {
+                return Some(request);
+            }
+        }
+        Some(Err(431))
+    }
+
+    /// Appends at least one byte.
+    async fn read(&mut self, bytes: &mut Vec<u8>) -> Option<()> {
+        let mut chunk = [0; READ_BYTES];
+        let count = self.stream.read(&mut chunk).await.ok().filter(|count| *count > 0)?;
+        bytes.extend_from_slice(&chunk[..count]);
+        Some(())
+    }
+
+    /// Waits for the client to close. With unread bytes, the kernel would reset the connection and discard the response.
+    async fn close(mut self) -> Option<()> {
+        self.stream.shutdown(Shutdown::Write).await.ok()?;
+        let mut unread = Vec::new();
+        while unread.len() < REQUEST_BYTES_MAX {
+            self.read(&mut unread).await?;
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::admin::connections::*;
+
+    #[test]
+    fn the_oldest_idle_connection_is_replaced_before_a_slow_reader() {
+        use Stage::{Answering, Idle, Sending};
+        assert_eq!(to_replace([Answering, Sending, Idle, Idle].into_iter()), Some(2));
+        assert_eq!(to_replace([Answering, Sending, Sending].into_iter()), Some(1));
+        assert_eq!(to_replace([Answering, Answering].into_iter()), None);
+    }
+}

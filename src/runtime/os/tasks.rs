@@ -1,0 +1,211 @@
+//! The background executor: one glommio executor for the work of a node that is no store's, such as the admin port and
+//! scrubbing. Its tasks share one thread, so none of them may block.
+//!
+//! This file contains three faults of glommio 0.9:
+//!
+//! - **Late wake-ups.** Its loop can go to sleep although a task is ready: when a completion that no task waits for
+//!   arrives just before the tasks are run. The task then waits for the next event, which may never come. A timer is no
+//!   cure, because the task that sets it again can be the one that waits. So a heartbeat thread wakes the executor.
+//! - **Wakers on other threads.** Dropping one races with the end of its task. So other threads get only the waker of the
+//!   root task, which never ends, and which passes the wake-up on ([`Replies`]).
+//! - **`DmaFile::open` panics** if the file is removed meanwhile, or if /sys is incomplete. So files are opened here.
+//!
+//! The executor looks for I/O only when no task is ready. So a task with much to do must [`sleep`], not just yield.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::{FromRawFd, IntoRawFd};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Sender, TryRecvError};
+use std::task::{Poll, Waker};
+use std::thread::Builder;
+use std::time::Duration;
+
+use futures_lite::future;
+use glommio::io::BufferedFile;
+use glommio::net::TcpListener;
+
+use crate::runtime::os::executors;
+
+/// The interval of the heartbeat, which is the longest delay of a wake-up.
+const HEARTBEAT: Duration = Duration::from_millis(250);
+
+/// Starts the executor, which runs until the process ends. `start` is called on its thread, and [`spawn`]s the tasks.
+///
+/// # Errors
+/// If the executor or one of its threads cannot be started.
+pub fn start_executor(start: impl FnOnce(Replies) + Send + 'static) -> io::Result<()> {
+    let (started, result) = mpsc::channel();
+    Builder::new().name("background".into()).spawn(move || {
+        // The receiver waits for this one message.
+        let report = |result| drop(started.send(result));
+        let executor = match executors::executor() {
+            Ok(executor) => executor,
+            Err(error) => return report(Err(io::Error::other(error.to_string()))),
+        };
+        executor.run(async {
+            let root = Arc::new(poll_fn(|context| Poll::Ready(context.waker().clone())).await);
+            report(Ok(Arc::clone(&root)));
+            let replies = Replies { root, waiting: Rc::default() };
+            start(replies.clone());
+            poll_fn(|_| {
+                replies.waiting.take().into_iter().for_each(Waker::wake);
+                Poll::<()>::Pending
+            })
+            .await;
+        });
+    })?;
+    let root = result.recv().map_err(io::Error::other)??;
+    Builder::new().name("heartbeat".into()).spawn(move || {
+        loop {
+            std::thread::sleep(HEARTBEAT);
+            root.wake_by_ref();
+        }
+    })?;
+    Ok(())
+}
+
+/// Makes channels by which other threads reply to tasks.
+#[derive(Clone, Debug)]
+pub struct Replies {
+    root: Arc<Waker>,
+    /// The tasks that wait for a reply. Each reply and each heartbeat wakes them all: they are few.
+    waiting: Rc<RefCell<Vec<Waker>>>,
+}
+
+/// Where another thread sends its reply to a task.
+#[derive(Debug)]
+pub struct ReplyTo<T> {
+    sender: Sender<T>,
+    root: Arc<Waker>,
+}
+
+impl Replies {
+    /// A channel for one reply. The future yields `None` if the sending end is dropped without a reply.
+    pub fn channel<T>(&self) -> (ReplyTo<T>, impl Future<Output = Option<T>> + use<T>) {
+        let (sender, receiver) = mpsc::channel();
+        let waiting = Rc::clone(&self.waiting);
+        let reply = poll_fn(move |context| match receiver.try_recv() {
+            Err(TryRecvError::Empty) => {
+                waiting.borrow_mut().push(context.waker().clone());
+                Poll::Pending
+            }
+            received => Poll::Ready(received.ok()),
+        });
+        (ReplyTo { sender, root: Arc::clone(&self.root) }, reply)
+    }
+}
+
+impl<T> ReplyTo<T> {
+    /// Sends the reply. It is dropped if the task has stopped waiting.
+    pub fn send(&self, reply: T) {
+        if self.sender.send(reply).is_ok() {
+            self.root.wake_by_ref();
+        }
+    }
+
+    /// One that wakes no task.
+    #[cfg(test)]
+    pub(crate) fn channel_only(sender: Sender<T>) -> ReplyTo<T> {
+        ReplyTo { sender, root: Arc::new(Waker::noop().clone()) }
+    }
+}
+
+/// Runs a task until it ends.
+pub fn spawn(task: impl Future<Output = ()> + 'static) {
+    glommio::spawn_local(task).detach();
+}
+
+/// Lets the other tasks run for this time.
+pub async fn sleep(micros: u64) {
+    glommio::timer::sleep(Duration::from_micros(micros)).await;
+}
+
+/// The result of `work`, or `None` if it takes longer than this. Work that is complete counts even if no time is left.
+pub async fn timeout<T>(micros: u64, work: impl Future<Output = Option<T>>) -> Option<T> {
+    let expired = async {
+        sleep(micros).await;
+        None
+    };
+    future::or(work, expired).await
+}
+
+/// Runs a call that may block on the executor's helper thread.
+pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    glommio::executor().spawn_blocking(call).await
+}
+
+/// Hands a bound socket to the executor. glommio's own `bind` would share the port with a second server
+/// (`SO_REUSEPORT`).
+#[must_use]
+pub fn adopt_listener(listener: std::net::TcpListener) -> TcpListener {
+    // SAFETY: the descriptor is an open socket, and `into_raw_fd` gives up its ownership.
+    unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) }
+}
+
+/// Hands an open file to the executor. It may have `O_DIRECT`: reads of at least 64 KiB go into buffers that are aligned
+/// to 4 KiB.
+#[must_use]
+pub fn adopt_file(file: std::fs::File) -> BufferedFile {
+    // SAFETY: the descriptor is an open file, and `into_raw_fd` gives up its ownership.
+    unsafe { BufferedFile::from_raw_fd(file.into_raw_fd()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::os::tasks::*;
+
+    /// Only ends a test that hangs.
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Runs a task on a new executor, and returns its result.
+    fn run<T: Send + 'static>(task: impl AsyncFnOnce(Replies) -> T + Send + 'static) -> T {
+        let (done, result) = mpsc::channel();
+        start_executor(move |replies| spawn(async move { drop(done.send(task(replies).await)) })).expect("it starts");
+        result.recv_timeout(PATIENCE).expect("a task was not woken")
+    }
+
+    /// Dropping the sender wakes no task, and no timer or I/O is pending: only the heartbeat ends the sleep.
+    #[test]
+    fn the_heartbeat_runs_a_task_whose_wake_up_is_lost() {
+        let reply = run(async |replies| {
+            let (reply_to, mut reply) = replies.channel::<()>();
+            assert_eq!(future::poll_once(&mut reply).await, None);
+            spawn(async move {
+                sleep(1_000).await;
+                drop(reply_to);
+            });
+            reply.await
+        });
+        assert_eq!(reply, None);
+    }
+
+    /// Replies race with timers, whose completions can make glommio sleep while a task is ready.
+    #[test]
+    fn no_reply_is_left_with_a_sleeping_executor() {
+        const ROUNDS: u64 = 2_000;
+        let (requests, received) = mpsc::channel::<(u64, ReplyTo<u64>)>();
+        std::thread::spawn(move || received.iter().for_each(|(round, reply_to)| reply_to.send(round)));
+        let replied = run(async move |replies| {
+            let mut replied = Vec::new();
+            for round in 0..ROUNDS {
+                let (reply_to, mut reply) = replies.channel();
+                requests.send((round, reply_to)).expect("the thread listens");
+                replied.push(match timeout(round % 100, &mut reply).await {
+                    None => reply.await,
+                    in_time => in_time,
+                });
+            }
+            replied
+        });
+        assert!(replied.into_iter().eq((0..ROUNDS).map(Some)));
+    }
+
+    #[test]
+    fn a_timeout_ends_only_work_that_waits() {
+        let results = run(async |_| [timeout(0, async { Some(1) }).await, timeout(1_000, future::pending()).await]);
+        assert_eq!(results, [Some(1), None]);
+    }
+}
