@@ -94,12 +94,9 @@ fn clippy() -> Result<Outcome> {
 /// once, which hides code that is unused, or does not compile, without one of them.
 fn features() -> Result<Outcome> {
     let package = ["clippy", "--package", "distributed-key-counter", "--lib"];
-    let selections = [
-        &["--bins"][..],
-        &["--no-default-features"],
-        &["--no-default-features", "--features", "sim"],
-        &["--no-default-features", "--features", "tokio"],
-    ];
+    // The server, the smallest client, and everything but the server.
+    let selections =
+        [&["--bins"][..], &["--no-default-features"], &["--no-default-features", "--features", "sim,tls,tokio"]];
     for features in selections {
         cargo(&[&package, features, &["--", "-D", "warnings"]].concat())?;
     }

@@ -1,5 +1,6 @@
 //! `cargo xtask`: the maintenance tasks of this repository, with a file for each command.
 //!
+//! - [`acceptance`]: runs the tests that are too large for the default suite.
 //! - [`access_log`]: measures how exact windows of time are on the access log of an nginx.
 //! - [`chaos`]: injects faults into clusters of real processes; also measures failover, catch-up and growth.
 //! - [`check`]: everything that a change must pass, the same on a developer's machine and in `.ci/run`.
@@ -12,12 +13,14 @@
 //! - [`manual`]: makes man pages and shell completions.
 //! - [`mutants`]: checks that the simulator finds injected bugs.
 //! - [`outsiders`]: counts with unmodified Redis clients.
+//! - [`package`]: builds the Debian package and the tarball.
 //! - [`upgrade`]: upgrades a cluster of an earlier version under load.
 //!
 //! All commands run other programs in the root of the repository, with [`process`], and print their command lines.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool that runs programs and edits files")]
 
+mod acceptance;
 mod access_log;
 mod chaos;
 mod check;
@@ -31,6 +34,7 @@ mod kill;
 mod manual;
 mod mutants;
 mod outsiders;
+mod package;
 mod process;
 mod server;
 mod upgrade;
@@ -50,6 +54,7 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Command {
+    Acceptance(acceptance::Flags),
     AccessLog(access_log::Flags),
     Chaos(chaos::Chaos),
     Check(check::Flags),
@@ -65,6 +70,7 @@ enum Command {
     Manual(manual::Flags),
     Mutants(mutants::Flags),
     Outsiders(outsiders::Flags),
+    Package(package::Flags),
     Upgrade(upgrade::Flags),
 }
 
@@ -82,6 +88,7 @@ fn run(command: Command) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     std::env::set_current_dir(&root).with_context(|| format!("cannot work in {}", root.display()))?;
     match command {
+        Command::Acceptance(flags) => acceptance::run(&flags),
         Command::AccessLog(flags) => access_log::run(&flags),
         Command::Chaos(flags) => chaos::chaos(&flags),
         Command::Check(flags) => check::run(&flags),
@@ -97,6 +104,7 @@ fn run(command: Command) -> Result<()> {
         Command::Manual(flags) => manual::run(&flags),
         Command::Mutants(flags) => mutants::run(&flags),
         Command::Outsiders(flags) => outsiders::run(&flags),
+        Command::Package(flags) => package::run(&flags),
         Command::Upgrade(flags) => upgrade::run(&flags),
     }
 }

@@ -1,0 +1,199 @@
+//! `cargo xtask package`: a Debian package with the server, and a tarball with a static `dkc`.
+//!
+//! The files that are not built are in `tools/package`. Both archives take their date from the last commit.
+
+mod debian;
+mod licenses;
+
+use crate::process::{cargo, output, run as run_program};
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The programs that users get. The simulator is for developers.
+const PROGRAMS: [&str; 3] = ["dkc", "dkc-bench", "dkc-server"];
+
+/// Builds a Debian package with the server, and a tarball with a static `dkc`, in `target/package`.
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Builds only this archive.
+    #[arg(long)]
+    only: Option<Archive>,
+    /// Packs the slow programs of `cargo test`, which saves the release build. Only for trying the package.
+    #[arg(long)]
+    dev: bool,
+    /// Checks the Debian package with lintian and systemd-analyze.
+    #[arg(long)]
+    check: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Archive {
+    Deb,
+    Tarball,
+}
+
+pub(crate) fn run(flags: &Flags) -> Result<()> {
+    let target = PathBuf::from(std::env::var("CARGO_TARGET_DIR").unwrap_or_else(|_| "target".to_owned()));
+    let folder = target.join("package");
+    let profile = if flags.dev { Profile::Dev } else { Profile::Release };
+    // With all of the workspace, the dependencies have the features with which `cargo test` has compiled them.
+    cargo(&["build", "--locked", "--workspace", "--bins", "--test", "tidy"])?;
+    let manual = empty_folder(&folder.join("manual"))?;
+    run_program(&text(&target.join("debug/dkc-manual")), &[&text(&manual)], &[])?;
+    if flags.only != Some(Archive::Tarball) {
+        if profile == Profile::Release {
+            // One at a time, so that no program gets the features of another.
+            for package in ["distributed-key-counter", "dkc", "dkc-bench"] {
+                cargo(&["build", "--locked", "--release", "--package", package])?;
+            }
+        }
+        let root = empty_folder(&folder.join("debian"))?;
+        let package = debian::build(&target.join(profile.folder()), &manual, &root, &folder)?;
+        if flags.check {
+            debian::check(&package, &root)?;
+        }
+        println!("{} written", package.display());
+    }
+    if flags.only != Some(Archive::Deb) {
+        println!("{} written", tarball(&target, profile, &manual, &folder)?.display());
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Profile {
+    Dev,
+    Release,
+}
+
+impl Profile {
+    fn name(self) -> &'static str {
+        if self == Profile::Dev { "dev" } else { "release" }
+    }
+
+    fn folder(self) -> &'static str {
+        if self == Profile::Dev { "debug" } else { "release" }
+    }
+}
+
+/// Builds `dkc` without shared libraries, so that it runs on any Linux of this architecture.
+fn tarball(target: &Path, profile: Profile, manual: &Path, folder: &Path) -> Result<PathBuf> {
+    let architecture = std::env::consts::ARCH;
+    // With `--target`, the flag does not reach build scripts and macros, which cannot be static.
+    let triple = format!("{architecture}-unknown-linux-gnu");
+    let build = ["build", "--locked", "--profile", profile.name(), "--package", "dkc", "--target", &triple];
+    run_program("cargo", &build, &[("RUSTFLAGS", "-C target-feature=+crt-static")])?;
+
+    let name = format!("dkc-{VERSION}-{architecture}-linux");
+    let root = empty_folder(&folder.join(&name))?;
+    install_program(&target.join(&triple).join(profile.folder()).join("dkc"), &root.join("bin/dkc"))?;
+    let headers = output("readelf", &["--dynamic", &text(&root.join("bin/dkc"))])?;
+    ensure!(!headers.contains("(NEEDED)"), "dkc is not static:\n{headers}");
+    install_manual(manual, "dkc", &root.join("share"), "site-functions")?;
+    let documents = root.join("share/doc/dkc");
+    for license in ["LICENSE-APACHE", "LICENSE-MIT"] {
+        install(Path::new(license), &documents.join(license), 0o644)?;
+    }
+    write(&documents.join("third-party-licenses"), &licenses::of(&["dkc"])?)?;
+
+    let archive = folder.join(format!("{name}.tar.gz"));
+    let date = format!("--mtime=@{}", last_commit("%ct")?);
+    let uniform = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=go=rX", &date];
+    run_program("tar", &[&uniform[..], &["-czf", &text(&archive), "-C", &text(folder), &name]].concat(), &[])?;
+    Ok(archive)
+}
+
+/// Copies the man pages and completions of one program into a `share` folder.
+fn install_manual(manual: &Path, program: &str, share: &Path, zsh_folder: &str) -> Result<()> {
+    for entry in fs::read_dir(manual.join("man1")).context("cannot list the man pages")? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if program_of_page(&name) == Some(program) {
+            let page = share.join("man/man1").join(&name);
+            install(&manual.join("man1").join(&name), &page, 0o644)?;
+            compress(&page)?;
+        }
+    }
+    let completions = [
+        (format!("{program}.bash"), format!("bash-completion/completions/{program}")),
+        (format!("{program}.fish"), format!("fish/vendor_completions.d/{program}.fish")),
+        (format!("_{program}"), format!("zsh/{zsh_folder}/_{program}")),
+    ];
+    completions
+        .iter()
+        .try_for_each(|(from, to)| install(&manual.join("completions").join(from), &share.join(to), 0o644))
+}
+
+/// The program that a man page like `dkc-server-join.1` describes.
+fn program_of_page(page: &str) -> Option<&'static str> {
+    let describes = |program: &&str| page.strip_prefix(*program).is_some_and(|rest| rest.starts_with(['-', '.']));
+    ["dkc-server", "dkc-bench", "dkc-sim", "dkc"].into_iter().find(describes)
+}
+
+fn install_program(from: &Path, to: &Path) -> Result<()> {
+    install(from, to, 0o755)?;
+    run_program("strip", &["--remove-section=.comment", "--remove-section=.note", &text(to)], &[])
+}
+
+fn install(from: &Path, to: &Path, mode: u32) -> Result<()> {
+    create_parent(to)?;
+    fs::copy(from, to).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))?;
+    set_mode(to, mode)
+}
+
+fn write(path: &Path, content: &str) -> Result<()> {
+    create_parent(path)?;
+    fs::write(path, content).with_context(|| format!("cannot write {}", path.display()))?;
+    set_mode(path, 0o644)
+}
+
+fn create_parent(path: &Path) -> Result<()> {
+    let parent = path.parent().unwrap_or(Path::new("."));
+    fs::create_dir_all(parent).with_context(|| format!("cannot make {}", parent.display()))
+}
+
+fn set_mode(path: &Path, mode: u32) -> Result<()> {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+        .with_context(|| format!("cannot change {}", path.display()))
+}
+
+/// Replaces a file by its `.gz`, without a date.
+fn compress(path: &Path) -> Result<()> {
+    output("gzip", &["-9", "--no-name", &text(path)]).map(drop)
+}
+
+fn empty_folder(path: &Path) -> Result<PathBuf> {
+    if path.exists() {
+        fs::remove_dir_all(path).with_context(|| format!("cannot remove {}", path.display()))?;
+    }
+    fs::create_dir_all(path).with_context(|| format!("cannot make {}", path.display()))?;
+    Ok(path.to_owned())
+}
+
+/// A fact about the last commit, in a format of `git log`.
+fn last_commit(format: &str) -> Result<String> {
+    let fact =
+        output("git", &["log", "-1", &format!("--format={format}")]).context("packages are built in a git clone")?;
+    Ok(fact.trim().to_owned())
+}
+
+fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::program_of_page;
+
+    #[test]
+    fn a_man_page_belongs_to_the_program_with_the_longest_name() {
+        assert_eq!(program_of_page("dkc.1"), Some("dkc"));
+        assert_eq!(program_of_page("dkc-session-list.1"), Some("dkc"));
+        assert_eq!(program_of_page("dkc-server-join.1"), Some("dkc-server"));
+        assert_eq!(program_of_page("dkc-sim.1"), Some("dkc-sim"));
+        assert_eq!(program_of_page("dkcs.1"), None);
+    }
+}

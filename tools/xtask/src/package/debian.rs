@@ -1,0 +1,128 @@
+//! The Debian package: its layout, its control file, and its checks.
+
+use super::{
+    PROGRAMS, VERSION, compress, install, install_manual, install_program, last_commit, licenses, text, write,
+};
+use crate::process::{output, run as run_program};
+use anyhow::{Context, Result, ensure};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const SOURCES: &str = "tools/package";
+const UNIT: &str = "lib/systemd/system/dkc-server.service";
+const CONFIG: &str = "etc/dkc/dkc.toml";
+/// The highest exposure that `systemd-analyze security` may find, in tenths. A unit without limits has 9.6.
+const EXPOSURE_MAX: u32 = 20;
+const MANUAL: [&str; 4] = ["README.md", "USAGE.md", "OPERATIONS.md", "SECURITY.md"];
+
+/// Fills `root` with the files of the package, and packs it into `folder`.
+pub(super) fn build(programs: &Path, manual: &Path, root: &Path, folder: &Path) -> Result<PathBuf> {
+    let architecture =
+        output("dpkg", &["--print-architecture"]).context("install dpkg-dev: apt-get install dpkg-dev")?;
+    let architecture = architecture.trim();
+    let sources = Path::new(SOURCES);
+    for program in PROGRAMS {
+        install_program(&programs.join(program), &root.join("usr/bin").join(program))?;
+        install_manual(manual, program, &root.join("usr/share"), "vendor-completions")?;
+    }
+    install(&sources.join("dkc-server.service"), &root.join(UNIT), 0o644)?;
+    install(&sources.join("dkc.toml"), &root.join(CONFIG), 0o644)?;
+    install(&sources.join("dkc.sysusers"), &root.join("usr/lib/sysusers.d/dkc.conf"), 0o644)?;
+    let maintainer = maintainer()?;
+    install_documents(&root.join("usr/share/doc/dkc"), &maintainer)?;
+
+    let size = output("du", &["--summarize", "--apparent-size", "--block-size=1024", &text(root)])?;
+    let size = size.split_whitespace().next().unwrap_or_default();
+    let sums = output("sh", &["-c", "cd \"$0\" && find lib usr -type f | sort | xargs md5sum", &text(root)])?;
+    let fixed = fs::read_to_string(sources.join("control")).context("cannot read the control file")?;
+    let control = format!(
+        "{fixed}Version: {VERSION}\nArchitecture: {architecture}\nMaintainer: {maintainer}\nInstalled-Size: {size}\n\
+         Depends: {}, init-system-helpers, systemd | systemd-standalone-sysusers | systemd-sysusers\n",
+        shared_libraries(root, folder)?
+    );
+    write(&root.join("DEBIAN/control"), &control)?;
+    write(&root.join("DEBIAN/conffiles"), &format!("/{CONFIG}\n"))?;
+    write(&root.join("DEBIAN/md5sums"), &sums)?;
+    for script in ["postinst", "prerm", "postrm"] {
+        install(&sources.join(script), &root.join("DEBIAN").join(script), 0o755)?;
+    }
+    // Folders have the builder's umask so far.
+    run_program("chmod", &["-R", "u+w,go=rX", &text(root)], &[])?;
+
+    let package = folder.join(format!("dkc_{VERSION}_{architecture}.deb"));
+    let build = ["--root-owner-group", "-Zxz", "--build", &text(root), &text(&package)];
+    run_program("dpkg-deb", &build, &[("SOURCE_DATE_EPOCH", &last_commit("%ct")?)])?;
+    Ok(package)
+}
+
+/// Debian's usual variables, or else whoever made the last commit.
+fn maintainer() -> Result<String> {
+    match (std::env::var("DEBFULLNAME"), std::env::var("DEBEMAIL")) {
+        (Ok(name), Ok(address)) => Ok(format!("{name} <{address}>")),
+        _ => last_commit("%cn <%ce>"),
+    }
+}
+
+fn install_documents(documents: &Path, maintainer: &str) -> Result<()> {
+    install(&Path::new(SOURCES).join("copyright"), &documents.join("copyright"), 0o644)?;
+    install(Path::new("LICENSE-MIT"), &documents.join("LICENSE-MIT"), 0o644)?;
+    for page in MANUAL.into_iter().chain(["CHANGELOG.md"]) {
+        install(Path::new(page), &documents.join(page), 0o644)?;
+    }
+    let changelog = format!(
+        "dkc ({VERSION}) unstable; urgency=medium\n\n  * Commit {}. CHANGELOG.md lists the changes.\n\n -- {maintainer}  {}\n",
+        last_commit("%h")?,
+        last_commit("%cD")?
+    );
+    let third_party = licenses::of(&["distributed-key-counter", "dkc", "dkc-bench"])?;
+    for (name, content) in [("changelog", changelog), ("third-party-licenses", third_party)] {
+        write(&documents.join(name), &content)?;
+        compress(&documents.join(name))?;
+    }
+    Ok(())
+}
+
+/// The packages with the shared libraries that the programs need, with their oldest versions that fit.
+fn shared_libraries(root: &Path, folder: &Path) -> Result<String> {
+    // dpkg-shlibdeps wants to run in a source package.
+    let source = folder.join("shlibdeps");
+    write(&source.join("debian/control"), "")?;
+    let programs = fs::canonicalize(root.join("usr/bin"))?;
+    let mut command = Command::new("dpkg-shlibdeps");
+    command.current_dir(&source).arg("-O").args(PROGRAMS.map(|program| programs.join(program)));
+    let printed = command.output().context("cannot run dpkg-shlibdeps; install it: apt-get install dpkg-dev")?;
+    ensure!(printed.status.success(), "dpkg-shlibdeps failed: {}", String::from_utf8_lossy(&printed.stderr));
+    let printed = String::from_utf8_lossy(&printed.stdout);
+    let libraries = printed.trim().strip_prefix("shlibs:Depends=");
+    libraries.map(str::to_owned).with_context(|| format!("dpkg-shlibdeps printed {printed:?}"))
+}
+
+/// Fails on an error of lintian, on a unit that is invalid or too exposed, and on settings that the server refuses.
+pub(super) fn check(package: &Path, root: &Path) -> Result<()> {
+    output("lintian", &["--version"]).context("install the checkers: apt-get install lintian systemd")?;
+    run_program("lintian", &["--allow-root", "--fail-on", "error", &text(package)], &[])?;
+
+    let (unit, server) = (root.join(UNIT), fs::canonicalize(root.join("usr/bin/dkc-server"))?);
+    let threshold = format!("--threshold={EXPOSURE_MAX}");
+    let report = output("systemd-analyze", &["security", "--offline=true", &threshold, &text(&unit)])?;
+    println!("{}", report.lines().last().unwrap_or_default());
+
+    // `verify` wants the program of the unit to exist. It only prints unknown keys, and exits with 0.
+    let local_unit = root.with_file_name("dkc-server.service");
+    write(&local_unit, &fs::read_to_string(&unit)?.replace("/usr/bin/dkc-server", &text(&server)))?;
+    let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&local_unit).output()?;
+    let findings = String::from_utf8_lossy(&verified.stderr);
+    let is_clean = verified.status.success() && !findings.contains("dkc-server.service");
+    ensure!(is_clean, "systemd-analyze verify: {findings}");
+
+    // The examples in the comments must be settings, too.
+    let examples = root.with_file_name("examples.toml");
+    let config = fs::read_to_string(root.join(CONFIG))?;
+    let settings = config.lines().filter(|line| line.contains(" = ")).map(|line| line.trim_start_matches("# "));
+    write(&examples, &settings.collect::<Vec<_>>().join("\n"))?;
+    for config in [root.join(CONFIG), examples] {
+        output(&text(&server), &["--config", &text(&config), "--print-config"])?;
+    }
+    Ok(())
+}
