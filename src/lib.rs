@@ -17,6 +17,7 @@
 //! | [`sessions`] | deduplication: sessions, and the results of their requests |
 //! | [`archive`] | the serialized parts of a checkpoint |
 //! | [`cluster`] | the cluster map: which shard owns which keys, and where its replicas are |
+//! | [`backup`] | the backup file, and the choice among several of them |
 //! | [`store`] | the replicas of one CPU core: requests, state machines, checkpoints |
 //! | [`gateway`] | splits client requests by shard, and merges the answers |
 //! | [`redis`] | translates the Redis protocol into requests of the client protocol |
@@ -29,6 +30,8 @@
 
 #[cfg(feature = "engine")]
 pub mod archive;
+#[cfg(feature = "engine")]
+pub mod backup;
 pub mod client;
 #[cfg(feature = "engine")]
 pub mod cluster;

@@ -529,6 +529,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "a drained node counts for the majority when another node is drained",
     },
     Mutant { name: "placed-where-it-does-not-fit", what: "a store gets a replica for which it has no memory" },
+    Mutant { name: "sources-ranked-by-index", what: "a restore prefers the longer log of a deposed leader" },
     Mutant { name: "stores-receive-all-at-once", what: "a plan adds several replicas to one store" },
     Mutant {
         name: "replaced-whatever-is-silent",

@@ -113,10 +113,14 @@ impl Namespaces {
         self.existing.binary_search_by_key(&id, |namespace| namespace.id).ok().map(|at| &self.existing[at])
     }
 
+    /// All but the namespaces whose drop is decided.
+    pub fn staying(&self) -> impl Iterator<Item = &Namespace> {
+        self.existing.iter().filter(|namespace| !self.is_dropping(namespace.id))
+    }
+
     /// What shards have to know. For them a namespace is gone as soon as its drop is decided.
     #[must_use]
     pub fn list(&self) -> NamespaceList {
-        let staying = || self.existing.iter().filter(|namespace| !self.is_dropping(namespace.id));
         let settings = |changes: &Changes| {
             let of = |namespace: &Namespace| {
                 let Namespace { id, periods, bounds, .. } = *namespace;
@@ -124,12 +128,12 @@ impl Namespaces {
                 let settings = NamespaceSettings { id, periods, bounds, first_kept };
                 (!namespace.is_plain() || first_kept.is_some()).then_some(settings)
             };
-            staying().filter_map(of).collect()
+            self.staying().filter_map(of).collect()
         };
         NamespaceList {
             revision: self.revision,
             last: self.last,
-            existing: staying().map(|namespace| (namespace.id, namespace.cleared)).collect(),
+            existing: self.staying().map(|namespace| (namespace.id, namespace.cleared)).collect(),
             settings: self.changes.as_ref().map(settings),
         }
     }

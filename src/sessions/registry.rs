@@ -14,6 +14,7 @@
 //! the same name is detected.
 
 mod checkpoint;
+mod saved;
 
 use crate::types::session::NamedSession;
 use crate::types::session::NamedState;

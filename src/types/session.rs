@@ -65,6 +65,26 @@ pub struct NamedSession {
     pub age_micros: u64,
 }
 
+/// A session name, as a backup has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SavedName {
+    /// The name.
+    pub name: Vec<u8>,
+    /// Its last session.
+    pub session: SessionId,
+    /// How that session was closed. `None` if the name is *in doubt*: it is unknown which of its requests have counted.
+    pub closed: Option<ClosedSession>,
+}
+
+/// What a name keeps of a session that was closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClosedSession {
+    /// The number of its last request.
+    pub progress: Sequence,
+    /// The input up to there, if the session tracks it.
+    pub input: Option<InputProgress>,
+}
+
 /// The state of a named session. The numbers are those of `schema/client.fbs`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]

@@ -16,13 +16,15 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     ("wal", &["mutant", "types"]),
     ("raft", &["mutant", "types", "wal"]),
     ("cluster", &["mutant", "raft", "types"]),
-    ("store", &["archive", "cluster", "counters", "mutant", "raft", "sessions", "types", "wal", "wire"]),
+    ("backup", &["cluster", "mutant", "sessions", "types", "wire"]),
+    ("store", &["archive", "backup", "cluster", "counters", "mutant", "raft", "sessions", "types", "wal", "wire"]),
     ("gateway", &["cluster", "mutant", "sessions", "store", "types", "wire"]),
     ("redis", &["mutant", "types", "wire"]),
     ("peer_wire", &["cluster", "raft", "sessions", "store", "types", "wire"]),
     (
         "runtime",
         &[
+            "backup",
             "cluster",
             "counters",
             "gateway",
@@ -40,7 +42,10 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "sim",
-        &["client", "cluster", "counters", "gateway", "mutant", "raft", "sessions", "store", "types", "wal", "wire"],
+        &[
+            "backup", "client", "cluster", "counters", "gateway", "mutant", "raft", "sessions", "store", "types",
+            "wal", "wire",
+        ],
     ),
 ];
 

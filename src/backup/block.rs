@@ -1,0 +1,106 @@
+//! The encoding of a block.
+//!
+//! ```text
+//!  0  u32  namespace            4  u32  seconds of a period, or 0      8  u32  periods kept
+//! 12  u64  period              20  u64  last clear                    28  u32  number of keys
+//! 32  for each key a u16: the bytes that it shares with the key before
+//!     for each key a u16: its other bytes
+//!     for each key a u64: its count, zigzag-encoded
+//!     the other bytes of all keys
+//! ```
+//!
+//! Keys are sorted, so that neighbours share long prefixes (front coding). Each column of integers is stored as byte
+//! planes: the lowest bytes of all numbers, then the next ones. Most planes have only zeros, which LZ4 removes.
+
+use super::content::{Block, Table};
+use crate::types::ids::{NamespaceId, Revision};
+use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::namespace::{PartScope, Periods};
+
+/// Maximum number of keys in a block. With the next limit, a block fits into one request.
+pub(super) const BLOCK_KEYS_MAX: usize = 4_096;
+/// Maximum size of all keys of a block.
+pub(super) const BLOCK_KEY_BYTES_MAX: usize = 256 << 10;
+
+const LENGTH_PLANES: usize = 2;
+const COUNT_PLANES: usize = 8;
+const TRUNCATED: &str = "a block is too short";
+
+/// Replaces `out` by the encoded block.
+pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
+    let Table { scope, cleared } = block.table;
+    let (seconds, kept) = Periods::numbers(scope.periods);
+    out.clear();
+    out.extend([scope.namespace.0, seconds, kept].into_iter().flat_map(u32::to_le_bytes));
+    out.extend([scope.period, cleared.0].into_iter().flat_map(u64::to_le_bytes));
+    out.extend((block.keys.len() as u32).to_le_bytes());
+
+    let mut rows: Vec<(&[u8], i64)> = block.keys.iter().zip(block.counts.iter().copied()).collect();
+    rows.sort_unstable_by_key(|(key, _)| *key);
+    let mut previous: &[u8] = &[];
+    let mut shared = Vec::with_capacity(rows.len());
+    for &(key, _) in &rows {
+        shared.push(previous.iter().zip(key).take_while(|(one, other)| one == other).count());
+        previous = key;
+    }
+    let suffixes = || rows.iter().zip(&shared).map(|((key, _), shared)| &key[*shared..]);
+    put_planes(out, LENGTH_PLANES, &shared.iter().map(|shared| *shared as u64));
+    put_planes(out, LENGTH_PLANES, &suffixes().map(|suffix| suffix.len() as u64));
+    put_planes(out, COUNT_PLANES, &rows.iter().map(|(_, count)| ((count << 1) ^ (count >> 63)) as u64));
+    suffixes().for_each(|suffix| out.extend_from_slice(suffix));
+}
+
+fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: &(impl Iterator<Item = u64> + Clone)) {
+    for plane in 0..planes {
+        out.extend(numbers.clone().map(|number| (number >> (8 * plane)) as u8));
+    }
+}
+
+/// Decodes a block.
+pub(super) fn decode(mut rest: &[u8]) -> Result<Block, &'static str> {
+    let namespace = NamespaceId(u32::from_le_bytes(take(&mut rest)?));
+    let periods = Periods::of_numbers(u32::from_le_bytes(take(&mut rest)?), u32::from_le_bytes(take(&mut rest)?));
+    let scope = PartScope { namespace, periods, period: u64::from_le_bytes(take(&mut rest)?) };
+    let table = Table { scope, cleared: Revision(u64::from_le_bytes(take(&mut rest)?)) };
+    if (scope.is_default() && table != Table::default()) || (periods.is_none() && scope.period != 0) {
+        return Err("a block names a table that cannot exist");
+    }
+    let keys = u32::from_le_bytes(take(&mut rest)?) as usize;
+    if !(1..=BLOCK_KEYS_MAX).contains(&keys) {
+        return Err("a block has too many keys, or none");
+    }
+    let shared = take_planes(&mut rest, LENGTH_PLANES, keys)?;
+    let suffix_lengths = take_planes(&mut rest, LENGTH_PLANES, keys)?;
+    let counts = take_planes(&mut rest, COUNT_PLANES, keys)?;
+    let counts = counts.into_iter().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)).collect();
+    let mut block = Block { table, counts, ..Block::default() };
+    let mut key = Vec::new();
+    for (shared, suffix_length) in shared.into_iter().zip(suffix_lengths) {
+        if shared > key.len() as u64 {
+            return Err("a key shares more bytes than the key before has");
+        }
+        key.truncate(shared as usize);
+        key.extend_from_slice(rest.split_off(..suffix_length as usize).ok_or(TRUNCATED)?);
+        if !(1..=KEY_BYTES_MAX).contains(&key.len()) || block.keys.bytes.len() + key.len() > BLOCK_KEY_BYTES_MAX {
+            return Err("a key is empty or too long");
+        }
+        block.keys.push(&key);
+    }
+    if rest.is_empty() { Ok(block) } else { Err("a block is too long") }
+}
+
+fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], &'static str> {
+    let (bytes, after) = rest.split_first_chunk().ok_or(TRUNCATED)?;
+    *rest = after;
+    Ok(*bytes)
+}
+
+fn take_planes(rest: &mut &[u8], planes: usize, count: usize) -> Result<Vec<u64>, &'static str> {
+    let mut numbers = vec![0; count];
+    for plane in 0..planes {
+        for (number, byte) in numbers.iter_mut().zip(rest.split_off(..count).ok_or(TRUNCATED)?) {
+            *number |= u64::from(*byte) << (8 * plane);
+        }
+    }
+    Ok(numbers)
+}

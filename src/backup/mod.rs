@@ -1,0 +1,59 @@
+//! Backups: the file that `dkc backup` and `dkc-server salvage` write, and what `dkc restore` takes from several of them.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `content` | what a backup file holds, as plain values |
+//! | `envelope` | checksums and compression |
+//! | `block` | how keys and counts are encoded |
+//! | `writer`, `reader` | write and read a file from front to back, in constant memory |
+//! | `summary` | checks a whole file, and keeps all of it but the keys |
+//! | `selection` | chooses the newest source for each hash |
+//!
+//! # The file
+//!
+//! Later versions must read this format. They may add kinds of envelopes, such as blocks with deadlines. A reader refuses
+//! a kind that it does not know, so it never restores a part of a backup unnoticed.
+//!
+//! ```text
+//! file       "DKCBACK" 01 │ header │ range │ block │ block │ … │ range │ … │ catalog │ names │ … │ users │ end
+//!                                                                          └────────── optional ───────┘
+//!
+//! envelope    0  u64  XXH3-64 of the rest of the envelope; the seed is the checksum before, or 0
+//!             8  u8   kind
+//!             9  u32  bytes stored
+//!            13  u32  bytes of the content
+//!            17  the content, as an LZ4 block
+//!
+//! 1 header   cluster id (low half, high half) │ routing seed │ option: the salvaged node
+//! 2 range    first hash │ last hash │ shard │ freshness │ last session │ the shard's list of namespaces
+//! 3 block    see `block`
+//! 4 catalog  freshness │ cluster settings │ last namespace │ list: namespaces │ list: expired periods │ last session
+//! 5 names    list: name │ session │ option: progress │ option: input digest │ whether the input is complete
+//! 6 users    a `UserList` of schema/client.fbs
+//! 7 end      blocks │ keys
+//!
+//! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
+//! ```
+//!
+//! Integers of fixed size are little-endian. Contents other than blocks and users are encoded as in
+//! [`crate::cluster::codec`].
+//!
+//! The checksums form a chain. So an envelope passes only at its position in its file, and the last checksum is a digest
+//! of the whole file. A file without its end is refused. The file has no secret of the cluster, and no token.
+
+mod block;
+mod content;
+mod envelope;
+mod reader;
+mod selection;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use content::{Block, Catalog, Freshness, Header, Range, Table, Totals};
+pub use envelope::{EnvelopeWriter, ReadError};
+pub use reader::{Item, Reader};
+pub use selection::{MixedClusters, Selection, SourceId, Span};
+pub use summary::{RangeSummary, Summary};
+pub use writer::Writer;

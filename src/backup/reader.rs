@@ -1,0 +1,140 @@
+//! Reads a backup file, and checks every byte of it.
+
+use std::io::Read;
+use std::ops::RangeInclusive;
+
+use super::block;
+use super::content::{Block, Catalog, Header, Range, Totals};
+use super::envelope::{self, EnvelopeReader, ReadError};
+use crate::cluster::codec::Encode;
+use crate::types::ids::KeyHash;
+use crate::types::limits::{NAMESPACES_MAX, NUMBER_MAX, SESSION_NAME_BYTES_MAX, SESSION_NAMES_MAX};
+use crate::types::session::SavedName;
+
+/// The next thing in a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    /// A range begins.
+    Range(Range),
+    /// Keys of that range.
+    Block(Block),
+    /// The file has ended, and is complete.
+    End(Option<Box<Catalog>>, Totals),
+}
+
+/// Reads a backup file from front to back. What it returns is verified, but only [`Item::End`] shows that nothing is
+/// missing.
+#[derive(Debug)]
+pub struct Reader<R> {
+    envelopes: EnvelopeReader<R>,
+    header: Header,
+    /// The present range.
+    hashes: Option<RangeInclusive<KeyHash>>,
+    totals: Totals,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// The input fails, or is not a valid backup file.
+    pub fn new(input: R) -> Result<Reader<R>, ReadError> {
+        let envelopes = EnvelopeReader::new(input)?;
+        let mut reader = Reader { envelopes, header: Header::default(), hashes: None, totals: Totals::default() };
+        match reader.envelopes.read()? {
+            envelope::HEADER => reader.header = reader.decode()?,
+            kind => return Err(reader.unexpected(kind)),
+        }
+        Ok(reader)
+    }
+
+    /// Where the file comes from.
+    pub fn header(&self) -> Header {
+        self.header
+    }
+
+    /// Reads the next item. There is none after [`Item::End`].
+    ///
+    /// # Errors
+    /// The input fails, or is not a valid backup file.
+    pub fn next_item(&mut self) -> Result<Item, ReadError> {
+        match self.envelopes.read()? {
+            envelope::RANGE => self.range().map(Item::Range),
+            envelope::BLOCK => self.block().map(Item::Block),
+            envelope::CATALOG => self.catalog_and_end(),
+            envelope::END => self.end(None),
+            kind => Err(self.unexpected(kind)),
+        }
+    }
+
+    fn range(&mut self) -> Result<Range, ReadError> {
+        let range: Range = self.decode()?;
+        self.require(range.first <= range.last, "a range ends before it begins")?;
+        self.hashes = Some(range.first..=range.last);
+        Ok(range)
+    }
+
+    fn block(&mut self) -> Result<Block, ReadError> {
+        let block = block::decode(&self.envelopes.content).map_err(|reason| self.envelopes.damaged(reason))?;
+        let seed = block.table.scope.namespace.routing_seed(self.header.routing_seed);
+        let has_all =
+            |hashes: &RangeInclusive<_>| block.keys.iter().all(|key| hashes.contains(&KeyHash::of(seed, key)));
+        self.require(self.hashes.as_ref().is_some_and(has_all), "a key is outside its range")?;
+        self.totals.blocks += 1;
+        self.totals.keys += block.keys.len() as u64;
+        Ok(block)
+    }
+
+    fn catalog_and_end(&mut self) -> Result<Item, ReadError> {
+        let mut catalog: Catalog = self.decode()?;
+        let namespaces = &catalog.namespaces;
+        let is_valid = namespaces.len() <= NAMESPACES_MAX
+            && namespaces.is_sorted_by(|one, next| one.id < next.id)
+            && namespaces.iter().all(|one| (1..=catalog.last_namespace.0).contains(&one.id.0))
+            && namespaces.iter().all(|one| one.periods.is_none_or(|periods| periods.seconds > 0));
+        self.require(is_valid, "the list of namespaces is invalid")?;
+        loop {
+            match self.envelopes.read()? {
+                envelope::NAMES => self.add_names(&mut catalog.names)?,
+                envelope::END => return self.end(Some(Box::new(catalog))),
+                kind => return Err(self.unexpected(kind)),
+            }
+        }
+    }
+
+    fn add_names(&self, names: &mut Vec<SavedName>) -> Result<(), ReadError> {
+        for saved in self.decode::<Vec<SavedName>>()? {
+            let is_valid = (1..=SESSION_NAME_BYTES_MAX).contains(&saved.name.len())
+                && saved.closed.is_none_or(|closed| closed.progress.0 < NUMBER_MAX)
+                && names.last().is_none_or(|last| last.name < saved.name);
+            self.require(is_valid, "a session name is invalid")?;
+            // Sessions that are opened at the same time can exceed the limit a little.
+            self.require(names.len() < 2 * SESSION_NAMES_MAX, "there are too many session names")?;
+            names.push(saved);
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, catalog: Option<Box<Catalog>>) -> Result<Item, ReadError> {
+        let totals: (u64, u64) = self.decode()?;
+        self.require(totals == (self.totals.blocks, self.totals.keys), "the totals do not match")?;
+        self.envelopes.expect_end()?;
+        Ok(Item::End(catalog, Totals { bytes: self.envelopes.bytes, digest: self.envelopes.digest, ..self.totals }))
+    }
+
+    fn decode<T: Encode>(&self) -> Result<T, ReadError> {
+        T::decode(&self.envelopes.content).map_err(|_| self.envelopes.damaged("an envelope cannot be decoded"))
+    }
+
+    /// Fails with this reason, at the last envelope, unless the condition holds.
+    pub(super) fn require(&self, holds: bool, reason: &'static str) -> Result<(), ReadError> {
+        if holds { Ok(()) } else { Err(self.envelopes.damaged(reason)) }
+    }
+
+    fn unexpected(&self, kind: u8) -> ReadError {
+        match kind {
+            envelope::HEADER..=envelope::END => self.envelopes.damaged("an envelope is out of order"),
+            _ => ReadError::Newer,
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Decides what a restore takes from one or more files of a cluster.
+//!
+//! Each hash has one source: the newest range that contains it, by term and index. An older one wins only if the newest has
+//! lost so much to damage that it certainly has less. Two sources are never added. Ranges are compared by their hashes and
+//! not by their shards, so files may divide the hashes differently.
+//!
+//! Session names and settings come from the newest catalog. A salvaged replica of the meta shard may lag behind the
+//! counting shards, so their knowledge of namespaces counts too.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::content::{Block, Catalog, Freshness, Range, Table};
+use super::summary::Summary;
+use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::keys::PackedKeys;
+use crate::types::namespace::{Namespace, NamespaceList};
+use crate::types::update::Bounds;
+
+/// How many of the newest sources of a hash are compared. More can only come from a forged file.
+const CANDIDATES_MAX: usize = 64;
+
+/// The files are not of one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the files come from different clusters")]
+pub struct MixedClusters;
+
+/// A range of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SourceId {
+    /// The position of the file.
+    pub file: usize,
+    /// The position of the range in the file.
+    pub range: usize,
+}
+
+/// Consecutive hashes with the same source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// The first hash.
+    pub first: KeyHash,
+    /// The last hash.
+    pub last: KeyHash,
+    /// `None` if no file has these hashes.
+    pub source: Option<SourceId>,
+}
+
+/// What a restore takes from its files. It does not depend on their order.
+#[derive(Clone, Debug)]
+pub struct Selection<'a> {
+    files: &'a [Summary],
+    /// All hashes, in ascending order.
+    pub spans: Vec<Span>,
+    /// The newest catalog, and the position of its file.
+    pub catalog: Option<(usize, &'a Catalog)>,
+    /// The namespaces to restore, by their numbers in the files, without the default one. If the catalog lacks a
+    /// namespace that has keys, it is called `salvaged-N`.
+    pub namespaces: BTreeMap<NamespaceId, Namespace>,
+}
+
+impl<'a> Selection<'a> {
+    /// Chooses among files.
+    ///
+    /// # Errors
+    /// They come from different clusters.
+    pub fn of(files: &'a [Summary]) -> Result<Selection<'a>, MixedClusters> {
+        let origin = |file: &Summary| (file.header.cluster, file.header.routing_seed);
+        if files.windows(2).any(|pair| origin(&pair[0]) != origin(&pair[1])) {
+            return Err(MixedClusters);
+        }
+        let catalogs = files.iter().enumerate().filter_map(|(position, file)| Some((position, file.catalog.as_ref()?)));
+        let mut catalogs: Vec<_> = catalogs.collect();
+        catalogs.sort_by_key(|(position, catalog)| Reverse(preference(&files[*position], &catalog.freshness)));
+        let catalog = best(catalogs.into_iter(), |(_, catalog)| catalog.freshness);
+        let namespaces = namespaces(files, catalog.map(|(_, catalog)| catalog));
+        Ok(Selection { files, spans: spans(files), catalog, namespaces })
+    }
+
+    /// The range with this id.
+    #[must_use]
+    pub fn range(&self, source: SourceId) -> &'a Range {
+        &self.files[source.file].ranges[source.range].range
+    }
+
+    /// Whether some hashes have no source.
+    #[must_use]
+    pub fn has_gaps(&self) -> bool {
+        self.spans.iter().any(|span| span.source.is_none())
+    }
+
+    /// Whether counts may include sessions that the catalog does not know. Their jobs would count again.
+    #[must_use]
+    pub fn has_unknown_sessions(&self) -> bool {
+        let known = self.catalog.map(|(_, catalog)| catalog.last_session).unwrap_or_default();
+        self.spans.iter().filter_map(|span| span.source).any(|source| self.range(source).last_session > known)
+    }
+
+    /// Whether a table of a file is restored: it was not dropped or cleared, and did not expire while the file was
+    /// written.
+    #[must_use]
+    pub fn includes(&self, file: usize, Table { scope, cleared }: Table) -> bool {
+        let has_expired = |catalog: &Catalog| catalog.expired.contains(&(scope.namespace, scope.period));
+        let is_current = self.namespaces.get(&scope.namespace).is_some_and(|namespace| namespace.cleared == cleared);
+        scope.is_default() || (is_current && !self.files[file].catalog.as_ref().is_some_and(has_expired))
+    }
+
+    /// Removes the keys that are not restored from a block of this range.
+    pub fn filter(&self, source: SourceId, block: &mut Block) {
+        if !self.includes(source.file, block.table) {
+            return block.retain(|_| false);
+        }
+        let span_of = |hash: KeyHash| &self.spans[self.spans.partition_point(|span| span.last < hash)];
+        let Range { first, last, .. } = *self.range(source);
+        if *span_of(first) != (Span { first, last, source: Some(source) }) {
+            let seed = block.table.scope.namespace.routing_seed(self.files[source.file].header.routing_seed);
+            block.retain(|key| span_of(KeyHash::of(seed, key)).source == Some(source));
+        }
+    }
+}
+
+impl Block {
+    /// Keeps only the keys for which `keep` is true.
+    pub fn retain(&mut self, keep: impl Fn(&[u8]) -> bool) {
+        let (mut keys, mut counts) = (PackedKeys::default(), Vec::new());
+        for (key, count) in self.keys.iter().zip(&self.counts).filter(|(key, _)| keep(key)) {
+            keys.push(key);
+            counts.push(*count);
+        }
+        (self.keys, self.counts) = (keys, counts);
+    }
+}
+
+/// Orders sources. Of two with the same rank, an undamaged one is better. So is a backup, which
+/// may include later entries. The digest decides the rest, so that the order of the files does not.
+fn preference(file: &Summary, freshness: &Freshness) -> impl Ord + Copy + use<> {
+    let is_backup = file.header.salvaged.is_none();
+    (freshness.rank(), Reverse(freshness.entries_lost), is_backup, freshness.complete_before, file.totals.digest)
+}
+
+/// The best of some sources, which come in descending order of [`preference`].
+fn best<T>(sources: impl Iterator<Item = T>, freshness: impl Fn(&T) -> Freshness) -> Option<T> {
+    let better = |best, next| if freshness(&next).certainly_has_more_than(&freshness(&best)) { next } else { best };
+    sources.take(CANDIDATES_MAX).reduce(better)
+}
+
+/// Sweeps over the hashes, and keeps track of the ranges that contain the present one.
+fn spans(files: &[Summary]) -> Vec<Span> {
+    let mut edges = BTreeMap::from([(KeyHash(0), Vec::new())]);
+    for (file, summary) in files.iter().enumerate() {
+        for (position, range) in summary.ranges.iter().map(|summary| &summary.range).enumerate() {
+            let candidate = (preference(summary, &range.freshness), SourceId { file, range: position });
+            let after = range.last.0.checked_add(1).map(KeyHash);
+            for edge in [range.first].into_iter().chain(after) {
+                edges.entry(edge).or_default().push(candidate);
+            }
+        }
+    }
+    let freshness = |source: &SourceId| files[source.file].ranges[source.range].range.freshness;
+    let (mut containing, mut spans) = (BTreeSet::new(), Vec::<Span>::new());
+    for (first, candidates) in edges {
+        for candidate in candidates {
+            // A range begins at its first edge, and ends at its second.
+            if !containing.remove(&candidate) {
+                containing.insert(candidate);
+            }
+        }
+        let source = best(containing.iter().rev().map(|(_, source)| *source), freshness);
+        match spans.last_mut() {
+            Some(before) if before.source == source => continue,
+            Some(before) => before.last = KeyHash(first.0 - 1),
+            None => {}
+        }
+        spans.push(Span { first, last: KeyHash(u64::MAX), source });
+    }
+    spans
+}
+
+/// The namespaces that no file knows as dropped, each with the last clear that any file knows.
+fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<NamespaceId, Namespace> {
+    let no_list = NamespaceList::default();
+    let list = files.iter().map(|file| &file.namespaces).max_by_key(|list| list.version()).unwrap_or(&no_list);
+    let last_known = catalog.map(|catalog| catalog.last_namespace).unwrap_or_default();
+    let known = catalog.into_iter().flat_map(|catalog| &catalog.namespaces);
+    let names: BTreeSet<&str> = known.clone().map(|namespace| namespace.name.as_str()).collect();
+    let mut namespaces: BTreeMap<_, _> = known.map(|namespace| (namespace.id, namespace.clone())).collect();
+    let tables: BTreeSet<&Table> = files.iter().flat_map(|file| file.tables.keys()).collect();
+    for &Table { scope, cleared } in tables {
+        let id = scope.namespace;
+        if id > last_known {
+            namespaces.entry(id).or_insert_with(|| {
+                let mut name = format!("salvaged-{id}");
+                while names.contains(name.as_str()) {
+                    name.push('+');
+                }
+                let settings = list.settings_of(id);
+                let periods = settings.and_then(|settings| settings.periods).or(scope.periods);
+                let bounds = settings.map_or(Bounds::NONE, |settings| settings.bounds);
+                Namespace { id, name, periods, bounds, cleared }
+            });
+        }
+        namespaces.entry(id).and_modify(|namespace| namespace.cleared = namespace.cleared.max(cleared));
+    }
+    namespaces.retain(|id, namespace| {
+        namespace.cleared = namespace.cleared.max(list.cleared(*id).unwrap_or_default());
+        !list.was_dropped(*id)
+    });
+    namespaces
+}

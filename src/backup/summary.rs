@@ -1,0 +1,72 @@
+//! Checks a whole backup file, and keeps all of it but the keys.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+
+use super::content::{Catalog, Header, Range, Table, Totals};
+use super::envelope::ReadError;
+use super::reader::{Item, Reader};
+use crate::types::namespace::NamespaceList;
+
+/// Maximum number of ranges in a file. No cluster has as many shards.
+const RANGES_MAX: usize = 1 << 16;
+/// Maximum number of tables in a file. No cluster has as many, even with periods that end during a backup.
+const TABLES_MAX: usize = 1 << 17;
+
+/// A backup file that has passed all checks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Where it comes from.
+    pub header: Header,
+    /// Its ranges, in the order of the file.
+    pub ranges: Vec<RangeSummary>,
+    /// The newest list of namespaces in these ranges.
+    pub namespaces: NamespaceList,
+    /// The number of keys in each table.
+    pub tables: BTreeMap<Table, u64>,
+    /// What the meta shard stored.
+    pub catalog: Option<Catalog>,
+    /// Its size and digest.
+    pub totals: Totals,
+}
+
+/// A range of a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RangeSummary {
+    /// The range, without its list of namespaces.
+    pub range: Range,
+    /// Number of its keys.
+    pub keys: u64,
+}
+
+impl Summary {
+    /// Reads a whole file.
+    ///
+    /// # Errors
+    /// The input fails, or is not a valid and complete backup file.
+    pub fn read(input: impl Read) -> Result<Summary, ReadError> {
+        let mut reader = Reader::new(input)?;
+        let mut summary = Summary { header: reader.header(), ..Summary::default() };
+        loop {
+            match reader.next_item()? {
+                Item::Range(mut range) => {
+                    let namespaces = std::mem::take(&mut range.namespaces);
+                    if namespaces.version() > summary.namespaces.version() {
+                        summary.namespaces = namespaces;
+                    }
+                    summary.ranges.push(RangeSummary { range, keys: 0 });
+                    reader.require(summary.ranges.len() <= RANGES_MAX, "there are too many ranges")?;
+                }
+                Item::Block(block) => {
+                    let keys = block.keys.len() as u64;
+                    summary.ranges.last_mut().expect("the reader refuses a block without a range").keys += keys;
+                    *summary.tables.entry(block.table).or_default() += keys;
+                    reader.require(summary.tables.len() <= TABLES_MAX, "there are too many tables")?;
+                }
+                Item::End(catalog, totals) => {
+                    return Ok(Summary { catalog: catalog.map(|catalog| *catalog), totals, ..summary });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Tests of the file format, and of the choice among files.
+
+use std::collections::BTreeMap;
+
+use super::envelope;
+use super::*;
+use crate::cluster::codec::Encode;
+use crate::types::ids::{
+    ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, Term, UnixSeconds,
+};
+use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::namespace::{Namespace, NamespaceList, PartScope, Periods};
+use crate::types::prng::Prng;
+use crate::types::session::{ClosedSession, InputProgress, SavedName};
+
+const HEADER: Header = Header { cluster: ClusterId(u128::MAX - 7), routing_seed: 11, salvaged: Some(NodeId(3)) };
+const HALF: u64 = 1 << 63;
+
+type Counts = BTreeMap<(Table, Vec<u8>), i64>;
+
+fn table(namespace: u32, cleared: u64) -> Table {
+    Table { scope: PartScope { namespace: NamespaceId(namespace), ..PartScope::DEFAULT }, cleared: Revision(cleared) }
+}
+
+fn namespace(id: u32, name: &str, cleared: u64) -> Namespace {
+    Namespace { id: NamespaceId(id), name: name.to_owned(), cleared: Revision(cleared), ..Namespace::default() }
+}
+
+fn freshness(term: u64, index: u64) -> Freshness {
+    Freshness { last: EntryId { term: Term(term), index: Index(index) }, ..Freshness::default() }
+}
+
+fn range(first: u64, last: u64, freshness: Freshness) -> Range {
+    Range { first: KeyHash(first), last: KeyHash(last), freshness, ..Range::default() }
+}
+
+fn hash((table, key): &(Table, Vec<u8>)) -> KeyHash {
+    KeyHash::of(table.scope.namespace.routing_seed(HEADER.routing_seed), key)
+}
+
+/// Fifty keys in each table, all with the same count.
+fn counts(tables: &[Table], count: i64) -> Counts {
+    tables.iter().flat_map(|table| (0..50).map(move |key| ((*table, vec![b'k', key]), count))).collect()
+}
+
+/// A file that has, for each range, those of its counts that belong to the range.
+fn file(ranges: &[(Range, Counts)], catalog: Option<&Catalog>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, &HEADER).unwrap();
+    for (range, counts) in ranges {
+        writer.begin_range(range).unwrap();
+        for ((table, key), count) in counts.iter().filter(|(key, _)| (range.first..=range.last).contains(&hash(key))) {
+            writer.add(*table, key, *count).unwrap();
+        }
+    }
+    let totals = writer.finish(catalog).unwrap();
+    assert_eq!(Summary::read(&bytes[..]).unwrap().totals, totals);
+    bytes
+}
+
+fn summaries(files: &[&[u8]]) -> Vec<Summary> {
+    files.iter().map(|bytes| Summary::read(*bytes).unwrap()).collect()
+}
+
+/// What a restore of these files adds.
+fn restored(files: &[&[u8]]) -> Counts {
+    let summaries = summaries(files);
+    let (selection, mut counts) = (Selection::of(&summaries).unwrap(), Counts::new());
+    for (file, bytes) in files.iter().enumerate() {
+        let (mut reader, mut ranges) = (Reader::new(*bytes).unwrap(), 0);
+        loop {
+            match reader.next_item().unwrap() {
+                Item::Range(_) => ranges += 1,
+                Item::Block(mut block) => {
+                    selection.filter(SourceId { file, range: ranges - 1 }, &mut block);
+                    for (key, count) in block.keys.iter().zip(block.counts) {
+                        assert_eq!(counts.insert((block.table, key.to_vec()), count), None, "a key has two sources");
+                    }
+                }
+                Item::End(..) => break,
+            }
+        }
+    }
+    counts
+}
+
+fn catalog() -> Catalog {
+    let input = Some(InputProgress { digest: u64::MAX, is_complete: true });
+    let names = [None, Some(ClosedSession { progress: Sequence(9), input })].into_iter().zip([0, 255]);
+    Catalog {
+        freshness: Freshness { entries_lost: 2, complete_before: Some(UnixSeconds(1 << 31)), ..freshness(4, 90) },
+        last_namespace: NamespaceId(2),
+        namespaces: vec![namespace(2, "views", 5)],
+        last_session: SessionId(8),
+        names: names.map(|(closed, byte)| SavedName { name: vec![byte; 3], session: SessionId(7), closed }).collect(),
+        ..Catalog::default()
+    }
+}
+
+#[test]
+fn binary_keys_extreme_counts_and_the_catalog_are_read_as_written() {
+    let (mut prng, mut all) = (Prng::new(1), Counts::new());
+    let daily = Table {
+        scope: PartScope { periods: Periods::of_numbers(86_400, 3), period: 9, ..table(2, 5).scope },
+        ..table(2, 5)
+    };
+    for number in 0..6_000 {
+        let length = if number % 10 == 0 { KEY_BYTES_MAX } else { 1 + prng.below(12) as usize };
+        let key = (0..length).map(|_| prng.below(3) as u8 * 127).collect();
+        let count = [i64::MIN, i64::MAX, 0, -1, prng.bits() as i64][number % 5];
+        all.insert((if number % 7 == 0 { daily } else { Table::default() }, key), count);
+    }
+    let mut catalog = catalog();
+    let more = (0..3_000u16).map(|number| [&[255; 4], &number.to_be_bytes()[..]].concat());
+    catalog.names.extend(more.map(|name| SavedName { name, session: SessionId(1), closed: None }));
+    let whole = range(0, u64::MAX, catalog.freshness);
+    let bytes = file(&[(whole.clone(), all.clone())], Some(&catalog));
+    let summary = Summary::read(&bytes[..]).unwrap();
+    assert_eq!((summary.header, summary.catalog), (HEADER, Some(catalog)));
+    assert_eq!(summary.ranges, [RangeSummary { range: whole, keys: all.len() as u64 }]);
+    assert!(summary.totals.blocks > 2);
+    assert!(restored(&[&bytes]) == all);
+}
+
+#[test]
+fn every_cut_every_flipped_bit_and_extra_bytes_are_refused() {
+    let bytes =
+        file(&[(range(0, HALF / 2, freshness(1, 1)), counts(&[table(0, 0), table(2, 5)], 3))], Some(&catalog()));
+    for length in 0..bytes.len() {
+        assert!(matches!(Summary::read(&bytes[..length]), Err(ReadError::Truncated(_))), "cut at {length}");
+    }
+    for bit in 0..8 * bytes.len() {
+        let mut flipped = bytes.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(Summary::read(&flipped[..]).is_err(), "bit {bit}");
+    }
+    assert!(matches!(Summary::read(&[&bytes[..], &[0]].concat()[..]), Err(ReadError::Damaged { .. })));
+    assert!(matches!(Summary::read(&b"key,1\nother,2\n"[..]), Err(ReadError::NotABackup)));
+}
+
+#[test]
+fn an_unknown_kind_of_envelope_is_refused() {
+    let mut bytes = Vec::new();
+    let mut envelopes = EnvelopeWriter::new(&mut bytes).unwrap();
+    envelopes.write(envelope::HEADER, &HEADER.encode()).unwrap();
+    envelopes.write(envelope::END + 1, b"deadlines").unwrap();
+    envelopes.write(envelope::END, &[0, 0]).unwrap();
+    assert!(matches!(Summary::read(&bytes[..]), Err(ReadError::Newer)));
+}
+
+#[test]
+fn a_key_outside_its_range_is_refused() {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, &HEADER).unwrap();
+    writer.begin_range(&range(0, 9, freshness(1, 1))).unwrap();
+    writer.add(Table::default(), b"key", 1).unwrap();
+    writer.finish(None).unwrap();
+    assert!(matches!(Summary::read(&bytes[..]), Err(ReadError::Damaged { reason: "a key is outside its range", .. })));
+}
+
+#[test]
+fn a_numbered_key_of_a_billion_takes_less_than_nine_bytes_with_its_count() {
+    let (mut prng, keys) = (Prng::new(2), 8_192);
+    let mut row = |_| {
+        ((Table::default(), format!("user:{:011}", prng.below(1_000_000_000)).into_bytes()), prng.below(1_000) as i64)
+    };
+    let rows: Vec<_> = (0..keys).map(&mut row).collect();
+    let mut writer = Writer::new(std::io::sink(), &HEADER).unwrap();
+    writer.begin_range(&range(0, u64::MAX, freshness(1, 1))).unwrap();
+    rows.iter().for_each(|((table, key), count)| writer.add(*table, key, *count).unwrap());
+    let bytes = writer.finish(None).unwrap().bytes;
+    assert!(bytes < 9 * keys, "{bytes} bytes");
+}
+
+#[test]
+fn each_hash_comes_from_the_newest_range_in_any_order_of_the_files() {
+    let of = |count| counts(&[Table::default()], count);
+    let deposed = file(&[(range(0, u64::MAX, freshness(2, 900)), of(1))], None);
+    let damaged = Freshness { entries_lost: 30, ..freshness(3, 120) };
+    let halves = file(&[(range(HALF, u64::MAX, damaged), of(2)), (range(0, HALF / 2, freshness(3, 50)), of(3))], None);
+    let quarter = file(&[(range(HALF + HALF / 2, u64::MAX, freshness(3, 100)), of(4))], None);
+    let source = |KeyHash(hash)| [3, 1, 2, 4][(hash >> 62) as usize];
+    let expected: Counts = of(0).into_keys().map(|key| (key.clone(), source(hash(&key)))).collect();
+    assert_eq!(restored(&[&deposed, &halves, &quarter]), expected);
+    assert_eq!(restored(&[&quarter, &halves, &halves, &deposed]), expected);
+}
+
+#[test]
+fn an_older_backup_wins_over_a_replica_that_has_lost_most_of_its_log() {
+    let whole = |freshness, count| file(&[(range(0, u64::MAX, freshness), counts(&[Table::default()], count))], None);
+    let backup = whole(Freshness::of_applied(freshness(4, 500).last, None), 1);
+    for (entries_lost, count) in [(400, 2), (401, 1)] {
+        let salvaged = whole(Freshness { entries_lost, ..freshness(5, 900) }, 2);
+        assert_eq!(restored(&[&salvaged, &backup]), counts(&[Table::default()], count));
+    }
+}
+
+#[test]
+fn sources_that_are_ranked_by_index_alone_are_noticed() {
+    crate::mutant::assert_caught(
+        "sources-ranked-by-index",
+        each_hash_comes_from_the_newest_range_in_any_order_of_the_files,
+    );
+}
+
+#[test]
+fn gaps_and_other_clusters_are_reported() {
+    let mut files = summaries(&[&file(&[(range(5, HALF, freshness(1, 1)), Counts::new())], None)]);
+    let selection = Selection::of(&files).unwrap();
+    let spans: Vec<_> = selection.spans.iter().map(|span| (span.first.0, span.last.0, span.source.is_some())).collect();
+    assert_eq!(spans, [(0, 4, false), (5, HALF, true), (HALF + 1, u64::MAX, false)]);
+    assert!(selection.has_gaps());
+    files.push(Summary { header: Header { cluster: ClusterId(1), ..HEADER }, ..Summary::default() });
+    assert_eq!(Selection::of(&files).err(), Some(MixedClusters));
+}
+
+#[test]
+fn dropped_cleared_and_expired_tables_are_left_out_and_unknown_namespaces_get_a_name() {
+    let period = |period| Table {
+        scope: PartScope { periods: Periods::of_numbers(60, 1), period, ..table(4, 0).scope },
+        ..table(4, 0)
+    };
+    let catalog = Catalog {
+        last_namespace: NamespaceId(5),
+        namespaces: vec![
+            namespace(2, "cleared", 5),
+            namespace(3, "cleared later", 0),
+            namespace(4, "salvaged-6", 0),
+            namespace(5, "dropped later", 0),
+        ],
+        expired: vec![(NamespaceId(4), 7)],
+        ..catalog()
+    };
+    let existing = [(2, 5), (3, 8), (4, 0), (6, 0)].map(|(id, cleared)| (NamespaceId(id), Revision(cleared))).to_vec();
+    let namespaces = NamespaceList { revision: Revision(9), last: NamespaceId(6), existing, settings: None };
+    let kept = [table(0, 0), table(2, 5), period(8), table(6, 0)];
+    let gone = [table(1, 0), table(2, 0), table(3, 0), period(7), table(5, 0)];
+    let range = Range { namespaces, last_session: SessionId(9), ..range(0, u64::MAX, freshness(1, 1)) };
+    let bytes = file(&[(range, counts(&[&kept[..], &gone].concat(), 1))], Some(&catalog));
+    assert_eq!(restored(&[&bytes]), counts(&kept, 1));
+    let files = summaries(&[&bytes]);
+    let selection = Selection::of(&files).unwrap();
+    let names: Vec<&str> = selection.namespaces.values().map(|namespace| namespace.name.as_str()).collect();
+    assert_eq!(names, ["cleared", "cleared later", "salvaged-6", "salvaged-6+"]);
+    assert!(selection.has_unknown_sessions());
+}
