@@ -13,7 +13,7 @@ use std::rc::Rc;
 use crate::store::checkpoint::{FileAction, FileDone, FileOp};
 use crate::store::input::Input;
 use crate::types::ids::SegmentEpoch;
-use crate::types::limits::WAL_SECTOR_BYTES;
+use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::types::prng::Prng;
 use crate::wal::{
     AlignedBuffer, DiskAction, DiskDone, DiskError, DiskOp, FileInfo, SegmentDir, segment_file_name,
@@ -353,7 +353,11 @@ impl SimDisk {
         // Mostly where something has been written.
         let used = file.live.iter().rposition(|&byte| byte != 0).map_or(file.live.len(), |last| last + 1);
         let reach = if self.prng.chance(3, 4) { used } else { file.live.len() };
-        let byte = self.prng.below(reach as u64) as usize;
+        let mut byte = self.prng.below(reach as u64) as usize;
+        // Most of a small write is padding, where a flip does not matter. Its records are at the start of its block.
+        if !byte.is_multiple_of(4) && file.live[byte] == 0 && reach == used {
+            byte = byte - byte % WAL_BLOCK_BYTES + byte % WAL_BLOCK_BYTES % 101;
+        }
         let bit = 1 << self.prng.below(8);
         let flip = |content: &mut Vec<u8>| {
             let byte = content.get_mut(byte)?;

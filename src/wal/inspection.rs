@@ -269,15 +269,13 @@ mod tests {
         assert_eq!(error.case, RecoveryCase::SectorForeign);
     }
 
-    /// A segment with one changed byte is refused, or its records are unchanged. It never yields records that were not
-    /// written.
+    /// A segment with one changed byte is refused, or its records are unchanged and the junk is reported. It never yields
+    /// records that were not written.
     #[test]
     fn every_flipped_byte_is_told_or_harmless() {
         let (mut dir, records, _) = small_log();
         dir.files.retain(|name, _| *name == segment_file_name(FIRST));
-        let mut told = 0;
-        let places = 10 * WAL_BLOCK_BYTES;
-        for place in 0..places {
+        for place in 0..10 * WAL_BLOCK_BYTES {
             let mut damaged = dir.clone();
             damaged.file(FIRST)[place] ^= 0x41;
             let segment = segment_of(&mut damaged, FIRST);
@@ -287,14 +285,10 @@ mod tests {
                 Ok(())
             };
             match read_segment(&mut damaged, &segment, &mut visit) {
-                Ok(_) => assert_eq!(found, records, "byte {place}"),
-                Err(_) => {
-                    told += 1;
-                    assert_eq!(found, records[..found.len()], "byte {place}");
-                }
+                Ok(recovered) => assert!(found == records && !recovered.junk.is_empty(), "byte {place}"),
+                Err(_) => assert_eq!(found, records[..found.len()], "byte {place}"),
             }
         }
-        assert_eq!(told, places, "every byte is covered by a checksum, a stamp or a demand for zero");
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //!             header that fixes the end of the one before
 //! recovery    what is read back after a crash: a table of cases                  recovery
 //! merging     at a start: almost empty segments of dead processes become one     writer/merge
+//! tolerant    what is left of a damaged log, for salvage                         tolerant
 //! inspection  reading a log without its store, for tools                         inspection
 //! ```
 //!
@@ -30,6 +31,7 @@ pub mod recovery;
 pub mod sector;
 pub mod segment;
 mod segment_dir;
+pub mod tolerant;
 mod writer;
 
 #[cfg(test)]

@@ -191,7 +191,8 @@ pub struct Chain {
 }
 
 impl Chain {
-    fn crc_of(self, header_tail: &[u8], payload: &[u8]) -> u32 {
+    /// The checksum of the next record, from its header without the checksum, and its payload.
+    pub(super) fn crc_of(self, header_tail: &[u8], payload: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.crc);
         let mut context = [0; 10];
         context[..2].copy_from_slice(&self.store.0.to_le_bytes());

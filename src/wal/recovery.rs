@@ -8,6 +8,7 @@
 //! | the newest segment's header is torn | `TornHeader` | the same: nothing follows a header that is not durable |
 //! | the log of the newest used segment ends where zeros begin | `CleanEnd` | keep all |
 //! | its last write lacks sectors, nothing else is wrong | `TornTail` | drop that write: it was never acknowledged |
+//! | there is junk in unused space (`writes`) | as without it | ignore it, and name the segment in [`Recovered::junk`] |
 //! | a file does not have the length of a segment | `WrongSize` | refuse |
 //! | a file between others is missing | `SegmentMissing` | refuse |
 //! | a header cannot be read, or is torn although segments follow | `HeaderUnreadable` | refuse |
@@ -15,7 +16,7 @@
 //! | a header does not continue the segment before | `ChainBroken` | refuse |
 //! | a sector holds something that was never written there | `SectorForeign` | refuse |
 //! | a write is complete, but its content is invalid | `WriteUnreadable` | refuse |
-//! | there are bytes after the end of the log | `BytesBeyondEnd` | refuse |
+//! | a write follows the end of the log | `BytesBeyondEnd` | refuse |
 //! | a segment ends before or after where the next one says | `EndMoved` | refuse |
 //! | the records of a shard contradict each other | `Contradiction` | refuse |
 //! | a disk operation fails | `Io` | refuse |
@@ -32,20 +33,22 @@
 //! Before anything recovered is used, the newest segment is made durable again ([`SegmentDir::make_durable`]): its last write
 //! may have been in the page cache only. The segments before it were durable before its header was written.
 
-use std::collections::BTreeMap;
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::disk_op::{AlignedBuffer, parse_segment_file_name, segment_file_name};
-use super::record::{Chain, RECORD_HEADER_BYTES, Record, RecordHeader, RecordKind, u64_at};
-use super::sector::{Sector, disk_bytes, gather, inspect, is_zero};
+use super::record::{Chain, RECORD_HEADER_BYTES, Record, RecordHeader, RecordKind};
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::segment_dir::SegmentDir;
 use super::writer::{UsedSegment, WRITE_START_BYTES, update_group};
 use super::{WalConfig, WalIdentity};
 use crate::mutant::mutant;
 use crate::types::ids::{ClusterId, EntryId, Index, Lsn, NodeId, ReplicaId, SegmentEpoch, ShardId};
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
+use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{CheckpointPair, DiskError};
+pub(super) use writes::FoundWrite;
 
 /// A row of the table above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +91,21 @@ pub struct RecoveryError {
     pub what: String,
 }
 
+impl RecoveryError {
+    /// Whether bytes on disk have changed. False for a failed operation, for missing or foreign files, and for intact
+    /// records that cannot be used.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        use RecoveryCase as Case;
+        match self.case {
+            Case::WrongSize | Case::HeaderUnreadable | Case::ChainBroken | Case::SectorForeign => true,
+            Case::WriteUnreadable | Case::BytesBeyondEnd | Case::EndMoved => true,
+            Case::LogMissing | Case::SegmentMissing | Case::Foreign | Case::Contradiction | Case::Io => false,
+            Case::NeverOpened | Case::Prepared | Case::TornHeader | Case::CleanEnd | Case::TornTail => false,
+        }
+    }
+}
+
 /// What recovery found in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
@@ -107,6 +125,8 @@ pub struct Recovered {
     pub records: u64,
     /// Files that were removed: prepared and never used, unfinished, or no longer needed.
     pub removed: Vec<(String, &'static str)>,
+    /// Segments with damaged bytes in unused space. Nothing was lost, but the disk may be failing.
+    pub junk: BTreeSet<SegmentEpoch>,
 }
 
 /// Where in the log a record was found.
@@ -158,6 +178,7 @@ pub struct LogSummary {
     /// decides which replicas exist, so no record after `ends_at` may be replayed.
     ends_at: SegmentEnd,
     case: RecoveryCase,
+    junk: BTreeSet<SegmentEpoch>,
 }
 
 impl LogSummary {
@@ -190,7 +211,7 @@ impl LogSummary {
             }
         };
         let Recovered { groups: end, end: ends_at, case, .. } = found;
-        Ok(LogSummary { identity, config, used, remove, end, ends_at, case })
+        Ok(LogSummary { identity, config, used, remove, end, ends_at, case, junk: reader.junk })
     }
 
     /// Whether there is no log.
@@ -240,13 +261,14 @@ impl LogSummary {
         dir: &mut dyn SegmentDir,
         visit: &mut dyn FnMut(RecordPosition, Record) -> Result<(), String>,
     ) -> Result<Recovered, RecoveryError> {
-        let LogSummary { identity, config, used, remove: removed, ends_at, case, .. } = self;
+        let LogSummary { identity, config, used, remove: removed, ends_at, case, mut junk, .. } = self;
         if used.is_empty() {
             let nothing = SegmentHeader::default();
-            return Ok(Recovered { case, removed, ..Recovered::starting_with(&nothing) });
+            return Ok(Recovered { case, removed, junk, ..Recovered::starting_with(&nothing) });
         }
-        let recovered = LogReader::new(dir, identity, config).replay(&used, ends_at, visit)?;
-        Ok(Recovered { case, removed, ..recovered })
+        let mut recovered = LogReader::new(dir, identity, config).replay(&used, ends_at, visit)?;
+        junk.append(&mut recovered.junk);
+        Ok(Recovered { case, removed, junk, ..recovered })
     }
 }
 
@@ -255,6 +277,15 @@ impl Recovered {
     #[must_use]
     pub fn base_of(&self, shard: ShardId, replica: ReplicaId) -> GroupState {
         self.base.get(&shard).copied().unwrap_or_default().of(replica)
+    }
+
+    /// One line for people about each segment with junk.
+    pub fn junk_notes(&self) -> impl Iterator<Item = String> {
+        let note = |epoch: &SegmentEpoch| {
+            let name = segment_file_name(*epoch);
+            format!("{name} has damaged bytes in unused space. Nothing is lost, but check the disk")
+        };
+        self.junk.iter().map(note)
     }
 
     /// The state before reading a log whose oldest segment has this header.
@@ -269,17 +300,20 @@ impl Recovered {
             base,
             records: 0,
             removed: Vec::new(),
+            junk: BTreeSet::new(),
         }
     }
 }
 
 pub(super) struct LogReader<'a> {
-    dir: &'a mut dyn SegmentDir,
-    identity: WalIdentity,
-    config: WalConfig,
+    pub(super) dir: &'a mut dyn SegmentDir,
+    pub(super) identity: WalIdentity,
+    pub(super) config: WalConfig,
     /// The bytes of the segment being read.
-    buffer: AlignedBuffer,
+    pub(super) buffer: AlignedBuffer,
     stream: Vec<u8>,
+    /// Segments in which it has ignored junk.
+    junk: BTreeSet<SegmentEpoch>,
 }
 
 /// What the first write of a segment contains.
@@ -289,19 +323,9 @@ pub(super) enum FirstWrite {
     Header(Box<SegmentHeader>, u64, u32),
 }
 
-/// What is found at an offset of a segment.
-enum FoundWrite {
-    /// Zeros to the end of the segment.
-    End,
-    /// A write that is not complete on disk, and nothing after it.
-    Torn,
-    /// A complete write. Its records are in `stream`; this is the offset just past it.
-    Whole(u64),
-}
-
 impl<'a> LogReader<'a> {
     pub(super) fn new(dir: &'a mut dyn SegmentDir, identity: WalIdentity, config: WalConfig) -> LogReader<'a> {
-        LogReader { dir, identity, config, buffer: AlignedBuffer::zeroed(0), stream: Vec::new() }
+        LogReader { dir, identity, config, buffer: AlignedBuffer::zeroed(0), stream: Vec::new(), junk: BTreeSet::new() }
     }
 
     /// The epochs of all segment files, ascending, and the files that can be removed in any case.
@@ -499,6 +523,7 @@ impl<'a> LogReader<'a> {
             }
         }
         recovered.end = SegmentEnd { epoch, offset, chain: chain.crc };
+        recovered.junk.extend(self.junk.get(&epoch));
         if fixed_end.is_some_and(|end| end != recovered.end) {
             return Err(end_moved(offset, "the log's last record here is not the one that the next segment names"));
         }
@@ -534,108 +559,9 @@ impl<'a> LogReader<'a> {
         Ok(())
     }
 
-    /// Determines what is at `offset` of the loaded segment. If it is a complete write, `stream` holds the bytes of its
-    /// records and the chain is past its `WriteStart`.
-    fn classify_write(
-        &mut self,
-        epoch: SegmentEpoch,
-        offset: u64,
-        chain: &mut Chain,
-    ) -> Result<FoundWrite, RecoveryError> {
-        let first = offset / WAL_SECTOR_BYTES as u64;
-        let foreign = |number: u64| {
-            let what = "a sector contains data that was never written there".to_string();
-            refusal(RecoveryCase::SectorForeign, epoch, number * WAL_SECTOR_BYTES as u64, what)
-        };
-        if first == self.sectors() {
-            return Ok(FoundWrite::End);
-        }
-        match self.sector(epoch, first) {
-            Sector::Foreign | Sector::Within => return Err(foreign(first)),
-            Sector::Blank => {
-                // Either nothing was written here, or the first sector of the last write is missing.
-                let reach = first + (self.config.write_bytes_max / WAL_SECTOR_BYTES) as u64;
-                let arrived = self.check_last_write(epoch, first, reach)?;
-                return Ok(if arrived { FoundWrite::Torn } else { FoundWrite::End });
-            }
-            Sector::Start => {}
-        }
-        let unreadable = |what: &str| refusal(RecoveryCase::WriteUnreadable, epoch, offset, what.to_string());
-        gather(&self.buffer[offset as usize..][..WAL_SECTOR_BYTES], &mut self.stream);
-        let start_len = WRITE_START_BYTES.min(self.stream.len());
-        let mut opened = *chain;
-        let (header, payload, _) = opened.open(&self.stream[..start_len]).map_err(unreadable)?;
-        if header.kind != RecordKind::WriteStart || payload.len() != 8 {
-            return Err(unreadable("a write has no valid start record"));
-        }
-        let records_bytes = u64_at(payload, 0);
-        let left = self.buffer.len() as u64 - offset;
-        let span = usize::try_from(records_bytes)
-            .ok()
-            .filter(|&bytes| bytes <= self.config.write_bytes_max)
-            .map(|bytes| disk_bytes(WRITE_START_BYTES + bytes) as u64)
-            .filter(|&span| span <= left)
-            .ok_or_else(|| unreadable("a write is longer than its segment or than the maximum"))?;
-        let sectors = span / WAL_SECTOR_BYTES as u64;
-        let mut blank = false;
-        for number in first + 1..first + sectors {
-            match self.sector(epoch, number) {
-                Sector::Foreign | Sector::Start => return Err(foreign(number)),
-                Sector::Blank => blank = true,
-                Sector::Within => {}
-            }
-        }
-        if blank {
-            self.check_last_write(epoch, first, first + sectors)?;
-            return Ok(FoundWrite::Torn);
-        }
-        gather(&self.buffer[offset as usize..][..span as usize], &mut self.stream);
-        let end = WRITE_START_BYTES + records_bytes as usize;
-        if !is_zero(&self.stream[end..]) {
-            return Err(unreadable("the padding of a write is not zero"));
-        }
-        self.stream.truncate(end);
-        self.stream.drain(..WRITE_START_BYTES);
-        *chain = opened;
-        Ok(FoundWrite::Whole(offset + span))
-    }
-
-    /// Checks that the sectors from `first` on belong to at most one write, which ends before sector `reach`. Returns
-    /// whether any of its sectors reached the disk.
-    fn check_last_write(&self, epoch: SegmentEpoch, first: u64, reach: u64) -> Result<bool, RecoveryError> {
-        let mut arrived = false;
-        for number in first..self.sectors() {
-            let case = match self.sector(epoch, number) {
-                Sector::Blank => continue,
-                Sector::Within if number < reach => {
-                    arrived = true;
-                    continue;
-                }
-                Sector::Start if number == first => {
-                    arrived = true;
-                    continue;
-                }
-                Sector::Start | Sector::Within => RecoveryCase::BytesBeyondEnd,
-                Sector::Foreign => RecoveryCase::SectorForeign,
-            };
-            let what = "there is data after the end of the log".to_string();
-            return Err(refusal(case, epoch, number * WAL_SECTOR_BYTES as u64, what));
-        }
-        Ok(arrived)
-    }
-
     fn load(&mut self, epoch: SegmentEpoch, bytes: u64) -> Result<(), RecoveryError> {
         self.buffer.resize_zeroed(bytes as usize);
         self.dir.read(epoch, 0, &mut self.buffer).map_err(|error| io(epoch, 0, &error))
-    }
-
-    fn sectors(&self) -> u64 {
-        (self.buffer.len() / WAL_SECTOR_BYTES) as u64
-    }
-
-    fn sector(&self, epoch: SegmentEpoch, number: u64) -> Sector {
-        let bytes = &self.buffer[number as usize * WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES];
-        inspect(bytes, self.identity.store, epoch, number)
     }
 }
 
@@ -651,7 +577,7 @@ pub(super) fn remove(dir: &mut dyn SegmentDir, names: impl Iterator<Item = Strin
     dir.sync_dir().map_err(|error| io_file("the log's directory".into(), &error))
 }
 
-fn parse_record(header: &RecordHeader, payload: &[u8]) -> Result<Record, &'static str> {
+pub(super) fn parse_record(header: &RecordHeader, payload: &[u8]) -> Result<Record, &'static str> {
     let &RecordHeader { shard, term, index, commit, .. } = header;
     match header.kind {
         RecordKind::HardState => Ok(Record::HardState { shard, term, vote: replica(payload)?, commit }),

@@ -1,7 +1,11 @@
 //! A test for each row of recovery's table, then every flipped byte and every truncation of a small log.
 
 use super::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard, small_log};
+use super::record::RECORD_HEADER_BYTES;
 use super::recovery::RecoveryCase;
+use super::sector::SECTOR_DATA_BYTES;
+use super::segment::SegmentHeader;
+use super::writer::WRITE_START_BYTES;
 use super::{Record, WalConfig, WalIdentity, recover, segment_file_name, unfinished_file_name};
 use crate::types::ids::{CheckpointNumber, ClusterId, EntryId, Index, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
@@ -172,12 +176,64 @@ fn sector_foreign() {
     let (dir, ..) = small_log();
     let offsets = write_offsets(&mut dir.clone());
     // A misdirected write: a sector of the log at a wrong offset.
-    for (from, to) in [(offsets[1], offsets[2]), (offsets[4], offsets[4] + WAL_SECTOR_BYTES), (offsets[1], 60 << 10)] {
+    let last_block = offsets[5] + 3 * WAL_BLOCK_BYTES - WAL_SECTOR_BYTES;
+    for (from, to) in [(offsets[1], offsets[2]), (offsets[4], offsets[4] + WAL_SECTOR_BYTES), (offsets[1], last_block)]
+    {
         let mut misdirected = dir.clone();
         let file = misdirected.file(FIRST);
         file.copy_within(from..from + WAL_SECTOR_BYTES, to);
         assert_eq!(refused(&mut misdirected), RecoveryCase::SectorForeign);
     }
+}
+
+#[test]
+fn junk_in_unused_space_is_ignored() {
+    let (dir, records, _) = small_log();
+    let end = write_offsets(&mut dir.clone())[5] + 2 * WAL_BLOCK_BYTES;
+    for (epoch, from) in [(FIRST, end + WAL_BLOCK_BYTES), (SegmentEpoch(2), WAL_BLOCK_BYTES), (SegmentEpoch(3), 50_000)]
+    {
+        let mut damaged = dir.clone();
+        damaged.file(epoch)[from..].fill(0x5a);
+        let (recovered, found) = damaged.recover(true).unwrap();
+        assert_eq!((recovered.case, &found, recovered.junk), (RecoveryCase::CleanEnd, &records, [epoch].into()));
+        let (mut wal, _) = damaged.open();
+        wal.append(Shard { shard: ShardId(1), last: 4 }.entry(1, 40));
+        damaged.drive(&mut wal, Micros(0));
+        let (recovered, found) = damaged.recover(true).unwrap();
+        assert_eq!((found.len(), recovered.junk.len()), (6, 0), "the next segment fixes the end");
+    }
+}
+
+#[test]
+fn one_flipped_bit_in_unused_space_is_ignored_even_in_the_first_block() {
+    let (dir, records, _) = small_log();
+    let end = write_offsets(&mut dir.clone())[5] + 2 * WAL_BLOCK_BYTES;
+    for (epoch, first) in [(FIRST, end), (SegmentEpoch(2), 0)] {
+        for offset in [0, 3, 4, 511, 512, 4_095, 4_096] {
+            let mut damaged = dir.clone();
+            damaged.file(epoch)[first + offset] ^= 0x10;
+            assert_eq!(damaged.recover(true).unwrap().1, records, "segment {epoch}, byte {offset}");
+        }
+    }
+}
+
+/// Junk may be all that is left of an acknowledged write.
+#[test]
+fn junk_that_may_hide_a_write_is_refused() {
+    let (dir, ..) = small_log();
+    let offsets = write_offsets(&mut dir.clone());
+    let damaged = |zeros: std::ops::Range<usize>, junk: std::ops::Range<usize>| {
+        let mut damaged = dir.clone();
+        damaged.file(FIRST)[zeros].fill(0);
+        damaged.file(FIRST)[junk].fill(0x5a);
+        refused(&mut damaged)
+    };
+    let (fourth, last, end) = (offsets[4], offsets[5], offsets[5] + 2 * WAL_BLOCK_BYTES);
+    assert_eq!(damaged(0..0, last..end), RecoveryCase::SectorForeign, "the last write is overwritten");
+    assert_eq!(damaged(last..end, last + 3_000..last + 3_001), RecoveryCase::SectorForeign, "with almost only zeros");
+    assert_eq!(damaged(fourth..fourth + 512, last..end), RecoveryCase::SectorForeign, "the one before looks torn");
+    assert_eq!(damaged(fourth + 512..last, last..end), RecoveryCase::SectorForeign, "or lacks its later sectors");
+    assert_eq!(damaged(offsets[3]..fourth, fourth..last), RecoveryCase::BytesBeyondEnd, "a write follows the junk");
 }
 
 #[test]
@@ -346,32 +402,34 @@ fn io() {
         }
     }
     let error = recover(&mut Broken, IDENTITY, CONFIG, true, &mut |_| Ok(())).unwrap_err();
-    assert_eq!(error.case, RecoveryCase::Io);
+    assert_eq!((error.case, error.is_damage()), (RecoveryCase::Io, false));
 }
 
 /// Any single changed byte must yield all records or a refusal. Nothing may be dropped, because every write was
-/// acknowledged.
+/// acknowledged. Only damage to padding and unused space is accepted.
 #[test]
 fn every_flipped_byte_is_refused_or_harmless() {
-    let (dir, records, _) = small_log();
-    let used = write_offsets(&mut dir.clone()).last().unwrap() + 2 * WAL_BLOCK_BYTES;
+    let (mut dir, records, _) = small_log();
+    dir.files.retain(|name, _| *name == segment_file_name(FIRST));
+    let used = write_offsets(&mut dir).last().unwrap() + 2 * WAL_BLOCK_BYTES;
     let mut refusals = 0;
     for offset in 0..used + WAL_BLOCK_BYTES {
         for flip in [0x01, 0x80, 0xff] {
             let mut damaged = dir.clone();
-            damaged.files.retain(|name, _| *name == segment_file_name(FIRST));
             damaged.file(FIRST)[offset] ^= flip;
             match damaged.recover(true) {
-                Ok((_, found)) => assert_eq!(found, records, "byte {offset}"),
-                Err(_) => refusals += 1,
+                Ok((recovered, found)) => assert!(found == records && !recovered.junk.is_empty(), "byte {offset}"),
+                Err(error) => {
+                    assert!(error.is_damage(), "byte {offset}: {error}");
+                    refusals += usize::from(flip == 0x01);
+                }
             }
         }
     }
-    assert_eq!(
-        refusals,
-        3 * (used + WAL_BLOCK_BYTES),
-        "every byte is covered by a checksum, a stamp or a demand for zero"
-    );
+    let header = RECORD_HEADER_BYTES + SegmentHeader::payload_bytes(0);
+    let streams = records.iter().map(Record::stream_bytes).chain([header]).map(|bytes| WRITE_START_BYTES + bytes);
+    let with_stamps = |bytes: usize| bytes + 4 * bytes.div_ceil(SECTOR_DATA_BYTES);
+    assert_eq!(refusals, streams.map(with_stamps).sum::<usize>(), "the bytes of records, and their stamps");
 }
 
 #[test]

@@ -129,7 +129,7 @@ fn wrong_usage_is_exit_code_2_and_a_missing_file_1() {
     }
 }
 
-/// Every flipped byte is reported, in the used part of the log and behind it, where only zeros may be.
+/// Every flipped byte is reported. In unused space it is no error.
 #[test]
 fn both_programs_report_where_a_log_is_damaged() {
     let folder = with_log();
@@ -137,9 +137,18 @@ fn both_programs_report_where_a_log_is_damaged() {
     let whole = std::fs::read(&segment).unwrap();
     let used = whole.iter().rposition(|&byte| byte != 0).unwrap();
     let mut prng = Prng::new(4);
-    let mut places: Vec<usize> = (0..24).map(|_| prng.below(used as u64) as usize).collect();
-    places.extend([used + 9_000, whole.len() - 1]);
-    for position in places {
+    for position in [4_000, used + 9_000, whole.len() - 1] {
+        let mut damaged = whole.clone();
+        damaged[position] ^= 1 << prng.below(8);
+        std::fs::write(&segment, &damaged).unwrap();
+        for output in [inspect(&["wal"], folder.path()), verify(folder.path())] {
+            let is_named = text(&output).contains("0000000000000001.wal has damaged bytes in unused space");
+            assert!(output.status.success() && is_named, "byte {position}: {}", text(&output));
+        }
+    }
+    for _ in 0..22 {
+        // The first 100 bytes of a block belong to records.
+        let position = prng.below(used as u64) as usize / 4_096 * 4_096 + prng.below(100) as usize;
         let mut damaged = whole.clone();
         damaged[position] ^= 1 << prng.below(8);
         std::fs::write(&segment, &damaged).unwrap();

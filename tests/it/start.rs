@@ -108,12 +108,12 @@ fn a_mistake_in_the_configuration_file_is_wrong_usage_and_named_with_its_place()
 }
 
 #[test]
-fn a_flipped_bit_is_refused_by_name_and_nothing_is_touched() {
+fn a_flipped_bit_is_refused_by_name_unless_it_is_in_unused_space() {
     let folder = used();
     let first = segments(folder.path()).remove(0);
     let whole = std::fs::read(&first).unwrap();
-    // In the middle of the header, in a record, and in the part that was never written.
-    for position in [100, 4_096 + 60, 12 << 20] {
+    // In the middle of the header, and in a record.
+    for position in [100, 4_096 + 60] {
         let mut damaged = whole.clone();
         damaged[position] ^= 4;
         std::fs::write(&first, &damaged).unwrap();
@@ -122,7 +122,10 @@ fn a_flipped_bit_is_refused_by_name_and_nothing_is_touched() {
         assert!(text.contains("Restore the data directory from a copy"), "{text}");
         assert_eq!(std::fs::read(&first).unwrap(), damaged);
     }
-    std::fs::write(&first, &whole).unwrap();
+    // In the header's padding, and in the part that was never written.
+    let mut junk = whole;
+    [3_000, 12 << 20].into_iter().for_each(|position| junk[position] ^= 4);
+    std::fs::write(&first, &junk).unwrap();
     let server = Server::start(folder.path(), &[]);
     assert_eq!(server.connect().get(&["a", "b"]).unwrap(), [Some(1), Some(2)]);
 }

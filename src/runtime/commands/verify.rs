@@ -164,6 +164,7 @@ fn describe(found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
     };
     let (records, lsn) = (log.records, log.lsn);
     text.push_str(&format!("store {store}: log of {segments}, {records} records, up to lsn {lsn}: {end}\n"));
+    text.extend(log.junk_notes().map(|note| format!("store {store}: {note}\n")));
     for restored in &found.shards {
         let shard = restored.shard;
         let group = log.groups.get(&shard).copied().unwrap_or_default();

@@ -97,6 +97,7 @@ impl RecoveryProgress {
             }
         }
         let log = &found.log;
+        log.junk_notes().for_each(|note| tracing::warn!(store, "{note}"));
         let (case, records, log_bytes) = (log.case, log.records, log.lsn.0);
         let micros = now.0 - self.started.0;
         let replay_micros = self.replaying.map_or(0, |began| now.0 - began.0);

@@ -9,6 +9,7 @@
 //! | [`wal_record`] | log records, segment headers, log entries, cluster maps |
 //! | [`checkpoint`] | the loader of checkpoints |
 //! | [`recovery`] | recovery; the bytes damage a log that was written correctly |
+//! | [`damaged_log`] | the tolerant reader of salvage, with the same damage |
 //!
 //! What must hold:
 //!
@@ -23,6 +24,7 @@
 //!   saved at different moments, with the rest of the log, make the right state.
 //! - [`recovery`]: the log is refused with an error that names the damage, or it yields records that were written, in
 //!   order. Only zeros and missing files may lose records.
+//! - [`damaged_log`]: every intact write is found, nothing else is, and each loss is reported as a gap.
 //!
 //! A new format needs a function here, a row in [`Target::ALL`], seeds in [`seeds`], and a file of a few lines in
 //! `libfuzzer/targets`. The tests check the rest.
@@ -37,6 +39,7 @@
 mod allocator;
 mod checkpoint;
 mod client_frame;
+mod damaged_log;
 mod gateway;
 mod peer_frame;
 mod recovery;
@@ -47,6 +50,7 @@ mod wal_record;
 
 pub use checkpoint::checkpoint;
 pub use client_frame::client_frame;
+pub use damaged_log::damaged_log;
 pub use gateway::gateway;
 pub use peer_frame::peer_frame;
 pub use recovery::recovery;
@@ -91,9 +95,10 @@ pub struct Target {
 
 impl Target {
     /// All targets.
-    pub const ALL: [Target; 7] = [
+    pub const ALL: [Target; 8] = [
         Target { name: "checkpoint", run: checkpoint },
         Target { name: "client_frame", run: client_frame },
+        Target { name: "damaged_log", run: damaged_log },
         Target { name: "gateway", run: gateway },
         Target { name: "peer_frame", run: peer_frame },
         Target { name: "redis", run: redis },

@@ -24,7 +24,8 @@
 //!    finds a record that was not written.
 //! 2. Only zeros and missing files can lose records. The first missing record was in a write of which a sector is now
 //!    zero, or in a segment whose header has such a sector or whose file is missing. All other damage (flipped bits,
-//!    old data, misplaced data) is refused. A log cannot do better, because a torn last write looks the same.
+//!    old data, misplaced data) is refused, unless it is in unused space. A log cannot do better, because a torn last write
+//!    looks the same.
 //! 3. What a crash can leave is never refused: if only sectors of the last write are missing, everything before it is
 //!    found.
 //! 4. An accepted log can be used: reading it again finds the same records, and a record appended to it follows them.
@@ -46,11 +47,11 @@ use dkc::wal::{
 use crate::script::Script;
 use crate::{Fault, INPUT_BYTES_MAX};
 
-const CONFIG: WalConfig = WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false };
+pub(crate) const CONFIG: WalConfig = WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false };
 /// Steps of damage, at most.
 const STEPS_MAX: usize = 32;
 
-type Files = BTreeMap<String, Vec<u8>>;
+pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
 thread_local! {
     static LOGS: [Log; 4] = [Log::short(), Log::long(), Log::released(), Log::merged()];
@@ -58,6 +59,11 @@ thread_local! {
 
 /// Runs the target; the module documentation describes the input.
 pub fn recovery(input: &[u8], fault: Fault) {
+    with_damaged_log(input, |log, files| log.check(files, fault));
+}
+
+/// Calls `check` with the log that the input chooses, and with its files after the damage.
+pub(crate) fn with_damaged_log(input: &[u8], check: impl FnOnce(&Log, &Files)) {
     if input.len() > INPUT_BYTES_MAX {
         return;
     }
@@ -72,20 +78,20 @@ pub fn recovery(input: &[u8], fault: Fault) {
             }
             damage(&mut files, &mut script, log, other);
         }
-        log.check(&files, fault);
+        check(log, &files);
     });
 }
 
 /// A log that was written correctly, and what it must contain.
-struct Log {
-    identity: WalIdentity,
-    files: Files,
+pub(crate) struct Log {
+    pub(crate) identity: WalIdentity,
+    pub(crate) files: Files,
     /// The files after each write.
     history: Vec<Files>,
     /// Every record, with the write that it was in. All of them are durable.
-    records: Vec<(Record, LogWrite)>,
+    pub(crate) records: Vec<(Record, LogWrite)>,
     /// The number of the first record that is still needed.
-    needed: usize,
+    pub(crate) needed: usize,
 }
 
 /// A log that is being written.
@@ -227,7 +233,7 @@ impl Log {
         self.records.partition_point(|(_, written)| written.epoch < epoch)
     }
 
-    fn read(&self, dir: &mut MemoryDir, fault: Fault) -> Result<(Recovered, Vec<Record>), RecoveryError> {
+    pub(crate) fn read(&self, dir: &mut MemoryDir, fault: Fault) -> Result<(Recovered, Vec<Record>), RecoveryError> {
         let mut found = Vec::new();
         if fault.is_planted() {
             hide_damage(&mut dir.files, self.identity.store);
@@ -325,7 +331,7 @@ impl Log {
     }
 }
 
-fn dir_of(files: &Files) -> MemoryDir {
+pub(crate) fn dir_of(files: &Files) -> MemoryDir {
     MemoryDir { files: files.clone(), ..MemoryDir::default() }
 }
 
@@ -342,7 +348,7 @@ fn hide_damage(files: &mut Files, store: StoreId) {
 }
 
 /// Whether a sector is missing in a write or in the header of its segment.
-fn is_excused(files: &Files, lost: LogWrite) -> bool {
+pub(crate) fn is_excused(files: &Files, lost: LogWrite) -> bool {
     let Some(file) = files.get(&segment_file_name(lost.epoch)) else { return true };
     // The header of a log with few groups is one block.
     let header = &file[..4_096.min(file.len())];

@@ -53,6 +53,7 @@ pub fn of(target: &str) -> Vec<(String, Vec<u8>)> {
         "peer_frame" => peer_frame(),
         "wal_record" => wal_record(),
         "recovery" => recovery(),
+        "damaged_log" => recovery().into_iter().filter(|(name, _)| name.starts_with("long")).collect(),
         "redis" => crate::redis::seeds(),
         _ => Vec::new(),
     }

@@ -265,6 +265,7 @@ impl Printer<'_> {
                     "records": found.records,
                     "groups": groups,
                     "next_start_removes": removed,
+                    "junk_in": found.junk.iter().map(|epoch| segment_file_name(*epoch)).collect::<Value>(),
                     "damage": Value::Null,
                 });
                 writeln!(self.out, "{line}")?;
@@ -385,6 +386,7 @@ fn write_end(out: &mut dyn Write, found: &Recovered) -> io::Result<()> {
         )?,
         _ => writeln!(out, "  end: clean, at byte {offset} of {name}, lsn {lsn}, after {records} records")?,
     }
+    found.junk_notes().try_for_each(|note| writeln!(out, "  {note}"))?;
     found.groups.iter().try_for_each(|(shard, group)| write_group(out, *shard, group))?;
     found.removed.iter().try_for_each(|(name, why)| writeln!(out, "  the next start removes {name}: {why}"))
 }
