@@ -5,11 +5,25 @@ use std::sync::Arc;
 
 use super::{Gateway, GatewayConfig};
 use crate::cluster::state::{ClusterState, NodeRecord};
+use crate::store::Store;
+use crate::store::output::Broadcast;
 use crate::types::cluster::NodeState;
-use crate::types::ids::NodeId;
+use crate::types::ids::{Micros, NodeId};
 use crate::types::location::StoreAddress;
 
 impl Gateway {
+    /// Hands a broadcast within the node to this gateway, and to the store on its core.
+    pub fn deliver(&mut self, now: Micros, store: &mut Store, broadcast: Broadcast) {
+        match &broadcast {
+            Broadcast::Cluster(state) => self.cluster_changed(state),
+            Broadcast::Leader(shard, leader) => self.leader_changed(*shard, *leader),
+            Broadcast::SessionsExpired(_) | Broadcast::SessionsEnded(_) => {}
+        }
+        if let Some(input) = broadcast.into_input() {
+            store.step(now, input);
+        }
+    }
+
     /// The nodes of the cluster have changed. Clients learn it with their next answer. An empty state changes nothing:
     /// then only the configured nodes are known.
     pub fn cluster_changed(&mut self, nodes: &Arc<ClusterState>) {

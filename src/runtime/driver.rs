@@ -32,11 +32,11 @@ use crate::runtime::reactor::source::Source;
 use crate::store::Store;
 use crate::store::checkpoint::FileDone;
 use crate::store::input::Input;
-use crate::store::output::{Output, ReplicaEvent};
+use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::store::peer::PeerMessage;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, ShardId, StoreId};
+use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, SUSPENDED_MICROS_MIN};
 use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
@@ -311,16 +311,11 @@ impl Driver {
                 self.take_part(now, part, state);
             }
             MeshMessage::Reply(reply) => self.gateway.answer(reply),
-            MeshMessage::SessionsExpired(expired_up_to) => {
-                self.store.step(now, Input::SessionsExpired(expired_up_to));
-            }
-            MeshMessage::SessionsEnded(ranges) => self.store.step(now, Input::SessionsEnded(ranges)),
-            MeshMessage::Leader(shard, leader) => self.leader_changed(now, shard, leader),
+            MeshMessage::Broadcast(broadcast) => self.deliver(now, broadcast),
             MeshMessage::Control(message) => {
                 let from = StoreLocation { node: self.here.node, store: from };
                 self.store.step(now, Input::Peer(from, PeerMessage::Control(message)));
             }
-            MeshMessage::Cluster(nodes) => self.store.step(now, Input::Cluster(nodes)),
             MeshMessage::RedisClient(client, received) => {
                 self.clients.admit_redis(now, client, received, &mut self.gateway);
             }
@@ -472,10 +467,8 @@ impl Driver {
             checkpoint,
             notices,
             replies,
-            expired_up_to,
+            broadcasts,
             neighbours,
-            cluster: nodes,
-            sessions_ended,
             has_background_work: _,
             deadline,
             poisoned,
@@ -492,31 +485,23 @@ impl Driver {
         for (to, message) in neighbours {
             self.mesh.control(to, message);
         }
-        if let Some(nodes) = nodes {
-            self.mesh.nodes(&nodes);
-            self.links.cluster_changed(&nodes);
-            self.gateway.cluster_changed(&nodes);
-            self.notify_main_thread(ServerEvent::NodesChanged(nodes));
+        for broadcast in broadcasts {
+            if let Broadcast::Cluster(state) = &broadcast {
+                self.links.cluster_changed(state);
+                self.notify_main_thread(ServerEvent::NodesChanged(Arc::clone(state)));
+            }
+            self.broadcast(now, broadcast);
         }
         for (location, part) in for_neighbours {
             self.send_part(now, location, part);
-        }
-        if let Some(expired_up_to) = expired_up_to {
-            self.mesh.expired_up_to(expired_up_to);
-            self.store.step(now, Input::SessionsExpired(expired_up_to));
-        }
-        for ranges in sessions_ended {
-            self.mesh.sessions_ended(&ranges);
-            self.store.step(now, Input::SessionsEnded(ranges));
         }
         for reply in replies {
             self.send_answer(reply);
         }
         notices.iter().for_each(|notice| log_checkpoint_notice(self.id, notice));
         for event in events {
-            if let ReplicaEvent::Follows { shard, leader } | ReplicaEvent::LeaderAnnounced { shard, leader } = event {
-                self.mesh.leader(shard, leader);
-                self.leader_changed(now, shard, leader);
+            if let Some(broadcast) = event.broadcast() {
+                self.broadcast(now, broadcast);
             }
             state.metrics.note(&event);
             log_replica_event(self.id, &event);
@@ -558,10 +543,18 @@ impl Driver {
         Some(long_reads_from)
     }
 
-    /// A shard has a new leader.
-    fn leader_changed(&mut self, now: Micros, shard: ShardId, leader: StoreLocation) {
-        self.gateway.leader_changed(shard, leader);
-        self.links.led_by(now, shard, leader);
+    /// Sends a broadcast to all stores of the node, including this one.
+    fn broadcast(&mut self, now: Micros, broadcast: Broadcast) {
+        self.mesh.broadcast(&broadcast);
+        self.deliver(now, broadcast);
+    }
+
+    /// Handles a broadcast of any store of the node.
+    fn deliver(&mut self, now: Micros, broadcast: Broadcast) {
+        if let Broadcast::Leader(shard, leader) = broadcast {
+            self.links.led_by(now, shard, leader);
+        }
+        self.gateway.deliver(now, &mut self.store, broadcast);
     }
 
     /// Sends a part of a request to another store.

@@ -22,7 +22,7 @@ use crate::store::checkpoint::Piece;
 use crate::store::checkpoints::Checkpoints;
 use crate::store::machine::StateMachine;
 use crate::store::meta::sessions::may_know_sessions;
-use crate::store::output::ReplicaEvent;
+use crate::store::output::{Broadcast, ReplicaEvent};
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
 use crate::types::ids::{Micros, NodeId, ReplicaId, ShardId};
@@ -64,9 +64,9 @@ impl Store {
             PeerMessage::SessionsExpired(_) | PeerMessage::SessionsEnded(_) if !may_know_sessions(from) => {}
             PeerMessage::SessionsExpired(expired_up_to) => {
                 // Other stores of this node may know less than this one.
-                self.output.expired_up_to = self.output.expired_up_to.max(Some(expired_up_to));
+                self.output.broadcast(Broadcast::SessionsExpired(expired_up_to));
             }
-            PeerMessage::SessionsEnded(ranges) => self.output.sessions_ended.push(ranges),
+            PeerMessage::SessionsEnded(ranges) => self.output.broadcast(Broadcast::SessionsEnded(ranges)),
             PeerMessage::MembershipQuery { shard, replica } => {
                 if self.has_removed(shard, replica) {
                     self.output.peers.push((from, PeerMessage::Removed { shard, replica }));
@@ -400,7 +400,7 @@ impl Store {
             return self.wal.poison(super::OpenError::ClusterMapMismatch.to_string());
         }
         if replica.shard == ShardId::META && replica.expired_up_to() > self.sessions.expired_up_to {
-            self.output.expired_up_to = self.output.expired_up_to.max(Some(replica.expired_up_to()));
+            self.output.broadcast(Broadcast::SessionsExpired(replica.expired_up_to()));
         }
         replica.propose_expiry(self.sessions.expired_up_to, &mut self.effects);
         self.write_map(position);

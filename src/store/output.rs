@@ -17,6 +17,7 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::sessions::ended::SessionRange;
 use crate::store::checkpoint::{CheckpointNotice, FileOp};
+use crate::store::input::Input;
 use crate::store::part::PartReply;
 use crate::store::peer::PeerMessage;
 use crate::types::ids::{Index, Micros, ReplicaId, SessionId, ShardId, StoreId, Term};
@@ -86,6 +87,46 @@ pub enum ReplicaEvent {
     },
 }
 
+impl ReplicaEvent {
+    /// What the whole node has to learn of it.
+    #[must_use]
+    pub fn broadcast(self) -> Option<Broadcast> {
+        match self {
+            ReplicaEvent::Follows { shard, leader } | ReplicaEvent::LeaderAnnounced { shard, leader } => {
+                Some(Broadcast::Leader(shard, leader))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// What one store tells all stores and gateways of its node. The runtime only carries it: `Gateway::deliver` knows which
+/// of the two needs what.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Broadcast {
+    /// A newer cluster state. The runtime also saves it.
+    Cluster(Arc<ClusterState>),
+    /// All sessions up to this one have expired.
+    SessionsExpired(SessionId),
+    /// Sessions in these ranges have ended.
+    SessionsEnded(Arc<[SessionRange]>),
+    /// A shard has this leader.
+    Leader(ShardId, StoreLocation),
+}
+
+impl Broadcast {
+    /// The input for a store, if stores need it.
+    #[must_use]
+    pub fn into_input(self) -> Option<Input> {
+        match self {
+            Broadcast::Cluster(state) => Some(Input::Cluster(state)),
+            Broadcast::SessionsExpired(session) => Some(Input::SessionsExpired(session)),
+            Broadcast::SessionsEnded(ranges) => Some(Input::SessionsEnded(ranges)),
+            Broadcast::Leader(..) => None,
+        }
+    }
+}
+
 /// Everything that a store wants done since the last output.
 #[derive(Debug, Default)]
 pub struct Output {
@@ -101,14 +142,10 @@ pub struct Output {
     pub events: Vec<ReplicaEvent>,
     /// Answers to parts.
     pub replies: Vec<PartReply>,
-    /// All sessions up to this one have expired: every store of the node has to be told.
-    pub expired_up_to: Option<SessionId>,
+    /// For all stores and gateways of this node, including this one. They leave before the replies.
+    pub broadcasts: Vec<Broadcast>,
     /// Messages from or to the controller for other stores of this node. Each may be lost.
     pub neighbours: Vec<(StoreId, ControlMessage)>,
-    /// The cluster state has changed. The runtime saves it, and tells every store and gateway of the node.
-    pub cluster: Option<Arc<ClusterState>>,
-    /// Sessions in these ranges have ended: every store of the node has to be told.
-    pub sessions_ended: Vec<Arc<[SessionRange]>>,
     /// Whether background work waits (`Input::Idle`), so that the next loop iteration should come soon.
     pub has_background_work: bool,
     /// When to step with `Tick` at the latest, if nothing else happens.
@@ -119,6 +156,13 @@ pub struct Output {
 }
 
 impl Output {
+    /// Adds a broadcast, unless it repeats the last one.
+    pub(super) fn broadcast(&mut self, broadcast: Broadcast) {
+        if self.broadcasts.last() != Some(&broadcast) {
+            self.broadcasts.push(broadcast);
+        }
+    }
+
     /// Whether there is nothing to do but wait.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -128,10 +172,8 @@ impl Output {
             && self.notices.is_empty()
             && self.events.is_empty()
             && self.replies.is_empty()
-            && self.expired_up_to.is_none()
-            && self.sessions_ended.is_empty()
+            && self.broadcasts.is_empty()
             && self.neighbours.is_empty()
-            && self.cluster.is_none()
             && self.poisoned.is_none()
     }
 }

@@ -13,20 +13,18 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::cluster::control::ControlMessage;
-use crate::cluster::state::ClusterState;
 use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
-use crate::sessions::ended::SessionRange;
+use crate::store::output::Broadcast;
 use crate::store::part::{PartReply, PartRequest};
-use crate::types::ids::{SessionId, ShardId, StoreId};
+use crate::types::ids::StoreId;
 use crate::types::limits::ADMIN_CONNECTIONS_MAX;
-use crate::types::location::StoreLocation;
 
 /// How many parts of one store's requests may wait in the mailbox of another one.
 pub(crate) const REQUESTS_MAX: usize = 2_048;
@@ -38,16 +36,10 @@ pub enum MeshMessage {
     Request(PartRequest),
     /// The answer to a part of the receiving store's gateway.
     Reply(PartReply),
-    /// Sessions up to this one have expired.
-    SessionsExpired(SessionId),
-    /// Sessions in these ranges have ended.
-    SessionsEnded(Arc<[SessionRange]>),
-    /// A shard has this leader.
-    Leader(ShardId, StoreLocation),
+    /// What all stores of the node have to learn.
+    Broadcast(Broadcast),
     /// A message from or to the cluster's controller.
     Control(ControlMessage),
-    /// The nodes of the cluster have changed.
-    Cluster(Arc<ClusterState>),
     /// A client that speaks the Redis protocol, and what it has sent so far. The receiving store serves it.
     RedisClient(TcpStream, Vec<u8>),
 }
@@ -193,13 +185,16 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use crate::runtime::reactor::inbox::Inbox;
+    use std::sync::Arc;
+
     use crate::runtime::reactor::mailbox::*;
+    use crate::types::ids::SessionId;
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
     fn number(mail: &mut Mail) -> Option<u64> {
         match mail.messages.pop_front()? {
-            (_, MeshMessage::SessionsExpired(SessionId(number))) => Some(number),
+            (_, MeshMessage::Broadcast(Broadcast::SessionsExpired(SessionId(number)))) => Some(number),
             other => panic!("nobody said {other:?}"),
         }
     }
@@ -228,7 +223,10 @@ mod tests {
                 let (mut mail, inbox) = (Mail::default(), Inbox::new().expect("a descriptor"));
                 inbox.epoll().add_eventfd(mailboxes[here].eventfd()).expect("room");
                 for round in 0..ROUNDS {
-                    mailboxes[1 - here].send(StoreId(here as u16), MeshMessage::SessionsExpired(SessionId(round)));
+                    mailboxes[1 - here].send(
+                        StoreId(here as u16),
+                        MeshMessage::Broadcast(Broadcast::SessionsExpired(SessionId(round))),
+                    );
                     assert_eq!(next(&mailboxes[here], &inbox, &mut mail), round);
                 }
             }
@@ -242,7 +240,9 @@ mod tests {
     fn only_the_first_message_for_a_sleeping_store_wakes_it() {
         let mailbox = Mailbox::new().expect("a descriptor");
         assert!(mailbox.fall_asleep());
-        (1..4).for_each(|number| mailbox.send(StoreId(1), MeshMessage::SessionsExpired(SessionId(number))));
+        (1..4).for_each(|number| {
+            mailbox.send(StoreId(1), MeshMessage::Broadcast(Broadcast::SessionsExpired(SessionId(number))));
+        });
         assert_eq!(mailbox.wakeups(), 1);
     }
 

@@ -5,12 +5,10 @@ use std::net::TcpStream;
 use std::sync::Arc;
 
 use crate::cluster::control::ControlMessage;
-use crate::cluster::state::ClusterState;
 use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
-use crate::sessions::ended::SessionRange;
+use crate::store::output::Broadcast;
 use crate::store::part::{PartReply, PartRequest};
-use crate::types::ids::{SessionId, ShardId, StoreId};
-use crate::types::location::StoreLocation;
+use crate::types::ids::StoreId;
 
 /// A store's way to the other stores of its node.
 #[derive(Debug)]
@@ -66,29 +64,10 @@ impl Mesh {
         }
     }
 
-    /// Tells all other stores up to which session all have expired, every few seconds.
-    pub fn expired_up_to(&self, expired_up_to: SessionId) {
-        self.tell_others(|| MeshMessage::SessionsExpired(expired_up_to));
-    }
-
-    /// Tells all other stores which sessions have ended otherwise, every few seconds.
-    pub fn sessions_ended(&self, ranges: &Arc<[SessionRange]>) {
-        self.tell_others(|| MeshMessage::SessionsEnded(Arc::clone(ranges)));
-    }
-
-    /// Tells all other stores which nodes the cluster has.
-    pub fn nodes(&self, nodes: &Arc<ClusterState>) {
-        self.tell_others(|| MeshMessage::Cluster(Arc::clone(nodes)));
-    }
-
-    /// Tells all other stores the leader of a shard.
-    pub fn leader(&self, shard: ShardId, leader: StoreLocation) {
-        self.tell_others(|| MeshMessage::Leader(shard, leader));
-    }
-
-    fn tell_others(&self, message: impl Fn() -> MeshMessage) {
+    /// Sends a broadcast to all other stores.
+    pub fn broadcast(&self, broadcast: &Broadcast) {
         let others = (0..).zip(&self.mailboxes).filter(|(store, _)| StoreId(*store) != self.here);
-        others.for_each(|(_, mailbox)| mailbox.send(self.here, message()));
+        others.for_each(|(_, mailbox)| mailbox.send(self.here, MeshMessage::Broadcast(broadcast.clone())));
     }
 
     /// That of another store.
@@ -104,6 +83,8 @@ mod tests {
     use crate::store::part::{PartAnswer, PartBody, Ticket};
     use crate::types::consistency::ReadConsistency;
     use crate::types::error::ErrorCode;
+    use crate::types::ids::ShardId;
+    use crate::types::location::StoreLocation;
 
     fn ticket(origin: u16, slot: usize) -> Ticket {
         let origin = StoreLocation { store: StoreId(origin), ..StoreLocation::default() };

@@ -8,7 +8,7 @@ use crate::counters::{HashSecret, Pool};
 use crate::store::CONTROLLER_POLL_MICROS;
 use crate::store::checkpoint::{CheckpointConfig, FileDone, FileOp};
 use crate::store::input::Input;
-use crate::store::output::Output;
+use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartBody, PartRequest, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::{OpenError, RecoveryReport, SessionLimits, Store, StoreConfig};
@@ -120,14 +120,15 @@ impl StoreHost {
     pub fn turn(&mut self) -> Turn {
         let mut output = self.store.take_output();
         let (disk, files) = (std::mem::take(&mut output.disk), std::mem::take(&mut output.checkpoint));
-        let (ended, expired) = (std::mem::take(&mut output.sessions_ended), output.expired_up_to.take());
+        let about_sessions = |one: &mut Broadcast| !matches!(one, Broadcast::Cluster(_));
+        let sessions: Vec<Input> =
+            output.broadcasts.extract_if(.., about_sessions).filter_map(Broadcast::into_input).collect();
         self.said.append(&mut output.peers);
         let had_files = !files.is_empty();
         let writes = !disk.is_empty() && self.held.is_none();
-        let had_work = writes || !ended.is_empty() || expired.is_some();
+        let had_work = writes || !sessions.is_empty();
         self.perform_files(files);
-        ended.into_iter().for_each(|ranges| self.step(Input::SessionsEnded(ranges)));
-        expired.into_iter().for_each(|session| self.step(Input::SessionsExpired(session)));
+        sessions.into_iter().for_each(|input| self.step(input));
         match &mut self.held {
             Some(held) => held.extend(disk),
             None => self.perform(disk),

@@ -17,6 +17,7 @@ use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::input::Input;
+use crate::store::output::Broadcast;
 use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::{ForwardedParts, PeerMessage};
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
@@ -93,6 +94,7 @@ pub(super) enum Event {
     /// The client has closed the connection.
     Gone(ConnectionId),
     Input(Input),
+    Broadcast(Broadcast),
     Part(PartRequest),
     Reply(PartReply),
 }
@@ -202,6 +204,7 @@ impl World {
                 }
                 Event::Gone(connection) => core.gateway.disconnect(connection),
                 Event::Input(input) => core.store.step(now, input),
+                Event::Broadcast(broadcast) => core.gateway.deliver(now, &mut core.store, broadcast),
                 Event::Part(request) if matches!(request.body, PartBody::AskLevel(_) | PartBody::AdoptLevel(_)) => {
                     about_levels.push(request);
                 }
@@ -269,36 +272,19 @@ impl World {
         }
         for event in output.events {
             self.handle_store_event(site, event)?;
+            event.broadcast().into_iter().for_each(|broadcast| self.broadcast(site, broadcast));
         }
         for (to, message) in output.peers {
             self.send_to_peer(site, to, message);
         }
-        let (id, sabotage) = (self.nodes[node].id, self.sabotage);
+        output.broadcasts.iter().for_each(|broadcast| self.broadcast(site, broadcast.clone()));
+        let id = self.nodes[node].id;
         let Some(process) = self.process_of(site) else { return Ok(()) };
-        if let Some(mark) = output.expired_up_to.filter(|_| sabotage != Sabotage::ExpiryNotShared) {
-            for core in &mut process.stores {
-                core.inbox.push_back(Event::Input(Input::SessionsExpired(mark)));
-            }
-        }
         for (to, message) in output.neighbours {
             let from = StoreLocation { node: id, store: StoreId(store as u16) };
             process.stores[usize::from(to.0)]
                 .inbox
                 .push_back(Event::Input(Input::Peer(from, PeerMessage::Control(message))));
-        }
-        if let Some(nodes) = &output.cluster {
-            process.stores[store].gateway.cluster_changed(nodes);
-            if nodes.nodes_revision() > process.nodes.nodes_revision() {
-                process.nodes = Arc::clone(nodes);
-            }
-            for core in process.stores.iter_mut().filter(|_| sabotage != Sabotage::NodesNotShared) {
-                core.inbox.push_back(Event::Input(Input::Cluster(Arc::clone(nodes))));
-            }
-        }
-        for ranges in output.sessions_ended {
-            for core in &mut process.stores {
-                core.inbox.push_back(Event::Input(Input::SessionsEnded(Arc::clone(&ranges))));
-            }
         }
         let has_logs = process.stores.iter().all(|core| core.store.has_durable_log());
         self.nodes[node].opened |= has_logs;
@@ -318,7 +304,8 @@ impl World {
             let power = self.prng.chance(1, 2);
             return self.crash(node, power);
         }
-        if let Some(nodes) = &output.cluster {
+        for broadcast in &output.broadcasts {
+            let Broadcast::Cluster(nodes) = broadcast else { continue };
             self.note(&format!("store {site} learns of revision {} of the nodes", nodes.nodes_revision()));
             self.save_cluster(node, nodes);
             self.check_level(node, nodes.level(), "a cluster state")?;
@@ -327,6 +314,30 @@ impl World {
             return self.crash(node, false);
         }
         Ok(())
+    }
+
+    /// Delivers a broadcast as the driver does: at once on the sender's core, and to the others by their inboxes.
+    fn broadcast(&mut self, site: usize, broadcast: Broadcast) {
+        let (now, sender, sabotage) = (self.now, site % self.stores, self.sabotage);
+        let Some(process) = self.process_of(site) else { return };
+        let mut is_shared = true;
+        match &broadcast {
+            Broadcast::SessionsExpired(_) if sabotage == Sabotage::ExpiryNotShared => return,
+            Broadcast::Cluster(state) => {
+                is_shared = sabotage != Sabotage::NodesNotShared;
+                if state.nodes_revision() > process.nodes.nodes_revision() {
+                    process.nodes = Arc::clone(state);
+                }
+            }
+            _ => {}
+        }
+        for (number, core) in process.stores.iter_mut().enumerate() {
+            if number == sender {
+                core.gateway.deliver(process.clocks.monotonic(now), &mut core.store, broadcast.clone());
+            } else if is_shared {
+                core.inbox.push_back(Event::Broadcast(broadcast.clone()));
+            }
+        }
     }
 
     /// Adds the records of a store's log to the ledger.

@@ -520,7 +520,6 @@ impl World {
                 for reply in given_up {
                     process.stores[usize::from(reply.ticket.origin.store.0)].inbox.push_back(Event::Reply(reply));
                 }
-                process.stores.iter_mut().for_each(|core| core.gateway.leader_changed(shard, leader));
             }
             StoreEvent::Begins { shard, replica } => {
                 self.report.replicas_begun += 1;

@@ -8,6 +8,7 @@ use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::raft::PeerView;
+use crate::store::output::Broadcast;
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
 use crate::store::{Store, StoreConfig};
@@ -108,7 +109,7 @@ impl Store {
         }
         self.cluster.stores = state.stores().into();
         self.cluster.state = Arc::clone(&state);
-        self.output.cluster = Some(state);
+        self.output.broadcast(Broadcast::Cluster(state));
     }
 
     pub(crate) fn send_control(&mut self, to: StoreLocation, message: ControlMessage) {

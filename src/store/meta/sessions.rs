@@ -12,6 +12,7 @@ use crate::cluster::META_STORE;
 use crate::mutant::mutant;
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
+use crate::store::output::Broadcast;
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
 use crate::types::ids::{Micros, SessionId, ShardId};
@@ -105,10 +106,10 @@ impl Store {
             }
         }
         if expired_up_to > SessionId::NONE {
-            self.output.expired_up_to = self.output.expired_up_to.max(Some(expired_up_to));
+            self.output.broadcast(Broadcast::SessionsExpired(expired_up_to));
         }
         if !ended.is_empty() {
-            self.output.sessions_ended.push(ended);
+            self.output.broadcast(Broadcast::SessionsEnded(ended));
         }
     }
 }
