@@ -22,6 +22,7 @@
 //! | [`gateway`] | splits client requests by shard, and merges the answers |
 //! | [`redis`] | translates the Redis protocol into requests of the client protocol |
 //! | [`peer_wire`] | the protocol between nodes |
+//! | `node_file` (feature `node-file`) | the format of `node.toml`: the identity and the secrets of a node |
 //! | `runtime` (feature `server`) | all I/O of the server: runs one store per core, with glommio and io_uring |
 //! | `sim` (feature `sim`) | the simulator: runs stores with simulated time, disks and networks, all from one seed |
 //!
@@ -40,6 +41,8 @@ pub mod counters;
 #[cfg(feature = "engine")]
 pub mod gateway;
 pub mod mutant;
+#[cfg(feature = "node-file")]
+pub mod node_file;
 #[cfg(feature = "engine")]
 pub mod peer_wire;
 #[cfg(feature = "engine")]

@@ -487,6 +487,10 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "namespace-not-in-the-digest", what: "a request in another namespace is taken for a retry" },
     Mutant { name: "time-not-in-the-digest", what: "a request for another period is taken for a retry" },
     Mutant { name: "any-operator-key", what: "the cluster can be changed with any key" },
+    Mutant {
+        name: "first-secret-accepted-for-ever",
+        what: "the cluster's first secret is still accepted after a rotation",
+    },
     Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {
         name: "voters-replaced-all-at-once",

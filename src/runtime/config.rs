@@ -19,6 +19,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+pub use crate::node_file::Shape;
 use crate::runtime::os::{executors, memory};
 use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{
@@ -123,17 +124,6 @@ pub struct RequestedShape {
     pub shards: Option<u32>,
     /// Size of a log segment.
     pub segment_bytes: Option<u64>,
-}
-
-/// The shape that a node was formatted with. It never changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
-    /// Number of stores.
-    pub stores: u16,
-    /// Number of shards, without the meta shard.
-    pub shards: u32,
-    /// Size of a log segment.
-    pub segment_bytes: u64,
 }
 
 impl RequestedShape {

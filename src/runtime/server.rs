@@ -37,7 +37,7 @@ use crate::runtime::admin::Admin;
 use crate::runtime::config::{ClientLimits, Config, LogFormat, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::members::ClusterMember;
-use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError};
+use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::Disk;
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
@@ -89,6 +89,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     let manager = ServiceManager::from_process();
     // Held until the process ends: threads of stores may still write after this function has returned.
     std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
+    check_node_file(&config.data_dir);
     let (node, is_new) = open_node(config)?;
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
     let Prepared { node, nodes, limits, ports, admin_listener, bound, told, description } = prepared;
@@ -166,6 +167,9 @@ impl Prepared {
             ClusterState::default()
         });
         if node.removed || is_removed(&nodes, node.node) {
+            if node.secrets.is_some() {
+                node.as_removed().save(data_dir)?;
+            }
             return Err(NodeError::Removed { directory: data_dir.clone() }.into());
         }
         let connections =
@@ -331,7 +335,7 @@ impl Server {
                     nodes: self.nodes.clone(),
                     ..node.store_config(config, &map, id, secret)
                 },
-                session_secret: node.session_secret.clone(),
+                session_secret: node.secrets()?.session().clone(),
                 first_generation: getrandom::u64()?,
                 start_id: getrandom::u64()?,
                 addresses: told.to_vec(),
@@ -526,9 +530,9 @@ impl Server {
         }
     }
 
-    /// This node was removed from the cluster, and must never serve again.
+    /// This node was removed from the cluster, and must never serve again. It erases the cluster's secret.
     fn write_down_removal(&mut self, why: &str) {
-        self.node.removed = true;
+        self.node = self.node.as_removed();
         if let Err(error) = self.node.save(&self.data_dir) {
             tracing::error!(%error, "cannot write down that this node was removed; do not start it again");
         }

@@ -49,5 +49,6 @@ pub mod ended;
 #[cfg(test)]
 mod late_copies_tests;
 pub mod registry;
+pub mod secrets;
 pub mod token;
 pub mod window;

@@ -21,6 +21,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     ("gateway", &["cluster", "mutant", "sessions", "store", "types", "wire"]),
     ("redis", &["mutant", "types", "wire"]),
     ("peer_wire", &["cluster", "raft", "sessions", "store", "types", "wire"]),
+    ("node_file", &["cluster", "sessions", "types"]),
     (
         "runtime",
         &[
@@ -29,6 +30,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
             "counters",
             "gateway",
             "mutant",
+            "node_file",
             "peer_wire",
             "raft",
             "redis",

@@ -68,7 +68,7 @@ fn loopback_warning(own: &ClusterMember) -> Option<String> {
 /// # Errors
 /// If the directory is not that of a node that is in a cluster.
 pub fn show_operator_key(wanted: &ShowOperatorKey) -> Result<(), ServeError> {
-    print(&format!("{}\n", open(&wanted.data_dir)?.session_secret.operator_key()))
+    print(&format!("{}\n", open(&wanted.data_dir)?.secrets()?.signing().operator_key()))
 }
 
 /// Prints a secret.

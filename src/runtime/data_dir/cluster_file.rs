@@ -9,9 +9,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::data_dir::checksummed_file::{FileError, create, hex, strip_checksum};
-use crate::runtime::data_dir::members::ClusterMember;
+use crate::node_file::Shape;
+use crate::node_file::members::ClusterMember;
+use crate::runtime::data_dir::checksummed_file::{create, hex, strip_checksum};
 use crate::runtime::data_dir::node::{Node, NodeError, random_cluster, random_id, random_incarnation};
+use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 use crate::types::limits::{CLUSTER_STORES_MAX, GROUP_VOTERS_MAX, SHARDS_MAX};
@@ -107,8 +109,7 @@ impl ClusterFile {
     /// If it exists, or the file system refuses.
     pub fn write(&self, path: &Path) -> Result<(), NodeError> {
         let text = toml::to_string(&self.content()).expect("numbers and text are always TOML");
-        let created = create(path, &format!("{HEADING}{text}"));
-        created.map_err(|FileError { action, path, error }| NodeError::Io { action, path, error })
+        Ok(create(path, &format!("{HEADING}{text}"))?)
     }
 
     /// Reads a cluster file.
@@ -167,8 +168,8 @@ impl ClusterFile {
             node: member.node,
             incarnation: random_incarnation()?,
             routing_seed: self.routing_seed,
-            session_secret: self.session_secret.clone(),
-            shape: crate::runtime::config::Shape { stores: member.stores, shards: self.shards, segment_bytes },
+            secrets: Some(Secrets::new(self.session_secret.clone())),
+            shape: Shape { stores: member.stores, shards: self.shards, segment_bytes },
             copies: self.copies,
             nodes: self.nodes.clone(),
             own: None,

@@ -16,6 +16,7 @@ use crate::runtime::data_dir::checksummed_file::{hex, strip_checksum, with_check
 use crate::runtime::data_dir::cluster_file::{ClusterContent, ClusterFile};
 use crate::runtime::data_dir::members::{ClusterMember, JoinRecord};
 use crate::runtime::data_dir::node::{Node, NodeError, random_id, random_incarnation};
+use crate::sessions::secrets::Secrets;
 use crate::types::ids::{FormatLevel, NodeNumber};
 use crate::types::operator::Invitation;
 
@@ -70,10 +71,8 @@ impl InvitationFile {
         replaces: Option<NodeNumber>,
     ) -> Result<InvitationFile, NodeError> {
         let number = random_id()?;
-        let mac = node.session_secret.invitation_mac(number, replaces);
-        // A node that was alone is the only founder.
-        let founders = if node.nodes.is_empty() { node.own.as_slice() } else { &node.nodes };
-        let founder = |member: &ClusterMember| ClusterMember { met: None, ..member.clone() };
+        let secret = node.secrets()?.signing();
+        let mac = secret.invitation_mac(number, replaces);
         contacts.truncate(CONTACTS_MAX);
         Ok(InvitationFile {
             invitation: Invitation { number, replaces, mac },
@@ -83,10 +82,10 @@ impl InvitationFile {
             cluster: ClusterFile {
                 cluster: node.cluster,
                 routing_seed: node.routing_seed,
-                session_secret: node.session_secret.clone(),
+                session_secret: secret.clone(),
                 shards: node.shape.shards,
                 copies: node.copies,
-                nodes: founders.iter().map(founder).collect(),
+                nodes: node.founding_members(),
                 level: node.founding_level,
             },
         })
@@ -124,7 +123,8 @@ impl InvitationFile {
         let level = level.ok_or("the cluster runs a newer version; install that here, too")?;
         let cluster = ClusterFile::of(content.cluster)?;
         let Content { invitation, replaces, mac, contacts, .. } = content;
-        let invitation = JoinRecord { invitation, replaces, mac, contacts: Vec::new(), number: 0 }.invitation();
+        let invitation =
+            JoinRecord { invitation, replaces, mac, contacts: Vec::new(), number: 0, pending: None }.invitation();
         Ok(InvitationFile { invitation, expires: content.expires_unix_seconds, level, contacts, cluster })
     }
 
@@ -149,7 +149,7 @@ impl InvitationFile {
             node: own.node,
             incarnation: random_incarnation()?,
             routing_seed: self.cluster.routing_seed,
-            session_secret: self.cluster.session_secret.clone(),
+            secrets: Some(Secrets::new(self.cluster.session_secret.clone())),
             shape: Shape { stores: own.stores, shards: self.cluster.shards, segment_bytes },
             copies: self.cluster.copies,
             nodes: self.cluster.nodes.clone(),
@@ -192,13 +192,13 @@ mod tests {
         for inviting in [founder, alone] {
             let contacts = vec!["db1:7400".to_owned()];
             let file = InvitationFile::new(&inviting, contacts, Some(NodeNumber(3))).expect("random numbers");
-            assert!(inviting.session_secret.has_made(&file.invitation) && !file.is_expired());
+            assert!(inviting.secrets().expect("a member").signing().has_made(&file.invitation) && !file.is_expired());
             fs::write(&path, file.to_text()).expect("written");
             let read = InvitationFile::read(&path).expect("whole");
             assert_eq!(read, file);
             let node = read.node(member(77, 5, "db4"), 32 << 20).expect("possible");
             assert_eq!(node.cluster_map().digest(), inviting.cluster_map().digest());
-            assert_eq!(node.session_secret, inviting.session_secret);
+            assert_eq!(node.secrets, inviting.secrets);
             assert_eq!((node.shape.stores, node.shape.shards, node.awaits_admission()), (5, 8, true));
             assert_eq!((node.level, node.founding_level), (inviting.level, inviting.founding_level));
             assert_eq!(node.join.as_ref().map(JoinRecord::invitation), Some(file.invitation));

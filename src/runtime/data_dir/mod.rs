@@ -4,6 +4,7 @@ pub(crate) mod checksummed_file;
 pub mod cluster_file;
 pub(crate) mod invitation_file;
 pub mod lock;
-pub mod members;
 pub mod node;
 pub(crate) mod nodes_file;
+
+pub use crate::node_file::members;

@@ -1,98 +1,51 @@
-//! The node file, `node.toml` in the data directory: the identity and the shape of this node.
+//! Opens and formats a data directory, and writes its node file ([`crate::node_file`]).
 //!
 //! A data directory looks like this:
 //!
 //! ```text
 //! dkc-data/
 //!   LOCK             held while a server runs (lock.rs)
-//!   node.toml        this file; node.toml.tmp while it is being replaced
+//!   node.toml        the node file, and node.toml.copy; node.toml.tmp while one of them is being replaced
 //!   cluster-state.toml  the nodes of the cluster, as this one last heard (nodes_file.rs)
 //!   peers.toml       the last starts of other nodes' stores (starts_file.rs)
 //!   store-000/       store 0, and so on: wal/ its log, checkpoint/ its checkpoints, starts.toml its starts
 //! ```
 //!
-//! People may read the file. It ends in a line with the checksum of all lines before it (`checksummed_file.rs`), so
-//! that nobody edits the number of stores of a directory full of counts. Only its owner may read it,
-//! because with the session secret anyone can act for any client's session.
-//!
 //! A node that is a cluster by itself is formatted at its first start. The nodes of a larger cluster are
 //! formatted from the same cluster file ([`crate::runtime::data_dir::cluster_file`]), which tells them each other's ids and
 //! addresses. A node that joins later is formatted from an invitation (`invitation_file.rs`), which has the same
 //! founding nodes. So all nodes compute the same cluster map.
-//!
-//! `opened` records that the logs exist. It is false until the first log segment of every store is durable,
-//! and before it is true the node talks neither to clients nor to other nodes. From then on, a log that is
-//! missing or empty is a lost log. Recovery then fails with an error that says so, and does not start from
-//! zero.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::{fs, io};
 
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::cluster::ClusterMap;
 use crate::counters::HashSecret;
-use crate::runtime::config::{Config, RequestedShape, Shape};
-use crate::runtime::data_dir::checksummed_file::{FileError, hex, replace, strip_checksum};
+use crate::node_file::members::ClusterMember;
+use crate::node_file::{self, COPY_FILE, Copies, ReadError, Shape};
+pub use crate::node_file::{FILE, Node};
+use crate::runtime::config::{Config, RequestedShape};
+use crate::runtime::data_dir::checksummed_file::{FileError, replace, sync};
 use crate::runtime::data_dir::lock::LOCK_FILE;
-use crate::runtime::data_dir::members::{ClusterMember, JoinRecord};
+use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
 use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, StoreId};
-use crate::types::limits::{
-    GROUP_VOTERS_MAX, PAGE_KEYS_MAX, SHARDS_MAX, STORE_CACHE_BYTES_MAX, STORES_MAX, WAL_BLOCK_BYTES,
-    WAL_SEGMENT_BYTES_MAX, WAL_SEGMENT_BYTES_MIN,
-};
+use crate::types::limits::{PAGE_KEYS_MAX, STORE_CACHE_BYTES_MAX};
 use crate::types::location::StoreLocation;
 use crate::wal::WalConfig;
 
-/// Version of the file at format level 0. It grows with the level, so that a program that does not know the
-/// level refuses the file before it reads any log.
-const FORMAT: u32 = 4;
-pub(crate) const FILE: &str = "node.toml";
 const UNFINISHED_FILE: &str = "node.toml.tmp";
-const HEADING: &str =
-    "# Who this node is. Written by dkc-server, not to be edited: the last line is a checksum of the others.\n";
+/// The permissions of a file's group, and of all other users.
+const OTHERS_MODE: u32 = 0o077;
 /// Number of bits of node ids. Every JSON parser can represent such numbers.
 const NODE_ID_BITS: u32 = 48;
-
-/// The content of the node file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
-    /// The cluster this node belongs to.
-    pub cluster: ClusterId,
-    /// The node's id in the cluster.
-    pub node: NodeId,
-    /// The incarnation of the node: a random number that is drawn when it is formatted. No other directory
-    /// has the same one.
-    pub incarnation: u64,
-    /// Seed of the cluster's routing hash.
-    pub routing_seed: u64,
-    /// The secret from which session tokens are computed.
-    pub session_secret: SessionSecret,
-    /// Number of stores and shards, and the segment size.
-    pub shape: Shape,
-    /// Replicas of each shard.
-    pub copies: u8,
-    /// The nodes that the cluster was created with; empty if this is the only one.
-    pub nodes: Vec<ClusterMember>,
-    /// The addresses of this node, if `nodes` does not have them, and other nodes can connect to it.
-    pub own: Option<ClusterMember>,
-    /// How it has joined the cluster, unless that was created with it.
-    pub join: Option<JoinRecord>,
-    /// Whether it was removed from the cluster. Then it never serves again.
-    pub removed: bool,
-    /// Whether every store's log exists durably.
-    pub opened: bool,
-    /// The format level that a program must know to start here.
-    pub level: FormatLevel,
-    /// The format level that the cluster started with.
-    pub founding_level: FormatLevel,
-}
 
 /// The format level that the node file has durably, shared by all threads.
 #[derive(Debug)]
@@ -124,10 +77,8 @@ pub enum NodeError {
     Io { action: &'static str, path: PathBuf, error: io::Error },
     #[error("cannot get random numbers for a new cluster's identity: {0}")]
     Random(getrandom::Error),
-    #[error("{path} is damaged ({what}); restore the latest backup of it. The file changes only when the node is formatted, when it \
-        first starts, when it first connects to each other node, and when the cluster's format level rises",
-        path = .path.display())]
-    Damaged { path: PathBuf, what: String },
+    #[error(transparent)]
+    Read(#[from] ReadError),
     #[error("{path} is not a valid cluster file ({what}); make one with `dkc-server new-cluster`", path = .path.display())]
     BadClusterFile { path: PathBuf, what: String },
     #[error("{path} is not a valid invitation ({what}); make another one with `dkc-server invite`", path = .path.display())]
@@ -136,9 +87,10 @@ pub enum NodeError {
     Impossible(String),
     #[error("{directory} is already formatted, and is never overwritten; choose another --data-dir", directory = .directory.display())]
     Formatted { directory: PathBuf },
-    #[error("{path} has format {found}, and this version supports {FORMAT} to {newest}: the cluster's upgrade was finalized; run the version that \
-        wrote it, or a newer one", path = .path.display(), newest = format_of(FormatLevel::NEWEST))]
-    UnknownFormat { path: PathBuf, found: u32 },
+    #[error(
+        "this node does not have the cluster's secret: it was not admitted yet, or it was removed; use another node"
+    )]
+    NoSecret,
     #[error("{directory} has the log of a store ({entry}) but no {FILE}; restore {FILE}, or choose another --data-dir",
         directory = .directory.display())]
     StoresWithoutNodeFile { directory: PathBuf, entry: String },
@@ -150,74 +102,18 @@ pub enum NodeError {
     Removed { directory: PathBuf },
     #[error("{directory} is no data directory: it has no {FILE}", directory = .directory.display())]
     NoDataDirectory { directory: PathBuf },
-    #[error("{path}, the log of a store, is missing, although this node has used it; is its disk mounted? A single server may \
-        start over with an empty --data-dir, a node of a cluster may not", path = .path.display())]
+    #[error("{path}, the log of a store, is missing, although this node has used it; is its disk mounted? If the log is lost, \
+        run `dkc-server rebuild` on a node of a cluster, and `dkc-server salvage` on a single server", path = .path.display())]
     MissingStore { path: PathBuf },
     #[error("{flag} {requested} does not match {directory}, which was formatted with {found}; leave out the flag, or \
         choose another --data-dir", directory = .directory.display())]
     OtherShape { directory: PathBuf, flag: &'static str, requested: u64, found: u64 },
 }
 
-/// The file's content as it is written.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Content {
-    format: u32,
-    #[serde(with = "hex")]
-    cluster: u128,
-    node: u64,
-    incarnation: u64,
-    #[serde(with = "hex")]
-    routing_seed: u64,
-    #[serde(with = "hex")]
-    session_secret: u128,
-    stores: u16,
-    shards: u32,
-    wal_segment_bytes: u64,
-    opened: bool,
-    copies: u8,
-    /// Not in format 4, which must not contain it.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    founding_level: u32,
-    #[serde(default, skip_serializing_if = "is_false")]
-    removed: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    join: Option<JoinRecord>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    own: Option<ClusterMember>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    nodes: Vec<ClusterMember>,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands over a reference")]
-fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands over a reference")]
-fn is_false(truth: &bool) -> bool {
-    !truth
-}
-
-fn format_of(level: FormatLevel) -> u32 {
-    FORMAT + level.0
-}
-
-impl Content {
-    fn has_valid_nodes(&self) -> bool {
-        let is_own = |member: &ClusterMember| member.node.0 == self.node && member.stores == self.stores;
-        let is_founder = self.nodes.is_empty() || self.nodes.iter().any(is_own);
-        let has_joined = self.join.is_some() && self.own.is_some() && !self.nodes.is_empty();
-        self.nodes.iter().chain(&self.own).all(|member| member.check().is_ok())
-            && self.own.as_ref().is_none_or(is_own)
-            && (is_founder != has_joined)
+impl From<FileError> for NodeError {
+    fn from(FileError { action, path, error }: FileError) -> NodeError {
+        NodeError::Io { action, path, error }
     }
-}
-
-/// The part that all formats have.
-#[derive(Deserialize)]
-struct AnyContent {
-    format: u32,
 }
 
 impl Node {
@@ -227,7 +123,8 @@ impl Node {
     /// # Errors
     /// If the directory is not a data directory, is damaged, or was formatted with another shape than `requested`.
     pub fn open_or_format(directory: &Path, requested: RequestedShape) -> Result<(Node, bool), NodeError> {
-        if let Some(node) = Node::read(directory, requested)? {
+        if let Some(node) = node_file::read(directory)? {
+            node.check(directory, requested)?;
             return Ok((node, false));
         }
         refuse_foreign_entries(directory)?;
@@ -241,25 +138,19 @@ impl Node {
     /// # Errors
     /// If it is not empty, or the file system refuses.
     pub fn format(&self, directory: &Path) -> Result<(), NodeError> {
-        if directory.join(FILE).exists() {
+        if [FILE, COPY_FILE].iter().any(|name| directory.join(name).exists()) {
             return Err(NodeError::Formatted { directory: directory.into() });
         }
         refuse_foreign_entries(directory)?;
         self.save(directory)
     }
 
-    /// The cluster map that the cluster was formatted with.
-    #[must_use]
-    pub fn cluster_map(&self) -> Arc<ClusterMap> {
-        let Shape { stores, shards, .. } = self.shape;
-        let nodes: Vec<(NodeId, u16)> = self.nodes.iter().map(|member| (member.node, member.stores)).collect();
-        Arc::new(match nodes.is_empty() {
-            true => ClusterMap::even(self.routing_seed, self.node, stores, shards),
-            false => {
-                let copies = usize::from(self.copies);
-                ClusterMap::formatted_at(self.founding_level, self.routing_seed, &nodes, shards, copies)
-            }
-        })
+    /// The cluster's secrets.
+    ///
+    /// # Errors
+    /// If the node was not admitted yet, or was removed.
+    pub fn secrets(&self) -> Result<&Secrets, NodeError> {
+        self.secrets.as_ref().ok_or(NodeError::NoSecret)
     }
 
     /// The configuration of one store, without what is known of the other nodes.
@@ -335,24 +226,22 @@ impl Node {
         stores.into()
     }
 
-    /// The addresses of this node; `None` if no other node can connect to it.
-    #[must_use]
-    pub fn member(&self) -> Option<&ClusterMember> {
-        self.nodes.iter().chain(&self.own).find(|member| member.node == self.node)
-    }
-
-    /// Whether it was not admitted to its cluster yet.
-    #[must_use]
-    pub fn awaits_admission(&self) -> bool {
-        self.join.as_ref().is_some_and(|join| join.number == 0)
-    }
-
     /// Reads the node file of a data directory, and changes nothing.
     ///
     /// # Errors
     /// As [`Node::open_or_format`]; also if there is no node file.
     pub fn open(directory: &Path, requested: RequestedShape) -> Result<Node, NodeError> {
-        if let Some(node) = Node::read(directory, requested)? {
+        let node = Node::read_identity(directory)?;
+        node.check(directory, requested)?;
+        Ok(node)
+    }
+
+    /// Like [`Node::open`], for a directory that may have lost stores.
+    ///
+    /// # Errors
+    /// If there is no node file, or neither copy can be used.
+    pub fn read_identity(directory: &Path) -> Result<Node, NodeError> {
+        if let Some(node) = node_file::read(directory)? {
             return Ok(node);
         }
         if directory.is_dir() {
@@ -361,27 +250,24 @@ impl Node {
         Err(NodeError::NoDataDirectory { directory: directory.into() })
     }
 
-    /// Reads the node file; `None` if there is none.
-    fn read(directory: &Path, requested: RequestedShape) -> Result<Option<Node>, NodeError> {
-        let path = directory.join(FILE);
-        let text = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(NodeError::Io { action: "read", path, error }),
-        };
-        let node = Node::decode(&path, &text)?;
-        node.check_shape(directory, requested)?;
-        node.check_stores(directory)?;
-        Ok(Some(node))
-    }
-
-    /// Replaces the node file, durably.
+    /// Replaces both copies of the node file, durably.
     ///
     /// # Errors
-    /// If the file system refuses a step; the file is then the old one or the new one.
+    /// If the file system refuses a step; each file is then the old one or the new one.
     pub fn save(&self, directory: &Path) -> Result<(), NodeError> {
-        let saved = replace(directory, FILE, UNFINISHED_FILE, &self.encode());
-        saved.map_err(|FileError { action, path, error }| NodeError::Io { action, path, error })
+        replace(directory, FILE, UNFINISHED_FILE, &self.to_text())?;
+        self.save_copy(directory)
+    }
+
+    /// Replaces the copy. If that fails, as on a full disk, removes it: an outdated copy must not count later.
+    fn save_copy(&self, directory: &Path) -> Result<(), NodeError> {
+        let Err(error) = replace(directory, COPY_FILE, UNFINISHED_FILE, &self.to_text()) else { return Ok(()) };
+        let error = NodeError::from(error);
+        if fs::remove_file(directory.join(COPY_FILE)).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+            return Err(error);
+        }
+        tracing::warn!(%error, "node.toml has no copy until the next start");
+        Ok(sync(directory)?)
     }
 
     /// Raises the format level of the node file, durably, so that programs that do not know it cannot start
@@ -406,7 +292,7 @@ impl Node {
             node: NodeId(random_id()?),
             incarnation: random_incarnation()?,
             routing_seed,
-            session_secret,
+            secrets: Some(Secrets::new(session_secret)),
             shape,
             copies: 1,
             nodes: Vec::new(),
@@ -416,73 +302,6 @@ impl Node {
             opened: false,
             level: FormatLevel::NEWEST,
             founding_level: FormatLevel::NEWEST,
-        })
-    }
-
-    fn encode(&self) -> String {
-        let content = Content {
-            format: format_of(self.level),
-            cluster: self.cluster.0,
-            node: self.node.0,
-            incarnation: self.incarnation,
-            routing_seed: self.routing_seed,
-            session_secret: u128::from_be_bytes(self.session_secret.0),
-            stores: self.shape.stores,
-            shards: self.shape.shards,
-            wal_segment_bytes: self.shape.segment_bytes,
-            opened: self.opened,
-            copies: self.copies,
-            founding_level: self.founding_level.0,
-            removed: self.removed,
-            join: self.join.clone(),
-            own: self.own.clone(),
-            nodes: self.nodes.clone(),
-        };
-        let content = toml::to_string(&content).expect("numbers and text are always TOML");
-        format!("{HEADING}{content}")
-    }
-
-    fn decode(path: &Path, bytes: &[u8]) -> Result<Node, NodeError> {
-        let damaged = |what: &str| NodeError::Damaged { path: path.into(), what: what.into() };
-        let content = strip_checksum(bytes).map_err(damaged)?;
-        let invalid = |error: toml::de::Error| damaged(error.message());
-        let AnyContent { format } = toml::from_str(content).map_err(invalid)?;
-        let known = (0..=FormatLevel::NEWEST.0).map(FormatLevel);
-        let Some(level) = known.into_iter().find(|level| format_of(*level) == format) else {
-            return Err(NodeError::UnknownFormat { path: path.into(), found: format });
-        };
-        let content: Content = toml::from_str(content).map_err(invalid)?;
-        if content.founding_level > level.0 {
-            return Err(damaged("its founding level is higher than its format level"));
-        }
-        let segment_is_valid = (WAL_SEGMENT_BYTES_MIN..=WAL_SEGMENT_BYTES_MAX).contains(&content.wal_segment_bytes)
-            && content.wal_segment_bytes.is_multiple_of(WAL_BLOCK_BYTES as u64);
-        let stores_are_valid = (1..=STORES_MAX).contains(&usize::from(content.stores));
-        let shards_are_valid = (1..=SHARDS_MAX).contains(&(content.shards as usize));
-        if !(segment_is_valid && stores_are_valid && shards_are_valid) {
-            return Err(damaged("a number is out of range"));
-        }
-        let copies_are_valid =
-            (1..=GROUP_VOTERS_MAX.min(content.nodes.len().max(1))).contains(&usize::from(content.copies));
-        if !(copies_are_valid && content.has_valid_nodes()) {
-            return Err(damaged("the list of nodes or the number of replicas is invalid"));
-        }
-        let shape = Shape { stores: content.stores, shards: content.shards, segment_bytes: content.wal_segment_bytes };
-        Ok(Node {
-            cluster: ClusterId(content.cluster),
-            node: NodeId(content.node),
-            incarnation: content.incarnation,
-            routing_seed: content.routing_seed,
-            session_secret: SessionSecret(content.session_secret.to_be_bytes()),
-            shape,
-            copies: content.copies,
-            nodes: content.nodes,
-            own: content.own,
-            join: content.join,
-            removed: content.removed,
-            opened: content.opened,
-            level,
-            founding_level: FormatLevel(content.founding_level),
         })
     }
 
@@ -501,11 +320,36 @@ impl Node {
         Ok(())
     }
 
-    fn check_stores(&self, directory: &Path) -> Result<(), NodeError> {
+    /// Checks the shape, and that no store is missing.
+    fn check(&self, directory: &Path, requested: RequestedShape) -> Result<(), NodeError> {
+        self.check_shape(directory, requested)?;
         let logs = (0..self.shape.stores).map(|store| log_path(directory, StoreId(store)));
         match logs.into_iter().find(|path| self.opened && !path.is_dir()) {
             Some(path) => Err(NodeError::MissingStore { path }),
             None => Ok(()),
+        }
+    }
+}
+
+/// Repairs one copy of the node file from the other, in a locked directory. Warns if other users can read one of them.
+///
+/// Nothing here stops a server: one copy is enough, and opening the node reports if there is none.
+pub(crate) fn check_node_file(directory: &Path) {
+    let Ok(Some((node, copies))) = node_file::read_copies(directory) else { return };
+    let repaired = match &copies {
+        Copies::Equal => Ok(()),
+        Copies::Damaged { file: FILE, .. } => node.save(directory),
+        Copies::Damaged { .. } | Copies::CopyOutdated => node.save_copy(directory),
+    };
+    if let Copies::Damaged { file, what } = copies {
+        tracing::warn!(file, what, "one copy of the node file was damaged; using the other one; check the disk");
+    }
+    if let Err(error) = repaired {
+        tracing::warn!(%error, "cannot repair the node file from its other copy");
+    }
+    for path in [FILE, COPY_FILE].map(|name| directory.join(name)) {
+        if fs::metadata(&path).is_ok_and(|found| found.permissions().mode() & OTHERS_MODE != 0) {
+            tracing::warn!(path = %path.display(), "other users have access to the cluster's secret; run `chmod 600` on this file");
         }
     }
 }
@@ -556,7 +400,7 @@ fn refuse_foreign_entries(directory: &Path) -> Result<(), NodeError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::runtime::data_dir::checksummed_file::{CHECKSUM_KEY, with_checksum};
+    use crate::node_file::checksum::with_checksum;
     use crate::runtime::data_dir::node::*;
     use tempfile::{TempDir, tempdir};
 
@@ -576,14 +420,6 @@ mod tests {
         Node::open_or_format(directory.path(), requested).expect_err("must be refused")
     }
 
-    /// Changes the file's content, and gives it a correct checksum.
-    fn forge(directory: &TempDir, change: impl Fn(String) -> String) {
-        let path = directory.path().join(FILE);
-        let text = fs::read_to_string(&path).expect("readable");
-        let content = text.split(CHECKSUM_KEY).next().expect("content").to_string();
-        fs::write(path, with_checksum(&change(content))).expect("written");
-    }
-
     #[test]
     fn a_new_directory_is_formatted_once() {
         let (directory, node) = formatted();
@@ -594,36 +430,6 @@ mod tests {
         assert_eq!(again, node);
         assert!(!is_new);
         assert_ne!(formatted().1.cluster, node.cluster, "every cluster has an id of its own");
-    }
-
-    #[test]
-    fn the_file_is_toml_with_a_checksum_anyone_can_compute() {
-        let node = Node {
-            cluster: ClusterId(0xabc),
-            node: NodeId(7),
-            incarnation: 1,
-            routing_seed: u64::MAX,
-            session_secret: SessionSecret(std::array::from_fn(|i| i as u8)),
-            shape: SHAPE,
-            copies: 1,
-            nodes: Vec::new(),
-            own: None,
-            join: None,
-            removed: false,
-            opened: true,
-            level: FormatLevel::FIRST,
-            founding_level: FormatLevel::FIRST,
-        };
-        let content = format!(
-            "{HEADING}format = 4\ncluster = \"00000000000000000000000000000abc\"\nnode = 7\nincarnation = 1\n\
-             routing_seed = \"ffffffffffffffff\"\n\
-             session_secret = \"000102030405060708090a0b0c0d0e0f\"\nstores = 2\nshards = 4\nwal_segment_bytes = 67108864\nopened = true\ncopies = 1\n"
-        );
-        assert_eq!(node.encode(), content);
-        let checksum = crc32fast::hash(content.as_bytes());
-        let sealed = format!("{content}# checksum = \"{checksum:08x}\"\n");
-        assert_eq!(Node::decode(Path::new("x"), sealed.as_bytes()).expect("reads"), node);
-        assert!(toml::from_str::<toml::Table>(&node.encode()).is_ok());
     }
 
     #[test]
@@ -650,48 +456,56 @@ mod tests {
         assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").0, node);
     }
 
-    #[test]
-    fn every_flipped_bit_and_every_cut_is_refused() {
-        let (directory, _) = formatted();
-        let path = directory.path().join(FILE);
-        let intact = fs::read(&path).expect("readable");
-        for bit in 0..intact.len() * 8 {
-            let mut bytes = intact.clone();
-            bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(Node::decode(&path, &bytes), Err(NodeError::Damaged { .. })), "bit {bit}");
-        }
-        for length in 0..intact.len() {
-            assert!(matches!(Node::decode(&path, &intact[..length]), Err(NodeError::Damaged { .. })), "cut {length}");
-        }
+    fn contents(directory: &TempDir) -> [Option<Vec<u8>>; 2] {
+        [FILE, COPY_FILE].map(|name| fs::read(directory.path().join(name)).ok())
     }
 
     #[test]
-    fn a_file_from_the_future_is_refused_by_its_format() {
-        let (directory, _) = formatted();
-        forge(&directory, |text| text.replace("format = 8", "format = 9\nunheard_of = true"));
-        assert!(matches!(refusal(&directory, ANY), NodeError::UnknownFormat { found: 9, .. }));
+    fn a_start_repairs_either_copy_from_the_other() {
+        let (directory, node) = formatted();
+        let intact = contents(&directory);
+        let mut flipped = intact[0].clone().expect("written");
+        flipped[200] ^= 1;
+        for (name, bytes) in [FILE, COPY_FILE].into_iter().flat_map(|name| [(name, Some(&flipped)), (name, None)]) {
+            let path = directory.path().join(name);
+            bytes.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).expect("damaged");
+            assert_eq!(Node::open(directory.path(), ANY).expect("one copy is enough"), node);
+            assert!(matches!(node.format(directory.path()), Err(NodeError::Formatted { .. })));
+            assert_ne!(contents(&directory), intact, "reading changes nothing");
+            check_node_file(directory.path());
+            assert_eq!(contents(&directory), intact);
+        }
+        [FILE, COPY_FILE].iter().for_each(|name| fs::write(directory.path().join(name), &flipped).expect("damaged"));
+        check_node_file(directory.path());
+        assert!(matches!(refusal(&directory, ANY), NodeError::Read(ReadError::Damaged { .. })));
+    }
+
+    /// As after a crash between the two writes, or after an older release has run.
+    #[test]
+    fn an_outdated_copy_is_replaced() {
+        let (directory, node) = formatted();
+        let removed = node.as_removed();
+        replace(directory.path(), FILE, UNFINISHED_FILE, &removed.to_text()).expect("written");
+        check_node_file(directory.path());
+        fs::remove_file(directory.path().join(FILE)).expect("removed");
+        assert_eq!(Node::open(directory.path(), ANY).expect("the copy counts"), removed);
     }
 
     #[test]
-    fn a_file_that_was_edited_with_care_still_has_to_make_sense() {
-        for (from, to) in [
-            ("stores = 2", "stores = 0"),
-            ("stores = 2", "stores = 300"),
-            ("shards = 4", "shards = 5000"),
-            ("wal_segment_bytes = 67108864", "wal_segment_bytes = 67108865"),
-            ("incarnation = ", "incarnations = "),
-            ("copies = 1", "copies = 2"),
-            ("opened = false", "opened = false\nextra = 1"),
-            ("format = 8", "format = 4"),
-            ("routing_seed = \"", "routing_seed = \"x"),
-        ] {
-            let (directory, _) = formatted();
-            forge(&directory, |text| {
-                assert!(text.contains(from), "{from}");
-                text.replace(from, to)
-            });
-            assert!(matches!(refusal(&directory, ANY), NodeError::Damaged { .. }), "{to}");
-        }
+    fn a_copy_that_cannot_be_updated_is_removed() {
+        let (directory, node) = formatted();
+        fs::create_dir(directory.path().join(UNFINISHED_FILE)).expect("now no file can be written");
+        node.save_copy(directory.path()).expect("one copy is enough");
+        assert!(matches!(contents(&directory), [Some(_), None]));
+    }
+
+    #[test]
+    fn an_older_copy_does_not_replace_the_file_of_a_newer_version() {
+        let (directory, node) = formatted();
+        let newer = Node { level: FormatLevel(FormatLevel::NEWEST.0 + 1), ..node };
+        fs::write(directory.path().join(FILE), with_checksum(&newer.to_text())).expect("written");
+        check_node_file(directory.path());
+        assert!(matches!(refusal(&directory, ANY), NodeError::Read(ReadError::UnknownFormat { .. })));
     }
 
     #[test]
@@ -746,7 +560,7 @@ mod tests {
     fn an_interrupted_save_leaves_the_old_file_or_none() {
         let (directory, mut node) = formatted();
         let unfinished = directory.path().join(UNFINISHED_FILE);
-        fs::write(&unfinished, &node.encode()[..40]).expect("written");
+        fs::write(&unfinished, &node.to_text()[..40]).expect("written");
         assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").0, node, "the old file counts");
         node.opened = true;
         node.save(directory.path()).expect("saves over the remains");

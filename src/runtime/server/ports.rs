@@ -207,7 +207,6 @@ pub(crate) fn own_addresses(
 mod tests {
     use crate::runtime::config::{Invocation, Shape};
     use crate::runtime::server::ports::*;
-    use crate::sessions::token::SessionSecret;
     use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 
     #[test]
@@ -246,7 +245,7 @@ mod tests {
             node: NodeId(9),
             incarnation: 1,
             routing_seed: 0,
-            session_secret: SessionSecret([0; 16]),
+            secrets: None,
             shape,
             copies: 1,
             nodes: Vec::new(),

@@ -182,7 +182,7 @@ impl Cluster {
         cluster.start_node(0);
         // It has formatted its directory by itself.
         let node = Node::open(&cluster.data_dir(0), RequestedShape::default()).expect("it was formatted");
-        cluster.file.session_secret = node.session_secret;
+        cluster.file.session_secret = node.secrets().expect("a founder has them").session().clone();
         cluster.file.nodes[0].node = node.node;
         cluster
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::data_dir::checksummed_file::hex;
+use super::checksum::hex;
 use crate::types::cluster::address_of;
 use crate::types::ids::{NodeId, NodeNumber, StoreId};
 use crate::types::limits::{PEER_PORTS_ABOVE, STORES_MAX};
@@ -60,7 +60,8 @@ impl ClusterMember {
         Ok(())
     }
 
-    pub(crate) fn locations(&self) -> impl Iterator<Item = StoreLocation> + use<> {
+    /// Its stores.
+    pub fn locations(&self) -> impl Iterator<Item = StoreLocation> + use<> {
         let node = self.node;
         (0..self.stores).map(move |store| StoreLocation { node, store: StoreId(store) })
     }
@@ -102,6 +103,28 @@ pub struct JoinRecord {
     pub contacts: Vec<String>,
     /// Its number in the cluster; 0: it was not admitted yet.
     pub number: u32,
+    /// What the node needs until it is admitted, from format level 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending: Option<PendingAdmission>,
+}
+
+/// What a new node needs to request the cluster's secret. The admission erases it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PendingAdmission {
+    /// When the invitation expires.
+    pub expires_unix_seconds: u64,
+    /// The random number from which the node's id and incarnation are derived.
+    #[serde(with = "hex")]
+    pub proof: u128,
+    /// The certificate of the cluster's CA, as PEM.
+    pub ca: String,
+}
+
+impl std::fmt::Debug for PendingAdmission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PendingAdmission")
+    }
 }
 
 impl JoinRecord {
@@ -109,7 +132,14 @@ impl JoinRecord {
     #[must_use]
     pub fn new(invitation: &Invitation, contacts: Vec<String>) -> JoinRecord {
         let Invitation { number, replaces, mac } = *invitation;
-        JoinRecord { invitation: number, replaces: replaces.unwrap_or_default().0, mac, contacts, number: 0 }
+        JoinRecord {
+            invitation: number,
+            replaces: replaces.unwrap_or_default().0,
+            mac,
+            contacts,
+            number: 0,
+            pending: None,
+        }
     }
 
     /// The invitation.
@@ -122,14 +152,15 @@ impl JoinRecord {
 
 /// Whether a `host:port` means the machine on which it is used. Names are not resolved: some machines map their own name
 /// to loopback, and other machines still reach them by it.
-pub(crate) fn is_loopback(address: &str) -> bool {
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::runtime::data_dir::members::*;
+    use crate::node_file::members::*;
 
     #[test]
     fn stores_have_the_ports_that_follow() {
