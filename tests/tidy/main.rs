@@ -72,6 +72,7 @@ const NAMES: &[NameRule] = &[
         ],
         inside: &[
             "src/archive.rs",
+            "src/backup/",
             "src/client/core/",
             "src/cluster/",
             "src/counters/",
