@@ -320,7 +320,9 @@ fn a_log_that_is_lost_is_damage_if_the_node_file_says_that_it_was_used() {
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     assert!(text(&output).contains(r#""case":"LogMissing""#), "{}", text(&output));
     assert_eq!(verify(folder.path()).status.code(), Some(1));
-    std::fs::remove_file(folder.path().join("node.toml")).unwrap();
+    for copy in ["node.toml", "node.toml.copy"] {
+        std::fs::remove_file(folder.path().join(copy)).unwrap();
+    }
     let output = inspect(&["wal"], folder.path());
     assert!(output.status.success() && text(&output).contains("never used, or it is lost"), "{}", text(&output));
 }

@@ -1,7 +1,6 @@
 //! Prints the content of checkpoints, and whether the log refers to them.
 
 use super::folder::{self, CHECKPOINTS, LOG, ReadOnlyDir};
-use super::node_file::NodeFile;
 use crate::args::{Format, InspectCheckpointArgs, UsageError};
 use crate::output::csv_field;
 use crate::output::keys::escape;
@@ -65,10 +64,10 @@ impl StoreContext {
     /// only some nodes of a cluster have that shard.
     fn map(&self) -> Option<ClusterMap> {
         let data = self.data.as_ref()?;
-        match NodeFile::read(data) {
-            Ok(Some(node)) => return Some(node.cluster_map()),
+        match dkc::node_file::read(data) {
+            Ok(Some(node)) => return Some(ClusterMap::clone(&node.cluster_map())),
             Ok(None) => {}
-            Err(error) => crate::warn(&format!("{error:#}")),
+            Err(error) => crate::warn(&error.to_string()),
         }
         let store = data.join("store-000");
         let mut folder = ReadOnlyDir::new(&store.join(CHECKPOINTS));

@@ -1,7 +1,6 @@
 //! Prints write-ahead logs: segments, records, and where and why each log ends.
 
 use super::folder::{self, ReadOnlyDir};
-use super::node_file::NodeFile;
 use crate::args::{Format, InspectWalArgs, UsageError};
 use crate::output::keys::escape;
 use crate::output::{add_bytes, csv_field};
@@ -89,9 +88,9 @@ fn print_log(printer: &mut Printer<'_>, path: &Path) -> anyhow::Result<bool> {
 /// Whether the node file says that the log of this directory was used. If there is none, that is unknown.
 fn was_used(path: &Path) -> bool {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
-    let node = path.ancestors().nth(2).map_or(Ok(None), NodeFile::read);
+    let node = path.ancestors().nth(2).map_or(Ok(None), dkc::node_file::read);
     node.unwrap_or_else(|error| {
-        crate::warn(&format!("{error:#}"));
+        crate::warn(&error.to_string());
         None
     })
     .is_some_and(|node| node.opened)

@@ -5,7 +5,6 @@
 //! | `folder` | finds the files, and gives the library read access to them |
 //! | `log` | prints segments and records of write-ahead logs |
 //! | `checkpoint` | prints checkpoints |
-//! | `node_file` | reads the node file, which has the cluster map |
 //!
 //! Damage is reported with its position, and the exit code is 1. The files of a running server can be inspected too,
 //! but they change meanwhile: the end of its log may look torn, and files may disappear.
@@ -13,7 +12,6 @@
 mod checkpoint;
 mod folder;
 mod log;
-mod node_file;
 
 use crate::args::{Format, Inspect};
 use crate::output::terminal::JsonEscaper;
