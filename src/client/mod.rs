@@ -39,9 +39,6 @@ pub mod batch;
 mod batcher;
 pub mod blocking;
 pub mod core;
-#[cfg(feature = "sim")]
-#[doc(hidden)]
-pub mod mock_server;
 mod options;
 mod pipeline;
 mod process;

@@ -1,4 +1,4 @@
-//! The blocking client and the tokio client, against a mock server that breaks connections while requests are in
+//! The blocking client and the tokio client, against a server that breaks connections while requests are in
 //! flight.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of clients with sockets")]
@@ -7,8 +7,8 @@ use super::ClientError;
 use super::batch::Batch;
 use super::blocking::Client;
 use super::core::{Answer, Config, Delivery, Op};
-use super::mock_server::{ClosedPort, Server};
 use super::resolved::Fate;
+use crate::sim::host::{ClosedPort, Server};
 use crate::types::error::ErrorCode;
 use crate::types::ids::Sequence;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //! ```
 //! # use dkc::client::tokio::Client;
 //! # use std::time::Duration;
-//! # let server = dkc::client::mock_server::Server::start();
+//! # let server = dkc::sim::host::Server::start();
 //! # let endpoints = [server.endpoint()];
 //! # let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
 //! # runtime.block_on(async {

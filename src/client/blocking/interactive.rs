@@ -121,7 +121,7 @@ mod tests {
     use crate::client::ClientError;
     use crate::client::blocking::interactive::*;
     use crate::client::core::Config;
-    use crate::client::mock_server::{ClosedPort, Server, start_http_server};
+    use crate::sim::host::{ClosedPort, Server, start_http_server};
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::{Arc, Mutex};
 

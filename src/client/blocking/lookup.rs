@@ -72,7 +72,7 @@ mod tests {
     use crate::client::blocking::dial::Dialling;
     use crate::client::blocking::lookup::*;
     use crate::client::core::Config;
-    use crate::client::mock_server::Server;
+    use crate::sim::host::Server;
     use std::time::{Duration, Instant};
 
     /// Never returns for the host `unanswered`. Every other host is the loopback address.

@@ -10,7 +10,7 @@
 //! ```
 //! # use dkc::client::blocking::Client;
 //! # use std::time::Duration;
-//! # let server = dkc::client::mock_server::Server::start();
+//! # let server = dkc::sim::host::Server::start();
 //! # let endpoints = [server.endpoint()];
 //! let mut client = Client::connect(&endpoints, Duration::from_secs(10))?;
 //! assert_eq!(client.increment("apples", 3)?, 3);
@@ -24,7 +24,7 @@
 //! ```
 //! # use dkc::client::{batch::Batch, blocking::Client, core::{Answer, Delivery, Op}};
 //! # use std::time::Duration;
-//! # let server = dkc::client::mock_server::Server::start();
+//! # let server = dkc::sim::host::Server::start();
 //! # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
 //! for number in 0..10 {
 //!     let mut batch = Batch::new();
@@ -289,7 +289,7 @@ impl Client {
     ///
     /// ```
     /// # use dkc::client::{Namespace, Periods, blocking::Client};
-    /// # let server = dkc::client::mock_server::Server::start();
+    /// # let server = dkc::sim::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], std::time::Duration::from_secs(10))?;
     /// // Resets each day at midnight UTC. Thirty past days can be read.
     /// let periods = Some(Periods { seconds: 86_400, kept: 30 });
@@ -741,7 +741,7 @@ impl Drop for Client {
 mod tests {
     use crate::client::batch::Batch;
     use crate::client::blocking::*;
-    use crate::client::mock_server::Server;
+    use crate::sim::host::Server;
 
     fn submit_one(client: &mut Client) {
         let mut batch = Batch::new();

@@ -45,7 +45,7 @@ pub struct Failed<'a> {
 /// ```
 /// # use dkc::client::blocking::Client;
 /// # use std::time::Duration;
-/// # let server = dkc::client::mock_server::Server::start();
+/// # let server = dkc::sim::host::Server::start();
 /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
 /// let mut producer = client.producer(|failed| eprintln!("{:?}: {}", failed.key, failed.error));
 /// for word in ["one", "two", "two"] {

@@ -1,7 +1,13 @@
 //! Hosts do the I/O for parts of the engine in tests, benchmarks and fuzzers. Everything completes at once.
+//! [`Server`] puts sockets in front of them, for tests of clients.
 
+mod cluster;
 mod memory_dir;
+mod ports;
+mod server;
 mod store;
 
 pub use memory_dir::{LogWrite, MemoryDir};
+pub use ports::{ClosedPort, start_http_server};
+pub use server::Server;
 pub use store::{StoreHost, Turn, store_config};

@@ -156,7 +156,7 @@ mod tests {
     use crate::load::socket::TIMED_OUT;
     use dkc::client::blocking::Client;
     use dkc::client::core::{Answer as ClientAnswer, Op};
-    use dkc::client::mock_server::{ClosedPort, Server};
+    use dkc::sim::host::{ClosedPort, Server};
     use std::io::{Read, Write};
     use std::net::{Shutdown, TcpListener, TcpStream};
 

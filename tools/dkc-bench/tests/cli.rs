@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests start processes")]
 
-use dkc::client::mock_server::{ClosedPort, Server};
+use dkc::sim::host::{ClosedPort, Server};
 use std::process::{Command, Output};
 
 fn bench(args: &[&str]) -> Output {

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use dkc::client::mock_server::{ClosedPort, Server};
+use dkc::sim::host::{ClosedPort, Server};
 use dkc::types::ids::UnixSeconds;
 use tempfile::TempDir;
 

@@ -1,150 +1,17 @@
-//! Tests the command line against a small test server: output and exit codes.
+//! Tests the command line against a server in the same process: output and exit codes.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
 
-use dkc::client::mock_server::{ClosedPort, Server, start_http_server};
+use dkc::sim::host::{ClosedPort, Server, start_http_server};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Sequence, SessionEpoch, SessionId, SessionToken, UnixSeconds};
-use dkc::types::keys::PackedKeys;
-use dkc::types::limits::REQUEST_BYTES_MAX;
-use dkc::types::totals::TopWindow;
-use dkc::wire::client::{
-    Credentials, Encoder, GetReply, IncrementReply, Opened, Part, Request, Status, TopKReply, Welcome, decode_request,
-};
-use dkc::wire::frame::{Decoder, Frame};
-use std::collections::BTreeMap;
+use dkc::types::ids::{Sequence, ShardId, UnixSeconds};
+use dkc::wire::frame::FrameKind;
 use std::ffi::OsStr;
 use std::fs::Permissions;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Arc, Mutex};
-
-/// Counts by key. The empty key has the last session id.
-type Counts = BTreeMap<Vec<u8>, i64>;
-
-/// Serves connections until the test ends. Returns the endpoint.
-///
-/// A request with the key `hangup` closes the connection without an answer. The key `full` is refused. There is no
-/// deduplication: retries count again.
-fn serve() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let endpoint = listener.local_addr().expect("bound").to_string();
-    std::thread::spawn(move || {
-        let counts = Arc::new(Mutex::new(Counts::new()));
-        for stream in listener.incoming() {
-            let (stream, counts) = (stream.expect("a client"), Arc::clone(&counts));
-            std::thread::spawn(move || converse(stream, &counts));
-        }
-    });
-    endpoint
-}
-
-fn converse(mut stream: TcpStream, counts: &Mutex<Counts>) {
-    let mut encoder = Encoder::new();
-    let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
-    loop {
-        let length = stream.read(decoder.space(1 << 16)).unwrap_or(0);
-        if length == 0 {
-            return;
-        }
-        decoder.filled(length);
-        while let Some(Frame { kind, request_id, payload }) = decoder.next_frame().expect("intact") {
-            let request = decode_request(kind, payload).expect("valid");
-            let mut out = Vec::new();
-            let answered = answer(&request, &mut counts.lock().expect("sound"), &mut encoder, &mut out, request_id);
-            if !answered || stream.write_all(&out).is_err() {
-                return;
-            }
-        }
-    }
-}
-
-/// Answers a request. Returns false to close the connection instead.
-fn answer(request: &Request<'_>, counts: &mut Counts, encoder: &mut Encoder, out: &mut Vec<u8>, id: u64) -> bool {
-    let part = |keys: usize| vec![Part { keys: keys as u32, ..Part::default() }];
-    match request {
-        Request::Hello(_) => {
-            let welcome = Welcome { protocol: 1, ..Welcome::default() };
-            encoder.welcome(out, id, &welcome);
-        }
-        Request::Increment(request) => {
-            let mut reply = IncrementReply { parts: part(request.keys.len()), ..IncrementReply::default() };
-            for (key, delta) in request.keys.iter().zip(request.deltas()) {
-                let outcome = if key == b"full" { ErrorCode::DiskFull } else { ErrorCode::Ok };
-                if key == b"hangup" {
-                    return false;
-                } else if outcome == ErrorCode::Ok {
-                    *counts.entry(key.to_vec()).or_default() += delta;
-                }
-                reply.outcomes.push(outcome as u8);
-                if request.want_values {
-                    reply.values.push(counts.get(key).copied().unwrap_or(0));
-                }
-            }
-            encoder.increment_reply(out, id, &reply);
-        }
-        Request::Get(request) => {
-            let found: Vec<_> = request.keys.iter().map(|key| counts.get(key).copied()).collect();
-            let reply = GetReply {
-                parts: part(found.len()),
-                order: vec![],
-                counts: found.iter().map(|count| count.unwrap_or(0)).collect(),
-                found: found.iter().map(|count| count.is_some().into()).collect(),
-                age_micros: 0,
-                period: None,
-                time: None,
-            };
-            encoder.get_reply(out, id, &reply);
-        }
-        Request::TopK { k, .. } | Request::TopRecent { k, .. } => {
-            let mut sorted: Vec<_> = counts.iter().collect();
-            sorted.retain(|(key, _)| !key.is_empty());
-            sorted.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-            sorted.truncate(*k as usize);
-            let mut keys = PackedKeys::default();
-            sorted.iter().for_each(|(key, _)| keys.push(key));
-            let counts: Vec<i64> = sorted.iter().map(|(_, count)| **count).collect();
-            let errors = vec![0; counts.len()];
-            let window = TopWindow { since: UnixSeconds(1_700_000_000), errors, unlisted_max: 3 };
-            let window = Some(window).filter(|_| matches!(request, Request::TopRecent { .. }));
-            let reply = TopKReply { parts: part(counts.len()), keys, counts, window, ..TopKReply::default() };
-            encoder.top_k_reply(out, id, &reply);
-        }
-        Request::Status => {
-            let status = Status { server_version: "9.8.7".to_owned(), ..Status::default() };
-            encoder.status_reply(out, id, &status);
-        }
-        // It is never answered.
-        Request::OpenSession { named: Some((b"hangup", _)), .. } => {}
-        Request::OpenSession { .. } => {
-            let last = counts.entry(Vec::new()).or_default();
-            *last += 1;
-            let (session, epoch, token) = (SessionId(*last as u64), SessionEpoch(1), SessionToken(0));
-            let credentials = Credentials { session, epoch, token };
-            let opened =
-                Opened { credentials, age_micros_max: 1 << 40, progress: Sequence(0), resumed: false, input: None };
-            encoder.open_session_reply(out, id, &opened);
-        }
-        Request::CloseSession { .. } => encoder.close_session_reply(out, id),
-        Request::Finalize { .. }
-        | Request::ClusterStatus
-        | Request::ChangeCluster { .. }
-        | Request::PlanCluster { .. }
-        | Request::JoinCluster { .. }
-        | Request::AttachSession(_)
-        | Request::ListSessions { .. }
-        | Request::ForgetSession { .. }
-        | Request::Resolve { .. }
-        | Request::Namespaces(_)
-        | Request::Scan { .. } => {
-            encoder.error(out, id, ErrorCode::Unsupported, "not in this test");
-        }
-    }
-    true
-}
 
 fn dkc_with_input<A: AsRef<OsStr>>(endpoint: &str, args: &[A], input: &[u8]) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_dkc"))
@@ -182,7 +49,9 @@ fn assert_fails(output: &Output, code: i32, said: &str) {
 
 #[test]
 fn keys_are_incremented_and_read() {
-    let endpoint = serve();
+    let server = Server::start();
+    server.set_time(UnixSeconds(1_700_000_000));
+    let endpoint = server.endpoint();
     assert_eq!(printed(&endpoint, &["incr", "apples"]), "1\n");
     assert_eq!(printed(&endpoint, &["incr", "apples", "-5"]), "-4\n");
     assert_eq!(printed(&endpoint, &["incr", "--escaped", "\\xff", "7", "-o", "csv"]), "\\xff,7\n");
@@ -197,16 +66,15 @@ fn keys_are_incremented_and_read() {
     let recent = dkc(&endpoint, &["top", "1", "--last", "5m", "-o", "csv"]);
     assert_eq!(String::from_utf8_lossy(&recent.stdout), "\\xff,7,0\n");
     let said = String::from_utf8_lossy(&recent.stderr).into_owned();
-    assert!(said.contains("since 2023-11-14 22:13:20 UTC: no other key increased by more than 3"), "{said}");
+    assert!(said.contains("since 2023-11-14 22:08:00 UTC: no other key increased; total increase 3"), "{said}");
     assert_eq!(printed(&endpoint, &["top"]), "\\xff\t7\napples\t-4\n");
-    assert!(printed(&endpoint, &["status"]).contains("version 9.8.7"));
+    assert!(printed(&endpoint, &["status"]).contains(concat!("version ", env!("CARGO_PKG_VERSION"))));
     let raw = [OsStr::new("get"), OsStr::from_bytes(b"\xff")];
     assert_eq!(dkc_with_input(&endpoint, &raw, b"").stdout, b"7\n");
 }
 
 #[test]
 fn text_is_counted_across_batches() {
-    // This server deduplicates, because a client on a slow machine may retry.
     let server = Server::start();
     let endpoint = server.endpoint();
     let text = "to be, or not\nTo be!\n".repeat(3_000);
@@ -219,7 +87,8 @@ fn text_is_counted_across_batches() {
 
 #[test]
 fn skipped_input_is_reported_and_the_rest_is_counted() {
-    let endpoint = serve();
+    let server = Server::start();
+    let endpoint = server.endpoint();
     let text = format!("a\n{}\n\nb\n", "k".repeat(1_025));
     let output = dkc_with_input(&endpoint, &["count"], text.as_bytes());
     assert_fails(&output, 1, "-, line 2: a key of over 1024 bytes is skipped");
@@ -229,14 +98,15 @@ fn skipped_input_is_reported_and_the_rest_is_counted() {
 
 #[test]
 fn text_that_is_not_utf8_is_not_reported_as_too_long() {
-    let output = dkc_with_input(&serve(), &["count", "--words"], b"caf\xe9 noir\n");
+    let output = dkc_with_input(&Server::start().endpoint(), &["count", "--words"], b"caf\xe9 noir\n");
     assert_fails(&output, 1, "-, line 1: not UTF-8: words are split at the invalid bytes");
     assert!(!String::from_utf8_lossy(&output.stderr).contains("too long"), "{output:?}");
 }
 
 #[test]
 fn lines_to_skip_that_a_file_does_not_have_are_reported() {
-    let (endpoint, folder) = (serve(), tempfile::tempdir().expect("a directory"));
+    let server = Server::start();
+    let (endpoint, folder) = (server.endpoint(), tempfile::tempdir().expect("a directory"));
     let file = folder.path().join("log");
     let path = file.to_str().expect("text");
     for (text, skip, code) in [("a\nb\n", "2", 0), ("a\nb", "2", 0), ("a\nb\n", "3", 1), ("a\nb", "3", 1), ("", "1", 1)]
@@ -251,7 +121,8 @@ fn lines_to_skip_that_a_file_does_not_have_are_reported() {
 
 #[test]
 fn a_file_that_cannot_be_counted_is_found_before_the_first_is() {
-    let (endpoint, folder) = (serve(), tempfile::tempdir().expect("a directory"));
+    let server = Server::start();
+    let (endpoint, folder) = (server.endpoint(), tempfile::tempdir().expect("a directory"));
     let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
     std::fs::write(path("good"), "a\n").expect("written");
     std::fs::write(path("book.xlsx"), b"PK\x03\x04\x14\0").expect("written");
@@ -274,7 +145,8 @@ fn a_file_that_cannot_be_counted_is_found_before_the_first_is() {
 
 #[test]
 fn utf16_without_a_byte_order_mark_is_refused_by_name() {
-    let (endpoint, folder) = (serve(), tempfile::tempdir().expect("a directory"));
+    let server = Server::start();
+    let (endpoint, folder) = (server.endpoint(), tempfile::tempdir().expect("a directory"));
     for (name, text, args) in [
         ("names", "Müller\nMeier\n", &["count"][..]),
         ("cities", "Москва\nКазань\n", &["count"]),
@@ -295,12 +167,15 @@ fn utf16_without_a_byte_order_mark_is_refused_by_name() {
 
 #[test]
 fn what_is_never_answered_is_unknown() {
-    let endpoint = serve();
-    let output = dkc(&endpoint, &["--timeout", "2", "incr", "hangup"]);
+    let server = Server::start();
+    let endpoint = server.endpoint();
+    server.hold_answers(true);
+    let output = dkc(&endpoint, &["--timeout", "2", "incr", "a"]);
     assert_fails(&output, 5, "may have been applied");
     assert_fails(&output, 5, "to find out whether it was applied: dkc resolve 1_1_1_1_");
     // The second request is never answered, so only the first is acknowledged.
-    let text = format!("{}hangup\n{}", "a\n".repeat(4_096), "b\n".repeat(4_095));
+    let text = format!("{}{}", "a\n".repeat(4_096), "b\n".repeat(4_096));
+    server.hold_answers_after(FrameKind::Increment, 1);
     let output = dkc_with_input(&endpoint, &["--timeout", "2", "count"], text.as_bytes());
     assert_fails(&output, 5, "4,096 lines counted");
     assert_fails(&output, 5, "4,096 lines were sent but not answered");
@@ -308,16 +183,26 @@ fn what_is_never_answered_is_unknown() {
 
 #[test]
 fn a_session_that_does_not_open_has_counted_nothing() {
-    let output = dkc_with_input(&serve(), &["--timeout", "2", "count", "--session", "hangup"], b"a\n");
+    let server = Server::start();
+    server.hold_answers_after(FrameKind::OpenSession, 0);
+    let output = dkc_with_input(&server.endpoint(), &["--timeout", "2", "count", "--session", "job"], b"a\n");
     assert_fails(&output, 3, "no answer in time");
 }
 
 #[test]
 fn refusals_are_counted_and_stop_the_counting() {
-    let endpoint = serve();
-    assert_fails(&dkc(&endpoint, &["--timeout", "2", "incr", "full"]), 4, "the increment was not applied: refused: ");
+    let server = Server::start_cluster(1, 2);
+    let endpoint = server.endpoint();
+    server.fill_disk_of(ShardId(2));
+    let client =
+        dkc::client::blocking::Client::connect(server.endpoints(), std::time::Duration::from_secs(60)).expect("served");
+    let key_of =
+        |shard| (0..).map(|number| format!("key{number}")).find(|key| client.shard_of(key.as_bytes()) == shard);
+    let (free, full) = (key_of(0).expect("found"), key_of(1).expect("found"));
+    let input = format!("{free}\n{full}\n{full}\n{free}\n");
+    assert_fails(&dkc(&endpoint, &["--timeout", "2", "incr", &full]), 4, "the increment was not applied: refused: ");
     // If an attempt has no answer yet when the time is up, the outcome is unknown.
-    let count = |_| dkc_with_input(&endpoint, &["--timeout", "2", "count"], b"a\nfull\nfull\nb\n");
+    let count = |_| dkc_with_input(&endpoint, &["--timeout", "2", "count"], input.as_bytes());
     let output = (0..9).map(count).find(|output| output.status.code() != Some(5)).expect("an attempt takes no second");
     assert_fails(&output, 4, "2 lines counted");
     assert_fails(&output, 4, "2 lines were refused and not counted");
@@ -326,8 +211,10 @@ fn refusals_are_counted_and_stop_the_counting() {
 /// Container managers often pass such variables. The server ignores them, too.
 #[test]
 fn empty_variables_are_ignored() {
+    let server = Server::start();
     // The first command needs no server.
-    for (args, expected) in [(&["completions", "bash"][..], "_dkc()"), (&["--endpoints", &serve(), "incr", "a"], "1\n")]
+    for (args, expected) in
+        [(&["completions", "bash"][..], "_dkc()"), (&["--endpoints", &server.endpoint(), "incr", "a"], "1\n")]
     {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
         command.envs(["DKC_ENDPOINTS", "DKC_OUTPUT", "DKC_TIMEOUT"].map(|name| (name, "")));
@@ -474,17 +361,21 @@ fn a_files_name_says_how_it_is_written_and_read() {
 fn an_export_scans_a_shard_again_when_the_server_has_lost_the_scan() {
     let (server, folder) = (Server::start(), tempfile::tempdir().expect("a directory"));
     let endpoint = server.endpoint();
-    assert!(dkc_with_input(&endpoint, &["count"], b"a\nb\nc\nd\ne\nf\ng\n").status.success());
+    // Enough keys for several pieces of a scan.
+    let keys: String = (1_000..2_000).map(|key| format!("{key}\n")).collect();
+    assert!(dkc_with_input(&endpoint, &["count"], keys.as_bytes()).status.success());
     let file = folder.path().join("counts.txt");
     let path = file.to_str().expect("text");
     for (args, is_file) in [(&["export", path][..], true), (&["export", "--sorted"], false)] {
         server.refuse_next(2, ErrorCode::ScanLost);
         let output = dkc(&endpoint, args);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success() && said.contains("7 keys exported"), "{said}");
+        assert!(output.status.success() && said.contains("1,000 keys exported"), "{said}");
         assert_eq!(said.matches("shard 1 is scanned again").count(), 2, "{said}");
         let rows = if is_file { std::fs::read(&file).expect("written") } else { output.stdout };
-        assert_eq!(String::from_utf8_lossy(&rows), "a\t1\nb\t1\nc\t1\nd\t1\ne\t1\nf\t1\ng\t1\n");
+        let mut rows: Vec<&str> = str::from_utf8(&rows).expect("text").split_inclusive('\n').collect();
+        rows.sort_unstable();
+        assert_eq!(rows.concat(), keys.replace('\n', "\t1\n"));
     }
     // What a pipe has been given cannot be taken back.
     server.refuse_next(1, ErrorCode::ScanLost);
@@ -546,7 +437,6 @@ fn what_cannot_be_exported_or_imported_is_said() {
     std::fs::write(&file, "a,10\nb,20\n").expect("written");
     assert!(dkc(&endpoint, &["import", path]).status.success());
     assert_eq!(printed(&endpoint, &["get", "a", "b"]), "a\t11\nb\t22\n");
-    assert_fails(&dkc(&serve(), &["export"]), 1, "the server reported no shards");
 }
 
 #[test]
@@ -668,7 +558,8 @@ fn a_server_that_is_not_there_is_named_while_it_is_waited_for() {
 
 #[test]
 fn a_reader_that_has_seen_enough_is_no_failure() {
-    let endpoint = serve();
+    let server = Server::start();
+    let endpoint = server.endpoint();
     dkc_with_input(&endpoint, &["count"], b"a\nb\n");
     let mut child = Command::new(env!("CARGO_BIN_EXE_dkc"))
         .args(["top", "--endpoints", &endpoint])
@@ -748,13 +639,15 @@ fn what_an_import_would_add_is_shown_without_a_server() {
 #[test]
 fn spaces_at_the_end_of_lines_are_noted_or_left_out() {
     let text = b"a\na \n  a\t\r\n   \nb\n";
-    let endpoint = serve();
+    let server = Server::start();
+    let endpoint = server.endpoint();
     let output = dkc_with_input(&endpoint, &["count"], text);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("5 lines counted"), "{said}");
     assert!(said.contains("3 lines end with spaces, which belong to the key"), "{said}");
     assert_eq!(printed(&endpoint, &["get", "a", "a "]), "a\t1\na \t1\n");
-    let endpoint = serve();
+    let server = Server::start();
+    let endpoint = server.endpoint();
     let output = dkc_with_input(&endpoint, &["count", "--trim"], text);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("4 lines counted") && !said.contains("spaces"), "{said}");

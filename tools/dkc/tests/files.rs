@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
 
-use dkc::client::mock_server::Server;
+use dkc::sim::host::Server;
 use std::fs;
 use std::io::Write;
 use std::process::{Command, Stdio};

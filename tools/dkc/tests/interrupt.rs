@@ -4,7 +4,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
 
 use dkc::client::blocking::Client;
-use dkc::client::mock_server::Server;
+use dkc::sim::host::Server;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;

@@ -4,8 +4,8 @@
 
 use dkc::client::blocking::Client;
 use dkc::client::core::{Delivery, Op};
-use dkc::client::mock_server::Server;
 use dkc::client::request_id::RequestId;
+use dkc::sim::host::Server;
 use std::fs;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -168,8 +168,12 @@ fn nothing_is_counted_behind_a_request_that_was_resolved_as_not_applied() {
     batch.push(b"first", 1).expect("it has room");
     let delivery = Delivery::Tracked { number: named.settled.next(), input_digest: 1 };
     client.call(Op::Increment { batch, want_values: false, delivery }).expect("it is counted");
-    let credentials = "1_1_2_1_00000000000000000000000000000001".parse::<RequestId>().expect("an id");
-    client.resolve::<&str>(credentials, &[]).expect("an answer");
+    let id = RequestId {
+        credentials: setup.server.credentials_of(named.session),
+        sequence: named.settled.next().next(),
+        increments: 1,
+    };
+    client.resolve::<&str>(id, &[]).expect("an answer");
     assert_said(&setup.count("job", "a\n"), 5, &["resolved as not applied"]);
     assert_eq!(setup.counted(), (1, 1));
 }

@@ -5,7 +5,11 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use dkc::client::mock_server::Server;
+use dkc::sim::host::Server;
+use dkc::types::ids::UnixSeconds;
+
+/// 2026-01-01T00:00:00Z.
+const NEW_YEAR: UnixSeconds = UnixSeconds(1_767_225_600);
 
 struct Cluster {
     server: Server,
@@ -88,8 +92,9 @@ fn each_namespace_and_period_has_counts_of_its_own() {
 #[test]
 fn a_namespace_with_a_highest_count_is_a_limit() {
     let cluster = Cluster::start();
-    cluster.printed(&["namespace", "create", "limit", "--every", "1m", "--max", "2"]);
-    let at = "2026-01-01T00:00";
+    cluster.server.set_time(NEW_YEAR);
+    cluster.printed(&["namespace", "create", "limit", "--every", "1h", "--max", "2"]);
+    let at = "2026-01-01T00:00Z";
     for count in ["1\n", "2\n"] {
         assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user"]), count);
     }
@@ -109,7 +114,9 @@ fn times_before_all_periods_are_not_the_present() {
     cluster.printed(&["namespace", "create", "daily", "--every", "1d"]);
     cluster.printed(&["-n", "daily", "incr", "a", "3"]);
     for at in ["1960-05-05", "1970-01-01", "99999d", "9999-12-31"] {
-        assert_eq!(cluster.printed(&["-n", "daily", "--at", at, "get", "a"]), "0\n", "{at}");
+        assert!(
+            cluster.said(4, &["-n", "daily", "--at", at, "get", "a"]).contains("not kept any more, or has not begun")
+        );
     }
     assert!(cluster.said(2, &["-n", "daily", "--at", "1d", "namespace", "clear", "daily"]).contains("--at"));
 }
@@ -220,6 +227,7 @@ fn keys_are_deleted_from_all_periods_only_on_request() {
 #[test]
 fn limits_and_retention_change_in_place() {
     let cluster = Cluster::start();
+    cluster.server.set_time(NEW_YEAR);
     cluster.printed(&["namespace", "create", "a", "--every", "366d", "--min", "0", "--max", "10"]);
     cluster.printed(&["-n", "a", "incr", "k", "9"]);
     assert!(cluster.said(4, &["namespace", "create", "a", "--max", "2"]).contains("dkc namespace set"));
@@ -230,7 +238,10 @@ fn limits_and_retention_change_in_place() {
     let refused = cluster.run(&["-n", "a", "-o", "json", "incr", "k"]);
     assert_eq!(
         (refused.status.code(), &*String::from_utf8_lossy(&refused.stdout)),
-        (Some(4), "{\"count\":9,\"key\":\"k\",\"max\":2,\"refused\":\"OutOfBounds\"}\n")
+        (
+            Some(4),
+            "{\"count\":9,\"key\":\"k\",\"max\":2,\"refused\":\"OutOfBounds\",\"resets_at\":\"2026-02-12T00:00:00Z\"}\n"
+        )
     );
     assert_eq!(cluster.run(&["-n", "a", "incr", "k"]).stdout, b"");
     assert_eq!(cluster.printed(&["-n", "a", "incr", "k", "-1", "--min", "5"]), "8\n", "a step towards the bounds");

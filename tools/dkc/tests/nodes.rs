@@ -1,11 +1,21 @@
-//! Tests the commands that show and change a cluster, against a mock server.
+//! Tests the commands that show and change a cluster, against a cluster of four nodes in the same process.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
 
-use dkc::client::mock_server::{OPERATOR_KEY, Server};
+use dkc::sim::host::Server;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
+
+fn start() -> Server {
+    Server::start_cluster(4, 3)
+}
+
+/// Output in which the address of node `n` is `dbn:7400`, whatever port it has.
+fn with_fixed_addresses(server: &Server, output: &[u8]) -> String {
+    let replace = |text: String, (number, address): (u32, &String)| text.replace(address, &format!("db{number}:7400"));
+    (1..).zip(server.endpoints()).fold(String::from_utf8_lossy(output).into_owned(), replace)
+}
 
 fn command(server: &Server, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
@@ -15,7 +25,7 @@ fn command(server: &Server, args: &[&str]) -> Command {
 
 /// Runs a command as an operator.
 fn operator(server: &Server, args: &[&str]) -> Output {
-    command(server, args).env("DKC_OPERATOR_KEY", OPERATOR_KEY.to_string()).output().expect("the binary runs")
+    command(server, args).env("DKC_OPERATOR_KEY", server.operator_key().to_string()).output().expect("the binary runs")
 }
 
 /// Standard output of a command that must succeed.
@@ -23,7 +33,7 @@ fn operator(server: &Server, args: &[&str]) -> Output {
 fn printed(server: &Server, args: &[&str]) -> String {
     let output = operator(server, args);
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    with_fixed_addresses(server, &output.stdout)
 }
 
 #[track_caller]
@@ -35,9 +45,9 @@ fn assert_fails(output: &Output, code: i32, said: &str) {
 
 #[test]
 fn a_node_is_drained_and_the_list_shows_it() {
-    let server = Server::start();
+    let server = start();
     assert_eq!(
-        printed(&server, &["node", "drain", "db2", "--for", "30m"]),
+        printed(&server, &["node", "drain", &server.endpoints()[1], "--for", "30m"]),
         "node 2 (db2:7400) is drained for 30 min\n"
     );
     let list = printed(&server, &["node", "list"]);
@@ -49,15 +59,15 @@ fn a_node_is_drained_and_the_list_shows_it() {
 
 #[test]
 fn changes_need_the_operators_key() {
-    let (server, folder) = (Server::start(), tempfile::tempdir().expect("a directory"));
+    let (server, folder) = (start(), tempfile::tempdir().expect("a directory"));
     let drain = |flags: &[&str], variable: Option<&str>| {
         let mut command = command(&server, &[&["node", "drain", "2", "--for", "30m"], flags].concat());
         command.envs(variable.map(|value| ("DKC_OPERATOR_KEY", value)));
         command.output().expect("the binary runs")
     };
     let file = folder.path().join("key");
-    std::fs::write(&file, format!("{OPERATOR_KEY}\n")).expect("written");
-    let (path, key) = (file.to_str().expect("text"), OPERATOR_KEY.to_string());
+    std::fs::write(&file, format!("{}\n", server.operator_key())).expect("written");
+    let (path, key) = (file.to_str().expect("text"), server.operator_key().to_string());
     assert_fails(&drain(&[], None), 2, "dkc-server operator-key");
     assert_fails(&drain(&["--operator-key", &key], None), 2, "takes the name of a file");
     assert_fails(&drain(&["--operator-key", "missing"], Some(&key)), 1, "from missing");
@@ -72,19 +82,28 @@ fn changes_need_the_operators_key() {
 
 #[test]
 fn a_decommission_is_watched_until_the_node_is_removed() {
-    let server = Server::start();
-    let output = operator(&server, &["node", "decommission", "db3:7400"]);
-    assert_fails(&output, 0, "node 3 (db3:7400) still has 1 replica, 1.00 GiB left");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "node 3 (db3:7400) was removed from the cluster\n");
+    let server = start();
+    let address = &server.endpoints()[2];
+    server.stop_timers(true);
+    let mut watch = command(&server, &["node", "decommission", address]);
+    watch.env("DKC_OPERATOR_KEY", server.operator_key().to_string()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = watch.spawn().expect("the binary runs");
+    let mut said = BufReader::new(child.stderr.take().expect("piped")).lines().map(|line| line.expect("text"));
+    assert!(said.any(|line| line.contains(&format!("node 3 ({address}) still has "))));
+    server.stop_timers(false);
+    let output = child.wait_with_output().expect("it ends");
+    assert!(output.status.success(), "{:?}", said.collect::<Vec<_>>());
+    assert_eq!(with_fixed_addresses(&server, &output.stdout), "node 3 (db3:7400) was removed from the cluster\n");
     assert!(!printed(&server, &["node", "list"]).contains("db3"));
     assert!(printed(&server, &["node", "list", "--all"]).contains("removed"));
     assert_fails(&operator(&server, &["node", "decommission", "1"]), 4, "only 2 nodes would be left");
-    assert_fails(&operator(&server, &["node", "decommission", "db3"]), 2, "no node has the address db3");
+    assert_fails(&operator(&server, &["node", "decommission", address]), 2, "no node has the address 127.0.0.1:");
 }
 
 #[test]
 fn a_decommission_can_be_cancelled() {
-    let server = Server::start();
+    let server = start();
+    server.stop_timers(true);
     let left = printed(&server, &["node", "decommission", "4", "--no-wait", "-o", "json"]);
     assert_eq!(left, "{\"address\":\"db4:7400\",\"number\":4,\"state\":\"leaving\"}\n");
     assert!(printed(&server, &["node", "cancel", "4"]).contains("node 4 (db4:7400) stays"));
@@ -93,7 +112,7 @@ fn a_decommission_can_be_cancelled() {
 
 #[test]
 fn settings_that_are_not_given_stay() {
-    let server = Server::start();
+    let server = start();
     assert_eq!(printed(&server, &["cluster", "set", "--balance", "off", "-o", "csv"]), "3,600,false\n");
     let output = operator(&server, &["cluster", "set", "--replication-factor", "1", "--dead-after", "1h"]);
     assert_fails(&output, 0, "drops all redundancy");
@@ -104,21 +123,26 @@ fn settings_that_are_not_given_stay() {
 
 #[test]
 fn a_plan_changes_nothing() {
-    let server = Server::start();
-    let plan = printed(&server, &["cluster", "plan", "--without", "db2,3", "--with", "3x8GiB", "-o", "csv"]);
-    assert_eq!(plan, "10,10737418240,2147483648\n");
+    let server = start();
+    let plan = printed(
+        &server,
+        &["cluster", "plan", "--without", &format!("{},3", server.endpoints()[1]), "--with", "3x8GiB", "-o", "csv"],
+    );
+    let figures: Vec<u64> = plan.trim_end().split(',').map(|figure| figure.parse().expect("a number")).collect();
+    // The two nodes have 6 of the 12 replicas. Others move to balance the new nodes.
+    assert!(matches!(figures[..], [6..=12, bytes, busiest] if (1..bytes).contains(&busiest)), "{plan}");
     assert!(!printed(&server, &["node", "list"]).contains("leaving"));
     assert_fails(&operator(&server, &["cluster", "plan", "--without", "9"]), 2, "there is no node 9");
 }
 
 #[test]
 fn the_nodes_are_printed_until_a_signal_comes() {
-    let server = Server::start();
+    let server = start();
     let mut child =
         command(&server, &["status", "--watch", "-o", "json"]).stdout(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     for _ in 0..2 {
-        assert!(lines.next().expect("a line").expect("text").contains("\"db4:7400\""));
+        assert!(lines.next().expect("a line").expect("text").contains(&format!("{:?}", server.endpoints()[3])));
     }
     kill_process(Pid::from_child(&child), Signal::TERM).expect("it runs");
     assert_eq!(child.wait().expect("it ends").code(), Some(143));

@@ -1,7 +1,7 @@
 //! A connection against small servers on loopback, each in its own thread.
 
 use crate::client::blocking::connection::*;
-use crate::client::mock_server::ClosedPort;
+use crate::sim::host::ClosedPort;
 use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
 use crate::wire::client::{Encoder, GetReply, Part, Request, decode_request};
 use crate::wire::frame::{Decoder, Frame};
