@@ -136,6 +136,7 @@ const TOP_LEVEL: &[&str] = &[
     "LICENSE-MIT",
     "OPERATIONS.md",
     "README.md",
+    "SECURITY.md",
     "USAGE.md",
     "benches",
     "clippy.toml",
