@@ -491,6 +491,37 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "first-secret-accepted-for-ever",
         what: "the cluster's first secret is still accepted after a rotation",
     },
+    Mutant {
+        name: "late-creates-revive-users",
+        what: "a late attempt to create a user succeeds after that user was dropped",
+    },
+    Mutant {
+        name: "late-drops-hit-new-users",
+        what: "a late attempt to drop a user drops a new one with the same name",
+    },
+    Mutant { name: "new-tokens-called-wrong", what: "a node that is behind refuses a new token for good" },
+    Mutant {
+        name: "lost-state-has-no-users",
+        what: "a node that has lost its cluster state accepts the first operator's key again",
+    },
+    Mutant {
+        name: "users-learned-from-replay",
+        what: "a node that has lost its cluster state takes the users from old entries of its log",
+    },
+    Mutant { name: "dropped-users-stay-connected", what: "the connections of a dropped user keep their rights" },
+    Mutant {
+        name: "only-own-node-confirms-users",
+        what: "a drop of a user is answered before the other nodes have it",
+    },
+    Mutant { name: "unsaved-users-confirmed", what: "a node confirms the drop of a user before it has saved it" },
+    Mutant {
+        name: "unknown-namespaces-passed-on",
+        what: "a request for a namespace that the node does not know yet passes the check of rights",
+    },
+    Mutant {
+        name: "session-names-belong-to-all",
+        what: "any user can open and forget the session names of any namespace",
+    },
     Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {
         name: "voters-replaced-all-at-once",

@@ -37,6 +37,7 @@ pub(super) enum Expected {
     ClusterPlan,
     Joining,
     Namespaces,
+    Call,
 }
 
 impl Expected {
@@ -55,6 +56,7 @@ impl Expected {
             | (Expected::ClusterStatus, Reply::ClusterStatus(_))
             | (Expected::ClusterChange, Reply::ChangeCluster(_))
             | (Expected::ClusterPlan, Reply::PlanCluster(_))
+            | (Expected::Call, Reply::Call(_))
             | (Expected::Namespaces, Reply::Namespaces(_))
             | (Expected::Joining, Reply::JoinCluster { .. }) => true,
             (Expected::Increments { count, values }, Reply::Increment(reply)) => {

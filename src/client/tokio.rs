@@ -381,12 +381,16 @@ impl Client {
         self.call(Op::Close).await.map(|_| ())
     }
 
-    /// Runs an operation and returns its result. Waits while too many are in flight. Calls can run concurrently, from
-    /// one task or several.
+    /// Runs an [`Op`] or a [`Call`](crate::wire::calls::Call), and returns its result. Waits while too many are in flight.
+    /// Calls can run concurrently, from one task or several.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn call(&self, op: Op) -> Result<Answer, ClientError> {
+    pub async fn call<O: super::core::Operation>(&self, op: O) -> Result<O::Output, ClientError> {
+        self.run(op.into_op()).await.and_then(O::output)
+    }
+
+    async fn run(&self, op: Op) -> Result<Answer, ClientError> {
         let increments = match &op {
             Op::Increment { batch, .. } => batch.len() as u64,
             _ => 0,

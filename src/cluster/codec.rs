@@ -30,6 +30,11 @@ impl Reader<'_> {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
+    /// Takes all bytes that are left.
+    pub(super) fn take_rest(&mut self) -> &[u8] {
+        std::mem::take(&mut self.0)
+    }
 }
 
 /// A value that can be encoded.

@@ -14,6 +14,7 @@ pub mod namespaces;
 mod placement;
 pub mod planner;
 pub mod state;
+pub mod users;
 
 pub use membership::{is_at_target, next_membership_change};
 pub use placement::{place_in_ring, place_replicas};

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::namespaces::Namespaces;
+use super::users::Users;
 use crate::mutant::mutant;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, Revision, ShardId, StoreId};
@@ -24,6 +25,8 @@ use crate::types::limits::{
     ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX,
 };
 use crate::types::location::StoreLocation;
+use crate::wire::calls::Payload;
+use crate::wire::calls::extension::ClusterExtension;
 
 /// A node in the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,6 +59,8 @@ pub struct ClusterState {
     level: FormatLevel,
     /// Empty below [`FormatLevel::TIMES`].
     namespaces: Namespaces,
+    /// Empty below [`FormatLevel::CALLS`].
+    users: Users,
 }
 
 encode_structs! {
@@ -171,7 +176,7 @@ impl ClusterState {
     #[must_use]
     pub fn without_placements(&self) -> ClusterState {
         let (nodes, namespaces) = (self.nodes.clone(), self.namespaces.clone());
-        ClusterState { placements: BTreeMap::new(), nodes, namespaces, ..*self }
+        ClusterState { placements: BTreeMap::new(), nodes, namespaces, users: self.users.clone(), ..*self }
     }
 
     /// The cluster's format level, if it is at least [`FormatLevel::UPDATES`].
@@ -203,6 +208,23 @@ impl ClusterState {
     #[must_use]
     pub fn namespaces(&self) -> &Namespaces {
         &self.namespaces
+    }
+
+    /// The users.
+    #[must_use]
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    /// Lets a function change the users. If it does, all nodes learn the new state.
+    pub fn change_users<T>(&mut self, change: impl FnOnce(&mut Users) -> T) -> T {
+        let before = self.users.revision();
+        let result = change(&mut self.users);
+        if self.users.revision() != before {
+            self.revision = Revision(self.revision.0 + 1);
+            self.nodes_revision = self.revision;
+        }
+        result
     }
 
     /// The settings.
@@ -530,6 +552,9 @@ impl Encode for ClusterState {
         if self.level >= FormatLevel::TIMES {
             self.namespaces.put(out);
         }
+        if self.level >= FormatLevel::CALLS {
+            out.extend(Payload::encode(&ClusterExtension { users: self.users.list().clone() }));
+        }
     }
 
     /// The state is always the last value.
@@ -541,7 +566,22 @@ impl Encode for ClusterState {
         let placements = placements.collect::<Result<_, DecodeError>>()?;
         let level = if rest.is_empty() { FormatLevel::FIRST } else { Encode::take(rest)? };
         let namespaces = if level < FormatLevel::TIMES { Namespaces::default() } else { Encode::take(rest)? };
-        Ok(ClusterState { revision, nodes_revision, settings, nodes, placements, level, namespaces })
+        let extension = if level < FormatLevel::CALLS {
+            Ok(ClusterExtension::default())
+        } else {
+            Payload::decode(rest.take_rest())
+        };
+        let ClusterExtension { users } = extension.map_err(|_| DecodeError("its extension is invalid"))?;
+        Ok(ClusterState {
+            revision,
+            nodes_revision,
+            settings,
+            nodes,
+            placements,
+            level,
+            namespaces,
+            users: Users::of(users),
+        })
     }
 }
 

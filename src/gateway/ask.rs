@@ -3,21 +3,28 @@
 use std::sync::Arc;
 
 use super::Gateway;
+use super::access::users::UsersChange;
+use super::calls::PendingCall;
 use super::operators::{self, ClusterRequest};
-use super::reply_builder::{Refusals, ReplyBuilder};
+use super::refusals::Refusals;
+use super::reply_builder::ReplyBuilder;
 use super::top_k::TopKMerge;
 use crate::mutant::mutant;
 use crate::store::command::{self, Original};
 use crate::store::part::{PartBody, PartRequest, Ticket};
-use crate::types::ids::{Index, NamespaceId, ShardId, StoreId, UnixSeconds};
+use crate::types::ids::{FormatLevel, Index, NamespaceId, SessionId, ShardId, StoreId, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
+use crate::types::operator::PlannedNode;
 use crate::types::session::{Credentials, RequestSeq};
 use crate::types::update::{Bounds, Update};
+use crate::wire::calls::{AnyCall, PlanCluster};
 use crate::wire::client::{
     AttachReply, GetReply, GetRequest, IncrementReply, IncrementRequest, Keys, Part, Request, ResolveReply, ScanRequest,
 };
+use crate::wire::frame::FrameKind;
+use crate::wire::spec::Route;
 
 /// The part number of the second round of a TopK. No part of the first round has it: a read that was sent again can be
 /// answered twice, and the late, short list must not pass for the whole one. Each shard is asked only once in that round.
@@ -40,38 +47,45 @@ impl Gateway {
                 let from = window_start(self.unix_time(), last_seconds);
                 self.split_top(ticket, scope, PartBody::TopRecent { k, from, reading })
             }
-            Request::Namespaces(request) => self.ask_about_namespaces(ticket, &request),
+            Request::Namespaces(request) => {
+                let (asked, parts) = self.ask_about_namespaces(ticket, &request);
+                (ReplyBuilder::Namespaces(asked), parts)
+            }
             Request::Status => self.split_status(ticket),
-            Request::Finalize { without } => self.begin_finalizing(ticket, without),
+            Request::Finalize { without } => {
+                let (finalizing, parts) = self.begin_finalizing(ticket, without);
+                (ReplyBuilder::Finalize(finalizing), parts)
+            }
+            Request::Call(call) => self.begin_call(ticket, call, FrameKind::CallReply),
+            Request::PlanCluster { leaving, joining } if self.level() >= FormatLevel::CALLS => {
+                self.begin_call(ticket, PlanCluster { leaving, joining }.into(), FrameKind::PlanClusterReply)
+            }
+            Request::PlanCluster { leaving, joining } => {
+                let body = PartBody::PlanCluster { without: leaving, with: PlannedNode::describe_all(&joining) };
+                self.ask_about_cluster(ticket, ClusterRequest::Plan, body)
+            }
             Request::ClusterStatus => {
                 self.ask_about_cluster(ticket, ClusterRequest::Describe, PartBody::DescribeCluster)
             }
             Request::ChangeCluster { change, .. } => {
                 self.ask_about_cluster(ticket, ClusterRequest::Change, PartBody::ChangeCluster(change))
             }
-            Request::PlanCluster { leaving, joining } => {
-                self.ask_about_cluster(ticket, ClusterRequest::Plan, operators::plan(leaving, &joining))
-            }
             Request::JoinCluster { invitation, description } => {
                 self.ask_about_cluster(ticket, ClusterRequest::Join, operators::join(&invitation, description))
             }
             Request::OpenSession { named, tracks_input } => {
                 let (name, opening) = named.unwrap_or_default();
-                self.ask_meta(ticket, PartBody::OpenSession { name: name.to_vec(), opening, tracks_input })
+                self.ask_registry(ticket, None, PartBody::OpenSession { name: name.to_vec(), opening, tracks_input })
             }
             Request::CloseSession { credentials: Credentials { session, epoch, .. }, progress, input } => {
-                let (_, parts) = self.ask_meta(ticket, PartBody::CloseSession { session, epoch, progress, input });
-                (
-                    ReplyBuilder::Register { closes: Some(session), registered: None, refused: Refusals::default() },
-                    parts,
-                )
+                self.ask_registry(ticket, Some(session), PartBody::CloseSession { session, epoch, progress, input })
             }
             Request::ForgetSession { name, version } => {
-                self.ask_meta(ticket, PartBody::ForgetSession { name: name.to_vec(), version })
+                self.ask_registry(ticket, None, PartBody::ForgetSession { name: name.to_vec(), version })
             }
             Request::ListSessions { after, limit } => {
-                let (_, parts) = self.ask_meta(ticket, PartBody::ListSessions { after: after.to_vec(), limit });
-                (ReplyBuilder::Sessions { list: None, refused: Refusals::default() }, parts)
+                let parts = self.ask_meta(ticket, PartBody::ListSessions { after: after.to_vec(), limit });
+                (ReplyBuilder::Sessions { list: None, limit, refused: Refusals::default() }, parts)
             }
             Request::AttachSession(Credentials { session, epoch, .. }) => {
                 let parts = self.ask_all(ticket, &PartBody::Attach { session, epoch });
@@ -79,7 +93,7 @@ impl Gateway {
             }
             Request::Resolve { stamp, keys } => self.split_resolve(ticket, &stamp, keys.as_ref()),
             Request::Scan { request, prefix, .. } => self.ask_shard(ticket, scope, request, prefix),
-            Request::Hello(_) => unreachable!("Hello is answered before a request gets here"),
+            Request::Hello(_) | Request::Login(..) => unreachable!("Hello is answered before a request gets here"),
         }
     }
 
@@ -163,8 +177,8 @@ impl Gateway {
         (ReplyBuilder::TopK { tops, question: question.within(scope), refused: Refusals::default() }, parts)
     }
 
-    /// Asks a shard for the whole `k` of a TopK (second round).
-    pub(super) fn ask_second_round(&mut self, ticket: Ticket, shard: ShardId, mut body: PartBody) {
+    /// Asks a shard for the whole `k` of a TopK (second round). Returns the number of parts.
+    pub(super) fn ask_second_round(&mut self, ticket: Ticket, shard: ShardId, mut body: PartBody) -> usize {
         if mutant!("periods-mixed-in-a-top")
             && let PartBody::Scoped(PartScope { periods: Some(periods), period, .. }, _) = &mut body
         {
@@ -173,6 +187,7 @@ impl Gateway {
         let part = if mutant!("rounds-share-a-ticket") { 0 } else { SECOND_ROUND_PART };
         let ticket = Ticket { part, ..ticket };
         self.output.parts.push((self.routes.route_to_nearest(self.now, shard), PartRequest { ticket, shard, body }));
+        1
     }
 
     fn split_resolve(
@@ -195,11 +210,33 @@ impl Gateway {
         (ReplyBuilder::Resolve { reply: ResolveReply::default(), refused: Refusals::default() }, parts)
     }
 
-    /// Sends a request to the meta shard.
-    pub(super) fn ask_meta(&mut self, ticket: Ticket, body: PartBody) -> (ReplyBuilder, usize) {
+    /// Sends a request to the leader of the meta shard. Returns the number of parts.
+    pub(super) fn ask_meta(&mut self, ticket: Ticket, body: PartBody) -> usize {
         let leader = self.routes.route_to_leader(self.now, ShardId::META);
         self.output.parts.push((leader, PartRequest { ticket, shard: ShardId::META, body }));
-        (ReplyBuilder::Register { closes: None, registered: None, refused: Refusals::default() }, 1)
+        1
+    }
+
+    fn ask_registry(&mut self, ticket: Ticket, closes: Option<SessionId>, body: PartBody) -> (ReplyBuilder, usize) {
+        (ReplyBuilder::Register { closes, registered: None, refused: Refusals::default() }, self.ask_meta(ticket, body))
+    }
+
+    fn ask_about_cluster(&mut self, ticket: Ticket, asked: ClusterRequest, body: PartBody) -> (ReplyBuilder, usize) {
+        (ReplyBuilder::Cluster { asked, answer: None, refused: Refusals::default() }, self.ask_meta(ticket, body))
+    }
+
+    fn begin_call(&mut self, ticket: Ticket, call: AnyCall, reply_kind: FrameKind) -> (ReplyBuilder, usize) {
+        let awaits_all_stores = call.spec().route == Route::MetaThenAllStores;
+        let call = PendingCall::new(call, reply_kind);
+        let parts = self.send_call(ticket, &call);
+        (
+            if awaits_all_stores {
+                ReplyBuilder::Users(Box::new(UsersChange::new(call)))
+            } else {
+                ReplyBuilder::Call(call)
+            },
+            parts,
+        )
     }
 
     /// Sends a request to every shard. Returns how many there are.
@@ -246,7 +283,7 @@ impl Gateway {
     /// Sends a part to the right replica: a read to the nearest one, anything else to the leader. Scans go to the
     /// leader too, because one replica keeps the scan's state: every gateway has to find the same one for the next
     /// piece. Returns the location of the replica.
-    fn route(&mut self, part: PartRequest) -> StoreLocation {
+    pub(super) fn route(&mut self, part: PartRequest) -> StoreLocation {
         let near = part.body.is_read() && !matches!(part.body.question(), PartBody::Scan(_));
         let to = match near {
             true => self.routes.route_to_nearest(self.now, part.shard),

@@ -86,7 +86,7 @@ impl Gateway {
             self.in_flight -= 1;
             self.in_flight_bytes -= bytes;
             let is_started = match decode_request(frame.0, &frame.1) {
-                Ok(request) if self.clock.is_some() => self.start(self.now, arrival, request, (asked, bytes)),
+                Ok(request) if self.clock.is_some() => self.start(self.now, arrival, request, (asked, bytes), None),
                 Ok(_) => {
                     self.reply_error(arrival.connection, arrival.id, ErrorCode::Unavailable, NO_CLOCK, false);
                     false

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::access::login::Login;
 use crate::sessions::registry::Registered;
 use crate::types::ids::{Micros, SessionId};
 use crate::types::limits::{CONNECTION_SESSIONS_MAX, SESSION_EVICTABLE_MICROS};
@@ -10,6 +11,7 @@ use crate::types::limits::{CONNECTION_SESSIONS_MAX, SESSION_EVICTABLE_MICROS};
 /// A connection that has sent `Hello`.
 #[derive(Default)]
 pub(super) struct ConnectionState {
+    pub(super) login: Login,
     /// The value of `Routes::changes` when the client last got the map of shards, or was told to fetch it again.
     pub(super) routes_seen: u64,
     /// Requests in flight that open a session.
@@ -20,14 +22,16 @@ pub(super) struct ConnectionState {
 }
 
 impl ConnectionState {
-    /// Whether the connection may open another session. Those that were opened long ago do not count: the server may
-    /// end them to make room.
-    pub(super) fn may_open_session(&mut self, now: Micros) -> bool {
+    /// Counts a request that opens a session. False if the connection may not open another one. Those that were opened
+    /// long ago do not count: the server may end them to make room.
+    pub(super) fn begin_opening(&mut self, now: Micros) -> bool {
         if self.since.plus(SESSION_EVICTABLE_MICROS) <= now {
             self.since = now;
             self.open.clear();
         }
-        self.open.len() + self.opening < CONNECTION_SESSIONS_MAX as usize
+        let has_room = self.open.len() + self.opening < CONNECTION_SESSIONS_MAX as usize;
+        self.opening += usize::from(has_room);
+        has_room
     }
 
     /// The registry has opened a session for this connection, or has closed the session `closes`.

@@ -19,8 +19,7 @@
 //! The gateway keeps no state between two requests, so a request may fail at any step: what nodes have saved stays, and
 //! the next request continues from there.
 
-use super::reply_builder::ReplyBuilder;
-use super::{Gateway, Pending};
+use super::Gateway;
 use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, PartRequest, Ticket};
 use crate::types::error::ErrorCode;
@@ -125,13 +124,13 @@ impl Finalization {
 impl Gateway {
     /// Asks every node that was not removed, through its first store, whether its program knows the newest level. A node
     /// without an address is asked as well: it does not answer, so the level does not rise without it.
-    pub(super) fn begin_finalizing(&mut self, ticket: Ticket, lost: Vec<NodeId>) -> (ReplyBuilder, usize) {
+    pub(super) fn begin_finalizing(&mut self, ticket: Ticket, lost: Vec<NodeId>) -> (Finalization, usize) {
         let finalizing = Finalization { lost, ..Finalization::new(FormatLevel::NEWEST, self.present_nodes()) };
         let asked = self.ask_nodes(ticket, finalizing.questions());
         if finalizing.seeks_lost_nodes() {
             self.add_deadline(ticket, LOST_AFTER_MICROS);
         }
-        (ReplyBuilder::Finalize(finalizing), asked)
+        (finalizing, asked)
     }
 
     /// Lets a request time out after this time, unless it does earlier.
@@ -144,7 +143,7 @@ impl Gateway {
     /// Plans to repeat a question that has not reached its node, if that node or another one may be left out. Returns
     /// whether it did.
     pub(super) fn postpone_question(&mut self, ticket: Ticket, answer: &PartAnswer) -> bool {
-        let Some(Pending { answer: ReplyBuilder::Finalize(finalizing), .. }) = self.pending(ticket) else {
+        let Some(finalizing) = self.finalization(ticket) else {
             return false;
         };
         let has_replied = matches!(answer, PartAnswer::Level(_) | PartAnswer::Refused { code: ErrorCode::Unsupported });
@@ -158,39 +157,41 @@ impl Gateway {
     /// Repeats the questions whose pause is over.
     pub(super) fn repeat_questions(&mut self, now: Micros) {
         while let Some((_, ticket)) = self.postponed_questions.pop_front_if(|(due, _)| *due <= now) {
-            if let Some(Pending { answer: ReplyBuilder::Finalize(finalizing), .. }) = self.pending(ticket) {
+            if let Some(finalizing) = self.finalization(ticket) {
                 let question = finalizing.questions().find(|(part, ..)| *part == ticket.part);
                 self.ask_nodes(ticket, question);
             }
         }
     }
 
-    /// The request has timed out. It goes on if only named nodes are unreachable; otherwise its reply lists the nodes.
-    pub(super) fn time_out_finalizing(&mut self, number: u32) {
-        let slot = &mut self.slots[number as usize];
-        let Some(Pending { answer: ReplyBuilder::Finalize(finalizing), .. }) = &mut slot.pending else { return };
+    /// A request has timed out. Returns false if it is no `finalize`. That goes on if only named nodes are unreachable;
+    /// otherwise its reply lists the nodes.
+    pub(super) fn time_out_finalizing(&mut self, ticket: Ticket) -> bool {
+        let Some(finalizing) = self.finalization(ticket) else { return false };
         let Some(step) = finalizing.seeks_lost_nodes().then(|| finalizing.advance()).flatten() else {
-            return self.finish(number);
+            self.finish(ticket.slot);
+            return true;
         };
         // A late answer of a lost node must not be taken for an answer in a later step.
-        slot.generation = slot.generation.wrapping_add(1);
-        let origin = StoreLocation { node: self.config.node, store: self.config.store };
-        let ticket = Ticket { origin, slot: number, generation: slot.generation, part: 0 };
+        let ticket = Ticket { generation: ticket.generation.wrapping_add(1), ..ticket };
+        self.slots[ticket.slot as usize].generation = ticket.generation;
         self.add_deadline(ticket, REQUEST_WAIT_MICROS_MAX - LOST_AFTER_MICROS);
-        self.continue_finalizing(ticket, step);
-    }
-
-    /// All nodes are ready: starts the next step.
-    pub(super) fn continue_finalizing(&mut self, ticket: Ticket, step: FinalizeStep) {
-        let ticket = Ticket { part: 0, ..ticket };
-        let Some(Pending { answer: ReplyBuilder::Finalize(finalizing), .. }) = self.pending(ticket) else { return };
-        let questions: Vec<_> = finalizing.questions().collect();
-        let missing = match step {
-            FinalizeStep::Ask | FinalizeStep::Adopt => self.ask_nodes(ticket, questions),
-            FinalizeStep::Raise => self.ask_meta(ticket, PartBody::RaiseLevel(FormatLevel::NEWEST)).1,
-        };
+        let missing = self.continue_finalizing(ticket, step);
         if let Some(pending) = self.pending(ticket) {
             pending.missing = missing;
+        }
+        true
+    }
+
+    /// All nodes are ready: starts the next step. Returns the number of its parts.
+    pub(super) fn continue_finalizing(&mut self, ticket: Ticket, step: FinalizeStep) -> usize {
+        let ticket = Ticket { part: 0, ..ticket };
+        match step {
+            FinalizeStep::Ask | FinalizeStep::Adopt => {
+                let questions: Vec<_> = self.finalization(ticket).iter().flat_map(|one| one.questions()).collect();
+                self.ask_nodes(ticket, questions)
+            }
+            FinalizeStep::Raise => self.ask_meta(ticket, PartBody::RaiseLevel(FormatLevel::NEWEST)),
         }
     }
 

@@ -43,7 +43,16 @@ impl Gateway {
     /// All parts are answered: sends the reply.
     pub(super) fn finish(&mut self, slot: u32) {
         let Some(pending) = self.close_slot(slot) else { return };
-        let Pending { connection, request_id: id, bytes, asked, answer, is_framed, .. } = pending;
+        let Pending { connection, request_id, bytes, asked, answer, is_framed, audit, .. } = pending;
+        self.send_reply(connection, request_id, answer, is_framed);
+        self.release(bytes, asked);
+        if let Some(event) = audit {
+            self.audit_outcome(*event, self.output.frames.last().and_then(|frame| frame.refused));
+        }
+    }
+
+    #[inline]
+    fn send_reply(&mut self, connection: ConnectionId, id: u64, answer: ReplyBuilder, is_framed: bool) {
         let refusal = answer.refusal();
         if let Some(code) = refusal {
             let text = match &answer {
@@ -51,8 +60,7 @@ impl Gateway {
                 ReplyBuilder::Cluster { .. } => operators::refusal_text(code),
                 _ => code.advice(),
             };
-            self.reply_error(connection, id, code, text, false);
-            return self.release(bytes, asked);
+            return self.reply_error(connection, id, code, text, false);
         }
         match answer {
             ReplyBuilder::Increment { reply, .. } if !is_framed => {
@@ -96,6 +104,8 @@ impl Gateway {
                 keep_prefix(&mut reply, &prefix);
                 self.reply(connection, false, |encoder, out| encoder.scan_reply(out, id, &reply));
             }
+            ReplyBuilder::Call(call) => self.finish_call(connection, id, &call),
+            ReplyBuilder::Users(change) => self.finish_users_change(connection, id, *change),
             ReplyBuilder::Namespaces(asked) => self.answer_about_namespaces(connection, id, asked, is_framed),
             ReplyBuilder::Finalize(finalizing) => {
                 let reply = finalizing.into_reply();
@@ -119,7 +129,6 @@ impl Gateway {
                 self.reply(connection, false, |encoder, out| encoder.status_reply(out, id, &status));
             }
         }
-        self.release(bytes, asked);
     }
 
     /// Notes on the last frame which request it answers and how many bytes it releases.

@@ -1,7 +1,7 @@
 //! The gateway of a store: splits each client request into one part for each shard that it touches, and merges the
 //! shards' answers into one reply.
 //!
-//! A gateway keeps no counts and decides nothing about them. It checks what a client sends, limits how much may be in
+//! A gateway keeps no counts and decides nothing about them. It checks what a client sends and may do (`access`), limits how much may be in
 //! flight (backpressure), and sets a timeout: a write that has no answer after [`REQUEST_WAIT_MICROS_MAX`] is answered
 //! `Unknown`, because it may still be applied.
 //!
@@ -12,7 +12,9 @@
 //! part comes back as a redirect and the gateway sends it there. While a shard has no leader, its parts wait here and
 //! are retried. After [`LEADER_WAIT_MICROS_MAX`] they are refused: nothing of them was applied.
 
+mod access;
 mod ask;
+mod calls;
 mod clock;
 mod connection_state;
 mod finalize;
@@ -21,6 +23,7 @@ mod namespaces;
 mod nodes;
 mod operators;
 mod output;
+mod refusals;
 mod reply_builder;
 mod routes;
 mod scans;
@@ -30,35 +33,38 @@ mod tests;
 mod top_k;
 mod unframed;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::cluster::ClusterMap;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::sessions::token::SessionSecret;
-use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::{
-    CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, KEY_BYTES_MAX,
-    LEADER_WAIT_MICROS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, REQUEST_BYTES_MAX, REQUEST_WAIT_MICROS_MAX,
-    SCAN_REPLY_BYTES_MAX, SESSION_NAME_BYTES_MAX, STORE_REQUEST_BYTES_MAX, STORE_REQUESTS_MAX,
+    LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX, REQUEST_WAIT_MICROS_MAX, SESSIONS_LISTED_MAX, STORE_REQUEST_BYTES_MAX,
+    STORE_REQUESTS_MAX,
 };
 use crate::types::location::{StoreAddress, StoreLocation};
-use crate::types::namespace::Scope;
 use crate::types::session::Credentials;
-use crate::types::update::Update;
-use crate::wire::client::{
-    Encoder, Hello, IncrementRequest, NodeReadiness, PROTOCOL_VERSION, Request, Welcome, decode_request,
-};
+use crate::types::user::Token;
+use crate::wire::client::{Encoder, Hello, IncrementRequest, PROTOCOL_VERSION, Request, Welcome, decode_request};
 use crate::wire::frame::{Frame, FrameKind};
 use crate::wire::payload::PayloadError;
+use crate::wire::spec::Spec;
+use access::audit::{AuditEvent, AuditTrail};
+pub use access::login::ClientOrigin;
+use access::users::UsersChange;
+pub use access::{audit, login};
 use clock::AwaitsClock;
 use connection_state::ConnectionState;
+use finalize::Finalization;
 use namespaces::KnownNamespaces;
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo};
+use refusals::Refusals;
 use reply_builder::{LEVEL_TOO_LOW, ReplyBuilder};
 use routes::Routes;
 use scans::ScanTracker;
@@ -86,6 +92,10 @@ pub struct GatewayConfig {
     pub addresses: Vec<StoreAddress>,
     /// Key with which session tokens are computed.
     pub session_secret: SessionSecret,
+    /// The secrets whose operator's key and invitations are accepted.
+    pub operator_secrets: Vec<SessionSecret>,
+    /// Whether the client port is secure, so that clients have to log in.
+    pub requires_login: bool,
     /// Age at which sessions expire. Clients are told it when they open one.
     pub session_age_micros: u64,
     /// A TopK first asks each shard for its even share of the keys, and for a margin of so many standard deviations. It
@@ -93,6 +103,8 @@ pub struct GatewayConfig {
     pub top_margin: usize,
     /// The format level that the cluster was founded with.
     pub level: FormatLevel,
+    /// The format level that the node had saved when it started.
+    pub adopted_level: FormatLevel,
     /// Generation of the first tickets, drawn at random when the process starts: other nodes may still answer requests
     /// of the process before.
     pub first_generation: u64,
@@ -117,6 +129,9 @@ pub struct Gateway {
     encoder: Encoder,
     /// Connections that have sent `Hello`.
     connections: BTreeMap<ConnectionId, ConnectionState>,
+    /// Where connections come from, as far as the runtime has said.
+    origins: BTreeMap<ConnectionId, ClientOrigin>,
+    audit_trail: AuditTrail,
     slots: Vec<Slot>,
     free: Vec<u32>,
     deadlines: VecDeque<(Micros, u32, u64)>,
@@ -132,6 +147,8 @@ pub struct Gateway {
     last_retry: u64,
     /// Questions of `finalize` that have not reached their nodes, and when to repeat them. The earliest comes first.
     postponed_questions: VecDeque<(Micros, Ticket)>,
+    /// Changes of the users that wait for confirmations, by the time of their next round.
+    confirmation_rounds: BTreeSet<(Micros, Ticket)>,
     output: GatewayOutput,
     /// Empty buffers for the next output.
     spare_output: GatewayOutput,
@@ -152,6 +169,8 @@ struct Arrival {
     /// Size of its payload.
     bytes: usize,
     is_framed: bool,
+    /// Whether it changes nothing. False until its row in the table was looked up.
+    is_read: bool,
 }
 
 /// A request that waits for answers to its parts.
@@ -160,6 +179,9 @@ struct Pending {
     request_id: u64,
     /// Whether the request came in a frame, and so gets one.
     is_framed: bool,
+    is_read: bool,
+    /// What goes into the audit log when it ends.
+    audit: Option<Box<AuditEvent>>,
     bytes: usize,
     missing: usize,
     asked: RequestInfo,
@@ -169,47 +191,12 @@ struct Pending {
     answer: ReplyBuilder,
 }
 
-/// What asking one shard costs, in bytes, beside the keys and counts.
-const PART_BYTES: usize = 256;
-/// What the status of one replica takes in an answer, in bytes, if it leads a group of three.
-const SHARD_STATUS_BYTES: usize = 320;
-
-/// The largest size of a request's answer, in bytes. A small request can have a large answer, so memory is reserved
-/// before the answer exists.
-fn answer_bytes_max(request: &Request<'_>, shards: usize) -> usize {
-    match request {
-        Request::TopK { k, .. } => *k as usize * (KEY_BYTES_MAX + 12) + shards * PART_BYTES,
-        Request::TopRecent { k, .. } => *k as usize * (KEY_BYTES_MAX + 20) + shards * PART_BYTES,
-        Request::Increment(increment) => increment.keys.len() * if increment.want_values { 12 } else { 4 },
-        Request::Get(get) => get.keys.len() * 16,
-        Request::AttachSession(_) | Request::Resolve { .. } => shards * 64,
-        Request::Scan { .. } => SCAN_REPLY_BYTES_MAX,
-        Request::Finalize { .. } => CLUSTER_STORES_MAX * size_of::<NodeReadiness>(),
-        Request::ClusterStatus | Request::JoinCluster { .. } => CLUSTER_STATE_BYTES_MAX,
-        Request::PlanCluster { .. } => CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX,
-        Request::Namespaces(_) => NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 64),
-        Request::ListSessions { limit, .. } => *limit as usize * (SESSION_NAME_BYTES_MAX + 32),
-        // The node may have a replica of each shard, and of the meta shard.
-        Request::Status => (shards + 1) * SHARD_STATUS_BYTES,
-        Request::Hello(_)
-        | Request::OpenSession { .. }
-        | Request::CloseSession { .. }
-        | Request::ForgetSession { .. }
-        | Request::ChangeCluster { .. } => 0,
-    }
-}
-
 fn keys_of(request: &Request<'_>) -> u32 {
     match request {
         Request::Increment(increment) => increment.keys.len() as u32,
         Request::Get(get) => get.keys.len() as u32,
         _ => 0,
     }
-}
-
-/// Whether frames of this kind ask for long reads.
-fn is_long(kind: u8) -> bool {
-    [FrameKind::TopK, FrameKind::TopRecent, FrameKind::Scan].iter().any(|&long| kind == long as u8)
 }
 
 /// The session that a request uses.
@@ -237,6 +224,9 @@ impl Gateway {
             retries: BTreeMap::new(),
             last_retry: 0,
             postponed_questions: VecDeque::new(),
+            confirmation_rounds: BTreeSet::new(),
+            origins: BTreeMap::new(),
+            audit_trail: AuditTrail::default(),
             config,
             nodes: Arc::default(),
             namespaces: KnownNamespaces::default(),
@@ -261,7 +251,7 @@ impl Gateway {
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
         let (id, kind, bytes) = (frame.request_id, frame.kind, frame.payload.len());
-        let arrival = Arrival { connection, id, kind, bytes, is_framed: true };
+        let arrival = Arrival { connection, id, kind, bytes, is_framed: true, is_read: false };
         self.admit(now, (arrival, frame.payload), decode_request(kind, frame.payload))
     }
 
@@ -275,7 +265,8 @@ impl Gateway {
         request: Result<IncrementRequest<'_>, PayloadError>,
     ) -> Admission {
         let bytes = request.as_ref().map_or(0, IncrementRequest::bytes);
-        let arrival = Arrival { connection, id, kind: FrameKind::Increment as u8, bytes, is_framed: false };
+        let arrival =
+            Arrival { connection, id, kind: FrameKind::Increment as u8, bytes, is_framed: false, is_read: false };
         self.admit(now, (arrival, &[]), request.map(Request::Increment))
     }
 
@@ -287,11 +278,12 @@ impl Gateway {
     ) -> Admission {
         self.now = self.now.max(now);
         let (frames, in_flight_bytes) = (self.output.frames.len(), self.in_flight_bytes);
-        let answer_bytes = match request {
+        let (answer_bytes, is_long) = match request {
             Ok(request) => self.accept(now, (arrival, payload), request),
             Err(PayloadError { code, text }) => {
-                self.reply_error(arrival.connection, arrival.id, code, &text, code == ErrorCode::Malformed);
-                0
+                let close = matches!(code, ErrorCode::Malformed | ErrorCode::Unauthenticated);
+                self.reply_error(arrival.connection, arrival.id, code, &text, close);
+                (0, false)
             }
         };
         let at_once = &mut self.output.frames[frames..];
@@ -301,75 +293,84 @@ impl Gateway {
             bytes: arrival.bytes + answer_bytes,
             in_flight_bytes: self.in_flight_bytes - in_flight_bytes,
             close,
-            is_long: is_long(arrival.kind),
+            is_long,
         }
     }
 
-    /// Returns the size of the largest answer that this loop iteration may have to produce. TopK and scans are answered
-    /// in iterations of their own: of a TopK only the questions count here, of a scan nothing.
-    fn accept(&mut self, now: Micros, (arrival, payload): (Arrival, &[u8]), request: Request<'_>) -> usize {
+    /// Returns the size of the largest answer that this loop iteration may have to produce, and whether the request is a
+    /// long read. Those are answered in iterations of their own, so only their parts count here.
+    fn accept(&mut self, now: Micros, (arrival, payload): (Arrival, &[u8]), request: Request<'_>) -> (usize, bool) {
         let Arrival { connection, id, kind, .. } = arrival;
-        if let Request::Hello(hello) = request {
+        if let Request::Hello(hello) | Request::Login(hello, _) = &request {
             let before = self.output.bytes.len();
-            self.hello(connection, id, &hello);
+            self.hello(connection, id, hello, if let Request::Login(_, token) = request { Some(token) } else { None });
             // The map of a large cluster is large, and every client asks for it when it has changed.
-            return self.output.bytes.len() - before;
+            return (self.output.bytes.len() - before, false);
         }
-        if !self.connections.contains_key(&connection) {
-            let text = "the first frame of a connection must be Hello";
-            self.reply_error(connection, id, ErrorCode::Malformed, text, true);
-            return 0;
+        let spec = request.spec();
+        let shard_bytes = spec.shard_bytes * self.config.founding_map.shards.len();
+        let bytes = arrival.bytes + spec.reply_bytes + shard_bytes;
+        let (this_turn, is_long) = (shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes }, spec.is_long);
+        if !self.admits(now, arrival, (&request, &spec), bytes) {
+            return (0, is_long);
         }
-        if credentials(&request).is_some_and(|credentials| !self.config.session_secret.verifies(credentials)) {
-            self.reply_error(connection, id, ErrorCode::BadSession, ErrorCode::BadSession.advice(), false);
-            return 0;
-        }
-        if let Some(text) = operators::missing_right(&self.config.session_secret, &request) {
-            self.reply_error(connection, id, ErrorCode::Refused, text, false);
-            return 0;
-        }
-        let needed = match &request {
-            Request::Increment(increment) if increment.update != Update::Add => FormatLevel::UPDATES,
-            Request::Namespaces(request) => namespaces::level_of(request),
-            Request::TopRecent { .. } => FormatLevel::TIMES,
-            request if request.scope() != Scope::default() => FormatLevel::TIMES,
-            _ => FormatLevel::FIRST,
-        };
-        if self.level() < needed && !mutant!("updates-below-their-level") {
-            self.reply_error(connection, id, ErrorCode::Unsupported, LEVEL_TOO_LOW, false);
-            return 0;
-        }
-        let opens_session = matches!(request, Request::OpenSession { .. });
-        let mut opener = if opens_session { self.connections.get_mut(&connection) } else { None };
-        if opener.as_mut().is_some_and(|state| !state.may_open_session(now)) {
-            let text = "this connection has opened too many sessions within two minutes; open one and number all \
-                        requests in it, or close those that are not needed any more";
-            self.reply_error(connection, id, ErrorCode::Overloaded, text, false);
-            return 0;
-        }
-        let answer_bytes = answer_bytes_max(&request, self.config.founding_map.shards.len());
-        let bytes = arrival.bytes + answer_bytes;
-        let this_turn = match kind {
-            kind if kind == FrameKind::TopK as u8 || kind == FrameKind::TopRecent as u8 => {
-                self.config.founding_map.shards.len() * PART_BYTES
-            }
-            kind if is_long(kind) => 0,
-            _ => answer_bytes,
-        };
-        if self.in_flight >= STORE_REQUESTS_MAX || self.in_flight_bytes + bytes > STORE_REQUEST_BYTES_MAX {
-            let text = "too many requests are in flight at this store; try again later";
-            self.reply_error(connection, id, ErrorCode::Overloaded, text, false);
-            return 0;
-        }
-        if let Some(state) = opener {
-            state.opening += 1;
-        }
+        let arrival = Arrival { is_read: spec.is_read, ..arrival };
         let asked = RequestInfo { kind, keys: keys_of(&request), since: now };
         if self.must_await_clock(&request) {
             self.await_clock((arrival, payload), &request, asked, bytes);
-            return 0;
+            return (0, is_long);
         }
-        if self.start(now, arrival, request, (asked, bytes)) { this_turn } else { 0 }
+        let audit = audit::is_audited(&spec).then(|| self.audit_event(connection, &request));
+        (if self.start(now, arrival, request, (asked, bytes), audit) { this_turn } else { 0 }, is_long)
+    }
+
+    /// Checks the login, the session, the format level and the limits for a request that would hold `bytes`. Returns false
+    /// if it has refused the request.
+    #[inline]
+    fn admits(
+        &mut self,
+        now: Micros,
+        arrival: Arrival,
+        (request, spec): (&Request<'_>, &Spec<'_>),
+        bytes: usize,
+    ) -> bool {
+        let Arrival { connection, id, .. } = arrival;
+        let Some(state) = self.connections.get(&connection) else {
+            self.reply_error(
+                connection,
+                id,
+                ErrorCode::Malformed,
+                "the first frame of a connection must be Hello",
+                true,
+            );
+            return false;
+        };
+        if let Err(denial) = self.authorize((connection, &state.login), request, spec.access) {
+            self.deny(connection, id, request, &denial);
+            return false;
+        }
+        let (code, text) =
+            if credentials(request).is_some_and(|credentials| !self.config.session_secret.verifies(credentials)) {
+                (ErrorCode::BadSession, ErrorCode::BadSession.advice())
+            // The cluster state does not show level 1, so the meta shard checks that one.
+            } else if spec.level > FormatLevel::CLUSTERS
+                && self.level() < spec.level
+                && !mutant!("updates-below-their-level")
+            {
+                (ErrorCode::Unsupported, LEVEL_TOO_LOW)
+            } else if self.in_flight >= STORE_REQUESTS_MAX || self.in_flight_bytes + bytes > STORE_REQUEST_BYTES_MAX {
+                (ErrorCode::Overloaded, "too many requests are in flight at this store; try again later")
+            } else if matches!(request, Request::OpenSession { .. })
+                && self.connections.get_mut(&connection).is_some_and(|state| !state.begin_opening(now))
+            {
+                let text = "this connection has opened too many sessions within two minutes; open one and number all \
+                        requests in it, or close those that are not needed any more";
+                (ErrorCode::Overloaded, text)
+            } else {
+                return true;
+            };
+        self.reply_error(connection, id, code, text, false);
+        false
     }
 
     /// Sends the parts of an admitted request, which holds `bytes` of the limit. Returns false if it is refused instead.
@@ -379,8 +380,9 @@ impl Gateway {
         arrival: Arrival,
         request: Request<'_>,
         (asked, bytes): (RequestInfo, usize),
+        audit: Option<Box<AuditEvent>>,
     ) -> bool {
-        let Arrival { connection, id, is_framed, .. } = arrival;
+        let Arrival { connection, id, is_framed, is_read, .. } = arrival;
         let counters = match self.counters_of(&request) {
             Ok(counters) => counters,
             Err((code, text)) => {
@@ -393,8 +395,18 @@ impl Gateway {
         self.in_flight += 1;
         self.in_flight_bytes += bytes;
         let redirects = BTreeMap::new();
-        self.slots[ticket.slot as usize].pending =
-            Some(Pending { connection, request_id: id, is_framed, bytes, missing, asked, redirects, answer });
+        self.slots[ticket.slot as usize].pending = Some(Pending {
+            connection,
+            request_id: id,
+            is_framed,
+            is_read,
+            audit,
+            bytes,
+            missing,
+            asked,
+            redirects,
+            answer,
+        });
         true
     }
 
@@ -410,10 +422,19 @@ impl Gateway {
 
     /// Handles a shard's answer to a part.
     pub fn answer(&mut self, mut reply: PartReply) {
+        if reply.shard == ShardId::META && self.take_confirmation(&reply) {
+            return;
+        }
         match reply.body {
             // Stores answer these themselves; that says nothing about a leader.
             PartAnswer::Status(_) | PartAnswer::Level(_) => {}
             PartAnswer::Counts { .. } | PartAnswer::Top { .. } => self.routes.read_answered(reply.shard),
+            // A follower may have answered it.
+            PartAnswer::Called(_) | PartAnswer::CallRefused { .. }
+                if self.pending(reply.ticket).is_none_or(|pending| pending.is_read) =>
+            {
+                self.routes.read_answered(reply.shard);
+            }
             PartAnswer::Incremented { .. } => self.routes.answered(reply.shard, true),
             _ => self.routes.answered(reply.shard, false),
         }
@@ -434,30 +455,66 @@ impl Gateway {
         if pending.missing > 0 {
             return;
         }
-        if let ReplyBuilder::Finalize(finalizing) = &mut pending.answer
-            && let Some(step) = finalizing.advance()
-        {
-            return self.continue_finalizing(reply.ticket, step);
-        }
-        if let ReplyBuilder::Namespaces(asked) = &mut pending.answer
-            && let Some(body) = asked.advance()
-        {
-            return self.continue_change_of_namespaces(reply.ticket, body);
-        }
-        let again = match &mut pending.answer {
+        self.continue_or_finish(reply.ticket);
+    }
+
+    /// All parts that were sent are answered. Sends those of the next step, or else the reply.
+    fn continue_or_finish(&mut self, ticket: Ticket) {
+        let Some(pending) = self.slots[ticket.slot as usize].pending.as_mut() else { return };
+        let missing = match &mut pending.answer {
+            ReplyBuilder::Finalize(finalizing) => {
+                finalizing.advance().map(|step| self.continue_finalizing(ticket, step))
+            }
+            ReplyBuilder::Namespaces(asked) => {
+                asked.advance().map(|body| self.continue_change_of_namespaces(ticket, body))
+            }
             ReplyBuilder::TopK { tops, question, refused } if !refused.is_any() => {
                 // One shard after another, because each may send as many bytes as were reserved for the whole request.
-                tops.shard_with_more().map(|shard| (shard, question.clone()))
+                let again = tops.shard_with_more().map(|shard| (shard, question.clone()));
+                again.map(|(shard, question)| self.ask_second_round(ticket, shard, question))
             }
+            ReplyBuilder::Sessions { .. } => self.continue_listing(ticket),
+            ReplyBuilder::Users(_) => self.begin_confirming(ticket).then_some(0),
             _ => None,
         };
-        match again {
-            Some((shard, question)) => {
-                pending.missing = 1;
-                self.ask_second_round(reply.ticket, shard, question);
-            }
-            _ => self.finish(reply.ticket.slot),
+        match (missing, missing.and_then(|_| self.pending(ticket))) {
+            (Some(missing), Some(pending)) => pending.missing = missing,
+            (Some(_), None) => {}
+            (None, _) => self.finish(ticket.slot),
         }
+    }
+
+    /// Filters a page of session names. If none is left, reads the next page, and returns the number of its parts.
+    fn continue_listing(&mut self, ticket: Ticket) -> Option<usize> {
+        let Pending { connection, answer: ReplyBuilder::Sessions { list, limit, .. }, .. } = self.pending(ticket)?
+        else {
+            return None;
+        };
+        let (connection, mut page, limit) = (*connection, list.take()?, *limit);
+        if let Some(after) = self.filter_sessions(connection, &mut page, limit as usize) {
+            return Some(self.ask_meta(ticket, PartBody::ListSessions { after, limit: SESSIONS_LISTED_MAX as u32 }));
+        }
+        self.pending(ticket)?.answer = ReplyBuilder::Sessions { list: Some(page), limit, refused: Refusals::default() };
+        None
+    }
+
+    /// The `finalize` that a ticket belongs to.
+    fn finalization(&mut self, ticket: Ticket) -> Option<&mut Finalization> {
+        if let ReplyBuilder::Finalize(finalizing) = &mut self.pending(ticket)?.answer { Some(finalizing) } else { None }
+    }
+
+    /// The change of the users that a ticket belongs to.
+    fn users_change(&mut self, ticket: Ticket) -> Option<&mut UsersChange> {
+        if let ReplyBuilder::Users(change) = &mut self.pending(ticket)?.answer { Some(change) } else { None }
+    }
+
+    /// The connections that wait for the reply to a change of the users.
+    fn connections_changing_users(&self) -> BTreeSet<ConnectionId> {
+        let pending = self.slots.iter().filter_map(|slot| slot.pending.as_ref());
+        pending
+            .filter(|pending| matches!(pending.answer, ReplyBuilder::Users(_)))
+            .map(|pending| pending.connection)
+            .collect()
     }
 
     /// The request that a ticket belongs to, if it still waits. Tickets come from other nodes too, so they are checked.
@@ -537,6 +594,7 @@ impl Gateway {
         self.now = self.now.max(now);
         self.resume_with_clock();
         self.repeat_questions(now);
+        self.repeat_confirmations();
         while let Some(first) = self.retries.first_entry().filter(|first| first.key().0 <= now) {
             let part = first.remove();
             if self.pending(part.ticket).is_some() {
@@ -549,25 +607,25 @@ impl Gateway {
             if self.slots[slot as usize].generation != generation {
                 continue;
             }
-            let is_finalizing =
-                |slot: &Slot| matches!(&slot.pending, Some(pending) if pending.answer.lists_silent_nodes());
-            if is_finalizing(&self.slots[slot as usize]) {
-                self.time_out_finalizing(slot);
+            let origin = StoreLocation { node: self.config.node, store: self.config.store };
+            if self.time_out_finalizing(Ticket { origin, slot, generation, part: 0 }) {
                 continue;
             }
             let Some(pending) = self.close_slot(slot) else { continue };
-            let (code, text) = match pending.answer.is_read() {
+            let (code, text) = match pending.is_read {
                 true => (ErrorCode::Unavailable, "a shard did not answer in time; try again"),
                 false => (ErrorCode::Unknown, ErrorCode::Unknown.advice()),
             };
             self.reply_error(pending.connection, pending.request_id, code, text, false);
             self.release(pending.bytes, pending.asked);
+            pending.audit.into_iter().for_each(|event| self.audit_outcome(*event, Some(code)));
         }
     }
 
     /// A connection has ended. Its requests go on; the runtime drops their answers.
     pub fn disconnect(&mut self, connection: ConnectionId) {
         self.connections.remove(&connection);
+        self.origins.remove(&connection);
         self.cancel_scans(connection);
     }
 
@@ -593,6 +651,7 @@ impl Gateway {
         }
         let retries = self.retries.first_key_value().map(|((at, _), _)| *at);
         let retries = retries.into_iter().chain(self.postponed_questions.front().map(|(at, _)| *at));
+        let retries = retries.chain(self.confirmation_rounds.first().map(|(at, _)| *at));
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
         self.output.deadline = oldest.into_iter().chain(retries).chain(self.clock_deadline()).min();
         std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))
@@ -605,10 +664,11 @@ impl Gateway {
         output.bytes.shrink_to(REQUEST_BYTES_MAX);
         output.unencoded.clear();
         output.frames.clear();
+        output.audit.clear();
         self.spare_output = output;
     }
 
-    fn hello(&mut self, connection: ConnectionId, id: u64, hello: &Hello<'_>) {
+    fn hello(&mut self, connection: ConnectionId, id: u64, hello: &Hello<'_>, token: Option<Token>) {
         if hello.protocol_min > PROTOCOL_VERSION || hello.protocol_max < PROTOCOL_VERSION {
             let (min, max) = (hello.protocol_min, hello.protocol_max);
             let text = format!(
@@ -621,17 +681,26 @@ impl Gateway {
             let text = format!("this node belongs to cluster {:032x}; check the address", self.config.cluster.0);
             return self.reply_error(connection, id, ErrorCode::Unsupported, &text, true);
         }
+        if token.is_some_and(|token| !self.log_in_by_hello(connection, id, token)) {
+            return;
+        }
         self.connections.entry(connection).or_default().routes_seen = self.routes.changes;
-        let welcome = Welcome {
+        let mut welcome = Welcome {
             protocol: PROTOCOL_VERSION,
             server_version: env!("CARGO_PKG_VERSION").to_string(),
             cluster_id: self.config.cluster,
             node: self.config.node,
-            routing_seed: self.config.founding_map.routing_seed,
+            routing_seed: 0,
             map_epoch: self.config.founding_map.epoch,
-            stores: self.config.addresses.clone(),
-            shards: self.routes.ranges(&self.config.founding_map),
+            stores: Vec::new(),
+            shards: Vec::new(),
         };
+        // A new node has no login, and needs no map.
+        if !self.config.requires_login || self.is_logged_in(connection) {
+            welcome.routing_seed = self.config.founding_map.routing_seed;
+            welcome.stores.clone_from(&self.config.addresses);
+            welcome.shards = self.routes.ranges(&self.config.founding_map);
+        }
         self.reply(connection, false, |encoder, out| encoder.welcome(out, id, &welcome));
     }
 

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use super::reply_builder::Refusals;
-use super::{ConnectionId, Gateway, ReplyBuilder};
+use super::refusals::Refusals;
+use super::{ConnectionId, Gateway};
 use crate::cluster::codec::Encode;
 use crate::cluster::namespaces::Namespaces;
 use crate::mutant::mutant;
@@ -22,6 +22,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
 use crate::types::update::{Bounds, Update};
+use crate::types::user::Right;
 use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
 
 /// The change that a request asks for, if any.
@@ -34,11 +35,6 @@ fn change_of(request: &NamespacesRequest) -> Option<ClusterChange> {
         NamespacesRequest::DropPlain(id) => ClusterChange::DropPlainNamespace(id),
         NamespacesRequest::Set { id, change, nonce } => ClusterChange::SetNamespace { id, change, nonce },
     })
-}
-
-/// The format level that a request needs.
-pub(super) fn level_of(request: &NamespacesRequest) -> FormatLevel {
-    change_of(request).and_then(|change| change.namespaces_level()).unwrap_or(FormatLevel::TIMES)
 }
 
 /// The current step of a request about namespaces.
@@ -106,6 +102,10 @@ pub(super) struct KnownNamespaces {
 }
 
 impl KnownNamespaces {
+    pub(super) fn all(&self) -> &Namespaces {
+        &self.all
+    }
+
     /// Whether the cluster has ever had one.
     pub(super) fn were_used(&self) -> bool {
         self.all.last() != NamespaceId::DEFAULT
@@ -209,28 +209,25 @@ impl Gateway {
         &mut self,
         ticket: Ticket,
         request: &NamespacesRequest,
-    ) -> (ReplyBuilder, usize) {
+    ) -> (AskedNamespaces, usize) {
         let concerns_shards = !matches!(request, NamespacesRequest::List | NamespacesRequest::Create(_));
         let body = change_of(request).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster);
-        let (_, parts) = self.ask_meta(ticket, body);
+        let parts = self.ask_meta(ticket, body);
         let refused = Refusals::default();
         let asked = AskedNamespaces { concerns_shards, step: Step::Deciding, all: None, why_not: None, refused };
-        (ReplyBuilder::Namespaces(asked), parts)
+        (asked, parts)
     }
 
-    /// Sends the parts of the next step.
-    pub(super) fn continue_change_of_namespaces(&mut self, ticket: Ticket, body: PartBody) {
+    /// Sends the parts of the next step. Returns their number.
+    pub(super) fn continue_change_of_namespaces(&mut self, ticket: Ticket, body: PartBody) -> usize {
         let ticket = Ticket { part: 0, ..ticket };
-        let parts = match body {
+        match body {
             PartBody::LearnNamespaces(_) => self.ask_all(ticket, &body),
-            _ => self.ask_meta(ticket, body).1,
-        };
-        if let Some(pending) = self.pending(ticket) {
-            pending.missing = parts;
+            _ => self.ask_meta(ticket, body),
         }
     }
 
-    /// Sends the reply to a request about namespaces. With `lists`, it has all of them.
+    /// Sends the reply to a request about namespaces. With `lists`, it has all that the client may read.
     pub(super) fn answer_about_namespaces(
         &mut self,
         connection: ConnectionId,
@@ -242,8 +239,9 @@ impl Gateway {
             (Some(why), _) => self.reply_error(connection, id, ErrorCode::Refused, &why, false),
             (None, all) => {
                 let all = all.unwrap_or_default();
-                let listed = if lists { all.all() } else { &[] };
-                self.reply(connection, false, |encoder, out| encoder.namespaces_reply(out, id, listed));
+                let is_visible = |namespace: &&Namespace| self.may(connection, Right::Read, Some(&namespace.name));
+                let listed: Vec<_> = if lists { all.all() } else { &[] }.iter().filter(is_visible).cloned().collect();
+                self.reply(connection, false, |encoder, out| encoder.namespaces_reply(out, id, &listed));
                 self.namespaces.learn(&all);
             }
         }

@@ -30,7 +30,10 @@ impl Gateway {
         if nodes.nodes_revision() <= self.nodes.nodes_revision() {
             return;
         }
-        self.nodes = Arc::clone(nodes);
+        let before = std::mem::replace(&mut self.nodes, Arc::clone(nodes));
+        if before.is_empty() || before.users().list().last_drop != nodes.users().list().last_drop {
+            self.review_logins();
+        }
         self.namespaces.learn(nodes.namespaces());
         let addresses = addresses(&self.config, nodes);
         self.routes.all_stores = nodes.stores();

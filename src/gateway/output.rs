@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::ConnectionId;
+use super::access::audit::AuditEvent;
 use crate::store::part::PartRequest;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
@@ -50,7 +51,7 @@ pub struct Admission {
     pub in_flight_bytes: usize,
     /// Whether to close the connection and read nothing more from it.
     pub close: bool,
-    /// Whether it is a long read (TopK or scan). Stores run those in loop iterations of their own.
+    /// Whether it is a long read (a TopK, a scan, or a call that reads a range). Stores run those in loop iterations of their own.
     pub is_long: bool,
 }
 
@@ -65,6 +66,8 @@ pub struct GatewayOutput {
     pub unencoded: Vec<(u64, IncrementReply)>,
     /// Which frame is for which connection.
     pub frames: Vec<ReplyFrame>,
+    /// Lines for the audit log.
+    pub audit: Vec<AuditEvent>,
     /// Latest time at which to call `tick`.
     pub deadline: Option<Micros>,
 }

@@ -2,9 +2,12 @@
 
 use std::cmp::Ordering;
 
+use super::access::users::UsersChange;
+use super::calls::PendingCall;
 use super::finalize::Finalization;
 use super::namespaces::AskedNamespaces;
 use super::operators::ClusterRequest;
+use super::refusals::Refusals;
 use super::top_k::{ShardTop, TopKMerge};
 use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
@@ -53,6 +56,8 @@ pub(super) enum ReplyBuilder {
     },
     Sessions {
         list: Option<SessionList>,
+        /// How many names the client wants.
+        limit: u32,
         refused: Refusals,
     },
     Attach {
@@ -73,6 +78,8 @@ pub(super) enum ReplyBuilder {
         reply: Option<ScanReply>,
         refused: Refusals,
     },
+    Call(PendingCall),
+    Users(Box<UsersChange>),
     Finalize(Finalization),
     Namespaces(AskedNamespaces),
     Cluster {
@@ -82,39 +89,13 @@ pub(super) enum ReplyBuilder {
     },
 }
 
-/// Counts the parts that were refused as a whole, and keeps one error code for the request. What the code says has to
-/// be true of each part, so the one that promises least wins: if one part may have been applied, the request is
-/// unknown; if one part may be retried, the request may be retried; only if every part was fenced is the request
-/// fenced.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Refusals {
-    parts: usize,
-    code: Option<ErrorCode>,
-}
-
 impl ReplyBuilder {
-    /// Whether the request is a read: it changes nothing.
-    pub(super) fn is_read(&self) -> bool {
-        match self {
-            ReplyBuilder::Get { .. }
-            | ReplyBuilder::TopK { .. }
-            | ReplyBuilder::Status { .. }
-            | ReplyBuilder::Scan { .. }
-            | ReplyBuilder::Sessions { .. } => true,
-            ReplyBuilder::Cluster { asked, .. } => asked.is_read(),
-            _ => false,
-        }
-    }
-
-    /// Whether the reply itself lists the nodes that did not answer in time.
-    pub(super) fn lists_silent_nodes(&self) -> bool {
-        matches!(self, ReplyBuilder::Finalize(_))
-    }
-
     /// Whether an answer can belong to this part. It may come from another node, so it is checked.
     fn fits(&self, part: usize, answer: &PartAnswer) -> bool {
         match (self, answer) {
             (_, PartAnswer::Refused { .. })
+            // A call checks its answers itself.
+            | (ReplyBuilder::Call(_) | ReplyBuilder::Users(_), _)
             | (ReplyBuilder::Status { .. }, PartAnswer::Status(_))
             | (ReplyBuilder::Finalize(_), PartAnswer::Level(_))
             | (ReplyBuilder::Register { .. }, PartAnswer::Registered(_))
@@ -205,6 +186,8 @@ impl ReplyBuilder {
             ) => {
                 tops.take(ShardTop { shard, index, keys, counts, exhausted, totals, window }, age_micros);
             }
+            (ReplyBuilder::Call(call), answer) => call.take(answer),
+            (ReplyBuilder::Users(change), answer) => change.call.take(answer),
             (ReplyBuilder::Finalize(finalizing), answer) => finalizing.take(part, &answer),
             (ReplyBuilder::Namespaces(asked), answer) => asked.take(answer),
             (ReplyBuilder::Status { stores, .. }, PartAnswer::Status(status)) => stores.push(*status),
@@ -263,7 +246,10 @@ impl ReplyBuilder {
                 Some(Registered::InputTracked) => Some(ErrorCode::Unsupported),
                 Some(_) | None => refused.code,
             },
-            ReplyBuilder::Increment { .. } | ReplyBuilder::Finalize(_) => None,
+            ReplyBuilder::Increment { .. }
+            | ReplyBuilder::Finalize(_)
+            | ReplyBuilder::Call(_)
+            | ReplyBuilder::Users(_) => None,
         }
     }
 }
@@ -298,18 +284,6 @@ pub(super) fn registry_refusal_text(registered: Option<Registered>, code: ErrorC
         }
         (_, ErrorCode::Unsupported) => LEVEL_TOO_LOW,
         _ => code.advice(),
-    }
-}
-
-impl Refusals {
-    pub(super) fn is_any(self) -> bool {
-        self.parts > 0
-    }
-
-    pub(super) fn note(&mut self, code: ErrorCode) {
-        self.parts += 1;
-        let promise = |code: ErrorCode| (code.is_definite(), !code.is_transient(), code.settles());
-        self.code = self.code.filter(|kept| promise(*kept) <= promise(code)).or(Some(code));
     }
 }
 

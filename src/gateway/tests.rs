@@ -4,8 +4,10 @@ mod clock;
 mod lost_nodes;
 mod operators;
 mod periods;
+mod rights;
 mod settings;
 mod unframed;
+mod users;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,6 +73,9 @@ impl Subject {
             store: StoreId(0),
             founding_map: map,
             addresses: vec![address(0), address(1)],
+            operator_secrets: vec![SECRET],
+            requires_login: false,
+            adopted_level: FormatLevel::FIRST,
             session_secret: SECRET,
             session_age_micros: 1_000,
             top_margin,

@@ -26,7 +26,8 @@ impl Gateway {
         id: u64,
         request: NamespacesRequest,
     ) -> Admission {
-        let arrival = Arrival { connection, id, kind: FrameKind::Namespaces as u8, bytes: 0, is_framed: false };
+        let arrival =
+            Arrival { connection, id, kind: FrameKind::Namespaces as u8, bytes: 0, is_framed: false, is_read: false };
         self.admit(now, (arrival, &[]), Ok(Request::Namespaces(request)))
     }
 }

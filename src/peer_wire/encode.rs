@@ -19,6 +19,7 @@ use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{PartScope, Periods};
 use crate::types::session::{InputProgress, RequestSeq};
+use crate::wire::calls::Payload;
 use crate::wire::client::{ScanReply, SessionList};
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::payload::{create_bytes, truncate_text};
@@ -322,6 +323,9 @@ impl Encoder {
             PartBody::LearnNamespaces(list) => {
                 fb::PartBodyArgs { bytes: self.bytes(&list.encode()), ..kind(fb::PartKind::LearnNamespaces) }
             }
+            PartBody::Call(call) => {
+                fb::PartBodyArgs { bytes: self.bytes(&Payload::encode(&**call)), ..kind(fb::PartKind::Call) }
+            }
             PartBody::Scoped(..) => unreachable!("only reads of counters have a scope"),
             PartBody::Status => unreachable!("a gateway asks only the stores of its own node for their state"),
         };
@@ -423,6 +427,11 @@ impl Encoder {
             }
             PartAnswer::ChangeRefused(why) => {
                 self.content(fb::AnswerKind::ChangeRefused, truncate_text(why).as_bytes())
+            }
+            PartAnswer::Called(reply) => self.content(fb::AnswerKind::Called, reply),
+            PartAnswer::CallRefused { code, text } => {
+                let fields = self.content(fb::AnswerKind::CallRefused, truncate_text(text).as_bytes());
+                fb::PartReplyArgs { code: fb::ErrorCode(*code as u8), ..fields }
             }
             // Other nodes never ask for a status; `reply` encodes redirects itself.
             PartAnswer::Status(_) | PartAnswer::Redirect { .. } => refused(ErrorCode::Unsupported),

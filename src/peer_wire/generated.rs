@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 24;
+pub const ENUM_MAX_ERROR_CODE: u8 = 26;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 24] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 26] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -41,6 +41,8 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 24] = [
   ErrorCode::NoKey,
   ErrorCode::NoNamespace,
   ErrorCode::NoPeriod,
+  ErrorCode::Forbidden,
+  ErrorCode::Unauthenticated,
 ];
 
 /// Why a request, or one increment of it, was refused. Numbers are never reused.
@@ -107,9 +109,13 @@ impl ErrorCode {
   pub const NoNamespace: Self = Self(23);
   /// The period is not kept any more, or has not begun. This copy was not applied; an earlier one may have been.
   pub const NoPeriod: Self = Self(24);
+  /// The user lacks the right for this request. This attempt was not applied; an earlier one may have been.
+  pub const Forbidden: Self = Self(25);
+  /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
+  pub const Unauthenticated: Self = Self(26);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 24;
+  pub const ENUM_MAX: u8 = 26;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -135,6 +141,8 @@ impl ErrorCode {
     Self::NoKey,
     Self::NoNamespace,
     Self::NoPeriod,
+    Self::Forbidden,
+    Self::Unauthenticated,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -163,6 +171,8 @@ impl ErrorCode {
       Self::NoKey => Some("NoKey"),
       Self::NoNamespace => Some("NoNamespace"),
       Self::NoPeriod => Some("NoPeriod"),
+      Self::Forbidden => Some("Forbidden"),
+      Self::Unauthenticated => Some("Unauthenticated"),
       _ => None,
     }
   }
@@ -454,10 +464,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for NoteKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_PART_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_PART_KIND: u8 = 18;
+pub const ENUM_MAX_PART_KIND: u8 = 19;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_PART_KIND: [PartKind; 19] = [
+pub const ENUM_VALUES_PART_KIND: [PartKind; 20] = [
   PartKind::Increment,
   PartKind::Attach,
   PartKind::Resolve,
@@ -477,6 +487,7 @@ pub const ENUM_VALUES_PART_KIND: [PartKind; 19] = [
   PartKind::TopRecent,
   PartKind::ListNamespaces,
   PartKind::LearnNamespaces,
+  PartKind::Call,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -515,9 +526,11 @@ impl PartKind {
   pub const ListNamespaces: Self = Self(17);
   /// Level 3: take note of which namespaces exist. `bytes` has them, encoded as in src/cluster/codec.rs.
   pub const LearnNamespaces: Self = Self(18);
+  /// Level 5: a call. `bytes` is the CallRequest of client.fbs.
+  pub const Call: Self = Self(19);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 18;
+  pub const ENUM_MAX: u8 = 19;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Increment,
     Self::Attach,
@@ -538,6 +551,7 @@ impl PartKind {
     Self::TopRecent,
     Self::ListNamespaces,
     Self::LearnNamespaces,
+    Self::Call,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -561,6 +575,7 @@ impl PartKind {
       Self::TopRecent => Some("TopRecent"),
       Self::ListNamespaces => Some("ListNamespaces"),
       Self::LearnNamespaces => Some("LearnNamespaces"),
+      Self::Call => Some("Call"),
       _ => None,
     }
   }
@@ -618,10 +633,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for PartKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ANSWER_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ANSWER_KIND: u8 = 16;
+pub const ENUM_MAX_ANSWER_KIND: u8 = 18;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 17] = [
+pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 19] = [
   AnswerKind::Incremented,
   AnswerKind::Counts,
   AnswerKind::Top,
@@ -639,6 +654,8 @@ pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 17] = [
   AnswerKind::ChangeRefused,
   AnswerKind::Namespaces,
   AnswerKind::NamespacesLearned,
+  AnswerKind::Called,
+  AnswerKind::CallRefused,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -674,9 +691,13 @@ impl AnswerKind {
   pub const Namespaces: Self = Self(15);
   /// Answers LearnNamespaces.
   pub const NamespacesLearned: Self = Self(16);
+  /// `content` is the reply to a call.
+  pub const Called: Self = Self(17);
+  /// The handler of a call has refused it. `code` and the text in `content` say why.
+  pub const CallRefused: Self = Self(18);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 16;
+  pub const ENUM_MAX: u8 = 18;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Incremented,
     Self::Counts,
@@ -695,6 +716,8 @@ impl AnswerKind {
     Self::ChangeRefused,
     Self::Namespaces,
     Self::NamespacesLearned,
+    Self::Called,
+    Self::CallRefused,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -716,6 +739,8 @@ impl AnswerKind {
       Self::ChangeRefused => Some("ChangeRefused"),
       Self::Namespaces => Some("Namespaces"),
       Self::NamespacesLearned => Some("NamespacesLearned"),
+      Self::Called => Some("Called"),
+      Self::CallRefused => Some("CallRefused"),
       _ => None,
     }
   }

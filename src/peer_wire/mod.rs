@@ -48,6 +48,7 @@ use crate::types::location::StoreLocation;
 use crate::types::namespace::{Limit, PartScope, Periods};
 use crate::types::session::{InputProgress, NamedSession, NamedState, RequestSeq};
 use crate::types::totals::{TopWindow, Totals};
+use crate::wire::calls::{AnyCall, Payload as _};
 use crate::wire::client::{Reply, ScanReply, ScanRequest, SessionList, decode_reply};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{PayloadError, cluster_id, elements, expect_length, integers, number, owned_keys, root};
@@ -456,6 +457,7 @@ fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, Payload
         fb::PartKind::ChangeCluster => PartBody::ChangeCluster(encoded(bytes())?),
         fb::PartKind::ListNamespaces => PartBody::ListNamespaces,
         fb::PartKind::LearnNamespaces => PartBody::LearnNamespaces(encoded(bytes())?),
+        fb::PartKind::Call => PartBody::Call(Arc::new(AnyCall::decode(bytes())?)),
         other => return Err(unknown("a part", other.0)),
     })
 }
@@ -558,12 +560,26 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
                 body: Box::new(part(ShardId(table.shard()), body)?),
             }
         }
-        fb::AnswerKind::Refused => {
-            let code = ErrorCode::from_u8(table.code().0).filter(|code| *code != ErrorCode::Ok);
-            PartAnswer::Refused { code: code.unwrap_or(ErrorCode::Unknown) }
+        fb::AnswerKind::Refused => PartAnswer::Refused { code: refusal_code(&table) },
+        fb::AnswerKind::Called => PartAnswer::Called(table.content().unwrap_or_default().bytes().to_vec()),
+        fb::AnswerKind::CallRefused => {
+            PartAnswer::CallRefused { code: refusal_code(&table), text: refusal_text(&table)? }
         }
         other => return Err(unknown("an answer", other.0)),
     })
+}
+
+fn refusal_code(table: &fb::PartReply<'_>) -> ErrorCode {
+    ErrorCode::from_u8(table.code().0).filter(|code| *code != ErrorCode::Ok).unwrap_or(ErrorCode::Unknown)
+}
+
+fn refusal_text(table: &fb::PartReply<'_>) -> Result<String, PayloadError> {
+    let content = table.content().unwrap_or_default().bytes();
+    if content.len() > ERROR_TEXT_BYTES_MAX {
+        return Err(PayloadError::too_large("bytes of a text", content.len(), ERROR_TEXT_BYTES_MAX));
+    }
+    let text = str::from_utf8(content).map_err(|_| PayloadError::malformed("a text is not UTF-8"))?;
+    Ok(text.replace(char::is_control, " "))
 }
 
 fn about_cluster(table: &fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
@@ -578,10 +594,7 @@ fn about_cluster(table: &fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> 
         fb::AnswerKind::ClusterChanged if content.len() <= CLUSTER_STATE_BYTES_MAX => {
             PartAnswer::ClusterChanged { node: NodeNumber(table.node()), state: content.to_vec() }
         }
-        fb::AnswerKind::ChangeRefused if content.len() <= ERROR_TEXT_BYTES_MAX => {
-            let why = str::from_utf8(content).map_err(|_| PayloadError::malformed("a text is not UTF-8"))?;
-            PartAnswer::ChangeRefused(why.replace(char::is_control, " "))
-        }
+        fb::AnswerKind::ChangeRefused => PartAnswer::ChangeRefused(refusal_text(table)?),
         _ => {
             return Err(PayloadError::too_large("bytes about the cluster", content.len(), CLUSTER_STATE_BYTES_MAX));
         }

@@ -12,7 +12,7 @@ use std::hash::Hasher as _;
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 
 use crate::mutant::mutant;
-use crate::types::ids::{NodeNumber, SessionEpoch, SessionId, SessionToken};
+use crate::types::ids::{NodeNumber, Revision, SessionEpoch, SessionId, SessionToken};
 use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::session::Credentials;
 
@@ -48,19 +48,28 @@ impl SessionSecret {
         (self.token(credentials.session, credentials.epoch).0 ^ credentials.token.0) == 0
     }
 
-    /// The key that operators need to change the cluster.
+    /// The first key that operators need to change the cluster.
     #[must_use]
     pub fn operator_key(&self) -> OperatorKey {
+        self.operator_key_at(Revision(0))
+    }
+
+    /// The operator's key after the built-in user was dropped in this revision of the users; 0 if it never was.
+    #[must_use]
+    pub fn operator_key_at(&self, revision: Revision) -> OperatorKey {
         let mut hasher = SipHasher24::new_with_key(&self.0);
         hasher.write(OPERATOR);
+        if revision != Revision(0) {
+            hasher.write(&revision.0.to_le_bytes());
+        }
         OperatorKey(hasher.finish128().as_u128())
     }
 
-    /// Whether this is the operator's key.
+    /// Whether this is the operator's key of a revision.
     #[must_use]
-    pub fn is_operator(&self, key: OperatorKey) -> bool {
+    pub fn is_operator(&self, key: OperatorKey, revision: Revision) -> bool {
         // In constant time, as above.
-        (self.operator_key().0 ^ key.0) == 0 || mutant!("any-operator-key")
+        (self.operator_key_at(revision).0 ^ key.0) == 0 || mutant!("any-operator-key")
     }
 
     /// The message authentication code of an invitation.
@@ -105,10 +114,12 @@ mod tests {
     fn the_operators_key_belongs_to_one_cluster() {
         let check = || {
             let (secret, other) = (SessionSecret([7; 16]), SessionSecret([8; 16]));
-            assert!(secret.is_operator(secret.operator_key()));
-            assert!(!secret.is_operator(other.operator_key()));
-            assert!(!secret.is_operator(OperatorKey(secret.operator_key().0 ^ 1)));
-            assert!(!secret.is_operator(OperatorKey(secret.invitation_mac(0, None))));
+            let is_operator = |key| secret.is_operator(key, Revision(0));
+            assert!(is_operator(secret.operator_key()));
+            assert!(!is_operator(other.operator_key()));
+            assert!(!is_operator(OperatorKey(secret.operator_key().0 ^ 1)));
+            assert!(!is_operator(OperatorKey(secret.invitation_mac(0, None))));
+            assert!(!secret.is_operator(secret.operator_key(), Revision(1)));
         };
         check();
         assert_caught("any-operator-key", check);

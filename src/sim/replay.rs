@@ -174,6 +174,7 @@ impl Replay {
                         position += 1;
                     }
                 }
+                CommandPart::Call(_) => {}
                 CommandPart::Namespaces(encoded) => {
                     let list = NamespaceList::decode(encoded).map_err(|error| error.to_string())?;
                     items.extend(self.tables.learn(list.clone(), batch.time).into_iter().map(LoggedChange::Emptied));
@@ -308,7 +309,7 @@ impl ReplayMeta {
                     }
                 }
                 MetaPart::Level(_) => self.ends_when_closed = true,
-                MetaPart::Cluster(_) => {}
+                MetaPart::Cluster(_) | MetaPart::Call(_) => {}
                 MetaPart::Expire(expired_up_to) => {
                     if expired_up_to < self.expired_up_to {
                         return Err(format!(

@@ -50,6 +50,12 @@
 //!            │ to the end, for each period to delete: varint namespace │ varint period
 //! ```
 //!
+//! From format level 5 on, as a part and as a meta part:
+//!
+//! ```text
+//! call       varint bytes │ a control request, as the client has sent it (wire/calls)
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -141,6 +147,8 @@ const PART_SCOPED: u8 = 5;
 const PART_NAMESPACES: u8 = 6;
 const PART_REQUEST_BOUNDS: u8 = 7;
 const PART_NAMESPACE_BOUNDS: u8 = 8;
+/// Also the number of a meta part.
+const PART_CALL: u8 = 9;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
@@ -244,6 +252,15 @@ pub fn namespaces_part(list: &NamespaceList) -> Vec<u8> {
     let (mut part, encoded) = (vec![PART_NAMESPACES], list.encode());
     push_varint(&mut part, encoded.len() as u64);
     part.extend(encoded);
+    part
+}
+
+/// A part or a meta part with an encoded call. Needs [`FormatLevel::CALLS`].
+#[must_use]
+pub fn call_part(encoded: &[u8]) -> Vec<u8> {
+    let mut part = vec![PART_CALL];
+    push_varint(&mut part, encoded.len() as u64);
+    part.extend_from_slice(encoded);
     part
 }
 
@@ -432,6 +449,8 @@ pub enum CommandPart<'a> {
     Resolve(RequestSeq),
     /// Which namespaces exist: an encoded [`NamespaceList`].
     Namespaces(&'a [u8]),
+    /// An encoded [`AnyCall`](crate::wire::calls::AnyCall).
+    Call(&'a [u8]),
 }
 
 /// The request of a session that a part belongs to.
@@ -538,10 +557,8 @@ impl<'a> Batch<'a> {
                 Ok(Some(CommandPart::Attach { session, epoch: SessionEpoch(self.rest.count()?) }))
             }
             PART_RESOLVE => Ok(Some(CommandPart::Resolve(self.rest.stamp()?))),
-            PART_NAMESPACES => {
-                let bytes = self.rest.count()? as usize;
-                Ok(Some(CommandPart::Namespaces(self.rest.take(bytes)?)))
-            }
+            PART_NAMESPACES => Ok(Some(CommandPart::Namespaces(self.rest.sized()?))),
+            PART_CALL => Ok(Some(CommandPart::Call(self.rest.sized()?))),
             _ => Err(CommandError("unknown kind of part")),
         }
     }
@@ -610,6 +627,12 @@ impl<'a> CommandReader<'a> {
 
     fn take(&mut self, bytes: usize) -> Result<&'a [u8], CommandError> {
         self.0.split_off(..bytes).ok_or(CommandError("it is truncated"))
+    }
+
+    /// Bytes that follow their number.
+    fn sized(&mut self) -> Result<&'a [u8], CommandError> {
+        let bytes = self.count()? as usize;
+        self.take(bytes)
     }
 
     fn u64(&mut self) -> Result<u64, CommandError> {

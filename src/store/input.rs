@@ -9,7 +9,7 @@ use crate::store::checkpoint::FileDone;
 use crate::store::part::PartRequest;
 use crate::store::peer::PeerMessage;
 use crate::types::cluster::Placement;
-use crate::types::ids::{NodeId, SessionId, ShardId};
+use crate::types::ids::{NodeId, Revision, SessionId, ShardId};
 use crate::types::location::StoreLocation;
 
 /// One event. The time is a separate argument of `step`.
@@ -33,6 +33,8 @@ pub enum Input {
     SessionsEnded(Arc<[SessionRange]>),
     /// The cluster state has changed: a store of this node says so. An older state changes nothing.
     Cluster(Arc<ClusterState>),
+    /// The node has saved a cluster state with this revision of the users, so it has them after a restart.
+    UsersSaved(Revision),
     /// A message of a store of another node; from or to the controller, also of another store of this node.
     Peer(StoreLocation, PeerMessage),
     /// Another node's process is down: its connections broke, and it refused a new one.

@@ -13,6 +13,7 @@ use crate::counters::{CountersConfig, HashSecret, IncrementOutcome, Pool};
 use crate::raft::Entry;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
+use crate::store::calls::CallResult;
 use crate::store::checkpoint::loader::LoadedState;
 use crate::store::command::{self, CommandError};
 use crate::store::counting::CountingShard;
@@ -20,6 +21,7 @@ use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, KeyHash, NodeNumber, ShardId};
 use crate::types::namespace::Limit;
+use crate::wire::payload::PayloadError;
 
 /// Why an entry could not be applied: this version cannot read it, or it contradicts the configuration.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +36,8 @@ pub(crate) enum ApplyError {
     Level(FormatLevel),
     #[error("{0}")]
     Cluster(DecodeError),
+    #[error("cannot decode a call: {0}")]
+    Call(PayloadError),
 }
 
 /// The state machine of a shard.
@@ -75,6 +79,8 @@ pub(crate) enum PartOutcome {
     NamespacesLearned,
     /// The cluster state was changed: the node that the change is about. Or why not.
     Cluster(Result<NodeNumber, ChangeError>),
+    /// The result of a call.
+    Called(CallResult),
 }
 
 impl StateMachine {

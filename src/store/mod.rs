@@ -19,6 +19,7 @@
 //! | `meta/` | that of the meta shard: cluster state and sessions. Also the controller, and the cluster's clock |
 //! | `replica` | which requests wait for a Raft group and its state machine |
 //! | `recovery` | what a start finds, and which checkpoint it uses |
+//! | `calls` | which handler a control request has, and when it runs |
 //! | `proposals` | which parts become entries |
 //! | `reads` | when a read may be answered, and which reads wait |
 //! | `groups` | what happens to a group's effects, and which replicas begin and end here |
@@ -31,6 +32,7 @@
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
 
+mod calls;
 pub mod checkpoint;
 mod checkpoints;
 pub mod command;
@@ -70,7 +72,7 @@ use crate::raft::{Entry, Group};
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
 use crate::store::output::Output;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, PartSpec, Target};
 use crate::store::replica::Replica;
 pub use crate::store::replica::SessionLimits;
 use crate::types::cluster::NodeDescription;
@@ -318,6 +320,7 @@ impl Store {
             Input::Part(request) => self.part(request),
             Input::Disk(done) => self.disk(done),
             Input::Cluster(state) => self.learn_cluster(state),
+            Input::UsersSaved(revision) => self.cluster.saved_users = self.cluster.saved_users.max(revision),
             Input::Peer(from, message) => self.peer(from, message),
             Input::PeerDown(node) => self.peer_down(node),
             Input::SessionsExpired(expired_up_to) => self.expire_sessions(expired_up_to),
@@ -490,8 +493,14 @@ impl Store {
 
     fn part(&mut self, request: PartRequest) {
         let PartRequest { ticket, shard, body } = request;
-        if matches!(body, PartBody::Status) {
-            let body = PartAnswer::Status(Box::new(self.status()));
+        let PartSpec { target, is_read, .. } = body.spec();
+        if target == Target::Store {
+            let body = match body {
+                PartBody::Status => PartAnswer::Status(Box::new(self.status())),
+                PartBody::Call(call) => self.answer_local_call(&call),
+                // The runtime answers those about the node's format level.
+                _ => PartAnswer::Refused { code: ErrorCode::Unsupported },
+            };
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
         let Some(position) = self.position_of(shard) else {
@@ -502,8 +511,11 @@ impl Store {
             };
             return self.output.replies.push(PartReply { ticket, shard, body });
         };
-        let for_controller = matches!(body, PartBody::DescribeCluster | PartBody::PlanCluster { .. });
-        if body.is_read() && !for_controller {
+        if (target == Target::Counting) == (shard == ShardId::META) {
+            let body = PartAnswer::Refused { code: ErrorCode::WrongShard };
+            return self.output.replies.push(PartReply { ticket, shard, body });
+        }
+        if is_read && target != Target::Controller {
             return self.read(position, ticket, body);
         }
         if let Err(answer) = self.queue(position, ticket, body) {

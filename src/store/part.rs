@@ -7,6 +7,8 @@
 //! A replica that cannot answer because another one leads *redirects* the part: it sends it back with everything it
 //! knows about the leader and the members. Nothing of the part was proposed, so the gateway can safely ask there.
 
+use std::sync::Arc;
+
 use crate::cluster::namespaces::Namespaces;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
@@ -23,7 +25,9 @@ use crate::types::namespace::{Limit, NamespaceList, PartScope};
 use crate::types::session::{InputProgress, RequestSeq};
 use crate::types::status::StoreStatus;
 use crate::types::totals::{TopWindow, Totals};
+use crate::wire::calls::AnyCall;
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
+use crate::wire::spec::{Route, Spec};
 
 /// Where an answer belongs: the gateway of `origin`, its pending request in `slot`, the request's `part`. `generation`
 /// tells a reused slot from its earlier uses.
@@ -159,6 +163,46 @@ pub enum PartBody {
     },
     /// Change the cluster.
     ChangeCluster(ClusterChange),
+    /// A control request, as the client has sent it (`store/calls.rs`).
+    Call(Arc<AnyCall>),
+}
+
+/// Who answers a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The store that it is sent to, whatever the shard. It is never redirected.
+    Store,
+    /// The meta shard.
+    Meta,
+    /// The leader of the meta shard, from its memory.
+    Controller,
+    /// A counting shard.
+    Counting,
+}
+
+/// What stores and links need to know about a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartSpec {
+    /// Who answers it.
+    pub target: Target,
+    /// The lowest format level at which every node can read it.
+    pub level: FormatLevel,
+    /// Whether it changes nothing.
+    pub is_read: bool,
+}
+
+impl PartSpec {
+    #[cold]
+    fn of_call(call: &AnyCall) -> PartSpec {
+        let Spec { route, level, is_read, .. } = call.spec();
+        let target = match route {
+            Route::Gateway | Route::Store | Route::OwnStores | Route::AllNodes => Target::Store,
+            Route::Meta | Route::MetaThenAllStores | Route::Shard(ShardId::META) => Target::Meta,
+            Route::Controller => Target::Controller,
+            Route::Keys | Route::Owner(_) | Route::Shard(_) | Route::AllShards => Target::Counting,
+        };
+        PartSpec { target, level, is_read }
+    }
 }
 
 impl PartBody {
@@ -186,46 +230,47 @@ impl PartBody {
         }
     }
 
+    /// Its row in the table of parts. There is no catch-all arm, so a new kind of part does not compile without one.
+    #[inline]
+    #[must_use]
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub fn spec(&self) -> PartSpec {
+        use Target::{Controller, Counting, Meta, Store};
+        let read = |target, level| PartSpec { target, level, is_read: true };
+        let write = |target, level| PartSpec { target, level, is_read: false };
+        // Fields that a part has gained are optional: an older program ignores them.
+        let (first, clusters, times) = (FormatLevel::FIRST, FormatLevel::CLUSTERS, FormatLevel::TIMES);
+        match self {
+            PartBody::Increment { encoded, .. } => write(Counting, level_of_part(encoded)),
+            PartBody::Attach { .. } | PartBody::Resolve(_) => write(Counting, first),
+            PartBody::LearnNamespaces(list) if list.settings.is_some() => write(Counting, FormatLevel::RETENTION),
+            PartBody::LearnNamespaces(_) => write(Counting, times),
+            PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::Scan(_) => read(Counting, first),
+            PartBody::TopRecent { .. } | PartBody::Scoped(..) => read(Counting, times),
+            PartBody::OpenSession { .. } | PartBody::CloseSession { .. } => write(Meta, first),
+            PartBody::ForgetSession { .. } => write(Meta, clusters),
+            PartBody::RaiseLevel(level) => write(Meta, clusters.max(*level)),
+            PartBody::ChangeCluster(change) => write(Meta, change.level()),
+            PartBody::ListSessions { .. } => read(Meta, clusters),
+            PartBody::ListNamespaces => read(Meta, times),
+            PartBody::DescribeCluster | PartBody::PlanCluster { .. } => read(Controller, clusters),
+            PartBody::Status => read(Store, first),
+            PartBody::AskLevel(level) | PartBody::AdoptLevel(level) => write(Store, clusters.max(*level)),
+            PartBody::Call(call) => PartSpec::of_call(call),
+        }
+    }
+
     /// Whether it changes nothing, so that it can be retried freely.
+    #[inline]
     #[must_use]
     pub fn is_read(&self) -> bool {
-        matches!(
-            self,
-            PartBody::Scoped(..)
-                | PartBody::ListNamespaces
-                | PartBody::Get { .. }
-                | PartBody::TopK { .. }
-                | PartBody::TopRecent { .. }
-                | PartBody::Scan(_)
-                | PartBody::ListSessions { .. }
-                | PartBody::Status
-                | PartBody::DescribeCluster
-                | PartBody::PlanCluster { .. }
-        )
+        self.spec().is_read
     }
 
     /// The lowest format level at which every node can read it.
     #[must_use]
     pub fn level(&self) -> FormatLevel {
-        match self {
-            PartBody::ChangeCluster(change) if let Some(level) = change.namespaces_level() => level,
-            PartBody::LearnNamespaces(list) if list.settings.is_some() => FormatLevel::RETENTION,
-            PartBody::ForgetSession { .. }
-            | PartBody::ListSessions { .. }
-            | PartBody::DescribeCluster
-            | PartBody::PlanCluster { .. }
-            | PartBody::ChangeCluster(_) => FormatLevel(1),
-            PartBody::AskLevel(level) | PartBody::AdoptLevel(level) | PartBody::RaiseLevel(level) => {
-                FormatLevel(1).max(*level)
-            }
-            PartBody::Increment { encoded, .. } => level_of_part(encoded),
-            PartBody::TopRecent { .. }
-            | PartBody::Scoped(..)
-            | PartBody::ListNamespaces
-            | PartBody::LearnNamespaces(_) => FormatLevel::TIMES,
-            // New fields of the others are optional: an older program ignores them.
-            _ => FormatLevel::FIRST,
-        }
+        self.spec().level
     }
 
     /// Whether it is a local read, which is answered at once from the present state, with its age.
@@ -260,6 +305,7 @@ impl PartReply {
             PartAnswer::Top { keys, counts, .. } | PartAnswer::Scanned(ScanReply { keys, counts, .. }) => {
                 keys.size_bytes() + size_of_val(counts.as_slice())
             }
+            PartAnswer::Called(reply) => reply.len(),
             _ => 0,
         }
     }
@@ -355,6 +401,15 @@ pub enum PartAnswer {
     },
     /// The change is not possible: why, for people. Nothing was changed.
     ChangeRefused(String),
+    /// The encoded reply to a call.
+    Called(Vec<u8>),
+    /// The handler of a call has refused it, and has changed nothing.
+    CallRefused {
+        /// Why.
+        code: ErrorCode,
+        /// Why, for people.
+        text: String,
+    },
     /// A redirect: nothing was done, and another replica has to be asked. The part comes back.
     Redirect {
         /// The leader, as far as the replica knows.

@@ -13,7 +13,7 @@ use crate::mutant::mutant;
 use crate::raft::Envelope;
 use crate::raft::heartbeats::Beat;
 use crate::sessions::ended::SessionRange;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Target, Ticket};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, ReplicaId, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
@@ -189,8 +189,7 @@ pub fn deferred(part: PartRequest, to: StoreLocation) -> PartReply {
 fn returned(part: PartRequest, leader: Option<StoreLocation>) -> PartReply {
     let PartRequest { ticket, shard, body } = part;
     let body = match body {
-        // These are for that node only.
-        PartBody::AskLevel(_) | PartBody::AdoptLevel(_) => PartAnswer::Refused { code: ErrorCode::Unavailable },
+        body if body.spec().target == Target::Store => PartAnswer::Refused { code: ErrorCode::Unavailable },
         body => PartAnswer::Redirect { leader, members: Vec::new(), body: Box::new(body) },
     };
     PartReply { ticket, shard, body }

@@ -10,7 +10,6 @@ use crate::store::counting::CountingShard;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::store::replica::WaitingPart;
 use crate::types::error::ErrorCode;
-use crate::types::ids::ShardId;
 use crate::types::limits::ENTRY_BYTES_TARGET;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
@@ -24,19 +23,6 @@ impl Store {
     pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody) -> Result<(), PartAnswer> {
         let replica = &mut self.replicas[position];
         let refused = |code| Err(PartAnswer::Refused { code });
-        let for_meta = matches!(
-            body,
-            PartBody::OpenSession { .. }
-                | PartBody::CloseSession { .. }
-                | PartBody::ForgetSession { .. }
-                | PartBody::RaiseLevel(_)
-                | PartBody::DescribeCluster
-                | PartBody::PlanCluster { .. }
-                | PartBody::ChangeCluster(_)
-        );
-        if for_meta != (replica.shard == ShardId::META) {
-            return refused(ErrorCode::WrongShard);
-        }
         if !replica.group.is_leader() || replica.group.is_transferring() || (self.draining && replica.has_peers()) {
             return Err(replica.redirect(body));
         }
@@ -48,6 +34,11 @@ impl Store {
             && self.entry_time().is_none()
         {
             return refused(ErrorCode::Unavailable);
+        }
+        if let PartBody::Call(call) = &body
+            && let Some(answer) = self.lead_call(position, call)
+        {
+            return Err(answer);
         }
         match self.ask_controller(position, &body) {
             // The controller has just begun to lead.

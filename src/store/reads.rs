@@ -6,10 +6,11 @@
 //!            └──► its group confirms a read index, and the replica applies it ─► state
 //! ```
 //!
-//! Long reads (top-k and scans) are queued before they get to the state, and continue once per loop iteration. For
+//! Long reads (top-k, scans and calls) are queued before they get to the state, and continue once per loop iteration. For
 //! fairness, each gets a bounded piece of time.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use crate::mutant::mutant;
 use crate::raft::Refusal;
@@ -21,9 +22,10 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{ReadToken, ShardId, UnixSeconds};
 use crate::types::limits::{SCAN_PIECE_KEYS_MAX, TURN_LONG_READ_KEYS_MAX};
 use crate::types::namespace::PartScope;
+use crate::wire::calls::AnyCall;
 use crate::wire::client::ScanRequest;
 
-/// A top-k read or a scan of one shard. It waits for `Input::RunLongReads`.
+/// A top-k read, a scan or a call of one shard. It waits for `Input::RunLongReads`.
 struct LongRead {
     shard: ShardId,
     scope: PartScope,
@@ -31,11 +33,11 @@ struct LongRead {
     what: LongReadKind,
 }
 
-#[derive(Clone, Copy)]
 enum LongReadKind {
     Top { k: u32, reading: ReadConsistency },
     TopRecent { k: u32, from: UnixSeconds, reading: ReadConsistency },
     Scan(ScanRequest),
+    Call(Arc<AnyCall>),
 }
 
 /// The reads that wait.
@@ -140,7 +142,26 @@ impl Store {
             PartBody::TopK { k, .. } => LongReadKind::Top { k, reading },
             PartBody::TopRecent { k, from, .. } => LongReadKind::TopRecent { k, from, reading },
             PartBody::Scan(scan) => LongReadKind::Scan(scan),
-            _ => return,
+            PartBody::Call(call) => LongReadKind::Call(call),
+            // These never get here: they are no reads of a replica.
+            PartBody::Increment { .. }
+            | PartBody::Attach { .. }
+            | PartBody::Resolve(_)
+            | PartBody::OpenSession { .. }
+            | PartBody::CloseSession { .. }
+            | PartBody::ForgetSession { .. }
+            | PartBody::Scoped(..)
+            | PartBody::LearnNamespaces(_)
+            | PartBody::Status
+            | PartBody::AskLevel(_)
+            | PartBody::AdoptLevel(_)
+            | PartBody::RaiseLevel(_)
+            | PartBody::DescribeCluster
+            | PartBody::PlanCluster { .. }
+            | PartBody::ChangeCluster(_) => {
+                let body = PartAnswer::Refused { code: ErrorCode::Unsupported };
+                return self.output.replies.push(PartReply { ticket, shard, body });
+            }
         };
         self.reads.long.push_back(LongRead { shard, scope, ticket, what });
     }
@@ -206,8 +227,9 @@ impl Store {
                     self.reads.set_scanning(shard, replica.scans.deadline().is_some());
                     (Some(answer), SCAN_PIECE_KEYS_MAX)
                 }
+                LongReadKind::Call(ref call) => (Some(self.read_call(position, call)), TURN_LONG_READ_KEYS_MAX),
             };
-            self.memory.update(replica);
+            self.memory.update(&mut self.replicas[position]);
             keys_left = keys_left.saturating_sub(keys);
             match body {
                 Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
@@ -248,8 +270,9 @@ impl Store {
 
 impl LongReadKind {
     /// How it reads the present state. `None` for a later piece of a scan, which shows an earlier one.
-    fn consistency(self) -> Option<ReadConsistency> {
-        match self {
+    fn consistency(&self) -> Option<ReadConsistency> {
+        match *self {
+            LongReadKind::Call(_) => Some(ReadConsistency::Linearizable),
             LongReadKind::Top { reading, .. } | LongReadKind::TopRecent { reading, .. } => Some(reading),
             LongReadKind::Scan(scan) => (scan.piece == 0).then_some(ReadConsistency::Linearizable),
         }
@@ -260,6 +283,7 @@ impl LongReadKind {
             LongReadKind::Top { k, reading } => PartBody::TopK { k, reading },
             LongReadKind::TopRecent { k, from, reading } => PartBody::TopRecent { k, from, reading },
             LongReadKind::Scan(scan) => PartBody::Scan(scan),
+            LongReadKind::Call(call) => PartBody::Call(call),
         }
     }
 }

@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
 use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
+use crate::store::calls;
 use crate::store::command;
 use crate::store::counting::batch::{overflowed, values};
 use crate::store::counting::memory_use::ReplicaMemory;
@@ -34,6 +35,7 @@ use crate::types::limits::{
 };
 use crate::types::location::StoreLocation;
 use crate::types::status::{PeerStatus, ShardStatus};
+use crate::wire::calls::Payload;
 use sessions::SessionProposals;
 
 /// How long a leader leads, at least, before it transfers leadership to the preferred replica.
@@ -74,6 +76,7 @@ impl WaitingPart {
                 command::cluster_part(&ClusterCommand::Change(change.clone()).encode())
             }
             PartBody::LearnNamespaces(list) => command::namespaces_part(list),
+            PartBody::Call(call) => command::call_part(&Payload::encode(&**call)),
             PartBody::ForgetSession { .. }
             | PartBody::Scoped(..)
             | PartBody::ListNamespaces
@@ -563,6 +566,7 @@ fn answer(
         PartOutcome::Registered(registered) => PartAnswer::Registered(registered),
         PartOutcome::Level(level) => PartAnswer::Level(level),
         PartOutcome::NamespacesLearned => PartAnswer::NamespacesLearned,
+        PartOutcome::Called(result) => calls::answer(result),
         PartOutcome::Cluster(Ok(node)) => PartAnswer::ClusterChanged { node, state: Vec::new() },
         PartOutcome::Cluster(Err(why)) => PartAnswer::ChangeRefused(why.to_string()),
     }

@@ -155,6 +155,12 @@ pub enum ClusterChange {
 }
 
 impl ClusterChange {
+    /// The format level that it needs.
+    #[must_use]
+    pub fn level(&self) -> FormatLevel {
+        self.namespaces_level().unwrap_or(FormatLevel::CLUSTERS)
+    }
+
     /// The format level that it needs, if it is about namespaces.
     #[must_use]
     pub fn namespaces_level(&self) -> Option<FormatLevel> {
@@ -165,7 +171,11 @@ impl ClusterChange {
             ClusterChange::DropPlainNamespace(_)
             | ClusterChange::SetNamespace { .. }
             | ClusterChange::SettleNamespaces(_) => Some(FormatLevel::RETENTION),
-            _ => None,
+            ClusterChange::Join { .. }
+            | ClusterChange::Drain { .. }
+            | ClusterChange::Decommission(_)
+            | ClusterChange::Recommission(_)
+            | ClusterChange::Configure(_) => None,
         }
     }
 }

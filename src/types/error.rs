@@ -62,10 +62,14 @@ pub enum ErrorCode {
     NoNamespace = 23,
     /// The period is not kept any more, or has not begun.
     NoPeriod = 24,
+    /// The user lacks the right for this request. This attempt was not applied; an earlier one may have been.
+    Forbidden = 25,
+    /// The port needs a login, the token is wrong, or its user was dropped.
+    Unauthenticated = 26,
 }
 
 impl ErrorCode {
-    const ALL: [ErrorCode; 25] = [
+    const ALL: [ErrorCode; 27] = [
         ErrorCode::Ok,
         ErrorCode::Malformed,
         ErrorCode::TooLarge,
@@ -91,6 +95,8 @@ impl ErrorCode {
         ErrorCode::NoKey,
         ErrorCode::NoNamespace,
         ErrorCode::NoPeriod,
+        ErrorCode::Forbidden,
+        ErrorCode::Unauthenticated,
     ];
 
     /// The code with this number, if this version knows it.
@@ -157,6 +163,8 @@ impl ErrorCode {
             ErrorCode::NoKey => "there is no such key",
             ErrorCode::NoNamespace => "there is no such namespace",
             ErrorCode::NoPeriod => "the period is not kept, or has not begun",
+            ErrorCode::Forbidden => "the user lacks the right for this",
+            ErrorCode::Unauthenticated => "the client is not logged in",
         }
     }
 
@@ -212,6 +220,10 @@ impl ErrorCode {
             ErrorCode::NoKey => "there is no such key; nothing was deleted",
             ErrorCode::NoNamespace => "there is no such namespace any more; `dkc namespace list` shows all",
             ErrorCode::NoPeriod => "the period is not kept any more, or has not begun",
+            ErrorCode::Forbidden => "the user lacks the right for this; `dkc user list` shows all rights",
+            ErrorCode::Unauthenticated => {
+                "the token is missing or wrong, or its user was dropped; check the credentials"
+            }
         }
     }
 }

@@ -15,6 +15,16 @@ pub const CLUSTER_STATE_BYTES_MAX: usize = 4 << 20;
 pub const CLUSTER_PROBLEMS_MAX: usize = 64;
 /// Maximum number of nodes that leave, and of those that join, in a plan.
 pub const PLANNED_NODES_MAX: usize = 256;
+/// Users of a cluster.
+pub const USERS_MAX: usize = 4_096;
+/// Bytes of all users together. They are part of the cluster state, and a restore sends them in one request.
+pub const USERS_BYTES_MAX: usize = 512 << 10;
+/// Bytes of a user's name.
+pub const USER_NAME_BYTES_MAX: usize = 64;
+/// Names and patterns of namespaces that one user can be limited to.
+pub const USER_PATTERNS_MAX: usize = 64;
+/// How long a change of the users waits until every node has confirmed it.
+pub const USERS_CONFIRM_MICROS_MAX: u64 = 5_000_000;
 /// How long a node may be unreachable before its shards are re-replicated, by default.
 pub const DEAD_AFTER_MICROS_DEFAULT: u64 = 600_000_000;
 /// Shortest time that can be set for that.

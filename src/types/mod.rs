@@ -15,4 +15,5 @@ pub mod session;
 pub mod status;
 pub mod totals;
 pub mod update;
+pub mod user;
 pub mod warning;

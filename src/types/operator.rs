@@ -3,7 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::ids::NodeNumber;
+use super::cluster::NodeDescription;
+use super::ids::{NodeId, NodeNumber};
+use super::limits::CLUSTER_PROBLEMS_MAX;
 
 /// Proves the right to change the cluster. As text it has 32 hexadecimal digits. Its `Debug` output does not reveal it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,6 +56,29 @@ pub struct PlannedNode {
     pub stores: u16,
     /// Memory limit of the counters of each store, bytes.
     pub memory_bytes_max: u64,
+}
+
+impl PlannedNode {
+    /// Describes planned nodes. They get ids that no node has, because those are drawn at random.
+    #[must_use]
+    pub fn describe_all(nodes: &[PlannedNode]) -> Vec<NodeDescription> {
+        let describe = |(position, node): (u64, &PlannedNode)| NodeDescription {
+            node: NodeId(u64::MAX - position),
+            stores: node.stores,
+            memory_bytes_max: node.memory_bytes_max,
+            ..NodeDescription::default()
+        };
+        (0..).zip(nodes).map(describe).collect()
+    }
+}
+
+/// Keeps as many problems as a reply may have. The last line says how many are left out.
+pub fn limit_problems(problems: &mut Vec<String>) {
+    if problems.len() > CLUSTER_PROBLEMS_MAX {
+        let others = problems.len() - (CLUSTER_PROBLEMS_MAX - 1);
+        problems.truncate(CLUSTER_PROBLEMS_MAX - 1);
+        problems.push(format!("and {others} more problems"));
+    }
 }
 
 /// What a change of the nodes would move.

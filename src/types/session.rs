@@ -1,6 +1,18 @@
 //! Types about sessions that clients and servers share.
 
-use crate::types::ids::{Sequence, SessionEpoch, SessionId, SessionToken};
+use crate::types::ids::{NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken};
+
+/// A session name that ends with these words and a number belongs to the namespace with that number. Rights depend on it.
+pub const SESSION_NAMESPACE_MARK: &str = " in namespace ";
+
+/// The namespace that a session name belongs to: the default one, unless it ends with [`SESSION_NAMESPACE_MARK`] and a
+/// number.
+#[must_use]
+pub fn namespace_of_session(name: &[u8]) -> NamespaceId {
+    let (text, digits) = name.split_at(name.iter().rposition(|byte| !byte.is_ascii_digit()).map_or(0, |at| at + 1));
+    let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+    number.filter(|_| text.ends_with(SESSION_NAMESPACE_MARK.as_bytes())).map_or(NamespaceId::DEFAULT, NamespaceId)
+}
 
 /// A session, with the proof that its client may use it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

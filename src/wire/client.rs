@@ -45,6 +45,8 @@ use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{Invitation, OperatorKey, PlannedNode};
 use crate::types::prng::mix;
 use crate::types::update::{Bounds, Update};
+use crate::types::user::{LoginError, Token};
+use crate::wire::calls::{AnyCall, Payload as _, PlanCluster};
 use crate::wire::frame::FrameKind;
 use crate::wire::generated::dkc::wire as fb;
 use crate::wire::payload::{cluster_id, elements, number, root};
@@ -59,6 +61,10 @@ pub const PROTOCOL_VERSION: u16 = 1;
 pub enum Request<'a> {
     /// The first frame of a client.
     Hello(Hello<'a>),
+    /// The same with a token, to log in.
+    Login(Hello<'a>, Token),
+    /// A control request.
+    Call(AnyCall),
     /// Add deltas to counts.
     Increment(IncrementRequest<'a>),
     /// Read counts.
@@ -401,7 +407,9 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
             root::<fb::ClusterStatusRequest<'_>>(payload, 1).map(|_| Request::ClusterStatus)
         }
         Some(FrameKind::ChangeCluster) => cluster::decode_change(root(payload, 2)?),
-        Some(FrameKind::PlanCluster) => cluster::decode_plan_request(root(payload, 1)?),
+        Some(FrameKind::PlanCluster) => PlanCluster::decode(payload)
+            .map(|PlanCluster { leaving, joining }| Request::PlanCluster { leaving, joining }),
+        Some(FrameKind::Call) => AnyCall::decode(payload).map(Request::Call),
         Some(FrameKind::JoinCluster) => cluster::decode_join(root(payload, 1)?),
         Some(FrameKind::OpenSession) => decode_open(root(payload, 1)?),
         Some(FrameKind::AttachSession) => {
@@ -455,12 +463,17 @@ fn decode_hello(table: fb::Hello<'_>) -> Result<Request<'_>, PayloadError> {
         return Err(PayloadError::too_large("bytes of the client's name", client_name.len(), CLIENT_NAME_BYTES_MAX));
     }
     let cluster_id = cluster_id(table.cluster_id())?;
-    Ok(Request::Hello(Hello {
+    let hello = Hello {
         protocol_min: table.protocol_min(),
         protocol_max: table.protocol_max(),
         cluster_id: (cluster_id != ClusterId(0)).then_some(cluster_id),
         client_name,
-    }))
+    };
+    match table.token().map(str::parse) {
+        None => Ok(Request::Hello(hello)),
+        Some(Ok(token)) => Ok(Request::Login(hello, token)),
+        Some(Err(_)) => Err(PayloadError { code: ErrorCode::Unauthenticated, text: LoginError::Wrong.to_string() }),
+    }
 }
 
 fn decode_increment(table: fb::IncrementRequest<'_>) -> Result<Request<'_>, PayloadError> {

@@ -68,6 +68,8 @@ pub enum FrameKind {
     TopRecent = 20,
     /// List or change the namespaces.
     Namespaces = 21,
+    /// A control request (`wire::calls`).
+    Call = 22,
     /// The first frame of a store that connects to another. Kinds 64 to 70 are only for stores; clients send none of
     /// them.
     PeerHello = 64,
@@ -121,6 +123,8 @@ pub enum FrameKind {
     JoinClusterReply = 146,
     /// Answers `Namespaces`.
     NamespacesReply = 149,
+    /// Answers `Call`.
+    CallReply = 150,
     /// Answers `PeerHello`.
     PeerWelcome = 192,
     /// Answers `Part`.
@@ -132,7 +136,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    const ALL: [FrameKind; 50] = [
+    const ALL: [FrameKind; 52] = [
         FrameKind::Hello,
         FrameKind::Increment,
         FrameKind::Get,
@@ -153,6 +157,7 @@ impl FrameKind {
         FrameKind::Update,
         FrameKind::TopRecent,
         FrameKind::Namespaces,
+        FrameKind::Call,
         FrameKind::PeerHello,
         FrameKind::Raft,
         FrameKind::Beats,
@@ -179,6 +184,7 @@ impl FrameKind {
         FrameKind::PlanClusterReply,
         FrameKind::JoinClusterReply,
         FrameKind::NamespacesReply,
+        FrameKind::CallReply,
         FrameKind::PeerWelcome,
         FrameKind::PartReply,
         FrameKind::PeerPong,

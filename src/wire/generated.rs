@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 24;
+pub const ENUM_MAX_ERROR_CODE: u8 = 26;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 24] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 26] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -41,6 +41,8 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 24] = [
   ErrorCode::NoKey,
   ErrorCode::NoNamespace,
   ErrorCode::NoPeriod,
+  ErrorCode::Forbidden,
+  ErrorCode::Unauthenticated,
 ];
 
 /// Why a request, or one increment of it, was refused. Numbers are never reused.
@@ -107,9 +109,13 @@ impl ErrorCode {
   pub const NoNamespace: Self = Self(23);
   /// The period is not kept any more, or has not begun. This copy was not applied; an earlier one may have been.
   pub const NoPeriod: Self = Self(24);
+  /// The user lacks the right for this request. This attempt was not applied; an earlier one may have been.
+  pub const Forbidden: Self = Self(25);
+  /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
+  pub const Unauthenticated: Self = Self(26);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 24;
+  pub const ENUM_MAX: u8 = 26;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -135,6 +141,8 @@ impl ErrorCode {
     Self::NoKey,
     Self::NoNamespace,
     Self::NoPeriod,
+    Self::Forbidden,
+    Self::Unauthenticated,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -163,6 +171,8 @@ impl ErrorCode {
       Self::NoKey => Some("NoKey"),
       Self::NoNamespace => Some("NoNamespace"),
       Self::NoPeriod => Some("NoPeriod"),
+      Self::Forbidden => Some("Forbidden"),
+      Self::Unauthenticated => Some("Unauthenticated"),
       _ => None,
     }
   }
@@ -884,6 +894,103 @@ impl<'a> ::flatbuffers::Verifiable for ClusterChangeKind {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for ClusterChangeKind {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_RIGHT: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_RIGHT: u8 = 4;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_RIGHT: [Right; 5] = [
+  Right::Monitor,
+  Right::Read,
+  Right::Count,
+  Right::Manage,
+  Right::Admin,
+];
+
+/// What a user may do. Admin includes all others, Manage includes Count, and Count includes Read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct Right(pub u8);
+#[allow(non_upper_case_globals)]
+impl Right {
+  pub const Monitor: Self = Self(0);
+  pub const Read: Self = Self(1);
+  pub const Count: Self = Self(2);
+  pub const Manage: Self = Self(3);
+  pub const Admin: Self = Self(4);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 4;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Monitor,
+    Self::Read,
+    Self::Count,
+    Self::Manage,
+    Self::Admin,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Monitor => Some("Monitor"),
+      Self::Read => Some("Read"),
+      Self::Count => Some("Count"),
+      Self::Manage => Some("Manage"),
+      Self::Admin => Some("Admin"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for Right {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for Right {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for Right {
+    type Output = Right;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for Right {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for Right {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for Right {}
 /// Of all keys. The sum is a signed number of 128 bits.
 // struct Totals, aligned to 8
 #[repr(transparent)]
@@ -2911,6 +3018,7 @@ impl<'a> Hello<'a> {
   pub const VT_PROTOCOL_MAX: ::flatbuffers::VOffsetT = 6;
   pub const VT_CLUSTER_ID: ::flatbuffers::VOffsetT = 8;
   pub const VT_CLIENT_NAME: ::flatbuffers::VOffsetT = 10;
+  pub const VT_TOKEN: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2922,6 +3030,7 @@ impl<'a> Hello<'a> {
     args: &'args HelloArgs<'args>
   ) -> ::flatbuffers::WIPOffset<Hello<'bldr>> {
     let mut builder = HelloBuilder::new(_fbb);
+    if let Some(x) = args.token { builder.add_token(x); }
     if let Some(x) = args.client_name { builder.add_client_name(x); }
     if let Some(x) = args.cluster_id { builder.add_cluster_id(x); }
     builder.add_protocol_max(args.protocol_max);
@@ -2961,6 +3070,14 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_CLIENT_NAME, None)}
   }
+  /// The token of the user to log in as. Without one, an earlier login of the connection stays.
+  #[inline]
+  pub fn token(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_TOKEN, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Hello<'_> {
@@ -2973,6 +3090,7 @@ impl ::flatbuffers::Verifiable for Hello<'_> {
      .visit_field::<u16>("protocol_max", Self::VT_PROTOCOL_MAX, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_name", Self::VT_CLIENT_NAME, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("token", Self::VT_TOKEN, false)?
      .finish();
     Ok(())
   }
@@ -2982,6 +3100,7 @@ pub struct HelloArgs<'a> {
     pub protocol_max: u16,
     pub cluster_id: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub client_name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub token: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for HelloArgs<'a> {
   #[inline]
@@ -2991,6 +3110,7 @@ impl<'a> Default for HelloArgs<'a> {
       protocol_max: 0,
       cluster_id: None,
       client_name: None,
+      token: None,
     }
   }
 }
@@ -3017,6 +3137,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_CLIENT_NAME, client_name);
   }
   #[inline]
+  pub fn add_token(&mut self, token: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_TOKEN, token);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HelloBuilder {
@@ -3038,6 +3162,7 @@ impl ::core::fmt::Debug for Hello<'_> {
       ds.field("protocol_max", &self.protocol_max());
       ds.field("cluster_id", &self.cluster_id());
       ds.field("client_name", &self.client_name());
+      ds.field("token", &self.token());
       ds.finish()
   }
 }
@@ -11231,6 +11356,1233 @@ impl ::core::fmt::Debug for ErrorReply<'_> {
     let mut ds = f.debug_struct("ErrorReply");
       ds.field("code", &self.code());
       ds.field("text", &self.text());
+      ds.finish()
+  }
+}
+pub enum CallRequestOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A control request, from format level 5 on. Kind 22. The payload of the answer, a frame of kind 150, is the reply table
+/// of the call itself. README.md lists the calls.
+pub struct CallRequest<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for CallRequest<'a> {
+  type Inner = CallRequest<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> CallRequest<'a> {
+  pub const VT_KIND: ::flatbuffers::VOffsetT = 4;
+  pub const VT_BODY: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    CallRequest { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args CallRequestArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<CallRequest<'bldr>> {
+    let mut builder = CallRequestBuilder::new(_fbb);
+    if let Some(x) = args.body { builder.add_body(x); }
+    builder.add_kind(args.kind);
+    builder.finish()
+  }
+
+
+  /// The number of the call.
+  #[inline]
+  pub fn kind(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(CallRequest::VT_KIND, Some(0)).unwrap()}
+  }
+  /// A flatbuffer with the request table of the call.
+  #[inline]
+  pub fn body(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(CallRequest::VT_BODY, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for CallRequest<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u16>("kind", Self::VT_KIND, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("body", Self::VT_BODY, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct CallRequestArgs<'a> {
+    pub kind: u16,
+    pub body: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for CallRequestArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    CallRequestArgs {
+      kind: 0,
+      body: None, // required field
+    }
+  }
+}
+
+pub struct CallRequestBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CallRequestBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_kind(&mut self, kind: u16) {
+    self.fbb_.push_slot::<u16>(CallRequest::VT_KIND, kind, 0);
+  }
+  #[inline]
+  pub fn add_body(&mut self, body: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(CallRequest::VT_BODY, body);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CallRequestBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    CallRequestBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<CallRequest<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, CallRequest::VT_BODY,"body");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for CallRequest<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("CallRequest");
+      ds.field("kind", &self.kind());
+      ds.field("body", &self.body());
+      ds.finish()
+  }
+}
+pub enum UserOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct User<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for User<'a> {
+  type Inner = User<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> User<'a> {
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+  pub const VT_HASH: ::flatbuffers::VOffsetT = 6;
+  pub const VT_MAY: ::flatbuffers::VOffsetT = 8;
+  pub const VT_NAMESPACES: ::flatbuffers::VOffsetT = 10;
+  pub const VT_DEFAULT_NAMESPACE: ::flatbuffers::VOffsetT = 12;
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 14;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    User { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args UserArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<User<'bldr>> {
+    let mut builder = UserBuilder::new(_fbb);
+    builder.add_revision(args.revision);
+    if let Some(x) = args.namespaces { builder.add_namespaces(x); }
+    if let Some(x) = args.may { builder.add_may(x); }
+    if let Some(x) = args.hash { builder.add_hash(x); }
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_default_namespace(args.default_namespace);
+    builder.finish()
+  }
+
+
+  /// 1 to 64 ASCII letters, digits, `-`, `_` and `.`.
+  #[inline]
+  pub fn name(&self) -> &'a str {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(User::VT_NAME, None).unwrap()}
+  }
+  /// SHA-256 of the 16 bytes that the hexadecimal digits of the token stand for.
+  #[inline]
+  pub fn hash(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(User::VT_HASH, None).unwrap()}
+  }
+  #[inline]
+  pub fn may(&self) -> ::flatbuffers::Vector<'a, Right> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Right>>>(User::VT_MAY, None).unwrap()}
+  }
+  /// If one of these two is set, Read, Count and Manage apply only there. A `*` at the end of a name matches any ending.
+  #[inline]
+  pub fn namespaces(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(User::VT_NAMESPACES, None)}
+  }
+  #[inline]
+  pub fn default_namespace(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(User::VT_DEFAULT_NAMESPACE, Some(false)).unwrap()}
+  }
+  /// The revision of the users in which it was created.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(User::VT_REVISION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for User<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("hash", Self::VT_HASH, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Right>>>("may", Self::VT_MAY, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("namespaces", Self::VT_NAMESPACES, false)?
+     .visit_field::<bool>("default_namespace", Self::VT_DEFAULT_NAMESPACE, false)?
+     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct UserArgs<'a> {
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub hash: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub may: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, Right>>>,
+    pub namespaces: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub default_namespace: bool,
+    pub revision: u64,
+}
+impl<'a> Default for UserArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    UserArgs {
+      name: None, // required field
+      hash: None, // required field
+      may: None, // required field
+      namespaces: None,
+      default_namespace: false,
+      revision: 0,
+    }
+  }
+}
+
+pub struct UserBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UserBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(User::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_hash(&mut self, hash: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(User::VT_HASH, hash);
+  }
+  #[inline]
+  pub fn add_may(&mut self, may: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , Right>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(User::VT_MAY, may);
+  }
+  #[inline]
+  pub fn add_namespaces(&mut self, namespaces: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(User::VT_NAMESPACES, namespaces);
+  }
+  #[inline]
+  pub fn add_default_namespace(&mut self, default_namespace: bool) {
+    self.fbb_.push_slot::<bool>(User::VT_DEFAULT_NAMESPACE, default_namespace, false);
+  }
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(User::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UserBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    UserBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<User<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, User::VT_NAME,"name");
+    self.fbb_.required(o, User::VT_HASH,"hash");
+    self.fbb_.required(o, User::VT_MAY,"may");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for User<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("User");
+      ds.field("name", &self.name());
+      ds.field("hash", &self.hash());
+      ds.field("may", &self.may());
+      ds.field("namespaces", &self.namespaces());
+      ds.field("default_namespace", &self.default_namespace());
+      ds.field("revision", &self.revision());
+      ds.finish()
+  }
+}
+pub enum ListUsersOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 2. Its reply is a UserList.
+pub struct ListUsers<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ListUsers<'a> {
+  type Inner = ListUsers<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ListUsers<'a> {
+  pub const VT_WITH_HASHES: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ListUsers { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ListUsersArgs
+  ) -> ::flatbuffers::WIPOffset<ListUsers<'bldr>> {
+    let mut builder = ListUsersBuilder::new(_fbb);
+    builder.add_with_hashes(args.with_hashes);
+    builder.finish()
+  }
+
+
+  /// Otherwise all hashes are zeros.
+  #[inline]
+  pub fn with_hashes(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ListUsers::VT_WITH_HASHES, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ListUsers<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<bool>("with_hashes", Self::VT_WITH_HASHES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ListUsersArgs {
+    pub with_hashes: bool,
+}
+impl<'a> Default for ListUsersArgs {
+  #[inline]
+  fn default() -> Self {
+    ListUsersArgs {
+      with_hashes: false,
+    }
+  }
+}
+
+pub struct ListUsersBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ListUsersBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_with_hashes(&mut self, with_hashes: bool) {
+    self.fbb_.push_slot::<bool>(ListUsers::VT_WITH_HASHES, with_hashes, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ListUsersBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ListUsersBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ListUsers<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ListUsers<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ListUsers");
+      ds.field("with_hashes", &self.with_hashes());
+      ds.finish()
+  }
+}
+pub enum UserListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct UserList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for UserList<'a> {
+  type Inner = UserList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> UserList<'a> {
+  pub const VT_USERS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 6;
+  pub const VT_LAST_DROP: ::flatbuffers::VOffsetT = 8;
+  pub const VT_OPERATOR_REVISION: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    UserList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args UserListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<UserList<'bldr>> {
+    let mut builder = UserListBuilder::new(_fbb);
+    builder.add_operator_revision(args.operator_revision);
+    builder.add_last_drop(args.last_drop);
+    builder.add_revision(args.revision);
+    if let Some(x) = args.users { builder.add_users(x); }
+    builder.finish()
+  }
+
+
+  /// By name, without the built-in user `operator`.
+  #[inline]
+  pub fn users(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User>>>>(UserList::VT_USERS, None)}
+  }
+  /// The last change of the users, the last drop, and the last drop of `operator`.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(UserList::VT_REVISION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn last_drop(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(UserList::VT_LAST_DROP, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn operator_revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(UserList::VT_OPERATOR_REVISION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for UserList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
+     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .visit_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
+     .visit_field::<u64>("operator_revision", Self::VT_OPERATOR_REVISION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct UserListArgs<'a> {
+    pub users: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User<'a>>>>>,
+    pub revision: u64,
+    pub last_drop: u64,
+    pub operator_revision: u64,
+}
+impl<'a> Default for UserListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    UserListArgs {
+      users: None,
+      revision: 0,
+      last_drop: 0,
+      operator_revision: 0,
+    }
+  }
+}
+
+pub struct UserListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UserListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_users(&mut self, users: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<User<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(UserList::VT_USERS, users);
+  }
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(UserList::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn add_last_drop(&mut self, last_drop: u64) {
+    self.fbb_.push_slot::<u64>(UserList::VT_LAST_DROP, last_drop, 0);
+  }
+  #[inline]
+  pub fn add_operator_revision(&mut self, operator_revision: u64) {
+    self.fbb_.push_slot::<u64>(UserList::VT_OPERATOR_REVISION, operator_revision, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UserListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    UserListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<UserList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for UserList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("UserList");
+      ds.field("users", &self.users());
+      ds.field("revision", &self.revision());
+      ds.field("last_drop", &self.last_drop());
+      ds.field("operator_revision", &self.operator_revision());
+      ds.finish()
+  }
+}
+pub enum CreateUserOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 3. Its reply is a UsersChanged.
+pub struct CreateUser<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for CreateUser<'a> {
+  type Inner = CreateUser<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> CreateUser<'a> {
+  pub const VT_USER: ::flatbuffers::VOffsetT = 4;
+  pub const VT_LAST_DROP: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    CreateUser { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args CreateUserArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<CreateUser<'bldr>> {
+    let mut builder = CreateUserBuilder::new(_fbb);
+    builder.add_last_drop(args.last_drop);
+    if let Some(x) = args.user { builder.add_user(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn user(&self) -> User<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<User>>(CreateUser::VT_USER, None).unwrap()}
+  }
+  /// From a UserList. The call is refused if a user was dropped since.
+  #[inline]
+  pub fn last_drop(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(CreateUser::VT_LAST_DROP, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for CreateUser<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<User>>("user", Self::VT_USER, true)?
+     .visit_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct CreateUserArgs<'a> {
+    pub user: Option<::flatbuffers::WIPOffset<User<'a>>>,
+    pub last_drop: u64,
+}
+impl<'a> Default for CreateUserArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    CreateUserArgs {
+      user: None, // required field
+      last_drop: 0,
+    }
+  }
+}
+
+pub struct CreateUserBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CreateUserBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_user(&mut self, user: ::flatbuffers::WIPOffset<User<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<User>>(CreateUser::VT_USER, user);
+  }
+  #[inline]
+  pub fn add_last_drop(&mut self, last_drop: u64) {
+    self.fbb_.push_slot::<u64>(CreateUser::VT_LAST_DROP, last_drop, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CreateUserBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    CreateUserBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<CreateUser<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, CreateUser::VT_USER,"user");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for CreateUser<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("CreateUser");
+      ds.field("user", &self.user());
+      ds.field("last_drop", &self.last_drop());
+      ds.finish()
+  }
+}
+pub enum DropUserOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 4. Its reply is a UsersChanged.
+pub struct DropUser<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for DropUser<'a> {
+  type Inner = DropUser<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> DropUser<'a> {
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    DropUser { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args DropUserArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<DropUser<'bldr>> {
+    let mut builder = DropUserBuilder::new(_fbb);
+    builder.add_revision(args.revision);
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn name(&self) -> &'a str {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DropUser::VT_NAME, None).unwrap()}
+  }
+  /// Nothing is dropped unless the user has this revision.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(DropUser::VT_REVISION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for DropUser<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct DropUserArgs<'a> {
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub revision: u64,
+}
+impl<'a> Default for DropUserArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    DropUserArgs {
+      name: None, // required field
+      revision: 0,
+    }
+  }
+}
+
+pub struct DropUserBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DropUserBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DropUser::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(DropUser::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DropUserBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    DropUserBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<DropUser<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, DropUser::VT_NAME,"name");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for DropUser<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("DropUser");
+      ds.field("name", &self.name());
+      ds.field("revision", &self.revision());
+      ds.finish()
+  }
+}
+pub enum RestoreUsersOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 5: adds the users of a backup, except those whose name or token is taken. Its reply is a UsersChanged.
+pub struct RestoreUsers<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RestoreUsers<'a> {
+  type Inner = RestoreUsers<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RestoreUsers<'a> {
+  pub const VT_USERS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_LAST_DROP: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RestoreUsers { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RestoreUsersArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RestoreUsers<'bldr>> {
+    let mut builder = RestoreUsersBuilder::new(_fbb);
+    builder.add_last_drop(args.last_drop);
+    if let Some(x) = args.users { builder.add_users(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn users(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User>>>>(RestoreUsers::VT_USERS, None)}
+  }
+  /// As in CreateUser.
+  #[inline]
+  pub fn last_drop(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreUsers::VT_LAST_DROP, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RestoreUsers<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
+     .visit_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RestoreUsersArgs<'a> {
+    pub users: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User<'a>>>>>,
+    pub last_drop: u64,
+}
+impl<'a> Default for RestoreUsersArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RestoreUsersArgs {
+      users: None,
+      last_drop: 0,
+    }
+  }
+}
+
+pub struct RestoreUsersBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RestoreUsersBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_users(&mut self, users: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<User<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreUsers::VT_USERS, users);
+  }
+  #[inline]
+  pub fn add_last_drop(&mut self, last_drop: u64) {
+    self.fbb_.push_slot::<u64>(RestoreUsers::VT_LAST_DROP, last_drop, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RestoreUsersBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RestoreUsersBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RestoreUsers<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RestoreUsers<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RestoreUsers");
+      ds.field("users", &self.users());
+      ds.field("last_drop", &self.last_drop());
+      ds.finish()
+  }
+}
+pub enum UsersChangedOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct UsersChanged<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for UsersChanged<'a> {
+  type Inner = UsersChanged<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> UsersChanged<'a> {
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NAMES: ::flatbuffers::VOffsetT = 6;
+  pub const VT_UNCONFIRMED: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    UsersChanged { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args UsersChangedArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<UsersChanged<'bldr>> {
+    let mut builder = UsersChangedBuilder::new(_fbb);
+    builder.add_revision(args.revision);
+    if let Some(x) = args.unconfirmed { builder.add_unconfirmed(x); }
+    if let Some(x) = args.names { builder.add_names(x); }
+    builder.finish()
+  }
+
+
+  /// A revision that has the change. After CreateUser, the token is `dkc_`, this number, `_` and its digits.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(UsersChanged::VT_REVISION, Some(0)).unwrap()}
+  }
+  /// The users that were created or dropped.
+  #[inline]
+  pub fn names(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(UsersChanged::VT_NAMES, None)}
+  }
+  /// Numbers of the nodes that have not confirmed the change in time.
+  #[inline]
+  pub fn unconfirmed(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(UsersChanged::VT_UNCONFIRMED, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for UsersChanged<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("names", Self::VT_NAMES, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("unconfirmed", Self::VT_UNCONFIRMED, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct UsersChangedArgs<'a> {
+    pub revision: u64,
+    pub names: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub unconfirmed: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+}
+impl<'a> Default for UsersChangedArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    UsersChangedArgs {
+      revision: 0,
+      names: None,
+      unconfirmed: None,
+    }
+  }
+}
+
+pub struct UsersChangedBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UsersChangedBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(UsersChanged::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn add_names(&mut self, names: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(UsersChanged::VT_NAMES, names);
+  }
+  #[inline]
+  pub fn add_unconfirmed(&mut self, unconfirmed: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(UsersChanged::VT_UNCONFIRMED, unconfirmed);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UsersChangedBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    UsersChangedBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<UsersChanged<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for UsersChanged<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("UsersChanged");
+      ds.field("revision", &self.revision());
+      ds.field("names", &self.names());
+      ds.field("unconfirmed", &self.unconfirmed());
+      ds.finish()
+  }
+}
+pub enum ConfirmUsersOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 6, which nodes send to each other: succeeds if the store has this revision of the users, and its node has saved it.
+pub struct ConfirmUsers<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ConfirmUsers<'a> {
+  type Inner = ConfirmUsers<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ConfirmUsers<'a> {
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ConfirmUsers { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ConfirmUsersArgs
+  ) -> ::flatbuffers::WIPOffset<ConfirmUsers<'bldr>> {
+    let mut builder = ConfirmUsersBuilder::new(_fbb);
+    builder.add_revision(args.revision);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ConfirmUsers::VT_REVISION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ConfirmUsers<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ConfirmUsersArgs {
+    pub revision: u64,
+}
+impl<'a> Default for ConfirmUsersArgs {
+  #[inline]
+  fn default() -> Self {
+    ConfirmUsersArgs {
+      revision: 0,
+    }
+  }
+}
+
+pub struct ConfirmUsersBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ConfirmUsersBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(ConfirmUsers::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ConfirmUsersBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ConfirmUsersBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ConfirmUsers<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ConfirmUsers<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ConfirmUsers");
+      ds.field("revision", &self.revision());
+      ds.finish()
+  }
+}
+pub enum ClusterExtensionOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Follows the encoded cluster state from format level 5 on.
+pub struct ClusterExtension<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ClusterExtension<'a> {
+  type Inner = ClusterExtension<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ClusterExtension<'a> {
+  pub const VT_USERS: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ClusterExtension { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ClusterExtensionArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ClusterExtension<'bldr>> {
+    let mut builder = ClusterExtensionBuilder::new(_fbb);
+    if let Some(x) = args.users { builder.add_users(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn users(&self) -> Option<UserList<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<UserList>>(ClusterExtension::VT_USERS, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<UserList>>("users", Self::VT_USERS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ClusterExtensionArgs<'a> {
+    pub users: Option<::flatbuffers::WIPOffset<UserList<'a>>>,
+}
+impl<'a> Default for ClusterExtensionArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ClusterExtensionArgs {
+      users: None,
+    }
+  }
+}
+
+pub struct ClusterExtensionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_users(&mut self, users: ::flatbuffers::WIPOffset<UserList<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<UserList>>(ClusterExtension::VT_USERS, users);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ClusterExtensionBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClusterExtension<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ClusterExtension<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ClusterExtension");
+      ds.field("users", &self.users());
       ds.finish()
   }
 }

@@ -2,6 +2,8 @@
 //!
 //! - [`frame`] splits a byte stream into frames and verifies their checksums.
 //! - [`client`] decodes the payloads of clients' frames into typed requests and replies, and encodes them.
+//! - [`calls`] are the control requests that share one kind of frame.
+//! - [`spec`] is the table of all requests: who may send each one, its format level, and its route.
 //! - [`resp`] is the protocol of Redis, which clients can use instead of frames.
 //!
 //! Nothing here does I/O: bytes in, values out. Both sides of a connection use the same code, and neither trusts the
@@ -10,10 +12,12 @@
 //!
 //! `generated.rs` is generated from `schema/`; its `README.md` says how.
 
+pub mod calls;
 pub mod client;
 pub mod frame;
 pub(crate) mod payload;
 pub mod resp;
+pub mod spec;
 
 #[allow(clippy::all, deprecated, missing_docs, unreachable_pub, unsafe_op_in_unsafe_fn, unused)]
 #[allow(clippy::undocumented_unsafe_blocks, clippy::needless_pass_by_value, clippy::semicolon_if_nothing_returned)]

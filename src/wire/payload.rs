@@ -3,8 +3,12 @@
 use crate::types::error::ErrorCode;
 use crate::types::ids::ClusterId;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{ERROR_TEXT_BYTES_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, NUMBER_MAX};
-use flatbuffers::{FlatBufferBuilder, Follow, Vector, Verifiable, VerifierOptions, WIPOffset, root_with_opts};
+use crate::types::limits::{
+    CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, NUMBER_MAX,
+};
+use flatbuffers::{
+    FlatBufferBuilder, Follow, ForwardsUOffset, Vector, Verifiable, VerifierOptions, WIPOffset, root_with_opts,
+};
 use thiserror::Error;
 
 /// Maximum nesting of tables in a flatbuffer.
@@ -44,6 +48,31 @@ pub(crate) fn truncate_text(text: &str) -> &str {
         length -= 1;
     }
     &text[..length]
+}
+
+/// A column of texts.
+type Texts<'a> = Vector<'a, ForwardsUOffset<&'a str>>;
+
+/// Writes problems of the cluster, which are texts for people. Of a long one it writes only the beginning.
+pub(crate) fn create_problems<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    texts: &[String],
+) -> Option<WIPOffset<Texts<'a>>> {
+    let texts: Vec<_> = texts.iter().map(|text| builder.create_string(truncate_text(text))).collect();
+    (!texts.is_empty()).then(|| builder.create_vector(&texts))
+}
+
+/// Reads what [`create_problems`] writes.
+pub(crate) fn problems(texts: Option<Texts<'_>>) -> Result<Vec<String>, PayloadError> {
+    let texts = texts.unwrap_or_default();
+    if texts.len() > CLUSTER_PROBLEMS_MAX {
+        return Err(PayloadError::too_large("problems of a cluster", texts.len(), CLUSTER_PROBLEMS_MAX));
+    }
+    let text = |text: &str| match text.len() {
+        0..=ERROR_TEXT_BYTES_MAX => Ok(text.to_owned()),
+        length => Err(PayloadError::too_large("bytes of a text", length, ERROR_TEXT_BYTES_MAX)),
+    };
+    texts.iter().map(text).collect()
 }
 
 /// Checks that a number is below [`NUMBER_MAX`], so that adding to it cannot overflow. Clients and stores have the same

@@ -15,7 +15,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     ("sessions", &["archive", "mutant", "types"]),
     ("wal", &["mutant", "types"]),
     ("raft", &["mutant", "types", "wal"]),
-    ("cluster", &["mutant", "raft", "types"]),
+    ("cluster", &["mutant", "raft", "types", "wire"]),
     ("backup", &["cluster", "mutant", "sessions", "types", "wire"]),
     ("store", &["archive", "backup", "cluster", "counters", "mutant", "raft", "sessions", "types", "wal", "wire"]),
     ("gateway", &["cluster", "mutant", "sessions", "store", "types", "wire"]),
@@ -52,7 +52,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// Files that only tests compile, although their names do not say so.
-const TEST_FILES: &[&str] = &["src/client/mock_server.rs", "src/wal/memory_dir.rs"];
+const TEST_FILES: &[&str] = &["src/wal/memory_dir.rs"];
 
 /// Imports between modules, each with a place in the source where it is. A module is named by its first `depth` parts:
 /// with 1 `raft` imports `wal`, with 2 `runtime::driver` imports `runtime::inbox`. Tests are left out.

@@ -450,17 +450,17 @@ impl Client {
         self.call(Op::Close).map(|_| ())
     }
 
-    /// Runs an operation and returns its result.
+    /// Runs an [`Op`] or a [`Call`](crate::wire::calls::Call), and returns its result.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub fn call(&mut self, op: Op) -> Result<Answer, ClientError> {
-        let id = self.submit(op)?;
+    pub fn call<O: super::core::Operation>(&mut self, op: O) -> Result<O::Output, ClientError> {
+        let id = self.submit(op.into_op())?;
         loop {
             if let Some(index) = self.done.iter().position(|(done, _)| *done == id)
                 && let Some((_, result)) = self.done.remove(index)
             {
-                return result;
+                return result.and_then(O::output);
             }
             self.turn();
         }

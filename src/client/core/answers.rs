@@ -245,6 +245,7 @@ impl Client {
                 Answer::Closed
             }
             (Reply::ListSessions(list), _) => Answer::Sessions(list),
+            (Reply::Call(reply), _) => Answer::Called(reply),
             (Reply::Namespaces(namespaces), _) => Answer::Namespaces(namespaces),
             (Reply::ClusterStatus(status), _) => Answer::Cluster(ClusterAnswer::Status(status)),
             (Reply::ChangeCluster(node), _) => Answer::Cluster(ClusterAnswer::Changed(node)),

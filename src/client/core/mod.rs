@@ -41,6 +41,7 @@
 //! inputs.
 
 mod answers;
+mod call;
 mod cluster;
 mod flow;
 mod hedging;
@@ -70,7 +71,9 @@ use crate::types::namespace::Scope;
 use crate::types::prng::Prng;
 use crate::types::session::{Credentials, InputProgress};
 use crate::types::update::{Bounds, Update};
+use crate::wire::calls::AnyCall;
 use crate::wire::client::{NamespacesRequest, ScanRequest};
+pub use call::Operation;
 pub use cluster::{ClusterAnswer, ClusterOp};
 use hedging::HedgePolicy;
 use links::Links;
@@ -218,6 +221,8 @@ pub enum Op {
     Namespaces(NamespacesRequest),
     /// Ask about the cluster as a whole, or change it. Answered by [`Answer::Cluster`].
     Cluster(Box<ClusterOp>),
+    /// A control request. Answered by [`Answer::Called`]. It is retried until it has a definite result.
+    Call(AnyCall),
     /// Wait until the client is connected to a server. Answered by [`Answer::Connected`].
     Connect,
 }

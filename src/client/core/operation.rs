@@ -9,11 +9,15 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NameVersion, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN};
+use crate::types::limits::{
+    CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, USERS_CONFIRM_MICROS_MAX,
+};
 use crate::types::namespace::Scope;
 use crate::types::session::{Credentials, InputProgress, Opened};
 use crate::types::update::Update;
+use crate::wire::calls::AnyCall;
 use crate::wire::client::{NamespacesRequest, ScanRequest, SessionStamp};
+use crate::wire::spec::Route;
 
 /// Estimated bytes that a shard keeps for the outcome of a request, and for each new count that it returns.
 const OUTCOME_BYTES: usize = 192;
@@ -79,6 +83,7 @@ pub(super) enum Request {
     },
     Cluster(Box<ClusterOp>),
     Namespaces(NamespacesRequest),
+    Call(Box<AnyCall>),
     /// Sends nothing. It ends when the client is connected to a server.
     Connect,
 }
@@ -159,7 +164,10 @@ impl Pending {
 
     fn first_answer_timeout(&self) -> u64 {
         let time = self.deadline.0.saturating_sub(self.submitted.0);
+        let awaits_nodes =
+            matches!(&self.request, Request::Call(call) if call.spec().route == Route::MetaThenAllStores);
         (time / 8).clamp(CLIENT_RETRY_MICROS_MIN, CLIENT_RETRY_MICROS_MAX)
+            + if awaits_nodes { USERS_CONFIRM_MICROS_MAX } else { 0 }
     }
 
     /// How long nothing may come on a link that carries this operation before the link is closed as dead. It grows with
@@ -213,6 +221,7 @@ impl Pending {
             // Without a version it only asks for one.
             Request::ForgetSession { version, .. } => *version != NameVersion(0),
             Request::Cluster(op) => op.is_change(),
+            Request::Call(call) => !call.spec().is_read,
             Request::Namespaces(request) => *request != NamespacesRequest::List,
             _ => false,
         }
@@ -348,6 +357,7 @@ impl Pending {
             Request::ForgetSession { name, version } => pipeline
                 .request(Expected::Forgotten, |encoder, out, id| encoder.forget_session(out, id, name, *version)),
             Request::Cluster(op) => op.write(pipeline),
+            Request::Call(call) => pipeline.request(Expected::Call, |encoder, out, id| encoder.call(out, id, call)),
             Request::Namespaces(request) => {
                 pipeline.request(Expected::Namespaces, |encoder, out, id| encoder.namespaces(out, id, request))
             }
@@ -395,6 +405,7 @@ impl Request {
             Op::CloseTracked { input } => close(input),
             Op::ListSessions { after, limit } => Request::ListSessions { after, limit },
             Op::ForgetSession { name } => Request::ForgetSession { name, version: NameVersion::default() },
+            Op::Call(call) => Request::Call(Box::new(call)),
             Op::Cluster(op) => Request::Cluster(op),
             Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }) => {
                 Request::Namespaces(NamespacesRequest::Set { id, change, nonce: opening.0 })

@@ -44,6 +44,8 @@ pub enum Answer {
     Cluster(ClusterAnswer),
     /// All namespaces, after the change if one was asked for.
     Namespaces(Vec<Namespace>),
+    /// The encoded reply to a call.
+    Called(Vec<u8>),
     /// The client is connected to a server.
     Connected,
 }

@@ -11,6 +11,8 @@ const LEAVE: ClusterChange = ClusterChange::Decommission(NodeNumber(2));
 /// Sends a request, which becomes one part for the meta shard, and answers that. Returns the part and the reply.
 fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartAnswer) -> (PartBody, Reply) {
     let mut subject = Subject::greeted(2);
+    // From the next level on, a plan is a call.
+    subject.gateway.config.level = FormatLevel::RETENTION;
     subject.send(request);
     let (replies, mut parts) = subject.output();
     assert_eq!((replies.len(), parts.len(), parts[0].shard), (0, 1, ShardId::META), "{replies:?}");

@@ -186,6 +186,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     CommandPart::Increments { bounds_from, .. } if bounds_from != command::BoundsFrom::Gateway => {
                         FormatLevel::RETENTION
                     }
+                    CommandPart::Call(_) => FormatLevel::CALLS,
                     CommandPart::Namespaces(_) => FormatLevel::TIMES,
                     CommandPart::Increments { scope, .. } if !scope.is_default() => FormatLevel::TIMES,
                     CommandPart::Increments { update, .. } if update != Update::Add => FormatLevel::UPDATES,
@@ -205,6 +206,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::FIRST
                     }
                     MetaPart::Level(raised) => raised,
+                    MetaPart::Call(_) => FormatLevel::CALLS,
                     MetaPart::Cluster(bytes)
                         if let Ok(ClusterCommand::Change(change)) = ClusterCommand::decode(bytes) =>
                     {

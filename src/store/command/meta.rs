@@ -1,6 +1,6 @@
 //! How the entries of the meta shard are encoded: parts about sessions and about the cluster's format level.
 
-use super::{CommandError, CommandReader, push_varint};
+use super::{CommandError, CommandReader, PART_CALL, push_varint};
 use crate::types::ids::{FormatLevel, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::SESSION_NAME_BYTES_MAX;
 use crate::types::session::InputProgress;
@@ -67,6 +67,8 @@ pub enum MetaPart<'a> {
     },
     /// Changes the cluster state: an encoded [`ClusterCommand`](crate::cluster::state::ClusterCommand).
     Cluster(&'a [u8]),
+    /// An encoded [`AnyCall`](crate::wire::calls::AnyCall).
+    Call(&'a [u8]),
 }
 
 /// The parts of an entry of the meta shard, read in order.
@@ -114,10 +116,8 @@ impl<'a> MetaBatch<'a> {
             }
             EVICT => MetaPart::Evict(SessionId(rest.varint()?)),
             FORGET => MetaPart::Forget { name: name(rest)?, version: NameVersion(rest.u64()?) },
-            CLUSTER => {
-                let bytes = rest.count()? as usize;
-                MetaPart::Cluster(rest.take(bytes)?)
-            }
+            CLUSTER => MetaPart::Cluster(rest.sized()?),
+            PART_CALL => MetaPart::Call(rest.sized()?),
             _ => return Err(CommandError("unknown kind of meta part")),
         }))
     }

@@ -130,8 +130,12 @@ impl CountingShard {
                     self.tables.learn(NamespaceList::decode(encoded).map_err(ApplyError::Cluster)?, batch.time);
                     PartOutcome::NamespacesLearned
                 }
-                CommandPart::Attach { .. } | CommandPart::Resolve(_) if !fits => {
+                CommandPart::Attach { .. } | CommandPart::Resolve(_) | CommandPart::Call(_) if !fits => {
                     PartOutcome::Refused(ErrorCode::WrongShard)
+                }
+                CommandPart::Call(encoded) => {
+                    self.end_chunk(&mut chunk, &mut results.outcomes);
+                    PartOutcome::Called(self.apply_call(index, batch.time, encoded)?)
                 }
                 CommandPart::Attach { session, epoch } => {
                     self.windows.attach(session, epoch).map_or_else(PartOutcome::Refused, PartOutcome::Attached)

@@ -162,8 +162,8 @@ impl CountingShard {
             Ok(Some(CommandPart::Attach { session, .. } | CommandPart::Resolve(RequestSeq { session, .. }))) => {
                 is_admitted(session)
             }
-            // It frees memory.
-            Ok(Some(CommandPart::Namespaces(_))) => true,
+            // Neither adds keys.
+            Ok(Some(CommandPart::Namespaces(_) | CommandPart::Call(_))) => true,
             _ => false,
         }
     }

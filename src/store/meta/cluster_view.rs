@@ -7,13 +7,14 @@ use std::sync::Arc;
 use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
+use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::output::Broadcast;
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
 use crate::store::{Store, StoreConfig};
 use crate::types::cluster::{LoadReport, MemberLoad, ShardLoad, since};
-use crate::types::ids::{Micros, NodeId, StoreId, Term};
+use crate::types::ids::{FormatLevel, Micros, NodeId, Revision, StoreId, Term};
 use crate::types::location::StoreLocation;
 
 /// A node that was not polled for this number of intervals asks another one whether it was removed from the cluster.
@@ -29,6 +30,8 @@ const ASKED_AT_ONCE: usize = 8;
 pub(crate) struct ClusterView {
     /// The latest cluster state that it knows, without placements.
     pub(crate) state: Arc<ClusterState>,
+    /// The revision of the users that its node has saved.
+    pub(crate) saved_users: Revision,
     map: Arc<ClusterMap>,
     /// All stores, ascending.
     stores: Arc<[StoreLocation]>,
@@ -46,7 +49,17 @@ impl ClusterView {
     pub(crate) fn new(now: Micros, config: &StoreConfig) -> ClusterView {
         let (state, map) = (Arc::clone(&config.nodes), Arc::clone(&config.founding_map));
         let stores = if state.is_empty() { Arc::clone(&config.stores) } else { state.stores().into() };
-        ClusterView { state, map, stores, controller: None, polled_at: now, asked_at: Micros(0), asked: NodeId(0) }
+        let saved_users = state.users().revision();
+        ClusterView {
+            state,
+            saved_users,
+            map,
+            stores,
+            controller: None,
+            polled_at: now,
+            asked_at: Micros(0),
+            asked: NodeId(0),
+        }
     }
 
     /// The present map: which shards exist, and which hashes they own. As long as shards cannot be split, it is the
@@ -190,6 +203,15 @@ impl Store {
     pub(crate) fn cluster_changed(&mut self, position: usize) {
         let Some(state) = self.replicas[position].machine.cluster() else { return };
         if state.nodes_revision() <= self.cluster.state.nodes_revision() {
+            return;
+        }
+        // The node has lost its copy of the state. Old entries would bring dropped users back, so it waits for another
+        // node's copy, unless it leads.
+        let may_have_lost_users = self.cluster.state.is_empty() && self.config.adopted_level >= FormatLevel::CALLS;
+        if may_have_lost_users
+            && !self.replicas[position].group.has_applied_own_term()
+            && !mutant!("users-learned-from-replay")
+        {
             return;
         }
         let shared = Arc::new(state.without_placements());

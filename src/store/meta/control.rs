@@ -6,13 +6,16 @@ use std::sync::Arc;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::store::Store;
+use crate::store::calls::{CallError, Handled};
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::replica::Replica;
 use crate::types::cluster::LoadReport;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, ShardId, StoreId};
 use crate::types::location::StoreLocation;
+use crate::types::operator::{ClusterPlan, PlannedNode};
 use crate::types::warning::Warning;
+use crate::wire::calls::PlanCluster;
 
 /// The position of the meta shard's replica in a store that has one. That shard has the lowest id.
 const META: usize = 0;
@@ -130,6 +133,13 @@ impl Store {
         self.handle_effects(META);
     }
 
+    /// The handler of [`PlanCluster`].
+    pub(crate) fn plan_cluster(&mut self, position: usize, call: &PlanCluster) -> Handled<PlanCluster> {
+        let state = self.replicas[position].machine.cluster().filter(|state| self.is_controller() && !state.is_empty());
+        let (state, joining) = (state.ok_or(CallError::Postponed)?, PlannedNode::describe_all(&call.joining));
+        Ok(self.controller.plan_cluster(self.now, state, self.cluster.map(), &call.leaving, &joining))
+    }
+
     /// The controller's reply to a request of an operator. `None`: it has to be proposed.
     pub(crate) fn ask_controller(&mut self, position: usize, body: &PartBody) -> Option<PartAnswer> {
         let is_for_controller =
@@ -148,7 +158,9 @@ impl Store {
         match body {
             PartBody::DescribeCluster => Some(PartAnswer::Cluster(Box::new(self.controller.status(now, state, map)))),
             PartBody::PlanCluster { without, with } => {
-                Some(self.controller.plan_cluster(now, state, map, without, with))
+                let ClusterPlan { replicas, bytes, busiest_bytes, problems } =
+                    self.controller.plan_cluster(now, state, map, without, with);
+                Some(PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems })
             }
             PartBody::ChangeCluster(change) => self.controller.refusal(now, (state, map), change, is_changing),
             _ => None,

@@ -8,12 +8,14 @@
 //! | `cluster_view` | what every store knows of the cluster, and reports |
 //! | `cluster_clock` | what time it is, by the clocks of most nodes |
 //! | `sessions` | how all shards learn which sessions have expired or ended |
+//! | `users` | what the calls about users do |
 
 pub(super) mod cluster_clock;
 pub(super) mod cluster_view;
 mod control;
 pub(super) mod controller;
 pub(super) mod sessions;
+pub(super) mod users;
 
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
@@ -82,6 +84,10 @@ impl MetaShard {
                     self.registry.raise_level(level);
                     self.cluster.raise_level(self.registry.level());
                     results.part_outcomes.push(PartOutcome::Level(self.registry.level()));
+                    continue;
+                }
+                MetaPart::Call(encoded) => {
+                    results.part_outcomes.push(PartOutcome::Called(self.apply_call(encoded)?));
                     continue;
                 }
                 MetaPart::Cluster(bytes) => {

@@ -5,17 +5,12 @@ use super::{PayloadError, Request, fb};
 use crate::types::cluster::{ClusterChange, ClusterSettings, ClusterStatus, NodeDescription, NodeState, NodeStatus};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, NodeNumber, Revision};
-use crate::types::limits::{
-    ADDRESS_BYTES_MAX, CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, NODES_MAX, PLANNED_NODES_MAX, STORES_MAX,
-    ZONE_BYTES_MAX,
-};
+use crate::types::limits::{ADDRESS_BYTES_MAX, NODES_MAX, ZONE_BYTES_MAX};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
-use crate::wire::frame::FrameKind;
-use crate::wire::payload::truncate_text;
-use flatbuffers::{ForwardsUOffset, Vector, WIPOffset};
-
-/// A column of texts that is already written to the flatbuffer.
-type Texts = Option<WIPOffset<Vector<'static, ForwardsUOffset<&'static str>>>>;
+use crate::wire::calls::{Payload as _, PlanCluster};
+use crate::wire::frame::{FrameKind, push_frame};
+use crate::wire::payload::{create_problems, problems};
+use flatbuffers::WIPOffset;
 
 impl Encoder {
     /// Asks for the state of the cluster.
@@ -65,13 +60,8 @@ impl Encoder {
         leaving: &[NodeNumber],
         joining: &[PlannedNode],
     ) {
-        let planned = |node: &PlannedNode| fb::PlannedNode::new(node.memory_bytes_max, node.stores, 0, 0);
-        let args = fb::PlanClusterRequestArgs {
-            leaving: Some(self.builder.create_vector_from_iter(leaving.iter().map(|node| node.0))),
-            joining: Some(self.builder.create_vector_from_iter(joining.iter().map(planned))),
-        };
-        let root = fb::PlanClusterRequest::create(&mut self.builder, &args);
-        self.finish(out, FrameKind::PlanCluster, request_id, root);
+        let plan = PlanCluster { leaving: leaving.to_vec(), joining: joining.to_vec() };
+        push_frame(out, FrameKind::PlanCluster, request_id, &plan.encode());
     }
 
     /// Joins the cluster as a new node.
@@ -110,7 +100,7 @@ impl Encoder {
             shards: status.shards,
             shards_lacking_copies: status.shards_lacking_copies,
             shards_without_leader: status.shards_without_leader,
-            problems: self.texts(&status.problems),
+            problems: create_problems(&mut self.builder, &status.problems),
         };
         let root = fb::ClusterStatusReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::ClusterStatusReply, request_id, root);
@@ -124,14 +114,7 @@ impl Encoder {
 
     /// Answers `PlanCluster`.
     pub fn plan_cluster_reply(&mut self, out: &mut Vec<u8>, request_id: u64, plan: &ClusterPlan) {
-        let args = fb::PlanClusterReplyArgs {
-            replicas: plan.replicas,
-            bytes: plan.bytes,
-            busiest_bytes: plan.busiest_bytes,
-            problems: self.texts(&plan.problems),
-        };
-        let root = fb::PlanClusterReply::create(&mut self.builder, &args);
-        self.finish(out, FrameKind::PlanClusterReply, request_id, root);
+        push_frame(out, FrameKind::PlanClusterReply, request_id, &plan.encode());
     }
 
     /// Answers `JoinCluster`.
@@ -167,12 +150,6 @@ impl Encoder {
         };
         fb::ClusterNode::create(&mut self.builder, &args)
     }
-
-    /// Texts for people. Of a long one it sends only the beginning.
-    fn texts(&mut self, texts: &[String]) -> Texts {
-        let texts: Vec<_> = texts.iter().map(|text| self.builder.create_string(truncate_text(text))).collect();
-        (!texts.is_empty()).then(|| self.builder.create_vector(&texts))
-    }
 }
 
 pub(super) fn decode_change(table: fb::ChangeClusterRequest<'_>) -> Result<Request<'_>, PayloadError> {
@@ -200,20 +177,6 @@ pub(super) fn decode_finalize(table: fb::FinalizeRequest<'_>) -> Result<Request<
         return Err(PayloadError::too_large("lost nodes", without.len(), NODES_MAX));
     }
     Ok(Request::Finalize { without: without.iter().map(NodeId).collect() })
-}
-
-pub(super) fn decode_plan_request(table: fb::PlanClusterRequest<'_>) -> Result<Request<'_>, PayloadError> {
-    let (leaving, joining) = (table.leaving().unwrap_or_default(), table.joining().unwrap_or_default());
-    let count = leaving.len().max(joining.len());
-    if count > PLANNED_NODES_MAX {
-        return Err(PayloadError::too_large("nodes of a plan", count, PLANNED_NODES_MAX));
-    }
-    let planned = |node: &fb::PlannedNode| match usize::from(node.stores()) {
-        1..=STORES_MAX => Ok(PlannedNode { stores: node.stores(), memory_bytes_max: node.memory_bytes_max() }),
-        stores => Err(PayloadError::malformed(format!("a node has 1 to {STORES_MAX} stores, not {stores}"))),
-    };
-    let joining = joining.iter().map(planned).collect::<Result<_, _>>()?;
-    Ok(Request::PlanCluster { leaving: leaving.iter().map(NodeNumber).collect(), joining })
 }
 
 pub(super) fn decode_join(table: fb::JoinClusterRequest<'_>) -> Result<Request<'_>, PayloadError> {
@@ -253,13 +216,8 @@ pub(super) fn decode_status(table: fb::ClusterStatusReply<'_>) -> Result<Cluster
         shards: table.shards(),
         shards_lacking_copies: table.shards_lacking_copies(),
         shards_without_leader: table.shards_without_leader(),
-        problems: decode_texts(table.problems())?,
+        problems: problems(table.problems())?,
     })
-}
-
-pub(super) fn decode_plan(table: fb::PlanClusterReply<'_>) -> Result<ClusterPlan, PayloadError> {
-    let (replicas, bytes, busiest_bytes) = (table.replicas(), table.bytes(), table.busiest_bytes());
-    Ok(ClusterPlan { replicas, bytes, busiest_bytes, problems: decode_texts(table.problems())? })
 }
 
 fn decode_settings(table: fb::ClusterSettings<'_>) -> ClusterSettings {
@@ -292,21 +250,11 @@ fn decode_node(table: fb::ClusterNode<'_>) -> NodeStatus {
     }
 }
 
-fn decode_texts(texts: Option<Vector<'_, ForwardsUOffset<&str>>>) -> Result<Vec<String>, PayloadError> {
-    let texts = texts.unwrap_or_default();
-    if texts.len() > CLUSTER_PROBLEMS_MAX {
-        return Err(PayloadError::too_large("problems of a cluster", texts.len(), CLUSTER_PROBLEMS_MAX));
-    }
-    let text = |text: &str| match text.len() {
-        0..=ERROR_TEXT_BYTES_MAX => Ok(text.to_owned()),
-        length => Err(PayloadError::too_large("bytes of a text", length, ERROR_TEXT_BYTES_MAX)),
-    };
-    texts.iter().map(text).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::types::limits::REPLY_BYTES_MAX;
+    use crate::types::limits::{
+        CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, PLANNED_NODES_MAX, REPLY_BYTES_MAX, STORES_MAX,
+    };
     use crate::wire::client::cluster::*;
     use crate::wire::client::{Reply, decode_reply, decode_request};
     use crate::wire::frame::Frame;

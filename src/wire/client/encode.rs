@@ -13,6 +13,7 @@ use crate::types::namespace::Scope;
 use crate::types::status::{PeerStatus, ShardStatus, StoreStatus};
 use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
+use crate::types::user::Token;
 use crate::types::warning::Warning;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::payload::{create_bytes, truncate_text};
@@ -60,7 +61,13 @@ impl Encoder {
 
     /// The first frame of a client.
     pub fn hello(&mut self, out: &mut Vec<u8>, request_id: u64, hello: &Hello<'_>) {
+        self.login(out, request_id, hello, None);
+    }
+
+    /// The first frame of a client, with the token of its user if it has one.
+    pub fn login(&mut self, out: &mut Vec<u8>, request_id: u64, hello: &Hello<'_>, token: Option<Token>) {
         let args = fb::HelloArgs {
+            token: token.map(|token| self.builder.create_string(&token.to_string())),
             protocol_min: hello.protocol_min,
             protocol_max: hello.protocol_max,
             cluster_id: hello.cluster_id.and_then(|id| self.cluster_id(id)),

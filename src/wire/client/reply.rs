@@ -21,6 +21,7 @@ use crate::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatu
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::update::Bounds;
 use crate::types::warning::{Warning, WarningKind};
+use crate::wire::calls::Payload as _;
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{cluster_id, elements, expect_length, integers, owned_keys, root};
 use flatbuffers::Vector;
@@ -48,6 +49,8 @@ pub enum Reply {
     ChangeCluster(NodeNumber),
     /// Answers `PlanCluster`.
     PlanCluster(ClusterPlan),
+    /// Answers a call, with its encoded [`Call::Reply`](crate::wire::calls::Call::Reply).
+    Call(Vec<u8>),
     /// Answers `JoinCluster`.
     JoinCluster {
         /// The number of the new node.
@@ -379,7 +382,8 @@ pub fn decode_reply(kind: u8, payload: &[u8]) -> Result<Reply, PayloadError> {
             let table: fb::ChangeClusterReply<'_> = root(payload, 1)?;
             Ok(Reply::ChangeCluster(NodeNumber(table.node())))
         }
-        Some(FrameKind::PlanClusterReply) => cluster::decode_plan(root(payload, 1)?).map(Reply::PlanCluster),
+        Some(FrameKind::PlanClusterReply) => ClusterPlan::decode(payload).map(Reply::PlanCluster),
+        Some(FrameKind::CallReply) => Ok(Reply::Call(payload.to_vec())),
         Some(FrameKind::JoinClusterReply) => {
             let table: fb::JoinClusterReply<'_> = root(payload, 1)?;
             Ok(Reply::JoinCluster { number: NodeNumber(table.number()), state: table.state().bytes().to_vec() })

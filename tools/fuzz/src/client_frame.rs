@@ -140,6 +140,8 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
     encoder.within(request.scope());
     match request {
         Request::Hello(hello) => encoder.hello(out, 1, hello),
+        Request::Login(hello, token) => encoder.login(out, 1, hello, Some(*token)),
+        Request::Call(call) => encoder.call(out, 1, call),
         Request::Increment(increment) if increment.update != Update::Add => {
             let deltas: Vec<i64> = increment.deltas().collect();
             let increments = (&packed(&increment.keys), &deltas[..]);
@@ -188,6 +190,8 @@ fn check_same(one: &Request<'_>, other: &Request<'_>) {
     assert_eq!(one.scope(), other.scope());
     match (one, other) {
         (Request::Hello(one), Request::Hello(other)) => assert_eq!(one, other),
+        (Request::Login(one, token), Request::Login(other, again)) => assert_eq!((one, token), (other, again)),
+        (Request::Call(one), Request::Call(other)) => assert_eq!(one, other),
         (Request::Increment(one), Request::Increment(other)) => {
             assert_eq!(keys(&one.keys), keys(&other.keys));
             assert!(one.deltas().eq(other.deltas()), "deltas change by being encoded");
@@ -262,6 +266,7 @@ fn encode_reply(out: &mut Vec<u8>, reply: &Reply) {
         Reply::Finalize(reply) => encoder.finalize_reply(out, 1, reply),
         Reply::ClusterStatus(status) => encoder.cluster_status_reply(out, 1, status),
         Reply::ChangeCluster(node) => encoder.change_cluster_reply(out, 1, *node),
+        Reply::Call(reply) => encoder.call_reply(out, 1, reply),
         Reply::PlanCluster(plan) => encoder.plan_cluster_reply(out, 1, plan),
         Reply::JoinCluster { number, state } => encoder.join_cluster_reply(out, 1, *number, state),
         Reply::OpenSession(opened) => encoder.open_session_reply(out, 1, opened),

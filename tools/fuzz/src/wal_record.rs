@@ -200,6 +200,7 @@ fn check_batch(batch: Batch<'_>) {
                 let Ok(list) = NamespaceList::decode(encoded) else { return };
                 again.extend(command::namespaces_part(&list));
             }
+            DecodedPart::Other(CommandPart::Call(call)) => again.extend(command::call_part(call)),
             DecodedPart::Other(CommandPart::Resolve(stamp)) => again.extend(command::resolve_part(stamp)),
             DecodedPart::Other(CommandPart::Increments { .. }) => unreachable!("increments are said apart"),
         }
@@ -229,6 +230,7 @@ fn check_meta(batch: MetaBatch<'_>) {
             MetaPart::Level(level) => command::level_part(level),
             MetaPart::Close { session, epoch, progress } => command::close_part(session, epoch, progress),
             MetaPart::Expire(mark) => command::expire_part(mark),
+            MetaPart::Call(call) => command::call_part(call),
             MetaPart::Cluster(change) => {
                 if let Ok(decoded) = ClusterCommand::decode(change) {
                     assert_eq!(ClusterCommand::decode(&decoded.encode()), Ok(decoded));

@@ -10,6 +10,7 @@ use crate::store::part::PartAnswer;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeState, NodeStatus, ShardLoad, since};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeId, NodeNumber};
+use crate::types::operator::{ClusterPlan, limit_problems};
 
 /// A node that was seen within this number of intervals cannot be replaced, unless it counts as dead already.
 const HEARD_POLLS: u64 = 5;
@@ -141,7 +142,7 @@ impl Controller {
         map: &ClusterMap,
         without: &[NodeNumber],
         with: &[NodeDescription],
-    ) -> PartAnswer {
+    ) -> ClusterPlan {
         let mut hypothetical = state.clone();
         let mut problems = apply_hypothetical(&mut hypothetical, without, with);
         let mut observed = self.observed(now, state);
@@ -152,7 +153,8 @@ impl Controller {
         }
         let forecast = forecast(&hypothetical, map, &observed);
         problems.extend(forecast.problems);
-        PartAnswer::ClusterPlan {
+        limit_problems(&mut problems);
+        ClusterPlan {
             replicas: forecast.replicas,
             bytes: forecast.bytes,
             busiest_bytes: forecast.store_bytes_max,

@@ -1,0 +1,45 @@
+//! What the `call` method of the clients takes: an [`Op`], or a typed control request.
+
+use super::{Answer, Op};
+use crate::client::{ClientError, unexpected_reply};
+use crate::wire::calls::{Call, Payload};
+
+/// Something that a client can run: any [`Op`], whose result is an [`Answer`], and any [`Call`], whose result is its reply.
+pub trait Operation {
+    /// The result.
+    type Output;
+
+    /// The operation to submit.
+    fn into_op(self) -> Op;
+
+    /// The result, from the answer to that operation.
+    ///
+    /// # Errors
+    /// The server's reply does not fit the request.
+    fn output(answer: Answer) -> Result<Self::Output, ClientError>;
+}
+
+impl Operation for Op {
+    type Output = Answer;
+
+    fn into_op(self) -> Op {
+        self
+    }
+
+    fn output(answer: Answer) -> Result<Answer, ClientError> {
+        Ok(answer)
+    }
+}
+
+impl<C: Call> Operation for C {
+    type Output = C::Reply;
+
+    fn into_op(self) -> Op {
+        Op::Call(self.into())
+    }
+
+    fn output(answer: Answer) -> Result<C::Reply, ClientError> {
+        let Answer::Called(reply) = answer else { return Err(unexpected_reply()) };
+        C::Reply::decode(&reply).map_err(|_| unexpected_reply())
+    }
+}

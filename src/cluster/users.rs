@@ -1,0 +1,253 @@
+//! The users of a cluster. They are part of the cluster state, so every node checks tokens with its own copy.
+//!
+//! Each change is idempotent, and an attempt that arrives after a later change does nothing: a drop names the revision
+//! of its user, and a create names that of the last drop.
+
+use std::sync::Arc;
+
+use crate::mutant::mutant;
+use crate::types::ids::Revision;
+use crate::types::limits::{NUMBER_MAX, USERS_BYTES_MAX, USERS_MAX};
+use crate::types::user::{OPERATOR, TokenHash, User};
+use crate::wire::calls::users::{CreateUser, DropUser, RestoreUsers, UserList, UsersChanged};
+
+/// The name that Redis clients send when they have none.
+const REDIS_DEFAULT: &str = "default";
+
+/// The users of a cluster. A clone shares their memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Users(Arc<UserList>);
+
+/// Why the users were not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UsersError {
+    /// The name is in use.
+    #[error("there is a user {0} already; to change a token or rights, create another user, and then drop this one")]
+    NameTaken(String),
+    /// The name has a special meaning.
+    #[error("the name {0} is reserved; choose another one")]
+    NameReserved(String),
+    /// Another user has this token.
+    #[error("another user has this token; draw a new one")]
+    TokenTaken,
+    /// A user was dropped since the client listed the users.
+    #[error("a user was dropped meanwhile; try again")]
+    Outdated,
+    /// There would be too many users.
+    #[error("a cluster has at most {USERS_MAX} users, with {USERS_BYTES_MAX} bytes in all; drop some")]
+    TooMany,
+    /// A backup has a revision that no cluster reaches.
+    #[error("the revision of a user is out of range; the backup is damaged")]
+    BadRevision,
+}
+
+impl Users {
+    pub(super) fn of(list: UserList) -> Users {
+        Users(Arc::new(list))
+    }
+
+    /// The users with their revisions.
+    #[must_use]
+    pub fn list(&self) -> &UserList {
+        &self.0
+    }
+
+    /// The users by name, without the built-in one.
+    #[must_use]
+    pub fn all(&self) -> &[User] {
+        &self.0.users
+    }
+
+    /// Whether there is only the built-in user.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.all().is_empty()
+    }
+
+    /// The last change.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.0.revision
+    }
+
+    /// The user with this token.
+    #[must_use]
+    pub fn with_hash(&self, hash: TokenHash) -> Option<&User> {
+        self.all().iter().find(|user| user.hash == hash)
+    }
+
+    /// The revision of the user with this name, which may be the built-in one.
+    #[must_use]
+    pub fn revision_of(&self, name: &str) -> Option<Revision> {
+        self.0.revision_of(name)
+    }
+
+    /// Where the user with this name is, or would be.
+    fn position(&self, name: &str) -> Result<usize, usize> {
+        self.all().binary_search_by(|user| user.name.as_str().cmp(name))
+    }
+
+    /// The user that an earlier attempt has added.
+    fn same(&self, user: &User) -> Option<&User> {
+        self.position(&user.name).ok().map(|at| &self.all()[at]).filter(|known| known.hash == user.hash)
+    }
+
+    fn insert(&mut self, user: &User, revision: Revision) -> Result<(), UsersError> {
+        if [OPERATOR, REDIS_DEFAULT].contains(&user.name.as_str()) {
+            return Err(UsersError::NameReserved(user.name.clone()));
+        }
+        let Err(position) = self.position(&user.name) else { return Err(UsersError::NameTaken(user.name.clone())) };
+        if self.with_hash(user.hash).is_some() {
+            return Err(UsersError::TokenTaken);
+        }
+        let list = Arc::make_mut(&mut self.0);
+        list.users.insert(position, User { revision, ..user.clone() });
+        list.revision = revision;
+        Ok(())
+    }
+
+    /// Takes the place of `self`, if it is within the limits.
+    fn replace(&mut self, changed: Users) -> Result<(), UsersError> {
+        if changed.all().len() > USERS_MAX || changed.all().iter().map(stored_bytes).sum::<usize>() > USERS_BYTES_MAX {
+            return Err(UsersError::TooMany);
+        }
+        *self = changed;
+        Ok(())
+    }
+
+    /// Creates a user.
+    ///
+    /// # Errors
+    /// Why nothing was changed.
+    pub fn create(&mut self, CreateUser { user, last_drop }: &CreateUser) -> Result<UsersChanged, UsersError> {
+        let names = vec![user.name.clone()];
+        if let Some(known) = self.same(user) {
+            return Ok(UsersChanged { revision: known.revision, names, ..UsersChanged::default() });
+        }
+        if *last_drop != self.0.last_drop && !mutant!("late-creates-revive-users") {
+            return Err(UsersError::Outdated);
+        }
+        let (mut changed, revision) = (self.clone(), Revision(self.revision().0 + 1));
+        changed.insert(user, revision)?;
+        self.replace(changed)?;
+        Ok(UsersChanged { revision, names, ..UsersChanged::default() })
+    }
+
+    /// Drops a user, if it still has the revision that the call names.
+    pub fn remove(&mut self, DropUser { name, revision }: &DropUser) -> UsersChanged {
+        let (position, current) = (self.position(name).ok(), self.revision_of(name));
+        let mut names = Vec::new();
+        if current.is_some_and(|current| current == *revision || mutant!("late-drops-hit-new-users")) {
+            let list = Arc::make_mut(&mut self.0);
+            list.revision.0 += 1;
+            list.last_drop = list.revision;
+            match position {
+                Some(position) => drop(list.users.remove(position)),
+                None => list.operator_revision = list.revision,
+            }
+            names.push(name.clone());
+        }
+        UsersChanged { revision: self.revision(), names, ..UsersChanged::default() }
+    }
+
+    /// Adds the users of a backup, except those whose name or token is taken. The revision rises above all of theirs:
+    /// otherwise a node would take a token that was dropped later for one that it has not learned yet.
+    ///
+    /// # Errors
+    /// Why nothing was changed.
+    pub fn restore(&mut self, RestoreUsers { users, last_drop }: &RestoreUsers) -> Result<UsersChanged, UsersError> {
+        if *last_drop != self.0.last_drop {
+            return Err(UsersError::Outdated);
+        }
+        let highest = users.iter().map(|user| user.revision).fold(self.revision(), Revision::max);
+        if highest.0 >= NUMBER_MAX / 2 {
+            return Err(UsersError::BadRevision);
+        }
+        let (mut changed, revision) = (self.clone(), Revision(highest.0 + 1));
+        let is_there = |user: &&User| self.same(user).is_some() || changed.insert(user, revision).is_ok();
+        let names = users.iter().filter(is_there).map(|user| user.name.clone()).collect();
+        self.replace(changed)?;
+        Ok(UsersChanged { revision: self.revision(), names, ..UsersChanged::default() })
+    }
+}
+
+/// An upper bound of the bytes that a user takes in a [`UserList`]. The size of the flatbuffer itself depends on the
+/// version of the library, and all replicas must decide alike.
+fn stored_bytes(user: &User) -> usize {
+    let patterns = user.rights.namespaces.iter().flat_map(|filter| &filter.patterns);
+    112 + user.name.len() + patterns.map(|pattern| 12 + pattern.len()).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::users::*;
+    use crate::mutant::assert_caught;
+    use crate::types::limits::REQUEST_BYTES_MAX;
+    use crate::types::user::{NamespaceFilter, Right, Rights, Token};
+    use crate::wire::calls::{AnyCall, Payload as _};
+
+    fn user(name: &str, secret: u128) -> User {
+        let hash = Token { revision: Revision(0), secret }.hash();
+        User { name: name.into(), hash, rights: Rights::of(Right::Read), revision: Revision(0) }
+    }
+
+    fn create(users: &Users, name: &str, secret: u128) -> CreateUser {
+        CreateUser { user: user(name, secret), last_drop: users.list().last_drop }
+    }
+
+    #[test]
+    fn repeated_and_late_changes_do_nothing() {
+        let check = || {
+            let mut users = Users::default();
+            let first = create(&users, "web", 1);
+            let created = users.create(&first).expect("a new name");
+            assert_eq!(users.create(&first), Ok(created.clone()), "a retry");
+            assert_eq!(users.create(&create(&users, "web", 2)), Err(UsersError::NameTaken("web".into())));
+            assert_eq!(users.create(&create(&users, "app", 1)), Err(UsersError::TokenTaken));
+            let drop = DropUser { name: "web".into(), revision: created.revision };
+            assert_eq!(users.remove(&drop).names, ["web"]);
+            assert_eq!(users.create(&first), Err(UsersError::Outdated), "a late attempt of the create");
+            users.create(&create(&users, "web", 2)).expect("the name is free");
+            let before = users.clone();
+            assert_eq!(users.remove(&drop).revision, before.revision());
+            assert_eq!(users, before, "a late attempt of the drop");
+        };
+        check();
+        assert_caught("late-creates-revive-users", check);
+        assert_caught("late-drops-hit-new-users", check);
+    }
+
+    #[test]
+    fn a_restore_leaves_existing_users_alone() {
+        let mut users = Users::default();
+        users.create(&create(&users, "web", 1)).expect("a new name");
+        let saved = [("web", 2), (OPERATOR, 3), ("twin", 1), ("app", 4)];
+        let saved = saved.map(|(name, secret)| User { revision: Revision(70), ..user(name, secret) });
+        let restore = RestoreUsers { users: saved.to_vec(), last_drop: Revision(0) };
+        for _ in 0..2 {
+            let changed = users.restore(&restore).expect("there is room");
+            assert_eq!((changed.names, changed.revision), (vec!["app".to_owned()], Revision(71)));
+        }
+        assert_eq!(users.with_hash(user("", 1).hash).map(|user| &*user.name), Some("web"));
+        users.remove(&DropUser { name: "app".into(), revision: Revision(71) });
+        assert_eq!(users.restore(&restore), Err(UsersError::Outdated), "a late attempt");
+    }
+
+    #[test]
+    fn the_most_users_fit_into_one_request() {
+        let limited = Some(NamespaceFilter { patterns: vec!["n".repeat(125); 64], has_default: true });
+        for namespaces in [None, limited] {
+            let rights = Rights { namespaces, ..Rights::of(Right::Read) };
+            let nth = |nth: usize| User { rights: rights.clone(), ..user(&format!("u{nth:04}"), nth as u128) };
+            let count = USERS_MAX.min(USERS_BYTES_MAX / stored_bytes(&nth(0)));
+            let mut users = Users::of(UserList::of((0..count).map(nth).collect()));
+            assert_eq!(UserList::decode(&users.list().encode()).as_ref(), Ok(users.list()));
+            let restore = AnyCall::from(RestoreUsers { users: users.all().to_vec(), last_drop: Revision(0) });
+            assert!(restore.encode().len() <= USERS_BYTES_MAX.min(REQUEST_BYTES_MAX));
+            assert_eq!(
+                users.create(&CreateUser { user: nth(count), last_drop: Revision(0) }),
+                Err(UsersError::TooMany)
+            );
+        }
+    }
+}

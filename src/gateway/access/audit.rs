@@ -1,0 +1,168 @@
+//! The audit log: failed logins, refused requests, and changes of users, nodes and namespaces.
+//!
+//! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a second
+//! is reported, with the number of those that were left out. No event has a key, a token or a hash.
+
+use super::login::Login;
+use crate::gateway::{ConnectionId, Gateway};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Micros, NamespaceId};
+use crate::types::user::Right;
+use crate::wire::calls::AnyCall;
+use crate::wire::client::{NamespacesRequest, Request};
+use crate::wire::spec::{Access, Spec};
+
+/// Shortest time between two reports of one kind of failure.
+const FAILURE_INTERVAL_MICROS: u64 = 1_000_000;
+
+/// What kind of event it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditKind {
+    /// A token was not accepted.
+    FailedLogin,
+    /// A request was refused.
+    Refusal,
+    /// Users, nodes, settings or namespaces were changed, or may have been.
+    Change,
+}
+
+/// A line of the audit log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuditEvent {
+    /// Its kind.
+    pub kind: AuditKind,
+    /// The user, if the client has logged in.
+    pub user: Option<String>,
+    /// The client's address.
+    pub address: String,
+    /// What happened, for people.
+    pub detail: String,
+    /// How many events of this kind were left out since the last one.
+    pub suppressed: u64,
+}
+
+impl AuditEvent {
+    /// An event that has not passed an [`AuditTrail`] yet.
+    #[must_use]
+    pub fn new(kind: AuditKind, user: Option<&str>, address: &str, detail: String) -> AuditEvent {
+        AuditEvent { kind, user: user.map(str::to_owned), address: address.to_owned(), detail, suppressed: 0 }
+    }
+}
+
+/// Limits the rate of the events of one thread.
+#[derive(Debug, Default)]
+pub struct AuditTrail {
+    failed_logins: RateLimit,
+    refusals: RateLimit,
+}
+
+#[derive(Debug, Default)]
+struct RateLimit {
+    next_at: Micros,
+    suppressed: u64,
+}
+
+impl AuditTrail {
+    /// Returns the event, if it is to be logged.
+    pub fn admit(&mut self, now: Micros, event: AuditEvent) -> Option<AuditEvent> {
+        let limit = match event.kind {
+            AuditKind::FailedLogin => &mut self.failed_logins,
+            AuditKind::Refusal => &mut self.refusals,
+            AuditKind::Change => return Some(event),
+        };
+        if now < limit.next_at {
+            limit.suppressed += 1;
+            return None;
+        }
+        limit.next_at = now.plus(FAILURE_INTERVAL_MICROS);
+        Some(AuditEvent { suppressed: std::mem::take(&mut limit.suppressed), ..event })
+    }
+}
+
+/// Whether a request with this row changes users, nodes, settings or namespaces.
+#[inline]
+pub(in crate::gateway) fn is_audited(spec: &Spec<'_>) -> bool {
+    let is_privileged = match spec.access {
+        Access::Cluster(right)
+        | Access::Namespace(right, _)
+        | Access::NamespaceNamed(right, _)
+        | Access::AllNamespaces(right) => right >= Right::Manage,
+        Access::AnyUser | Access::SessionName(_) => false,
+        Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Invitation(_) => true,
+    };
+    is_privileged && !spec.is_read
+}
+
+impl Gateway {
+    pub(super) fn audit(&mut self, event: AuditEvent) {
+        self.output.audit.extend(self.audit_trail.admit(self.now, event));
+    }
+
+    /// The event for a request of a connection, without the outcome.
+    #[cold]
+    pub(in crate::gateway) fn audit_event(&self, connection: ConnectionId, request: &Request<'_>) -> Box<AuditEvent> {
+        let user = match self.login_of(connection) {
+            Login::Anonymous => None,
+            Login::User(user) => Some(user.name.as_str()),
+            Login::Revoked(name) => Some(name.as_str()),
+        };
+        Box::new(AuditEvent::new(AuditKind::Change, user, self.address_of(connection), self.describe(request)))
+    }
+
+    pub(super) fn audit_denial(&mut self, connection: ConnectionId, request: &Request<'_>, code: ErrorCode) {
+        let event = self.audit_event(connection, request);
+        self.audit_outcome(*event, Some(code));
+    }
+
+    /// Reports an event, with the error code of its reply.
+    pub(in crate::gateway) fn audit_outcome(&mut self, event: AuditEvent, code: Option<ErrorCode>) {
+        let (kind, outcome) = match code {
+            None => (AuditKind::Change, "ok".to_owned()),
+            Some(code) => {
+                (if code.is_definite() { AuditKind::Refusal } else { AuditKind::Change }, format!("{code:?}"))
+            }
+        };
+        self.audit(AuditEvent { kind, detail: format!("{}: {outcome}", event.detail), ..event });
+    }
+
+    /// Names a request and its subject. Texts of clients are escaped.
+    fn describe(&self, request: &Request<'_>) -> String {
+        let namespace = |id: NamespaceId| match self.namespaces.all().find(id) {
+            Some(namespace) => format!("namespace {:?}", namespace.name),
+            None if id == NamespaceId::DEFAULT => "the default namespace".to_owned(),
+            None => format!("namespace {id}"),
+        };
+        let counters = namespace(request.scope().namespace);
+        match request {
+            Request::Hello(_) | Request::Login(..) => "log in".into(),
+            Request::Increment(_) => format!("count in {counters}"),
+            Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. } | Request::Scan { .. } => {
+                format!("read {counters}")
+            }
+            Request::Namespaces(NamespacesRequest::List) => "list namespaces".into(),
+            Request::Namespaces(NamespacesRequest::Create(new)) => format!("create namespace {:?}", new.name),
+            Request::Namespaces(NamespacesRequest::Clear { id, .. }) => format!("clear {}", namespace(*id)),
+            Request::Namespaces(NamespacesRequest::Drop(id) | NamespacesRequest::DropPlain(id)) => {
+                format!("drop {}", namespace(*id))
+            }
+            Request::Namespaces(NamespacesRequest::Set { id, change, .. }) => {
+                format!("set {} to {change:?}", namespace(*id))
+            }
+            Request::OpenSession { .. }
+            | Request::AttachSession(_)
+            | Request::CloseSession { .. }
+            | Request::Resolve { .. } => "use a session".into(),
+            Request::ListSessions { .. } => "list session names".into(),
+            Request::ForgetSession { .. } => "forget a session name".into(),
+            Request::Status | Request::ClusterStatus | Request::PlanCluster { .. } => "read the status".into(),
+            Request::Finalize { .. } => "finalize the upgrade".into(),
+            Request::ChangeCluster { change, .. } => format!("change the cluster: {change:?}"),
+            Request::JoinCluster { description, .. } => format!("join as {:?}", description.clients),
+            Request::Call(AnyCall::CreateUser(call)) => {
+                format!("create user {} with {:?}", call.user.name, call.user.rights)
+            }
+            Request::Call(AnyCall::DropUser(call)) => format!("drop user {}", call.name),
+            Request::Call(call) => call.name().into(),
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Every kind of request, with every right, in the user's own, a foreign and a missing namespace.
+
+use crate::gateway::tests::*;
+use crate::types::ids::{NameVersion, NodeNumber, Revision};
+use crate::types::namespace::NamespaceChange;
+use crate::types::operator::{Invitation, OperatorKey};
+use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
+use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
+use crate::wire::calls::{AnyCall, PlanCluster};
+use crate::wire::client::{NamedSession, NamedState, NamespacesRequest, Request, SessionList, decode_request};
+
+const OWN: NamespaceId = NamespaceId(1);
+const FOREIGN: NamespaceId = NamespaceId(2);
+const DROPPED: NamespaceId = NamespaceId(3);
+/// The gateway has not learned of it.
+const UNKNOWN: NamespaceId = NamespaceId(4);
+
+pub(super) const TOKEN: Token = Token { revision: Revision(1), secret: 77 };
+
+/// A cluster of three nodes with the namespaces above, and the user `web`.
+pub(super) fn cluster(rights: Rights) -> ClusterState {
+    let node = |node| NodeDescription { node: NodeId(node), stores: 2, ..NodeDescription::default() };
+    let mut state = ClusterState::default();
+    state.raise_level(FormatLevel::NEWEST);
+    state.apply(&ClusterCommand::Found((1..=3).map(node).collect(), 3)).expect("the first nodes");
+    let create = |name: &str| ClusterChange::CreateNamespace(Namespace { name: name.into(), ..Namespace::default() });
+    for change in [create("own"), create("foreign"), create("owl"), ClusterChange::DropNamespace(DROPPED)] {
+        state.apply(&ClusterCommand::Change(change)).expect("possible");
+    }
+    state.apply(&ClusterCommand::Change(ClusterChange::SettleNamespaces(state.revision()))).expect("possible");
+    let user = User { name: "web".into(), hash: TOKEN.hash(), rights, revision: Revision(0) };
+    state.change_users(|users| users.create(&CreateUser { user, last_drop: Revision(0) })).expect("the first user");
+    state
+}
+
+/// The gateway of a node with this cluster state, and no connection yet.
+pub(super) fn gateway(state: &ClusterState, is_secure: bool) -> Subject {
+    let mut subject = Subject::new(2);
+    (subject.gateway.config.requires_login, subject.gateway.config.adopted_level) = (is_secure, FormatLevel::NEWEST);
+    subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1 << 50)));
+    subject.gateway.cluster_changed(&Arc::new(state.clone()));
+    subject
+}
+
+/// Sends `Hello`, and returns the reply.
+pub(super) fn log_in(subject: &mut Subject, token: Option<Token>) -> Reply {
+    let hello = Hello { protocol_min: 1, protocol_max: PROTOCOL_VERSION, cluster_id: None, client_name: "test" };
+    subject.send(|encoder, out| encoder.login(out, 0, &hello, token));
+    subject.output().0.remove(0).1
+}
+
+fn limited(right: Right) -> Rights {
+    let filter = NamespaceFilter { patterns: vec!["ow*".into()], has_default: false };
+    Rights {
+        may: vec![right],
+        namespaces: matches!(right, Right::Read | Right::Count | Right::Manage).then_some(filter),
+    }
+}
+
+/// What a request needs. This is written down apart from the table that it checks.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Needs {
+    Nothing,
+    Login,
+    Anywhere(Right),
+    Everywhere(Right),
+    InNamespace(Right),
+    /// It names the namespace by its name, so it does not matter whether that exists.
+    ByName(Right),
+    SessionName,
+    /// Also on an open port.
+    AdminLogin,
+}
+
+/// One request of each kind about a namespace, as frames.
+fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
+    use Needs::{AdminLogin, Anywhere, ByName, InNamespace, Login, Nothing, SessionName};
+    use Right::{Admin, Count, Manage, Monitor, Read};
+    let mut all = Vec::new();
+    let mut add = |needs, write: &dyn Fn(&mut Encoder, &mut Vec<u8>)| {
+        let mut frame = Vec::new();
+        write(Encoder::new().within(Scope { namespace: id, at: None }), &mut frame);
+        all.push((needs, frame));
+    };
+    let (mut keys, reading) = (PackedKeys::default(), ReadConsistency::Linearizable);
+    keys.push(b"key");
+    let (session, epoch) = (SessionId(1), SessionEpoch(1));
+    let credentials = Credentials { session, epoch, token: SECRET.token(session, epoch) };
+    let stamp = SessionStamp { credentials, sequence: Sequence(1), acked_up_to: Sequence(0) };
+    let scan = ScanRequest { shard: ShardId(1), scan: 1, piece: 0, cursor: 0 };
+    let job = if id == NamespaceId::DEFAULT { "job".to_owned() } else { format!("job in namespace {id}") };
+    let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
+    add(InNamespace(Count), &|e, out| e.increment(out, 1, &keys, &[1], true, None));
+    add(InNamespace(Count), &|e, out| e.update(out, 1, (&keys, &[0]), Update::Delete, None));
+    add(InNamespace(Read), &|e, out| e.get(out, 1, &keys, reading));
+    add(InNamespace(Read), &|e, out| e.top_k(out, 1, 3, reading));
+    add(InNamespace(Read), &|e, out| e.top_recent(out, 1, 3, 60, reading));
+    add(InNamespace(Read), &|e, out| e.scan(out, 1, &scan, &[]));
+    add(Login, &|e, out| e.status(out, 1));
+    add(Anywhere(Count), &|e, out| e.open_session(out, 1, None));
+    add(Anywhere(Count), &|e, out| e.attach_session(out, 1, &credentials));
+    add(Anywhere(Count), &|e, out| e.close_session(out, 1, &credentials, Sequence(0)));
+    add(Anywhere(Count), &|e, out| e.resolve(out, 1, &stamp, None));
+    add(Anywhere(Read), &|e, out| e.list_sessions(out, 1, &[], 10));
+    add(SessionName, &|e, out| e.open_session(out, 1, Some((job.as_bytes(), OpeningId(1)))));
+    add(SessionName, &|e, out| e.forget_session(out, 1, job.as_bytes(), NameVersion(1)));
+    add(Anywhere(Admin), &|e, out| e.finalize(out, 1));
+    add(Anywhere(Monitor), &|e, out| e.cluster_status(out, 1));
+    add(Anywhere(Monitor), &|e, out| e.plan_cluster(out, 1, &[], &[]));
+    add(AdminLogin, &|e, out| e.change_cluster(out, 1, OperatorKey(0), &ClusterChange::Decommission(NodeNumber(2))));
+    add(Nothing, &|e, out| e.join_cluster(out, 1, &invitation, &NodeDescription::default()));
+    let name = if matches!(id, FOREIGN | NamespaceId::DEFAULT) { "foreign" } else { "own" };
+    for (needs, request) in [
+        (Login, NamespacesRequest::List),
+        (ByName(Manage), NamespacesRequest::Create(Namespace { name: name.into(), ..Namespace::default() })),
+        (InNamespace(Manage), NamespacesRequest::Clear { id, after: Revision(0) }),
+        (InNamespace(Manage), NamespacesRequest::Drop(id)),
+        (InNamespace(Manage), NamespacesRequest::DropPlain(id)),
+        (InNamespace(Manage), NamespacesRequest::Set { id, change: NamespaceChange::default(), nonce: 1 }),
+    ] {
+        add(needs, &|e, out| e.namespaces(out, 1, &request));
+    }
+    calls().iter().for_each(|(needs, call)| add(*needs, &|e, out| e.call(out, 1, call)));
+    all
+}
+
+fn calls() -> Vec<(Needs, AnyCall)> {
+    let user = User { name: "app".into(), rights: Rights::of(Right::Read), ..User::default() };
+    vec![
+        (Needs::Anywhere(Right::Monitor), PlanCluster::default().into()),
+        (Needs::AdminLogin, ListUsers { with_hashes: true }.into()),
+        (Needs::AdminLogin, CreateUser { user, last_drop: Revision(0) }.into()),
+        (Needs::AdminLogin, DropUser { name: "web".into(), revision: Revision(1) }.into()),
+        (Needs::AdminLogin, RestoreUsers { users: Vec::new(), last_drop: Revision(0) }.into()),
+        (Needs::AdminLogin, ConfirmUsers(Revision(1)).into()),
+    ]
+}
+
+/// Why the gateway refuses a frame at once. `None` if it sends parts.
+fn refusal(subject: &mut Subject, frame: &[u8]) -> Option<ErrorCode> {
+    subject.send(|_, out| out.extend_from_slice(frame));
+    match subject.output() {
+        (replies, parts) if replies.is_empty() && !parts.is_empty() => None,
+        (replies, parts) => match (&replies[..], &parts[..]) {
+            ([(1, Reply::Error { code, .. })], []) => Some(*code),
+            other => panic!("{other:?}"),
+        },
+    }
+}
+
+/// The refusal that a user gets who has one right, in the namespaces that begin with `ow`.
+fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<ErrorCode> {
+    let has = |right| match held {
+        Right::Admin => true,
+        Right::Manage => [Right::Read, Right::Count, Right::Manage].contains(&right),
+        Right::Count => [Right::Read, Right::Count].contains(&right),
+        Right::Read | Right::Monitor => right == held,
+    };
+    let is_foreign = held != Right::Admin && matches!(id, FOREIGN | NamespaceId::DEFAULT);
+    let is_about_counters = frame[5] != FrameKind::Namespaces as u8;
+    let forbidden_unless = |is_allowed: bool| (!is_allowed).then_some(ErrorCode::Forbidden);
+    match needs {
+        Needs::Nothing | Needs::Login => None,
+        Needs::Anywhere(right) => forbidden_unless(has(right)),
+        Needs::AdminLogin | Needs::Everywhere(_) => forbidden_unless(held == Right::Admin),
+        Needs::ByName(right) => forbidden_unless(has(right) && !is_foreign),
+        Needs::InNamespace(right) if !has(right) || is_foreign => Some(ErrorCode::Forbidden),
+        Needs::InNamespace(_) if id == UNKNOWN && (is_about_counters || held != Right::Admin) => {
+            Some(ErrorCode::Unavailable)
+        }
+        Needs::InNamespace(_) => (id == DROPPED && is_about_counters).then_some(ErrorCode::NoNamespace),
+        Needs::SessionName if held == Right::Admin => None,
+        Needs::SessionName if has(Right::Count) && id == UNKNOWN => Some(ErrorCode::Unavailable),
+        Needs::SessionName => forbidden_unless(has(Right::Count) && id == OWN),
+    }
+}
+
+fn decoded(frame: &[u8]) -> Request<'_> {
+    decode_request(frame[5], &frame[24..]).expect("a request")
+}
+
+#[test]
+fn the_table_has_every_kind_of_request() {
+    let kinds: BTreeSet<u8> = requests(OWN).iter().map(|(_, frame)| frame[5]).collect();
+    let of_clients =
+        (FrameKind::Hello as u8 + 1..FrameKind::PeerHello as u8).filter(|kind| FrameKind::from_u8(*kind).is_some());
+    assert_eq!(kinds, of_clients.collect());
+    let tested: BTreeSet<&str> = calls().iter().map(|(_, call)| call.name()).collect();
+    assert_eq!(tested, AnyCall::KINDS.iter().map(|(_, name)| *name).collect(), "add the new call to `calls`");
+}
+
+#[test]
+fn each_request_needs_its_right_in_its_namespace() {
+    let check = || {
+        for held in Right::ALL {
+            let mut subject = gateway(&cluster(limited(held)), true);
+            assert!(matches!(log_in(&mut subject, Some(TOKEN)), Reply::Welcome(_)));
+            for id in [NamespaceId::DEFAULT, OWN, FOREIGN, DROPPED, UNKNOWN] {
+                for (needs, frame) in requests(id) {
+                    let expected = expected(held, needs, id, &frame);
+                    assert_eq!(
+                        refusal(&mut subject, &frame),
+                        expected,
+                        "{held:?}, namespace {id}: {:?}",
+                        decoded(&frame)
+                    );
+                }
+            }
+        }
+    };
+    check();
+    mutant::assert_caught("unknown-namespaces-passed-on", check);
+    mutant::assert_caught("session-names-belong-to-all", check);
+}
+
+#[test]
+fn a_user_without_limits_has_its_right_in_every_namespace() {
+    let mut subject = gateway(&cluster(Rights::of(Right::Read)), true);
+    log_in(&mut subject, Some(TOKEN));
+    for (needs, frame) in [NamespaceId::DEFAULT, FOREIGN].into_iter().flat_map(requests) {
+        let only_reads =
+            [Needs::Anywhere, Needs::Everywhere, Needs::InNamespace].map(|needs| needs(Right::Read)).contains(&needs);
+        let is_allowed = only_reads || matches!(needs, Needs::Nothing | Needs::Login);
+        assert_eq!(
+            refusal(&mut subject, &frame),
+            (!is_allowed).then_some(ErrorCode::Forbidden),
+            "{:?}",
+            decoded(&frame)
+        );
+    }
+}
+
+#[test]
+fn without_a_login_a_secure_port_only_admits_nodes_and_an_open_one_keeps_its_rights() {
+    let state = cluster(limited(Right::Read));
+    let (mut secure, mut open) = (gateway(&state, true), gateway(&state, false));
+    assert!(matches!(log_in(&mut secure, None), Reply::Welcome(map) if map.shards.is_empty() && map.stores.is_empty()));
+    log_in(&mut open, None);
+    for (needs, frame) in requests(FOREIGN) {
+        let request = decoded(&frame);
+        assert_eq!(
+            refusal(&mut secure, &frame),
+            (needs != Needs::Nothing).then_some(ErrorCode::Unauthenticated),
+            "{request:?}"
+        );
+        let code =
+            if matches!(request, Request::ChangeCluster { .. }) { ErrorCode::Refused } else { ErrorCode::Forbidden };
+        assert_eq!(refusal(&mut open, &frame), (needs == Needs::AdminLogin).then_some(code), "{request:?}");
+    }
+}
+
+#[test]
+fn the_parts_of_a_request_agree_with_its_row() {
+    let mut subject = gateway(&cluster(limited(Right::Admin)), true);
+    log_in(&mut subject, Some(TOKEN));
+    for (_, frame) in [NamespaceId::DEFAULT, OWN].into_iter().flat_map(requests) {
+        subject.send(|_, out| out.extend_from_slice(&frame));
+        let request = decoded(&frame);
+        let spec = request.spec();
+        for part in subject.output().1 {
+            use crate::store::part::Target;
+            use crate::wire::spec::Route;
+            let target = match spec.route {
+                Route::Store | Route::OwnStores | Route::AllNodes => Target::Store,
+                Route::Gateway | Route::Meta | Route::MetaThenAllStores => Target::Meta,
+                Route::Controller => Target::Controller,
+                Route::Keys | Route::Owner(_) | Route::Shard(_) | Route::AllShards => Target::Counting,
+            };
+            assert_eq!((part.body.spec().target, part.body.is_read()), (target, spec.is_read), "{request:?}");
+        }
+    }
+}
+
+/// Sends a request as a user who may count in `own`, and answers its parts one after another. Returns them, and the reply.
+fn listed(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answers: Vec<PartAnswer>) -> (Vec<PartBody>, Reply) {
+    let mut subject = gateway(&cluster(limited(Right::Count)), true);
+    log_in(&mut subject, Some(TOKEN));
+    subject.send(request);
+    let mut bodies = Vec::new();
+    for answer in answers {
+        let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
+        subject.gateway.answer(PartReply { ticket, shard, body: answer });
+        bodies.push(body);
+    }
+    (bodies, subject.output().0.remove(0).1)
+}
+
+#[test]
+fn lists_show_only_the_users_namespaces() {
+    let all = PartAnswer::Namespaces(Box::new(cluster(limited(Right::Count)).namespaces().clone()));
+    let (_, reply) = listed(|encoder, out| encoder.namespaces(out, 1, &NamespacesRequest::List), vec![all]);
+    assert!(matches!(&reply, Reply::Namespaces(list) if list.len() == 1 && list[0].id == OWN), "{reply:?}");
+
+    let page = |names: &[&str], last| {
+        let session = |name: &&str| NamedSession {
+            name: (*name).into(),
+            progress: Sequence(0),
+            state: NamedState::Closed,
+            age_micros: 0,
+        };
+        SessionList { names: names.iter().map(session).collect(), last, ..SessionList::default() }
+    };
+    let pages = [page(&["a"], false), page(&["b in namespace 2", "c in namespace 1", "d in namespace 1"], true)];
+    let (parts, reply) =
+        listed(|encoder, out| encoder.list_sessions(out, 1, &[], 1), pages.map(PartAnswer::Sessions).to_vec());
+    assert!(matches!(&parts[1], PartBody::ListSessions { after, .. } if after == b"a"), "an empty page is skipped");
+    assert_eq!(reply, Reply::ListSessions(page(&["c in namespace 1"], false)));
+}

@@ -1,0 +1,177 @@
+//! The handlers of calls (`wire::calls`), and the three moments at which they run.
+//!
+//! | handler | runs | where |
+//! |---|---|---|
+//! | read | after ReadIndex, as a long read; for the controller at once | on one replica |
+//! | check of a write | before the call is proposed | on the leader |
+//! | write | when the entry is applied | on every replica |
+//!
+//! A write is logged as the client has sent it. Like everything that is applied, its handler may depend only on the call
+//! and the state.
+
+use std::sync::Arc;
+
+use crate::store::Store;
+use crate::store::counting::CountingShard;
+use crate::store::machine::ApplyError;
+use crate::store::meta::{MetaShard, users};
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Index, UnixSeconds};
+use crate::wire::calls::{AnyCall, Call, Payload};
+
+/// The handler of each call.
+fn handler(call: &AnyCall) -> Handler<'_> {
+    match call {
+        AnyCall::PlanCluster(call) => store_read(call, Store::plan_cluster),
+        AnyCall::ListUsers(call) => meta_read(call, users::list),
+        AnyCall::CreateUser(call) => meta_write(call, users::create),
+        AnyCall::DropUser(call) => meta_write(call, users::remove),
+        AnyCall::RestoreUsers(call) => meta_write(call, users::restore),
+        AnyCall::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
+    }
+}
+
+/// Why a handler has no reply. It has changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CallError {
+    /// The client gets this code and this text.
+    Refused(ErrorCode, String),
+    /// The gateway tries again in a moment.
+    Postponed,
+}
+
+impl From<ErrorCode> for CallError {
+    fn from(code: ErrorCode) -> CallError {
+        CallError::Refused(code, code.advice().to_owned())
+    }
+}
+
+/// The encoded reply of a handler.
+pub(crate) type CallResult = Result<Vec<u8>, CallError>;
+/// What the handler of a call returns.
+pub(crate) type Handled<C> = Result<<C as Call>::Reply, CallError>;
+
+/// Runs in a store, with the position of the shard's replica.
+type InStore<'a, T> = Box<dyn FnOnce(&mut Store, usize) -> Result<T, CallError> + 'a>;
+type InShard<'a> = Box<dyn FnOnce(&mut CountingShard, Index, Option<UnixSeconds>) -> CallResult + 'a>;
+
+/// A handler, together with its call.
+#[allow(dead_code, reason = "no call uses some kinds yet")]
+enum Handler<'a> {
+    /// The call never leaves the gateway.
+    Gateway,
+    /// Reads the store itself, which needs no replica.
+    Local(Box<dyn FnOnce(&Store) -> CallResult + 'a>),
+    Read(InStore<'a, Vec<u8>>),
+    MetaWrite(InStore<'a, ()>, Box<dyn FnOnce(&mut MetaShard) -> CallResult + 'a>),
+    ShardWrite(InShard<'a>),
+}
+
+fn encoded<R: Payload>(reply: Result<R, CallError>) -> CallResult {
+    reply.map(|reply| reply.encode())
+}
+
+/// A read that needs the whole store. It must do a bounded amount of work.
+fn store_read<C: Call>(call: &C, read: fn(&mut Store, usize, &C) -> Handled<C>) -> Handler<'_> {
+    Handler::Read(Box::new(move |store, position| encoded(read(store, position, call))))
+}
+
+fn meta_read<C: Call>(call: &C, read: fn(&MetaShard, &C) -> Handled<C>) -> Handler<'_> {
+    Handler::Read(Box::new(move |store, position| {
+        encoded(read(store.replicas[position].machine.meta().ok_or(ErrorCode::WrongShard)?, call))
+    }))
+}
+
+fn meta_write<C: Call>(call: &C, write: fn(&mut MetaShard, &C) -> Handled<C>) -> Handler<'_> {
+    checked_meta_write(call, |_, _, _| Ok(()), write)
+}
+
+/// A write with a check that needs what only the leader knows, such as the time.
+fn checked_meta_write<C: Call>(
+    call: &C,
+    check: fn(&mut Store, usize, &C) -> Result<(), CallError>,
+    write: fn(&mut MetaShard, &C) -> Handled<C>,
+) -> Handler<'_> {
+    Handler::MetaWrite(
+        Box::new(move |store, position| check(store, position, call)),
+        Box::new(move |meta| encoded(write(meta, call))),
+    )
+}
+
+/// A write to a counting shard. It also runs in the replay over a fuzzy checkpoint, whose pages may have its effect already.
+#[allow(dead_code, reason = "no call uses it yet")]
+fn shard_write<C: Call>(
+    call: &C,
+    write: fn(&mut CountingShard, Index, Option<UnixSeconds>, &C) -> Handled<C>,
+) -> Handler<'_> {
+    Handler::ShardWrite(Box::new(move |shard, index, time| encoded(write(shard, index, time, call))))
+}
+
+/// The answer to the gateway, from a handler that cannot postpone its call.
+pub(super) fn answer(result: CallResult) -> PartAnswer {
+    match result {
+        Ok(reply) => PartAnswer::Called(reply),
+        Err(CallError::Refused(code, text)) => PartAnswer::CallRefused { code, text },
+        Err(CallError::Postponed) => PartAnswer::Refused { code: ErrorCode::Unavailable },
+    }
+}
+
+impl Store {
+    /// Answers a call that needs no replica.
+    pub(super) fn answer_local_call(&self, call: &AnyCall) -> PartAnswer {
+        let Handler::Local(read) = handler(call) else { return PartAnswer::Refused { code: ErrorCode::Unsupported } };
+        answer(read(self))
+    }
+
+    /// Answers a read from the present state.
+    pub(super) fn read_call(&mut self, position: usize, call: &Arc<AnyCall>) -> PartAnswer {
+        let Handler::Read(read) = handler(call) else { return PartAnswer::Refused { code: ErrorCode::Unsupported } };
+        let result = read(self, position);
+        self.answer_or_postpone(position, call, result)
+    }
+
+    /// As the leader: answers a call, unless it has to be proposed.
+    pub(super) fn lead_call(&mut self, position: usize, call: &Arc<AnyCall>) -> Option<PartAnswer> {
+        let is_meta = self.replicas[position].machine.meta().is_some();
+        let result = match handler(call) {
+            Handler::Read(read) => read(self, position),
+            Handler::MetaWrite(check, _) if is_meta => Err(check(self, position).err()?),
+            Handler::ShardWrite(_) if !is_meta => return None,
+            Handler::MetaWrite(..) | Handler::ShardWrite(_) | Handler::Local(_) | Handler::Gateway => {
+                Err(ErrorCode::Unsupported.into())
+            }
+        };
+        Some(self.answer_or_postpone(position, call, result))
+    }
+
+    fn answer_or_postpone(&self, position: usize, call: &Arc<AnyCall>, result: CallResult) -> PartAnswer {
+        match result {
+            Err(CallError::Postponed) => self.replicas[position].postpone(PartBody::Call(Arc::clone(call))),
+            result => answer(result),
+        }
+    }
+}
+
+impl MetaShard {
+    /// Applies a call from the log.
+    pub(crate) fn apply_call(&mut self, encoded: &[u8]) -> Result<CallResult, ApplyError> {
+        let call = AnyCall::decode(encoded).map_err(ApplyError::Call)?;
+        let Handler::MetaWrite(_, write) = handler(&call) else { return Err(ApplyError::WrongShard) };
+        Ok(write(self))
+    }
+}
+
+impl CountingShard {
+    /// Applies a call from the log, in the entry with this index and time.
+    pub(crate) fn apply_call(
+        &mut self,
+        index: Index,
+        time: Option<UnixSeconds>,
+        encoded: &[u8],
+    ) -> Result<CallResult, ApplyError> {
+        let call = AnyCall::decode(encoded).map_err(ApplyError::Call)?;
+        let Handler::ShardWrite(write) = handler(&call) else { return Err(ApplyError::WrongShard) };
+        Ok(write(self, index, time))
+    }
+}

@@ -1,0 +1,161 @@
+//! Calls: control requests that share one path from the client to their handler.
+//!
+//! ```text
+//! Client::call ─ frame 22 ─► gateway ─ PartBody::Call ─► store/calls.rs ─► handler
+//!                            checks its row in `spec`    a write goes through the log as it is
+//! ```
+//!
+//! The layers in between know a call only as an [`AnyCall`], and its reply only as bytes. Clients repeat a call that has
+//! no reply, so a write must be idempotent. ARCHITECTURE.md lists the steps to add one.
+
+pub mod extension;
+mod plan;
+#[cfg(test)]
+mod tests;
+pub mod users;
+
+pub use plan::PlanCluster;
+
+use flatbuffers::{FlatBufferBuilder, WIPOffset};
+
+use crate::types::error::ErrorCode;
+use crate::wire::client::Encoder;
+use crate::wire::frame::{FrameKind, push_frame};
+use crate::wire::generated::dkc::wire as fb;
+use crate::wire::payload::{PayloadError, create_bytes, root};
+use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
+
+/// The request or the reply of a call.
+pub trait Payload: Sized {
+    /// The flatbuffer.
+    fn encode(&self) -> Vec<u8>;
+
+    /// Verifies and decodes a flatbuffer.
+    ///
+    /// # Errors
+    /// The bytes break a rule or a limit.
+    fn decode(bytes: &[u8]) -> Result<Self, PayloadError>;
+}
+
+/// A control request.
+pub trait Call: Payload + Into<AnyCall> {
+    /// What it is answered with.
+    type Reply: Payload;
+
+    /// Combines the replies of two shards, if the call goes to several.
+    #[must_use]
+    fn merge(first: Self::Reply, _next: Self::Reply) -> Self::Reply {
+        first
+    }
+}
+
+/// A reply without content.
+impl Payload for () {
+    fn encode(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn decode(_: &[u8]) -> Result<(), PayloadError> {
+        Ok(())
+    }
+}
+
+macro_rules! calls {
+    ($($number:literal => $call:ident,)*) => {
+        /// A call of any kind.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum AnyCall {
+            $(#[doc = concat!("See [`", stringify!($call), "`].")] $call($call),)*
+        }
+
+        $(impl From<$call> for AnyCall {
+            fn from(call: $call) -> AnyCall {
+                AnyCall::$call(call)
+            }
+        })*
+
+        impl AnyCall {
+            /// The number and the name of each kind.
+            pub const KINDS: &[(u16, &str)] = &[$(($number, stringify!($call)),)*];
+
+            /// The name of its kind.
+            #[must_use]
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(AnyCall::$call(_) => stringify!($call),)*
+                }
+            }
+
+            /// Combines two encoded replies with [`Call::merge`].
+            ///
+            /// # Errors
+            /// One of them is not a reply to this call.
+            pub fn merge(&self, first: &[u8], next: &[u8]) -> Result<Vec<u8>, PayloadError> {
+                match self {
+                    $(AnyCall::$call(_) => Ok($call::merge(Payload::decode(first)?, Payload::decode(next)?).encode()),)*
+                }
+            }
+
+            fn kind_and_body(&self) -> (u16, Vec<u8>) {
+                match self {
+                    $(AnyCall::$call(call) => ($number, call.encode()),)*
+                }
+            }
+
+            fn of_body(kind: u16, body: &[u8]) -> Result<AnyCall, PayloadError> {
+                match kind {
+                    $($number => $call::decode(body).map(AnyCall::$call),)*
+                    _ => Err(unknown_call(kind)),
+                }
+            }
+        }
+    };
+}
+
+// The numbers are on the wire and in logs, so none is ever used again.
+calls! {
+    1 => PlanCluster,
+    2 => ListUsers,
+    3 => CreateUser,
+    4 => DropUser,
+    5 => RestoreUsers,
+    6 => ConfirmUsers,
+}
+
+/// A call has this one encoding in the frame of a client, between nodes, and in the log.
+impl Payload for AnyCall {
+    fn encode(&self) -> Vec<u8> {
+        let (kind, body) = self.kind_and_body();
+        let mut builder = FlatBufferBuilder::new();
+        let body = Some(create_bytes(&mut builder, &body));
+        let table = fb::CallRequest::create(&mut builder, &fb::CallRequestArgs { kind, body });
+        finish(builder, table)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<AnyCall, PayloadError> {
+        let table: fb::CallRequest<'_> = root(bytes, 1)?;
+        AnyCall::of_body(table.kind(), table.body().bytes())
+    }
+}
+
+fn unknown_call(kind: u16) -> PayloadError {
+    PayloadError { code: ErrorCode::Unsupported, text: format!("this server does not know call {kind}; upgrade it") }
+}
+
+/// The bytes of a flatbuffer with this root table.
+fn finish<T>(mut builder: FlatBufferBuilder<'_>, table: WIPOffset<T>) -> Vec<u8> {
+    builder.finish_minimal(table);
+    builder.finished_data().to_vec()
+}
+
+impl Encoder {
+    /// A call.
+    pub fn call(&mut self, out: &mut Vec<u8>, request_id: u64, call: &AnyCall) {
+        push_frame(out, FrameKind::Call, request_id, &call.encode());
+    }
+
+    /// Answers a call with its encoded reply.
+    pub fn call_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &[u8]) {
+        push_frame(out, FrameKind::CallReply, request_id, reply);
+    }
+}

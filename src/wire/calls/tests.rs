@@ -1,0 +1,65 @@
+//! Tests of the encoding of calls.
+
+use std::fmt::Debug;
+
+use super::users::{UserList, UsersChanged};
+use super::*;
+use crate::types::ids::{NodeNumber, Revision};
+use crate::types::operator::PlannedNode;
+use crate::types::user::{NamespaceFilter, Right, Rights, TokenHash, User};
+
+fn user() -> User {
+    let namespaces = Some(NamespaceFilter { patterns: vec!["views".into(), "t:*".into()], has_default: true });
+    let rights = Rights { may: vec![Right::Monitor, Right::Count], namespaces };
+    User { name: "web".into(), hash: TokenHash([7; 32]), rights, revision: Revision(3) }
+}
+
+/// Checks that a payload is decoded as it was encoded, and that no damage makes the decoder panic.
+fn check<P: Payload + PartialEq + Debug>(payload: &P) {
+    let bytes = payload.encode();
+    assert_eq!(P::decode(&bytes).as_ref(), Ok(payload));
+    for bit in 0..bytes.len() * 8 {
+        let mut damaged = bytes.clone();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        for decoded in [P::decode(&damaged), P::decode(&bytes[..bit / 8])].into_iter().flatten() {
+            assert_eq!(P::decode(&decoded.encode()), Ok(decoded), "a follower reads what the leader has accepted");
+        }
+    }
+}
+
+#[test]
+fn calls_round_trip_and_survive_damage() {
+    let joining = vec![PlannedNode { stores: 2, memory_bytes_max: 1 << 33 }];
+    check(&AnyCall::from(PlanCluster { leaving: vec![NodeNumber(2)], joining }));
+    check(&AnyCall::from(ListUsers { with_hashes: true }));
+    check(&AnyCall::from(CreateUser { user: user(), last_drop: Revision(2) }));
+    check(&AnyCall::from(DropUser { name: "web".into(), revision: Revision(3) }));
+    check(&AnyCall::from(RestoreUsers {
+        users: vec![User { rights: Rights::of(Right::Admin), ..user() }],
+        last_drop: Revision(1),
+    }));
+    check(&AnyCall::from(ConfirmUsers(Revision(4))));
+    let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
+    check(&UserList { users: vec![user()], revision, last_drop, operator_revision });
+    check(&UsersChanged { revision, names: vec!["web".into()], unconfirmed: vec![NodeNumber(3)] });
+}
+
+#[test]
+fn a_call_of_a_newer_version_is_unsupported() {
+    assert_eq!(AnyCall::of_body(u16::MAX, &[]).map_err(|error| error.code), Err(ErrorCode::Unsupported));
+}
+
+#[test]
+fn an_impossible_user_is_malformed() {
+    let limited = |right| Rights { may: vec![right], ..user().rights };
+    for user in [
+        User { name: "a b".into(), ..user() },
+        User { rights: Rights::default(), ..user() },
+        User { rights: limited(Right::Admin), ..user() },
+        User { rights: limited(Right::Monitor), ..user() },
+        User { rights: Rights { namespaces: Some(NamespaceFilter::default()), ..user().rights }, ..user() },
+    ] {
+        let bytes = CreateUser { user: user.clone(), last_drop: Revision(0) }.encode();
+        assert_eq!(CreateUser::decode(&bytes).map_err(|error| error.code), Err(ErrorCode::Malformed), "{user:?}");
+    }
+}

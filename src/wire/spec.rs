@@ -1,0 +1,219 @@
+//! The table of requests: for each one, who may send it, which format level it needs, whether it changes anything, and
+//! where it goes.
+//!
+//! No match here has a catch-all arm, so a new request does not compile until it has a row.
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use crate::types::ids::{FormatLevel, KeyHash, NamespaceId, ShardId};
+use crate::types::limits::{
+    CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, KEY_BYTES_MAX,
+    NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX, SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
+};
+use crate::types::namespace::Scope;
+use crate::types::operator::{Invitation, OperatorKey};
+use crate::types::update::Update;
+use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
+use crate::wire::calls::AnyCall;
+use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
+
+/// Bytes that one shard's part of a TopK takes, beside the keys and counts.
+const TOP_PART_BYTES: usize = 256;
+/// Bytes that the status of a replica takes, if it leads a group of three.
+const SHARD_STATUS_BYTES: usize = 320;
+/// Bytes of a shard's part in the reply about a session.
+const SESSION_PART_BYTES: usize = 64;
+
+/// Who may send a request. On an open port, a client without a login passes all but the last three.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access<'a> {
+    /// Any client, also before a login.
+    Anyone,
+    /// Any user.
+    AnyUser,
+    /// A user with this right, in whichever namespaces.
+    Cluster(Right),
+    /// A user with this right in the namespace.
+    Namespace(Right, NamespaceId),
+    /// A user with this right in the namespace of this name, whether it exists or not.
+    NamespaceNamed(Right, &'a str),
+    /// A user with this right in all namespaces.
+    AllNamespaces(Right),
+    /// A user who may count in the namespace that this session name belongs to.
+    SessionName(&'a [u8]),
+    /// A client that has logged in as an admin.
+    Operator,
+    /// The same, or a client that sends the operator's key with the request.
+    OperatorKey(OperatorKey),
+    /// Any client with a valid invitation, also before a login.
+    Invitation(&'a Invitation),
+}
+
+/// Where the gateway sends a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// The gateway handles the request itself.
+    Gateway,
+    /// To the gateway's own store, which needs no replica for it.
+    Store,
+    /// To all stores of the gateway's node.
+    OwnStores,
+    /// To all nodes, and then to the meta shard.
+    AllNodes,
+    /// To the meta shard.
+    Meta,
+    /// To the meta shard. The reply waits until all stores have the change, for a limited time.
+    MetaThenAllStores,
+    /// To the leader of the meta shard, which answers from the reports that it has collected.
+    Controller,
+    /// To the counting shards that own the request's keys.
+    Keys,
+    /// To the counting shard that owns this hash.
+    Owner(KeyHash),
+    /// To this shard.
+    Shard(ShardId),
+    /// To all counting shards.
+    AllShards,
+}
+
+/// A row of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Spec<'a> {
+    /// Who may send the request.
+    pub access: Access<'a>,
+    /// Where it goes.
+    pub route: Route,
+    /// The format level that the cluster must have.
+    pub level: FormatLevel,
+    /// Whether it changes nothing, so that its outcome is never in doubt.
+    pub is_read: bool,
+    /// Whether stores answer it in loop iterations of their own.
+    pub is_long: bool,
+    /// Largest size of the reply. A small request can have a large reply, so memory is reserved in advance.
+    pub reply_bytes: usize,
+    /// What the reply takes on top of that for each shard of the cluster.
+    pub shard_bytes: usize,
+}
+
+impl<'a> Spec<'a> {
+    fn read(access: Access<'a>, route: Route, level: FormatLevel) -> Spec<'a> {
+        Spec { access, route, level, is_read: true, is_long: false, reply_bytes: 0, shard_bytes: 0 }
+    }
+
+    fn write(access: Access<'a>, route: Route, level: FormatLevel) -> Spec<'a> {
+        Spec { is_read: false, ..Spec::read(access, route, level) }
+    }
+
+    fn long(self) -> Spec<'a> {
+        Spec { is_long: true, ..self }
+    }
+
+    fn reply_bytes(self, reply_bytes: usize) -> Spec<'a> {
+        Spec { reply_bytes, ..self }
+    }
+
+    fn shard_bytes(self, shard_bytes: usize) -> Spec<'a> {
+        Spec { shard_bytes, ..self }
+    }
+}
+
+impl AnyCall {
+    /// The row of this call.
+    #[must_use]
+    pub fn spec(&self) -> Spec<'_> {
+        match self {
+            AnyCall::PlanCluster(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::CALLS)
+                .reply_bytes(CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX),
+            AnyCall::ListUsers(_) => {
+                Spec::read(Access::Operator, Route::Meta, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
+            }
+            AnyCall::CreateUser(_) | AnyCall::DropUser(_) | AnyCall::RestoreUsers(_) => {
+                Spec::write(Access::Operator, Route::MetaThenAllStores, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
+            }
+            AnyCall::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
+        }
+    }
+}
+
+impl Request<'_> {
+    /// The row of this request.
+    #[inline]
+    #[must_use]
+    pub fn spec(&self) -> Spec<'_> {
+        let (first, clusters) = (FormatLevel::FIRST, FormatLevel::CLUSTERS);
+        let read = |scope: Scope, route| Spec::read(Access::Namespace(Read, scope.namespace), route, level_of(scope));
+        let session = |route| Spec::write(Access::Cluster(Count), route, first);
+        match self {
+            Request::Increment(request) => {
+                let level = if request.update == Update::Add { first } else { FormatLevel::UPDATES };
+                let access = Access::Namespace(Count, request.scope.namespace);
+                Spec::write(access, Route::Keys, level.max(level_of(request.scope)))
+                    .reply_bytes(request.keys.len() * if request.want_values { 12 } else { 4 })
+            }
+            Request::Get(request) => read(request.scope, Route::Keys).reply_bytes(request.keys.len() * 16),
+            Request::TopK { k, scope, .. } => top(read(*scope, Route::AllShards), *k, 12),
+            Request::TopRecent { k, namespace, .. } => {
+                top(Spec::read(Access::Namespace(Read, *namespace), Route::AllShards, FormatLevel::TIMES), *k, 20)
+            }
+            Request::Scan { request, scope, .. } => {
+                read(*scope, Route::Shard(request.shard)).long().reply_bytes(SCAN_REPLY_BYTES_MAX)
+            }
+            Request::Hello(_) | Request::Login(..) => Spec::read(Access::Anyone, Route::Gateway, first),
+            // Redis libraries send `INFO` when they connect, which needs it.
+            Request::Status => Spec::read(Access::AnyUser, Route::OwnStores, first)
+                .reply_bytes(SHARD_STATUS_BYTES)
+                .shard_bytes(SHARD_STATUS_BYTES),
+            Request::Namespaces(request) => {
+                request.spec().reply_bytes(NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 64))
+            }
+            Request::OpenSession { named: None, .. } | Request::CloseSession { .. } => session(Route::Meta),
+            Request::OpenSession { named: Some((name, _)), .. } => {
+                Spec::write(Access::SessionName(name), Route::Meta, first)
+            }
+            Request::AttachSession(_) | Request::Resolve { .. } => {
+                session(Route::AllShards).shard_bytes(SESSION_PART_BYTES)
+            }
+            Request::ListSessions { limit, .. } => Spec::read(Access::Cluster(Read), Route::Meta, clusters)
+                .reply_bytes(*limit as usize * (SESSION_NAME_BYTES_MAX + 32)),
+            Request::ForgetSession { name, .. } => Spec::write(Access::SessionName(name), Route::Meta, clusters),
+            Request::Finalize { .. } => Spec::write(Access::Cluster(Admin), Route::AllNodes, first)
+                .reply_bytes(CLUSTER_STORES_MAX * size_of::<NodeReadiness>()),
+            Request::ClusterStatus => {
+                Spec::read(Access::Cluster(Monitor), Route::Controller, clusters).reply_bytes(CLUSTER_STATE_BYTES_MAX)
+            }
+            Request::PlanCluster { .. } => Spec::read(Access::Cluster(Monitor), Route::Controller, clusters)
+                .reply_bytes(CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX),
+            Request::ChangeCluster { key, change } => {
+                Spec::write(Access::OperatorKey(*key), Route::Meta, change.level())
+            }
+            Request::JoinCluster { invitation, .. } => {
+                Spec::write(Access::Invitation(invitation), Route::Meta, clusters).reply_bytes(CLUSTER_STATE_BYTES_MAX)
+            }
+            Request::Call(call) => call.spec(),
+        }
+    }
+}
+
+impl NamespacesRequest {
+    fn spec(&self) -> Spec<'_> {
+        let manage = |id: &NamespaceId, level| Spec::write(Access::Namespace(Manage, *id), Route::Meta, level);
+        match self {
+            // The reply lists only the namespaces that the user may read.
+            NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta, FormatLevel::TIMES),
+            NamespacesRequest::Create(namespace) => {
+                Spec::write(Access::NamespaceNamed(Manage, &namespace.name), Route::Meta, FormatLevel::TIMES)
+            }
+            NamespacesRequest::Clear { id, .. } | NamespacesRequest::Drop(id) => manage(id, FormatLevel::TIMES),
+            NamespacesRequest::DropPlain(id) | NamespacesRequest::Set { id, .. } => manage(id, FormatLevel::RETENTION),
+        }
+    }
+}
+
+fn level_of(scope: Scope) -> FormatLevel {
+    if scope == Scope::default() { FormatLevel::FIRST } else { FormatLevel::TIMES }
+}
+
+/// The row of a TopK whose reply has `number_bytes` beside each key.
+fn top(spec: Spec<'_>, k: u32, number_bytes: usize) -> Spec<'_> {
+    spec.long().reply_bytes(k as usize * (KEY_BYTES_MAX + number_bytes)).shard_bytes(TOP_PART_BYTES)
+}
