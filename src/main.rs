@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use dkc::runtime::commands::{invite, local, verify};
+use dkc::runtime::commands::{invite, local, salvage, verify};
 use dkc::runtime::config::commands::ServerCommand;
 use dkc::runtime::config::{Config, Invocation};
 use dkc::runtime::server;
@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         Invocation::Command(ServerCommand::Local(wanted)) => local::run(&wanted),
         Invocation::Command(ServerCommand::Invite(wanted)) => invite::invite(&wanted),
         Invocation::Command(ServerCommand::OperatorKey(wanted)) => invite::show_operator_key(&wanted),
+        Invocation::Command(ServerCommand::Salvage(wanted)) => salvage::run(&wanted),
         Invocation::Command(ServerCommand::Join(_)) => unreachable!("it was parsed as `Invocation::Serve`"),
         Invocation::Print(text) => {
             // Errors are ignored: a reader that closes the pipe, such as `head`, wants no more.

@@ -105,6 +105,7 @@ pub const NODE: &[Mutant] = &[
         name: "ended-sessions-forgotten",
         what: "a late copy of an ended session's request is taken for a new one (N1)",
     },
+    Mutant { name: "salvage-claims-times-after-a-gap", what: "salvage calls counts complete up to after a lost entry" },
     Mutant { name: "mark-not-logged", what: "a shard expires sessions without an entry in its own log" },
 ];
 
@@ -121,6 +122,10 @@ pub const CLUSTER: &[Mutant] = &[
     Mutant { name: "own-clock-used-after-a-start", what: "a store trusts its node's clock until it is told the time" },
     Mutant { name: "median-of-those-that-answer", what: "a minority of the nodes sets the time while others are down" },
     Mutant { name: "suspension-not-noticed", what: "a store keeps its time although its machine was suspended" },
+    Mutant {
+        name: "salvage-stops-at-the-commit-index",
+        what: "salvage drops entries that are not marked as committed",
+    },
     Mutant { name: "full-disks-lead", what: "a store with a full disk keeps leading although others have space" },
     COMMITS_NEED_ALL_VOTERS,
 ];

@@ -433,6 +433,7 @@ impl Config {
                 ServerCommand::Format(format) => Some(&mut format.data_dir),
                 ServerCommand::Invite(invite) => Some(&mut invite.data_dir),
                 ServerCommand::OperatorKey(show) => Some(&mut show.data_dir),
+                ServerCommand::Salvage(salvage) => Some(&mut salvage.data_dir),
                 ServerCommand::NewCluster(_) | ServerCommand::Local(_) => None,
             };
             if let Some(data_dir) = data_dir

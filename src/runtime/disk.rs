@@ -32,11 +32,13 @@
 //! Errors of the disk are returned in [`DiskDone`]. If the ring itself fails, every operation under way is
 //! reported as failed, although its outcome is unknown, every later one is refused, and nothing is retried.
 
+pub(crate) mod advice;
 pub mod checkpoint_dir;
 mod checkpoint_ops;
 mod fill_pace;
 mod freeing;
 mod log_ops;
+pub(crate) mod read_only;
 pub(crate) mod recovery_progress;
 pub mod segment_dir;
 mod sync_method;

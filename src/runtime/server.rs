@@ -40,6 +40,7 @@ use crate::runtime::data_dir::members::ClusterMember;
 use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::Disk;
+use crate::runtime::disk::advice;
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
 use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
 use crate::runtime::driver::Driver;
@@ -647,7 +648,7 @@ impl StoreSetup {
             started,
             &mut |at| progress.update(at),
         );
-        let (store, found) = opened.map_err(|error| recovery_progress::refusal(&error, &directory.log, &self.store))?;
+        let (store, found) = opened.map_err(|error| advice::refusal(&error, &self.data_dir, &self.store))?;
         progress.log_result(&found);
         let mut hello = self.hello;
         let mut starts = StartHistory::default();

@@ -20,6 +20,7 @@ use crate::wal::{
     unfinished_file_name,
 };
 
+use super::host::MemoryDir;
 use super::sabotage::Sabotage;
 use names::{FileId, SimDirectory};
 
@@ -128,6 +129,18 @@ impl SimDisk {
             orphaned_writes: self.orphaned_writes.clone(),
             ..*self
         }
+    }
+
+    /// The files that a start would find if the process died now, or the power failed.
+    pub(super) fn image(&self, cuts_power: bool) -> MemoryDir {
+        let mut copy = self.idle_copy();
+        copy.restore_flipped_bit();
+        if cuts_power {
+            copy.cut_power();
+        }
+        let content = |id| copy.files.get(&id).map(|file| file.live.clone()).unwrap_or_default();
+        let files = |names: &SimDirectory| names.iter().map(|(name, id)| (name.clone(), content(id))).collect();
+        MemoryDir { files: files(&copy.log), checkpoints: files(&copy.checkpoints), ..MemoryDir::default() }
     }
 
     pub(super) fn submit(&mut self, op: DiskOp) {

@@ -9,6 +9,7 @@
 //! | `replay` | what a log means, implemented a second time and as simply as possible |
 //! | `model` | checks every answer against the replayed log |
 //! | `recent` | checks answers about windows of time |
+//! | `disasters` | salvages damaged copies of some nodes' disks, and checks counts and reports |
 //! | `audit` | the same checks for clients of real processes |
 //! | `consensus` | a second simulator, for the Raft core alone: several replicas of several groups |
 //! | `sabotage` | faults of the simulated runtime that can be switched on, to test the checks |
@@ -21,6 +22,7 @@
 
 pub mod audit;
 pub mod consensus;
+mod disasters;
 mod disk;
 pub mod host;
 mod ledger;

@@ -204,6 +204,17 @@ impl Replay {
 /// # Errors
 /// An entry cannot be read, or the meta shard's log breaks a rule.
 pub(super) fn replay_logs(records: &[Record]) -> Result<BTreeMap<ShardId, Replay>, String> {
+    let (found, meta) = replay_entries(records)?;
+    meta.check()?;
+    Ok(found)
+}
+
+/// Replays entries of one counting shard by themselves.
+pub(super) fn replay_shard(entries: &[Record]) -> Result<Replay, String> {
+    Ok(replay_entries(entries)?.0.into_values().next().unwrap_or_default())
+}
+
+fn replay_entries(records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, ReplayMeta), String> {
     let mut found: BTreeMap<ShardId, Replay> = BTreeMap::new();
     let mut meta = ReplayMeta::default();
     for record in records {
@@ -234,8 +245,7 @@ pub(super) fn replay_logs(records: &[Record]) -> Result<BTreeMap<ShardId, Replay
             Command::NoOp | Command::Configuration | Command::Map(_) => {}
         }
     }
-    meta.check()?;
-    Ok(found)
+    Ok((found, meta))
 }
 
 /// How many openings a name remembers.

@@ -143,5 +143,9 @@ report! {
     finalized: "upgrades finalized",
     finalized_during_faults: "upgrades finalized during faults",
     waited_for_rest: "worlds that had to wait for nodes, sessions or replicas to agree at the end",
+    drills: "disaster drills",
+    salvages_compared: "salvaged replicas whose counts were compared",
+    lossy_salvages_compared: "salvaged replicas with lost entries whose counts were compared",
+    longer_logs_passed_over: "salvaged sources chosen although another log was longer",
     nodes_moved: "nodes restarted with another address",
 }

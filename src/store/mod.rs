@@ -20,6 +20,7 @@
 //! | `replica` | which requests wait for a Raft group and its state machine |
 //! | `recovery` | what a start finds, and which checkpoint it uses |
 //! | `calls` | which handler a control request has, and when it runs |
+//! | `salvage/` | what is left in a stopped store that may be damaged |
 //! | `proposals` | which parts become entries |
 //! | `reads` | when a read may be answered, and which reads wait |
 //! | `groups` | what happens to a group's effects, and which replicas begin and end here |
@@ -53,6 +54,7 @@ mod proposals;
 mod reads;
 mod recovery;
 mod replica;
+pub mod salvage;
 mod schedule;
 mod warnings;
 
@@ -177,13 +179,14 @@ pub enum OpenError {
     )]
     UnexpectedShard(ShardId),
     /// The log begins after a shard's first entry, and no checkpoint has the entries before.
-    #[error("the log of shard {0} begins after entry {1}, and no usable checkpoint has the entries before{2}")]
-    NoCheckpoint(ShardId, Index, String),
+    #[error("the log of shard {0} begins after entry {1}, and no usable checkpoint has the entries before{why}",
+        why = .2.iter().map(|error| format!("; {error}")).collect::<String>())]
+    NoCheckpoint(ShardId, Index, Vec<checkpoint::loader::LoadError>),
     /// The log ends before the last entry that a checkpoint spans.
     #[error("the log of shard {0} ends at entry {1}, but its checkpoint needs the entries up to {2}")]
     LogTooShort(ShardId, Index, Index),
     /// There are checkpoints, but no log.
-    #[error("there are checkpoints, but the log is missing; restore its files")]
+    #[error("there are checkpoints, but the log is missing")]
     LogMissing,
     /// The directory of the checkpoints cannot be listed.
     #[error("cannot list the checkpoint files: {0}")]
@@ -191,6 +194,20 @@ pub enum OpenError {
     /// The cluster map in the log is not the configured one.
     #[error("the cluster map in the log differs from the one in node.toml; restore the right node.toml")]
     ClusterMapMismatch,
+}
+
+impl OpenError {
+    /// Whether bytes on disk have changed, so that a new copy of the data would help. False for failed operations, for
+    /// missing or foreign files, and for intact entries that cannot be applied.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            OpenError::Log(error) => error.is_damage(),
+            OpenError::NoCheckpoint(.., rejected) => !rejected.is_empty() && rejected.iter().all(|one| one.is_damage),
+            OpenError::UnexpectedShard(_) | OpenError::LogTooShort(..) | OpenError::LogMissing => false,
+            OpenError::Checkpoints(_) | OpenError::ClusterMapMismatch => false,
+        }
+    }
 }
 
 /// The replicas of one core and their log.

@@ -255,7 +255,7 @@ impl Recovering {
             }
         }
         if base.last_index > Index(0) {
-            let why = rejected.iter().map(|(_, error)| format!("; {error}")).collect();
+            let why = rejected.into_iter().map(|(_, error)| error).collect();
             return Err(OpenError::NoCheckpoint(shard, base.last_index, why));
         }
         let begun = (StateMachine::new(shard, wanted.setup.clone()), (Index(0), own.initial.clone()), None);

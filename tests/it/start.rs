@@ -119,7 +119,7 @@ fn a_flipped_bit_is_refused_by_name_unless_it_is_in_unused_space() {
         std::fs::write(&first, &damaged).unwrap();
         let text = refusal(folder.path(), &[]);
         assert!(text.contains("cannot be trusted") && text.contains("0000000000000001.wal"), "{text}");
-        assert!(text.contains("Restore the data directory from a copy"), "{text}");
+        assert!(text.contains("`dkc-server salvage --data-dir") && !text.contains("rebuild"), "{text}");
         assert_eq!(std::fs::read(&first).unwrap(), damaged);
     }
     // In the header's padding, and in the part that was never written.

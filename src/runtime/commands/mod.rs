@@ -2,4 +2,5 @@
 
 pub mod invite;
 pub mod local;
+pub mod salvage;
 pub mod verify;

@@ -21,21 +21,22 @@ use crate::counters::HashSecret;
 use crate::runtime::config::{Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::Node;
-use crate::runtime::disk::checkpoint_dir::CheckpointDirectory;
-use crate::runtime::disk::recovery_progress::{RecoveryProgress, refusal};
-use crate::runtime::disk::segment_dir::LogDirectory;
+use crate::runtime::data_dir::nodes_file;
+use crate::runtime::disk::advice::refusal;
+use crate::runtime::disk::read_only::ReadOnlyStore;
+use crate::runtime::disk::recovery_progress::RecoveryProgress;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::memory;
 use crate::runtime::server::serve_error::ServeError;
 use crate::store::checkpoint::check::{CheckpointChecker, ReferencedCheckpoint, referenced_checkpoints};
 use crate::store::checkpoint::loader::LoadError;
-use crate::store::checkpoint::{CheckpointDir, FileAction, FileDone, StoreDir};
+use crate::store::checkpoint::{FileAction, FileDone};
 use crate::store::input::Input;
-use crate::store::{RecoveryReport, Store};
-use crate::types::ids::{Micros, SegmentEpoch, ShardId, StoreId};
+use crate::store::{RecoveryReport, Store, StoreConfig};
+use crate::types::ids::{Micros, ShardId, StoreId};
 use crate::types::status::StoreStatus;
 use crate::wal::recovery::RecoveryCase;
-use crate::wal::{AlignedBuffer, CheckpointFile, DiskAction, DiskDone, DiskError, FileInfo, SegmentDir};
+use crate::wal::{CheckpointFile, DiskAction, DiskDone};
 
 /// `dkc-server --verify` runs a store on a simulated disk until it is open. It gives up after so many loop iterations;
 /// a few are enough.
@@ -70,11 +71,13 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
 
 /// Checks a store. Returns whether nothing is damaged. The error is the one that a start would fail with.
 fn check(config: &Config, node: &Node, map: &Arc<ClusterMap>, id: StoreId, text: &mut String) -> Result<bool, String> {
-    let Some(mut directory) = ReadOnlyStore::open(config, id).map_err(|error| error.to_string())? else {
+    let mut directory = ReadOnlyStore::default();
+    directory.open(&config.data_dir, id).map_err(|error| error.to_string())?;
+    if !directory.has_log() {
         // If the node had ever served, opening the node file would have reported the missing log.
         text.push_str(&format!("store {id}: never opened\n"));
         return Ok(true);
-    };
+    }
     let random = || getrandom::u64().map_err(|error| format!("no random numbers: {error}"));
     let store_config = node.store_config(config, map, id, HashSecret([random()?, random()?]));
     let pool = memory::pool(config.huge_pages);
@@ -84,7 +87,10 @@ fn check(config: &Config, node: &Node, map: &Arc<ClusterMap>, id: StoreId, text:
     let started = clock.now();
     let opened =
         Store::open(store_config.clone(), pool.clone(), &mut directory, node.opened, started, &mut on_progress);
-    let (mut store, found) = opened.map_err(|error| refusal(&error, &directory.log.0, &store_config))?;
+    let (mut store, found) = opened.map_err(|error| {
+        let nodes = Arc::new(nodes_file::read(&config.data_dir).unwrap_or_default());
+        refusal(&error, &config.data_dir, &StoreConfig { nodes, ..store_config.clone() })
+    })?;
     run_until_ready(&mut store, clock.now())?;
     let status = store.status();
     drop(store);
@@ -94,7 +100,7 @@ fn check(config: &Config, node: &Node, map: &Arc<ClusterMap>, id: StoreId, text:
     describe(&found, &status, text);
     for (_, error) in &rejected {
         text.push_str(&format!(
-            "store {id}: DAMAGED: {error}; a start uses the other checkpoint, and the next one replaces this one\n"
+            "store {id}: DAMAGED: {error}; start the server: it does without this checkpoint, and replaces it\n"
         ));
     }
     Ok(rejected.is_empty())
@@ -116,7 +122,7 @@ fn check_unread(
     };
     let referenced = referenced_checkpoints(&found.log.base, &found.log.groups);
     let unread = referenced.iter().filter(|checkpoint| !is_read(checkpoint));
-    unread.filter_map(|one| Some((one.file, checker.check(&mut directory.checkpoints, one).err()?))).collect()
+    unread.filter_map(|one| Some((one.file, checker.check(directory, one).err()?))).collect()
 }
 
 /// Lets a store run until it would serve, with a disk that reports success and does nothing.
@@ -180,77 +186,5 @@ fn describe(found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
             _ => String::new(),
         };
         text.push_str(&format!("store {store}, shard {shard}: {from}; {entries}{counters}\n"));
-    }
-}
-
-/// The log and the checkpoints of one store, read-only.
-struct ReadOnlyStore {
-    log: ReadOnlyLog,
-    checkpoints: ReadOnlyCheckpoints,
-}
-
-struct ReadOnlyLog(LogDirectory);
-
-/// `None` if there is no directory.
-struct ReadOnlyCheckpoints(Option<CheckpointDirectory>);
-
-impl ReadOnlyStore {
-    /// `None` if the store has no log.
-    fn open(config: &Config, store: StoreId) -> Result<Option<ReadOnlyStore>, DiskError> {
-        let Some(log) = LogDirectory::open_read_only(&config.data_dir, store)? else { return Ok(None) };
-        let checkpoints = ReadOnlyCheckpoints(CheckpointDirectory::open_read_only(&log)?);
-        Ok(Some(ReadOnlyStore { log: ReadOnlyLog(log), checkpoints }))
-    }
-}
-
-impl StoreDir for ReadOnlyStore {
-    fn log(&mut self) -> &mut dyn SegmentDir {
-        &mut self.log
-    }
-
-    fn checkpoints(&mut self) -> &mut dyn CheckpointDir {
-        &mut self.checkpoints
-    }
-}
-
-impl SegmentDir for ReadOnlyLog {
-    fn list(&mut self) -> Result<Vec<FileInfo>, DiskError> {
-        self.0.list()
-    }
-
-    fn read(&mut self, epoch: SegmentEpoch, offset: u64, into: &mut AlignedBuffer) -> Result<(), DiskError> {
-        self.0.read(epoch, offset, into)
-    }
-
-    /// Nothing relies on what is read here, so it need not be durable.
-    fn make_durable(&mut self, _: SegmentEpoch, _: u64) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    /// The next start does this.
-    fn write_segment(&mut self, _: SegmentEpoch, _: &AlignedBuffer, _: u64) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    /// The next start does this, too.
-    fn remove(&mut self, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn sync_dir(&mut self) -> Result<(), DiskError> {
-        Ok(())
-    }
-}
-
-impl CheckpointDir for ReadOnlyCheckpoints {
-    fn list(&mut self) -> Result<Vec<CheckpointFile>, DiskError> {
-        self.0.as_mut().map_or(Ok(Vec::new()), CheckpointDir::list)
-    }
-
-    fn read(&mut self, file: CheckpointFile, offset: u64, into: &mut AlignedBuffer) -> Result<(), DiskError> {
-        match &mut self.0 {
-            Some(directory) => directory.read(file, offset, into),
-            None => Err(DiskError::Failed("there is no directory of checkpoints".into())),
-        }
     }
 }

@@ -25,6 +25,9 @@ pub enum ServerCommand {
     Join(Join),
     /// Print the key that `dkc` needs to change the cluster, which is secret. Works while the server runs
     OperatorKey(ShowOperatorKey),
+    /// Write all that is left in a stopped node into a backup file, and say what may be missing. For a damaged single
+    /// server, or a cluster that has lost its majority. Changes nothing. Then: `dkc restore FILE` into a new cluster
+    Salvage(Salvage),
 }
 
 /// See [`ServerCommand::NewCluster`].
@@ -173,6 +176,18 @@ impl Join {
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct ShowOperatorKey {
     /// The data directory of this node. The environment variable DKC_DATA_DIR can name it, too
+    #[arg(long, value_name = "DIR", default_value = "dkc-data")]
+    pub data_dir: PathBuf,
+}
+
+/// See [`ServerCommand::Salvage`].
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Salvage {
+    /// The file to write, which must not exist; `-` for standard output
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+
+    /// The data directory of the stopped node. The environment variable DKC_DATA_DIR can name it, too
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
 }

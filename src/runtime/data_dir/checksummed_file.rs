@@ -12,7 +12,7 @@ use rustix::io::Errno;
 pub(crate) use crate::node_file::checksum::{hex, strip_checksum, with_checksum};
 
 /// File permissions, because such a file may contain a secret.
-const OWNER_ONLY: u32 = 0o600;
+pub(crate) const OWNER_ONLY: u32 = 0o600;
 
 /// A step that failed in the file system.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
 }
 
 /// Renames a file, unless the new name is taken.
-fn rename_to_new(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_to_new(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         // Some file systems, such as NFS, cannot do both in one step.
         Err(Errno::INVAL | Errno::NOSYS) if to.symlink_metadata().is_ok() => Err(Errno::EXIST.into()),

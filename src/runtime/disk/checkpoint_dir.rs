@@ -41,7 +41,7 @@ impl StoreDirectory {
     /// The error of the file system, with the path.
     pub fn open(data_directory: &Path, store: StoreId) -> Result<StoreDirectory, DiskError> {
         let log = LogDirectory::open(data_directory, store)?;
-        let path = path_beside(&log);
+        let path = path_beside(log.path());
         let failed = |what: &str, e: &std::io::Error| disk_error(format_args!("{what} {}", path.display()), e);
         create_directory(&path).map_err(|e| failed("create", &e))?;
         let handle = File::open(&path).map_err(|e| failed("open", &e))?;
@@ -61,22 +61,19 @@ impl StoreDir for StoreDirectory {
 }
 
 /// The path of the checkpoints that belong to this log.
-fn path_beside(log: &LogDirectory) -> PathBuf {
-    log.path().with_file_name("checkpoint")
+fn path_beside(log: &Path) -> PathBuf {
+    log.with_file_name("checkpoint")
 }
 
 impl CheckpointDirectory {
-    /// Opens the checkpoints of a log for reading, and changes nothing. `None` if there is no such directory.
+    /// Opens the checkpoints beside a log for reading, and changes nothing. `None` if there is no such directory.
     ///
     /// # Errors
     /// The error of the file system, with the path.
-    pub fn open_read_only(log: &LogDirectory) -> Result<Option<CheckpointDirectory>, DiskError> {
+    pub fn open_read_only(log: &Path, direct_flag: OFlags) -> Result<Option<CheckpointDirectory>, DiskError> {
         let path = path_beside(log);
         match File::open(&path) {
-            Ok(handle) => {
-                let direct_flag = log.direct_flag();
-                Ok(Some(CheckpointDirectory { path, handle, direct_flag, reading: None }))
-            }
+            Ok(handle) => Ok(Some(CheckpointDirectory { path, handle, direct_flag, reading: None })),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(disk_error(format_args!("open {}", path.display()), &e)),
         }

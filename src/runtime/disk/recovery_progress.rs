@@ -1,11 +1,10 @@
-//! Log messages about a store that opens: warnings about its file system, the progress once a second, the result, and
-//! advice if the store is damaged.
+//! Log messages about a store that opens: warnings about its file system, the progress once a second, and the result.
 
 use crate::runtime::disk::segment_dir::LogDirectory;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::file_system::FileSystem;
+use crate::store::RecoveryReport;
 use crate::store::checkpoint::OpenProgress;
-use crate::store::{OpenError, RecoveryReport, StoreConfig};
 use crate::types::ids::{Micros, StoreId};
 
 /// Time between two messages about the progress.
@@ -18,33 +17,6 @@ pub(crate) fn warn_about_file_system(store: StoreId, log: &LogDirectory) {
         tracing::warn!(store, %path, "the data directory is in memory (tmpfs): a reboot loses everything");
     } else if !log.direct_io() {
         tracing::warn!(store, %path, "the log is written without O_DIRECT, which this file system refuses: as durable, but slower");
-    }
-}
-
-/// The error message of a store that does not open, with advice.
-pub(crate) fn refusal(error: &OpenError, log: &LogDirectory, config: &StoreConfig) -> String {
-    let is_alone = config.founding_map.stores().iter().all(|location| location.node == config.node);
-    format!("{error} (log: {}){}", log.path().display(), advice(error, is_alone))
-}
-
-/// What to do about it. That depends on whether other nodes have the data, too.
-fn advice(error: &OpenError, is_alone: bool) -> &'static str {
-    let is_damage = match error {
-        OpenError::Log(_) | OpenError::NoCheckpoint(..) | OpenError::LogTooShort(..) | OpenError::LogMissing => true,
-        // These messages say themselves what to do, or the disk must be repaired first.
-        OpenError::UnexpectedShard(_) | OpenError::Checkpoints(_) | OpenError::ClusterMapMismatch => false,
-    };
-    match (is_damage, is_alone) {
-        (false, _) => "",
-        (true, true) => {
-            ". Restore the data directory from a copy that was made while the server was stopped, or begin with an empty one and `dkc import` \
-             the last export"
-        }
-        (true, false) => {
-            ". Leave this node stopped and let the others serve: the cluster goes on while a majority of each shard's replicas runs. Do not restore \
-             the directory from a copy: the node would have forgotten what it acknowledged since. To have all replicas again, replace \
-             the node: `dkc-server invite --replaces` on another one, then `dkc-server join` with an empty directory"
-        }
     }
 }
 
@@ -102,19 +74,5 @@ impl RecoveryProgress {
         let micros = now.0 - self.started.0;
         let replay_micros = self.replaying.map_or(0, |began| now.0 - began.0);
         tracing::info!(store, ?case, records, log_bytes, micros, replay_micros, "log recovered");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::runtime::disk::recovery_progress::*;
-
-    /// The copy would lack what the node has acknowledged since, so entries that a majority had could be lost.
-    #[test]
-    fn a_node_of_a_cluster_is_not_told_to_restore_a_copy() {
-        let (alone, member) = (advice(&OpenError::LogMissing, true), advice(&OpenError::LogMissing, false));
-        assert!(alone.contains("Restore the data directory from a copy"), "{alone}");
-        assert!(member.contains("Do not restore") && member.contains("invite --replaces"), "{member}");
-        assert_eq!(advice(&OpenError::ClusterMapMismatch, true), "", "nothing is damaged");
     }
 }

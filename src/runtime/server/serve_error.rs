@@ -26,6 +26,8 @@ pub enum ServeError {
     Listen(#[from] ListenError),
     #[error("{0}")]
     Exposed(String),
+    #[error("{0}")]
+    Salvage(String),
     #[error(
         "{0} {1} means all addresses of this machine, so clients and other nodes cannot be told which one to use; add --advertise HOST"
     )]

@@ -17,6 +17,7 @@
 //! | `levels` | format levels: older programs, and upgrades node by node |
 //! | `old_disks` | nodes that are started from wiped disks or old images |
 //! | `lost_disks` | a node that is lost for ever during other faults |
+//! | `drills` | when the disks of some nodes are salvaged, as if the other nodes were lost |
 //! | `at_rest` | what must hold at the end: equal lists of nodes, no leftover sessions or replicas |
 //! | `fast_forward` | long steps of time, for a healed world that waits |
 //! | `applications` | clients with the library's own logic: deadlines, retries, sessions, crashes |
@@ -35,6 +36,7 @@ mod applications;
 mod at_rest;
 mod broken_links;
 mod clocks;
+mod drills;
 mod fast_forward;
 mod full_disk;
 mod levels;
@@ -562,6 +564,7 @@ impl World {
 
     fn event(&mut self) -> Result<(), String> {
         self.report.events += 1;
+        self.drill_sometimes()?;
         let site = self.prng.below(self.sites() as u64) as usize;
         if self.is_cluster() && self.prng.chance(2, 3) {
             return self.cluster_event(site);

@@ -63,7 +63,7 @@ pub(in crate::store) fn load_reached(
     if log_begins_after > reference.from.index {
         let what =
             format!("the log begins after entry {log_begins_after}, which is past the beginning of the checkpoint");
-        return Err(LoadError { file: preamble.file.name(), offset: 0, what });
+        return Err(LoadError { file: preamble.file.name(), offset: 0, what, is_damage: false });
     }
     load(dir, preamble, reference, wanted, progress)
 }
@@ -92,7 +92,7 @@ impl CheckpointChecker<'_> {
         let ReferencedCheckpoint { file, reference, log_begins_after, .. } = checkpoint;
         let Some(range) = self.map.range_of(file.shard) else {
             let what = "its shard is not in the cluster map".to_string();
-            return Err(LoadError { file: file.name(), offset: 0, what });
+            return Err(LoadError { file: file.name(), offset: 0, what, is_damage: false });
         };
         // The checkpoint has its own secret, which replaces this one.
         let setup = || StateMachine::setup(range, self.map, HashSecret::default(), PAGE_KEYS_MAX, self.pool);

@@ -65,8 +65,7 @@ impl Manifest {
         let whole = bytes / WAL_BLOCK_BYTES as u64 * WAL_BLOCK_BYTES as u64;
         let mut stream = CheckpointStream::new(dir, file, whole);
         let manifest = read(&mut stream, file);
-        let (offset, file) = (stream.offset(), file.name());
-        manifest.map_err(|what| LoadError { file, offset, what })
+        manifest.map_err(|what| stream.error(what))
     }
 }
 

@@ -35,6 +35,8 @@ pub struct LoadError {
     pub offset: u64,
     /// What is wrong.
     pub what: String,
+    /// Whether the bytes that were read are wrong. False if the file cannot be read, or does not fit the log.
+    pub is_damage: bool,
 }
 
 /// The content of a checkpoint.
@@ -112,8 +114,7 @@ pub fn load(
 ) -> Result<LoadedCheckpoint, LoadError> {
     let mut stream = CheckpointStream::new(dir, preamble.file, reference.bytes);
     let loaded = read(&mut stream, preamble, reference, wanted, progress);
-    let (offset, file) = (stream.offset(), preamble.file.name());
-    loaded.map_err(|what| LoadError { file, offset, what })
+    loaded.map_err(|what| stream.error(what))
 }
 
 fn read(
@@ -364,11 +365,19 @@ pub(super) struct CheckpointStream<'d> {
     /// Bytes that have been read. Those from `start` on have not been used yet.
     window: Vec<u8>,
     start: usize,
+    /// Whether a read has failed.
+    has_failed: bool,
 }
 
 impl<'d> CheckpointStream<'d> {
     pub(super) fn new(dir: &'d mut dyn CheckpointDir, file: CheckpointFile, bytes: u64) -> CheckpointStream<'d> {
-        CheckpointStream { dir, file, bytes, read: 0, buffer: AlignedBuffer::zeroed(0), window: Vec::new(), start: 0 }
+        let buffer = AlignedBuffer::zeroed(0);
+        CheckpointStream { dir, file, bytes, read: 0, buffer, window: Vec::new(), start: 0, has_failed: false }
+    }
+
+    /// The error for a problem at the present offset.
+    pub(super) fn error(&self, what: String) -> LoadError {
+        LoadError { file: self.file.name(), offset: self.offset(), what, is_damage: !self.has_failed }
     }
 
     /// Offset of the next unused byte.
@@ -387,7 +396,9 @@ impl<'d> CheckpointStream<'d> {
             let left = (self.bytes - self.read).next_multiple_of(WAL_BLOCK_BYTES as u64);
             let chunk = left.min(CHECKPOINT_READ_BYTES as u64) as usize;
             self.buffer.resize_zeroed(chunk);
-            self.dir.read(self.file, self.read, &mut self.buffer).map_err(|error: DiskError| error.to_string())?;
+            let result = self.dir.read(self.file, self.read, &mut self.buffer);
+            self.has_failed = result.is_err();
+            result.map_err(|error: DiskError| error.to_string())?;
             let useful = (self.bytes - self.read).min(chunk as u64);
             self.window.extend_from_slice(&self.buffer[..useful as usize]);
             self.read += chunk as u64;

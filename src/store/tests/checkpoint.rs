@@ -197,7 +197,16 @@ fn a_damaged_checkpoint_is_passed_over_and_two_are_refused() {
     assert_same(&mut subject, &mut Subject::open(dir.clone(), content()), &["a", "x"]);
     dir.checkpoints.get_mut(&files[1]).expect("it is there")[100] ^= 1;
     let refused = Store::open(content(), Pool::borrowed(), &mut dir, true, Micros(0), &mut |_| {}).err();
-    assert!(matches!(&refused, Some(OpenError::NoCheckpoint(SHARD, _, why)) if why.contains(&files[1])), "{refused:?}");
+    let refused = refused.expect("no checkpoint is usable");
+    assert!(
+        matches!(refused, OpenError::NoCheckpoint(SHARD, ..)) && refused.to_string().contains(&files[1]),
+        "{refused}"
+    );
+    assert!(!refused.is_damage(), "one of them cannot be read");
+    let damaged = dir.checkpoints[&files[1]].clone();
+    dir.checkpoints.insert(files[0].clone(), damaged);
+    let refused = Store::open(content(), Pool::borrowed(), &mut dir, true, Micros(0), &mut |_| {}).err();
+    assert!(refused.is_some_and(|error| error.is_damage()));
 }
 
 /// C5: the older checkpoint is useless without the log behind it.

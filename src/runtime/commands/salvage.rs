@@ -1,0 +1,275 @@
+//! `dkc-server salvage`: writes all that is left in a stopped node into a backup file. [`crate::store::salvage`] decides
+//! what that is; this module opens the files, and prints the report.
+//!
+//! It holds the lock of the data directory, so no server starts meanwhile, and it changes nothing there. Stores are read
+//! one after another, so it needs the memory of the largest one. The report goes to standard error, because the file may go
+//! to standard output.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use thiserror::Error;
+
+use crate::backup::{Freshness, Header, Totals};
+use crate::counters::HashSecret;
+use crate::runtime::config::commands::Salvage as SalvageArgs;
+use crate::runtime::data_dir::checksummed_file::{OWNER_ONLY, rename_to_new};
+use crate::runtime::data_dir::lock::DirectoryLock;
+use crate::runtime::data_dir::node::Node;
+use crate::runtime::data_dir::nodes_file;
+use crate::runtime::disk::read_only::ReadOnlyStore;
+use crate::runtime::os::memory;
+use crate::runtime::server::serve_error::ServeError;
+use crate::store::checkpoint::StoreDir;
+use crate::store::salvage::{Salvage, SalvageConfig, SalvagedReplica, SalvagedStore};
+use crate::types::ids::{ShardId, StoreId};
+use crate::wal::{WalConfig, WalIdentity};
+
+/// Where `dkc-server rebuild` keeps the files that it has replaced.
+const REPLACED_DIRECTORY: &str = "replaced";
+
+/// Why salvage has written no file.
+#[derive(Debug, Error)]
+enum SalvageError {
+    #[error("cannot write {0}: {1}")]
+    Output(String, io::Error),
+    #[error("{} exists, and is never overwritten; choose another name", .0.display())]
+    Exists(PathBuf),
+    #[error("{} is inside the data directory, which must stay as it is; choose another place", .0.display())]
+    InsideDataDirectory(PathBuf),
+    #[error("a backup file is binary, and standard output is a terminal; name a file, or use a pipe")]
+    Terminal,
+    #[error("no replica of any shard is left in {}; use the other nodes, or the last backup", .0.display())]
+    NothingLeft(PathBuf),
+}
+
+impl From<SalvageError> for ServeError {
+    fn from(error: SalvageError) -> ServeError {
+        ServeError::Salvage(error.to_string())
+    }
+}
+
+/// Writes the file, and prints what it has and what may be missing.
+///
+/// # Errors
+/// The directory is in use or has no readable node file, nothing is left in it, or the output fails. Damage is no error.
+pub fn run(args: &SalvageArgs) -> Result<(), ServeError> {
+    let _lock = DirectoryLock::acquire_read_only(&args.data_dir)?;
+    let nodes = read_nodes(&args.data_dir)?;
+    let mut output = Output::create(&args.file, &args.data_dir)?;
+    let name = output.name();
+    let failed = |error| SalvageError::Output(name.clone(), error);
+    let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
+    let (replicas, totals) = write(&mut output, &nodes, secret).map_err(failed)?;
+    if replicas.is_empty() {
+        return Err(SalvageError::NothingLeft(args.data_dir.clone()).into());
+    }
+    output.finish().map_err(failed)?;
+    say(&summary(&nodes[0].1, &replicas, totals, &args.file));
+    Ok(())
+}
+
+/// The node of a data directory, and the node that a rebuild has replaced there, each with its directory.
+fn read_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, Node)>, ServeError> {
+    let replaced = data_dir.join(REPLACED_DIRECTORY);
+    let directories = [data_dir.to_path_buf()].into_iter().chain(replaced.is_dir().then_some(replaced));
+    let (mut nodes, mut errors) = (Vec::<(PathBuf, Node)>::new(), Vec::new());
+    for directory in directories {
+        match Node::read_identity(&directory) {
+            Ok(node) if nodes.first().is_some_and(|(_, first)| first.cluster != node.cluster) => {
+                say(&format!("{} is left out: it belongs to another cluster\n", directory.display()));
+            }
+            Ok(node) => nodes.push((directory, node)),
+            Err(error) => errors.push((directory, error)),
+        }
+    }
+    if nodes.is_empty() {
+        return Err(errors.swap_remove(0).1.into());
+    }
+    errors.iter().for_each(|(directory, error)| say(&format!("{} is left out: {error}\n", directory.display())));
+    Ok(nodes)
+}
+
+fn write(
+    output: &mut Output,
+    nodes: &[(PathBuf, Node)],
+    secret: HashSecret,
+) -> io::Result<(Vec<SalvagedReplica>, Totals)> {
+    let (_, first) = &nodes[0];
+    let header = Header { cluster: first.cluster, routing_seed: first.routing_seed, salvaged: Some(first.node) };
+    let mut salvage = Salvage::new(BufWriter::new(output), &header)?;
+    let mut replicas = Vec::new();
+    // Each store reuses the memory of the one before.
+    let pool = memory::pool(false);
+    for (directory, node) in nodes {
+        say(&format!("reading {}\n", directory.display()));
+        match nodes_file::read(directory) {
+            Ok(state) => salvage.add_cluster_state(state),
+            Err(why) => say(&format!("{why}; going on without it\n")),
+        }
+        let founding_map = node.cluster_map();
+        for store in (0..node.shape.stores).map(StoreId) {
+            let mut files = ReadOnlyStore::default();
+            if let Err(error) = files.open(directory, store).and_then(|()| files.log().list()) {
+                say(&format!("store {store}: {error}\n"));
+            }
+            let config = SalvageConfig {
+                store: WalIdentity { cluster: node.cluster, node: node.node, store },
+                wal: WalConfig::with_segments_of(node.shape.segment_bytes),
+                opened_before: node.opened,
+                founding_map: &founding_map,
+                secret,
+                pool: &pool,
+            };
+            let found = salvage.add_store(&config, &mut files)?;
+            say(&describe_store(store, &found));
+            replicas.extend(found.replicas);
+        }
+    }
+    Ok((replicas, salvage.finish()?))
+}
+
+/// If nobody reads the report, the file still has it.
+fn say(text: &str) {
+    let _ = io::stderr().lock().write_all(text.as_bytes());
+}
+
+fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
+    let log = &found.log;
+    let notes = [
+        (log.unreadable_bytes > 0, format!("{} bytes of the log cannot be read", log.unreadable_bytes)),
+        (log.is_start_damaged, "the start of the log is damaged or missing".to_owned()),
+        (
+            log.gaps > 0,
+            format!("{} bytes are missing in the log, in {}", log.gap_bytes, counted(log.gaps, "gap", "gaps")),
+        ),
+        (log.is_end_damaged, "the end of the log is damaged or missing".to_owned()),
+    ];
+    let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
+    let notes = notes.chain(found.rejected.iter().map(|error| format!("cannot use {error}")));
+    let mut text: String = notes.map(|note| format!("store {store}: {note}\n")).collect();
+    for SalvagedReplica { shard, freshness, keys, .. } in &found.replicas {
+        let content = if *shard == ShardId::META { "session names".to_owned() } else { counted(*keys, "key", "keys") };
+        text += &format!("store {store}, shard {shard}: {content}, {}\n", describe_freshness(freshness));
+    }
+    text
+}
+
+fn describe_freshness(freshness: &Freshness) -> String {
+    let mut text = format!("up to entry {} of term {}", freshness.last.index, freshness.last.term);
+    let lost = counted(freshness.entries_lost, "entry", "entries");
+    match (freshness.entries_lost, freshness.may_lack_more) {
+        (0, false) => {}
+        (0, true) => text += "; entries MAY BE LOST",
+        (_, false) => text += &format!("; {lost} LOST"),
+        (_, true) => text += &format!("; at least {lost} LOST"),
+    }
+    let seconds = freshness.complete_before.and_then(|time| i64::try_from(time.0).ok());
+    if let Some(time) = seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok()) {
+        text += &format!("; has all that was acknowledged before {time}");
+    }
+    text
+}
+
+fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Path) -> String {
+    let mut shards: Vec<ShardId> =
+        replicas.iter().map(|one| one.shard).filter(|shard| *shard != ShardId::META).collect();
+    shards.sort_unstable();
+    shards.dedup();
+    let (keys, found, all) = (counted(totals.keys, "key", "keys"), shards.len(), node.shape.shards);
+    let mut text = format!("salvaged {keys} from {found} of {all} shards\n");
+    if replicas.iter().any(|one| one.freshness.entries_lost > 0 || one.freshness.may_lack_more) {
+        text += "A lost entry held the requests of one moment: increments, but perhaps also a delete or a clear.\n";
+    } else {
+        text += "These replicas have lost no entry to damage.\n";
+    }
+    text += "Requests that were never answered may be included.\n";
+    let file = if file == Path::new("-") { Path::new("FILE") } else { file }.display();
+    if node.member().is_some() {
+        text += &format!(
+            "Other nodes may have newer entries, so salvage each node that is left. Then make a new cluster, keep the old \
+             nodes off, and run `dkc restore {file} OTHER_FILES`.\n"
+        );
+    } else {
+        text += &format!("Start a server with an empty data directory, and run `dkc restore {file}`.\n");
+    }
+    text
+}
+
+fn counted(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}
+
+/// Standard output, or a file that gets its name when it is complete and durable.
+enum Output {
+    Stdout(io::Stdout),
+    File { file: File, unfinished: PathBuf, path: PathBuf },
+}
+
+impl Output {
+    fn create(path: &Path, data_dir: &Path) -> Result<Output, SalvageError> {
+        if path == Path::new("-") {
+            return if io::stdout().is_terminal() {
+                Err(SalvageError::Terminal)
+            } else {
+                Ok(Output::Stdout(io::stdout()))
+            };
+        }
+        let failed = |error| SalvageError::Output(path.display().to_string(), error);
+        if path.symlink_metadata().is_ok() {
+            return Err(SalvageError::Exists(path.into()));
+        }
+        if folder_of(path).canonicalize().map_err(failed)?.starts_with(data_dir.canonicalize().map_err(failed)?) {
+            return Err(SalvageError::InsideDataDirectory(path.into()));
+        }
+        let unfinished = path.with_added_extension(format!("{}.partial", std::process::id()));
+        let file =
+            OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(&unfinished).map_err(failed)?;
+        Ok(Output::File { file, unfinished, path: path.into() })
+    }
+
+    fn name(&self) -> String {
+        match self {
+            Output::Stdout(_) => "to standard output".to_owned(),
+            Output::File { path, .. } => path.display().to_string(),
+        }
+    }
+
+    fn finish(&self) -> io::Result<()> {
+        let Output::File { file, unfinished, path } = self else { return Ok(()) };
+        file.sync_all()?;
+        rename_to_new(unfinished, path)?;
+        File::open(folder_of(path))?.sync_all()
+    }
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Output::Stdout(stdout) => stdout.write(bytes),
+            Output::File { file, .. } => file.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self {
+            Output::Stdout(stdout) => stdout.flush(),
+            Output::File { .. } => Ok(()),
+        }
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        if let Output::File { unfinished, .. } = self {
+            // It is gone if the file was finished.
+            let _ = fs::remove_file(unfinished);
+        }
+    }
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

@@ -1,0 +1,49 @@
+//! Damage to the files of a stopped store. It never writes zeros, and never removes the newest file of the log: no reader
+//! can tell those from writes that did not happen.
+
+use crate::sim::host::MemoryDir;
+use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
+use crate::types::prng::Prng;
+use crate::wal::segment::SegmentEnd;
+use crate::wal::segment_file_name;
+
+/// Damages up to three places. The log ends at `end`.
+pub(super) fn inflict(dir: &mut MemoryDir, end: SegmentEnd, prng: &mut Prng) {
+    // Junk could complete a torn write, whose records are not in the true log.
+    if let Some(newest) = dir.files.get_mut(&segment_file_name(end.epoch)) {
+        newest[end.offset as usize..].fill(0);
+    }
+    for _ in 0..=prng.below(3) {
+        let is_log = dir.checkpoints.is_empty() || prng.chance(3, 4);
+        let files = if is_log { &mut dir.files } else { &mut dir.checkpoints };
+        let newest = files.keys().next_back().cloned();
+        let used: Vec<String> =
+            files.iter().filter(|(_, file)| has_content(file)).map(|(name, _)| name.clone()).collect();
+        let Some(name) = used.get(prng.below(used.len().max(1) as u64) as usize) else { continue };
+        if prng.chance(1, 12) && !(is_log && newest.as_ref() == Some(name)) {
+            files.remove(name);
+        } else if let Some(file) = files.get_mut(name) {
+            damage_file(file, prng);
+        }
+    }
+}
+
+fn has_content(file: &[u8]) -> bool {
+    file.iter().take(WAL_BLOCK_BYTES).any(|byte| *byte != 0)
+}
+
+fn damage_file(file: &mut Vec<u8>, prng: &mut Prng) {
+    let blocks = file.chunks(WAL_BLOCK_BYTES).take_while(|block| has_content(block)).count();
+    let block = prng.below(blocks as u64) as usize * WAL_BLOCK_BYTES;
+    // Most writes are small, and have their records at the start of a block.
+    let reach = if prng.chance(7, 8) { 200 } else { WAL_BLOCK_BYTES as u64 };
+    let position = (block + prng.below(reach) as usize).min(file.len() - 1);
+    match prng.below(12) {
+        0 => file.truncate(position),
+        1..=4 => {
+            let bytes = [8, WAL_SECTOR_BYTES, 3 * WAL_BLOCK_BYTES][prng.below(3) as usize];
+            file[position..].iter_mut().take(bytes).for_each(|byte| *byte = prng.bits() as u8 | 1);
+        }
+        _ => file[position] ^= 1 << prng.below(8),
+    }
+}

@@ -1,0 +1,180 @@
+//! What a store had before the damage, and whether salvage reports that truthfully.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Counts;
+use crate::counters::simple::updated;
+use crate::sim::host::MemoryDir;
+use crate::sim::ledger::Ledger;
+use crate::sim::replay::{LoggedChange, Replay, replay_shard};
+use crate::sim::tables::TableKey;
+use crate::store::salvage::{SalvagedReplica, SalvagedStore};
+use crate::types::ids::{EntryId, Index, Lsn, ShardId, Term};
+use crate::wal::segment::SegmentEnd;
+use crate::wal::tolerant::{Found, TolerantLog};
+use crate::wal::{LogSummary, Record, WalConfig, WalIdentity};
+
+/// The log of a replica from entry 1 on, committed or not.
+#[derive(Default)]
+pub(super) struct TrueLog {
+    pub(super) last: EntryId,
+    entries: Vec<Record>,
+    /// The LSN of each entry that is intact in the store's files.
+    on_disk: BTreeMap<Index, Lsn>,
+}
+
+/// The replicas of a store.
+pub(super) struct TrueStore {
+    pub(super) logs: BTreeMap<ShardId, TrueLog>,
+    pub(super) end: SegmentEnd,
+}
+
+impl TrueLog {
+    /// How many of the committed entries it has.
+    pub(super) fn entries_among(&self, committed: &[Record]) -> usize {
+        self.entries.iter().zip(committed).take_while(|(own, committed)| term_of(own) == term_of(committed)).count()
+    }
+}
+
+impl TrueStore {
+    /// Reads an undamaged store as recovery does. The ledger has the entries that the log no longer has.
+    pub(super) fn read(
+        dir: &mut MemoryDir,
+        store: WalIdentity,
+        wal: WalConfig,
+        ledger: &Ledger,
+    ) -> Result<Self, String> {
+        let mut found = BTreeMap::<ShardId, BTreeMap<Index, (Lsn, Record)>>::new();
+        let summary = LogSummary::read(dir, store, wal, false).map_err(|error| error.to_string())?;
+        let recovered = summary.replay_read_only(dir, &mut |position, record| {
+            let entries = found.entry(record.shard()).or_default();
+            match record {
+                Record::Entry { index, .. } => _ = entries.insert(index, (position.lsn, record)),
+                Record::Truncate { last, .. } => entries.retain(|index, _| *index <= last.index),
+                Record::ReceivedCheckpoint { .. } | Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {
+                    entries.clear();
+                }
+                Record::HardState { .. } | Record::Checkpoint { .. } => {}
+            }
+            Ok(())
+        });
+        let recovered = recovered.map_err(|error| error.to_string())?;
+        let mut logs = BTreeMap::new();
+        for (shard, group) in recovered.groups.into_iter().filter(|(_, group)| group.last_index > Index(0)) {
+            let own = found.remove(&shard).unwrap_or_default();
+            let entry = |index: u64| {
+                let entry = own.get(&Index(index)).map(|(_, entry)| entry);
+                entry.or_else(|| ledger.entries(shard).get(index as usize - 1)).cloned()
+            };
+            let entries = (1..=group.last_index.0).map(entry).collect::<Option<_>>();
+            let entries =
+                entries.ok_or_else(|| format!("the log of shard {shard} begins after the committed entries"))?;
+            let on_disk = own.iter().map(|(index, (lsn, _))| (*index, *lsn)).collect();
+            let last = EntryId { index: group.last_index, term: group.last_term };
+            logs.insert(shard, TrueLog { last, entries, on_disk });
+        }
+        Ok(TrueStore { logs, end: recovered.end })
+    }
+
+    /// Notes which entries the damage has destroyed.
+    pub(super) fn note_damage(&mut self, dir: &mut MemoryDir, store: WalIdentity, wal: WalConfig) {
+        let mut intact = BTreeSet::new();
+        TolerantLog::open(dir, store, wal, true).read(dir, &mut |lsn, found| {
+            intact.extend(matches!(found, Found::Record(_)).then_some(lsn));
+        });
+        self.logs.values_mut().for_each(|log| log.on_disk.retain(|_, lsn| intact.contains(lsn)));
+    }
+
+    /// Checks the report of a store without damage.
+    pub(super) fn check_nothing_is_lost(&self, store: &SalvagedStore) -> Result<(), String> {
+        let has_lost = |one: &SalvagedReplica| one.freshness.entries_lost > 0 || one.freshness.may_lack_more;
+        if store.log.may_lack_records() || !store.rejected.is_empty() || store.replicas.iter().any(has_lost) {
+            return Err("damage is reported where there is none".into());
+        }
+        let expected: Vec<_> = self.logs.iter().map(|(shard, log)| (*shard, log.last)).collect();
+        let is_equal = store.replicas.iter().map(|one| (one.shard, one.freshness.last)).eq(expected.iter().copied());
+        if is_equal { Ok(()) } else { Err(format!("the logs end with {expected:?}")) }
+    }
+
+    /// Checks a replica's report and its counts; the meta shard has none. Without `committed`, all entries are. Returns
+    /// whether the counts could be compared.
+    pub(super) fn check(
+        &self,
+        replica: &SalvagedReplica,
+        counts: Option<&Counts>,
+        committed: Option<&[Record]>,
+    ) -> Result<bool, String> {
+        let SalvagedReplica { shard, freshness, checkpoint, .. } = *replica;
+        let (from, to) = checkpoint.map_or_else(Default::default, |one| (one.from.index, one.to.index));
+        let removed = TrueLog::default();
+        let log = self.logs.get(&shard).unwrap_or(&removed);
+        let committed = committed.unwrap_or(&log.entries);
+        let last = freshness.last;
+        let after_checkpoint = (from.0 + 1..=last.index.0).map(Index);
+        let missing: BTreeSet<Index> = after_checkpoint.filter(|index| !log.on_disk.contains_key(index)).collect();
+        // Otherwise an earlier copy of a destroyed entry, or of a removed replica, has filled in.
+        let lacks_all_missing = freshness.entries_lost >= missing.len() as u64;
+        if let Some(time) = freshness.complete_before {
+            let intact = missing.first().filter(|_| lacks_all_missing).map_or(last.index.0, |first| first.0 - 1);
+            let times = replay_shard(&committed[..committed.len().min(intact as usize)])?.times;
+            if !times.values().any(|other| *other == time) {
+                return Err(format!("shard {shard}: no committed entry up to {intact} has the time {time}"));
+            }
+        }
+        if freshness.may_lack_more {
+            return Ok(false);
+        }
+        if (last.term, last.index) < (log.last.term, log.last.index) || freshness.entries_lost > missing.len() as u64 {
+            return Err(format!("shard {shard}: the log ends with {:?}, and lacks entries {missing:?}", log.last));
+        }
+        let ends_there = |entries: &&[Record]| entries.get(last.index.0 as usize - 1).map(term_of) == Some(last.term);
+        let entries = [&log.entries[..], committed].into_iter().find(ends_there);
+        let entries =
+            &entries.ok_or_else(|| format!("shard {shard}: no log has entry {last:?}"))?[..last.index.0 as usize];
+        let lost = if freshness.entries_lost == 0 { BTreeSet::new() } else { missing };
+        // Some pages of a fuzzy checkpoint have entries that the log lacks.
+        let is_exact =
+            to < lost.first().copied().unwrap_or(last.index.next()) && lost.len() as u64 == freshness.entries_lost;
+        match counts.filter(|_| is_exact) {
+            Some(counts) => compare_counts(entries, &lost, counts).map_err(|what| format!("shard {shard}: {what}")),
+            None => Ok(false),
+        }
+    }
+}
+
+/// Checks that the counts are those of the entries that were not lost. Returns false if they cannot be predicted.
+fn compare_counts(entries: &[Record], lost: &BTreeSet<Index>, counts: &Counts) -> Result<bool, String> {
+    let mut replay = replay_shard(entries)?;
+    // Salvage then guesses which namespaces exist.
+    if lost.iter().any(|index| replay.namespaces.contains_key(index)) {
+        return Ok(false);
+    }
+    if !lost.is_empty() {
+        let left = (1..).zip(entries).filter(|(index, _)| !lost.contains(&Index(*index)));
+        replay = replay_shard(&left.map(|(_, entry)| entry.clone()).collect::<Vec<_>>())?;
+    }
+    let found =
+        counts.iter().map(|((table, key), count)| (((table.scope.namespace, table.scope.period), &key[..]), *count));
+    let (found, expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(&replay));
+    if found == expected { Ok(true) } else { Err(format!("the counts are {found:?}, and not {expected:?}")) }
+}
+
+fn counts_of(replay: &Replay) -> BTreeMap<(TableKey, &[u8]), i64> {
+    let mut counts = BTreeMap::new();
+    for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
+        match change {
+            LoggedChange::Emptied(emptied) => counts.retain(|(table, _), _| table != emptied),
+            LoggedChange::Applied(item) => {
+                let key = (item.table, &item.key[..]);
+                let before = counts.remove(&key);
+                let (after, _) = updated(item.update_of(before.unwrap_or(0)), before, item.delta);
+                counts.extend(after.map(|count| (key, count)));
+            }
+        }
+    }
+    counts
+}
+
+fn term_of(entry: &Record) -> Term {
+    if let Record::Entry { term, .. } = entry { *term } else { Term(0) }
+}

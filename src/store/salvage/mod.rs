@@ -1,0 +1,266 @@
+//! Salvage: writes all that is left in the stores of a stopped node into a backup file, and says what may be missing.
+//!
+//! ```text
+//! first pass over the log ──► which replicas exist, and their checkpoints
+//! newest usable checkpoint ──► second pass: every entry after it, committed or not ──► one range of the file
+//! ```
+//!
+//! It differs from recovery in two ways. It reads on past damage ([`crate::wal::tolerant`]). And it applies entries that
+//! are not marked as committed: a log learns of a commit only with its next record, so its last entries may well have been
+//! acknowledged. The price is that requests that were never answered may be included.
+//!
+//! The result never goes back into the cluster that it came from. A restore chooses among the files of all surviving nodes
+//! ([`crate::backup::Selection`]), and fills a new cluster. So Raft needs no recovery by force.
+
+mod catalog;
+mod replay;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use crate::backup::{Freshness, Header, Range, Table, Totals, Writer};
+use crate::cluster::ClusterMap;
+use crate::cluster::state::ClusterState;
+use crate::counters::{HashSecret, Pool};
+use crate::store::checkpoint::envelope::Preamble;
+use crate::store::checkpoint::inspection::Manifest;
+use crate::store::checkpoint::loader::{LoadError, LoadOptions, load};
+use crate::store::checkpoint::{CheckpointDir, StoreDir};
+use crate::store::counting::CountingShard;
+use crate::store::machine::StateMachine;
+use crate::types::ids::{KeyHash, Lsn, ReplicaId, ShardId};
+use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
+use crate::types::namespace::PartScope;
+use crate::wal::tolerant::{Found, LogDamage, TolerantLog};
+use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, Record, WalConfig, WalIdentity};
+use catalog::CatalogSources;
+use replay::{Replay, Replayed};
+
+/// What salvage must know about a store. The node file has all of it.
+#[derive(Clone, Copy)]
+pub struct SalvageConfig<'a> {
+    /// The store.
+    pub store: WalIdentity,
+    /// The sizes of its log.
+    pub wal: WalConfig,
+    /// Whether it must have a log.
+    pub opened_before: bool,
+    /// The map that the cluster was created with.
+    pub founding_map: &'a ClusterMap,
+    /// Protects the counters against hash flooding.
+    pub secret: HashSecret,
+    /// Supplies the memory for the counters of the store.
+    pub pool: &'a Pool,
+}
+
+/// What salvage has found in a store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SalvagedStore {
+    /// What is missing in its log.
+    pub log: LogDamage,
+    /// Checkpoints that could not be used.
+    pub rejected: Vec<LoadError>,
+    /// The replicas that were written, ascending by shard.
+    pub replicas: Vec<SalvagedReplica>,
+}
+
+/// A replica that salvage has written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SalvagedReplica {
+    /// Its shard.
+    pub shard: ShardId,
+    /// How current it is, and what it has lost.
+    pub freshness: Freshness,
+    /// The checkpoint that its replay began with.
+    pub checkpoint: Option<CheckpointRef>,
+    /// Number of keys in all its tables.
+    pub keys: u64,
+}
+
+/// A backup file that is being written from the stores of a node.
+pub struct Salvage<W> {
+    writer: Writer<W>,
+    catalog: CatalogSources,
+}
+
+impl<W: Write> Salvage<W> {
+    /// Begins the file.
+    ///
+    /// # Errors
+    /// The output fails.
+    pub fn new(output: W, header: &Header) -> io::Result<Salvage<W>> {
+        Ok(Salvage { writer: Writer::new(output, header)?, catalog: CatalogSources::default() })
+    }
+
+    /// Adds the cluster state that the node has saved. It has the namespaces and the users, even if the node has no
+    /// replica of the meta shard, or a damaged one.
+    pub fn add_cluster_state(&mut self, state: ClusterState) {
+        self.catalog.add_cluster_state(state);
+    }
+
+    /// Writes every replica of a store. Changes nothing in `dir`, and frees the memory of the counters before it returns.
+    ///
+    /// # Errors
+    /// The output fails. Damage in `dir` is no error; the result describes it.
+    pub fn add_store(&mut self, config: &SalvageConfig<'_>, dir: &mut dyn StoreDir) -> io::Result<SalvagedStore> {
+        let log = TolerantLog::open(dir.log(), config.store, config.wal, config.opened_before);
+        let mut report = SalvagedStore::default();
+        let mut replays = BTreeMap::new();
+        for (shard, replica) in find_replicas(&log, dir) {
+            replays
+                .extend(begin_replay(config, dir.checkpoints(), shard, &replica, &mut report).map(|one| (shard, one)));
+        }
+        report.log = log.read(dir.log(), &mut |lsn, found| match found {
+            Found::Record(record) => _ = replays.get_mut(&record.shard()).map(|replay| replay.record(lsn, record)),
+            Found::Groups(groups) => {
+                groups.iter().for_each(|(shard, group)| _ = replays.get_mut(shard).map(|one| one.header(lsn, group)));
+            }
+            Found::Gap => replays.values_mut().for_each(|replay| replay.gap(lsn)),
+        });
+        for (shard, replay) in replays {
+            let Replayed { machine, checkpoint, range, freshness, meta_before_loss } = replay.finish();
+            // A replica without entries knows nothing, not even that its shard is empty.
+            if freshness.last.index.0 <= freshness.entries_lost {
+                continue;
+            }
+            let keys = match machine {
+                StateMachine::Counters(state) => self.write_counters(shard, range, freshness, &state)?,
+                StateMachine::Meta(meta) => {
+                    self.catalog.add_replica(freshness, *meta, meta_before_loss);
+                    0
+                }
+            };
+            report.replicas.push(SalvagedReplica { shard, freshness, checkpoint, keys });
+        }
+        Ok(report)
+    }
+
+    /// Ends the file.
+    ///
+    /// # Errors
+    /// The output fails.
+    pub fn finish(self) -> io::Result<Totals> {
+        self.writer.finish(self.catalog.finish().as_ref())
+    }
+
+    /// Returns the number of keys.
+    fn write_counters(
+        &mut self,
+        shard: ShardId,
+        (first, last): (KeyHash, KeyHash),
+        freshness: Freshness,
+        state: &CountingShard,
+    ) -> io::Result<u64> {
+        let (namespaces, last_session) = (&state.tables.list, state.windows.newest());
+        self.writer.begin_range(&Range {
+            first,
+            last,
+            shard,
+            freshness,
+            last_session,
+            namespaces: namespaces.clone(),
+        })?;
+        let mut keys = 0;
+        for ((namespace, period), table) in state.tables.iter() {
+            let scope = PartScope { namespace, periods: table.periods, period };
+            let name = Table { scope, cleared: namespaces.cleared(namespace).unwrap_or_default() };
+            for counter in table.counters.counters_in(first..=last) {
+                self.writer.add(name, counter.key, counter.count)?;
+            }
+            keys += table.counters.len();
+        }
+        Ok(keys)
+    }
+}
+
+/// What the first pass finds out about the last replica of a shard.
+#[derive(Clone, Debug, Default)]
+struct FoundReplica {
+    /// Earlier records of the shard belong to earlier replicas.
+    since: Lsn,
+    /// Whether it was added to a running group. Otherwise the store was formatted with it.
+    was_added: bool,
+    has_ended: bool,
+    kept: CheckpointPair,
+    /// Complete checkpoints that the log does not name, perhaps because that record is lost.
+    unnamed: Vec<CheckpointRef>,
+}
+
+/// The replicas of a store that were not removed.
+fn find_replicas(log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId, FoundReplica> {
+    let mut replicas = BTreeMap::<ShardId, FoundReplica>::new();
+    let damage = log.read(dir.log(), &mut |lsn, found| match found {
+        Found::Record(record) => {
+            let replica = replicas.entry(record.shard()).or_default();
+            replica.has_ended = matches!(record, Record::ReplicaRemoved { .. });
+            match record {
+                Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } => replica.kept = kept,
+                Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {
+                    (replica.since, replica.was_added, replica.kept) = (lsn, true, CheckpointPair::default());
+                }
+                Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } => {}
+            }
+        }
+        Found::Groups(groups) => {
+            for (shard, group) in groups {
+                let replica = replicas.entry(shard).or_default();
+                (replica.has_ended, replica.kept) = (group.has_ended, group.kept);
+                replica.was_added = group.replica != ReplicaId::NONE;
+            }
+        }
+        Found::Gap => {}
+    });
+    if damage.may_lack_records() {
+        // A complete checkpoint holds only committed entries, so it is safe to use whether it was named or not.
+        for file in dir.checkpoints().list().unwrap_or_default() {
+            let replica = replicas.entry(file.shard).or_default();
+            if replica.kept.iter().all(|named| named.number != file.number) {
+                let bytes = file_bytes(dir.checkpoints(), file);
+                replica.unnamed.extend(Manifest::read(dir.checkpoints(), file, bytes).map(|found| found.reference));
+            }
+        }
+    }
+    replicas.retain(|_, replica| !replica.has_ended);
+    replicas
+}
+
+/// The length of a checkpoint's file in whole blocks, found by a binary search for the last block that can be read.
+fn file_bytes(dir: &mut dyn CheckpointDir, file: CheckpointFile) -> u64 {
+    let mut block = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
+    let mut has = |blocks: u64| dir.read(file, (blocks - 1) * WAL_BLOCK_BYTES as u64, &mut block).is_ok();
+    let blocks =
+        (0..u32::BITS).rev().fold(0, |blocks, bit| if has(blocks | 1 << bit) { blocks | 1 << bit } else { blocks });
+    blocks * WAL_BLOCK_BYTES as u64
+}
+
+/// Loads the newest usable checkpoint of a replica, or begins with an empty state. `None` if there is no such shard.
+fn begin_replay(
+    config: &SalvageConfig<'_>,
+    dir: &mut dyn CheckpointDir,
+    shard: ShardId,
+    replica: &FoundReplica,
+    report: &mut SalvagedStore,
+) -> Option<Replay> {
+    let SalvageConfig { store, founding_map: map, secret, pool, .. } = *config;
+    let range = map.range_of(shard)?;
+    let setup = (shard != ShardId::META).then(|| StateMachine::setup(range, map, secret, PAGE_KEYS_MAX, pool));
+    let options = LoadOptions { range, setup };
+    let mut candidates: Vec<_> = replica.kept.iter().chain(replica.unnamed.iter().copied()).collect();
+    candidates.sort_by_key(|reference| std::cmp::Reverse(reference.from.index));
+    for reference in candidates {
+        let preamble = Preamble { store, file: CheckpointFile { shard, number: reference.number } };
+        match load(dir, &preamble, &reference, &options, &mut |_| {}) {
+            Ok(loaded) => {
+                let has_peers = loaded.configuration.1.members().len() != 1;
+                let machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
+                return Some(Replay::new(machine, Some(reference), range, map.routing_seed, replica.since, has_peers));
+            }
+            Err(error) => report.rejected.push(error),
+        }
+    }
+    let has_peers = replica.was_added || map.locations_of(shard).len() != 1;
+    let machine = StateMachine::new(shard, options.setup);
+    Some(Replay::new(machine, None, range, map.routing_seed, replica.since, has_peers))
+}

@@ -1,0 +1,243 @@
+//! Replays what is left of one replica's log, and keeps account of what is missing.
+//!
+//! A gap in the store's log may have held records of any shard. The shard's next entry, or the next segment header, shows
+//! what it has lost:
+//!
+//! | after the gap | conclusion |
+//! |---|---|
+//! | the index skips | the entries between are lost |
+//! | the index goes back | a truncation is lost; the entries that it removed are dropped |
+//! | the term has changed | uncommitted entries from before the gap may have been replaced: more may be lost |
+//! | nothing | more may be lost |
+
+use std::collections::VecDeque;
+
+use super::catalog::MetaBeforeLoss;
+use crate::backup::Freshness;
+use crate::mutant::mutant;
+use crate::raft::Entry;
+use crate::store::command::{self, Batch, BoundsFrom, Command, CommandError, CommandPart};
+use crate::store::machine::{EntryResults, StateMachine};
+use crate::types::ids::{EntryId, Index, KeyHash, Lsn, Revision, Term};
+use crate::types::namespace::{NamespaceList, NamespaceSettings};
+use crate::types::update::Bounds;
+use crate::wal::{CheckpointRef, GroupState, Record};
+
+/// A replica while its log is replayed.
+pub(super) struct Replay {
+    machine: StateMachine,
+    range: (KeyHash, KeyHash),
+    routing_seed: u64,
+    /// Earlier records belong to earlier replicas of the shard.
+    since: Lsn,
+    /// Whether the group has had other members. Only then can entries be replaced.
+    has_peers: bool,
+    checkpoint: Option<CheckpointRef>,
+    /// The last entry that the state has, or has lost.
+    applied: EntryId,
+    /// Entries that are not known to be committed, ascending. A later record may remove them.
+    pending: VecDeque<Entry>,
+    /// Whether there was a gap, and nothing has shown yet where the shard's log continues.
+    is_after_gap: bool,
+    /// `last` is the last entry of the log so far.
+    freshness: Freshness,
+    meta_before_loss: Option<MetaBeforeLoss>,
+    results: EntryResults,
+}
+
+/// The result of a replay.
+pub(super) struct Replayed {
+    pub(super) machine: StateMachine,
+    pub(super) checkpoint: Option<CheckpointRef>,
+    pub(super) range: (KeyHash, KeyHash),
+    pub(super) freshness: Freshness,
+    /// For the meta shard, if entries after a lost one were applied.
+    pub(super) meta_before_loss: Option<MetaBeforeLoss>,
+}
+
+impl Replay {
+    /// Begins with the state of a checkpoint, or with an empty one.
+    pub(super) fn new(
+        machine: StateMachine,
+        checkpoint: Option<CheckpointRef>,
+        range: (KeyHash, KeyHash),
+        routing_seed: u64,
+        since: Lsn,
+        has_peers: bool,
+    ) -> Replay {
+        Replay {
+            machine,
+            range,
+            routing_seed,
+            since,
+            has_peers,
+            checkpoint,
+            applied: checkpoint.map(|checkpoint| checkpoint.from).unwrap_or_default(),
+            pending: VecDeque::new(),
+            is_after_gap: false,
+            freshness: Freshness::default(),
+            meta_before_loss: None,
+            results: EntryResults::default(),
+        }
+    }
+
+    /// Records may be missing before this position.
+    pub(super) fn gap(&mut self, lsn: Lsn) {
+        self.is_after_gap |= lsn >= self.since;
+    }
+
+    /// A segment's header has this state of the shard.
+    pub(super) fn header(&mut self, lsn: Lsn, group: &GroupState) {
+        if lsn >= self.since {
+            self.end_at(EntryId { index: group.last_index, term: group.last_term });
+            self.commit(group.commit);
+        }
+    }
+
+    /// Replays a record of the shard that ends at `lsn`.
+    pub(super) fn record(&mut self, lsn: Lsn, record: Record) {
+        if lsn <= self.since {
+            return;
+        }
+        match record {
+            Record::Entry { term, index, commit, payload, .. } => {
+                self.has_peers |= matches!(command::decode(&payload), Ok(Command::Configuration));
+                self.continue_after(Index(index.0.saturating_sub(1)), term);
+                self.freshness.last = EntryId { index, term };
+                self.pending.push_back(Entry { term, index, payload });
+                self.commit(commit);
+            }
+            Record::HardState { commit, .. } => self.commit(commit),
+            Record::Checkpoint { kept, .. } => self.commit(kept.newest.map_or(Index(0), |newest| newest.to.index)),
+            Record::Truncate { last, .. } => self.end_at(last),
+            Record::ReceivedCheckpoint { kept, .. } => {
+                let from = kept.newest.map(|newest| newest.from).unwrap_or_default();
+                self.pending.clear();
+                self.end_at(from);
+                self.commit(from.index);
+            }
+            // `since` is after the last of them.
+            Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {}
+        }
+    }
+
+    /// Applies the entries that are not known to be committed.
+    pub(super) fn finish(mut self) -> Replayed {
+        while let Some(entry) = self.pending.pop_front() {
+            if mutant!("salvage-stops-at-the-commit-index") {
+                self.freshness.last = self.applied;
+                break;
+            }
+            self.apply(&entry);
+        }
+        let Freshness { mut last, committed, mut entries_lost, may_lack_more, .. } = self.freshness;
+        if last.index < self.applied.index || last.term < self.start().term {
+            last = self.applied;
+        }
+        entries_lost += last.index.0 - self.applied.index.0;
+        let freshness = Freshness {
+            last,
+            committed: committed.clamp(self.start().index, last.index),
+            entries_lost,
+            may_lack_more: may_lack_more || self.is_after_gap,
+            ..self.freshness
+        };
+        let Replay { machine, checkpoint, range, meta_before_loss, .. } = self;
+        Replayed { machine, checkpoint, range, freshness, meta_before_loss }
+    }
+
+    /// The last entry before the replay.
+    fn start(&self) -> EntryId {
+        self.checkpoint.map(|checkpoint| checkpoint.from).unwrap_or_default()
+    }
+
+    /// The log ends with this entry.
+    fn end_at(&mut self, last: EntryId) {
+        self.continue_after(last.index, last.term);
+        self.freshness.last = last;
+    }
+
+    /// The log has no entries after `index` from earlier records, and its last entry is now of this term.
+    fn continue_after(&mut self, index: Index, term: Term) {
+        while self.pending.pop_back_if(|entry| entry.index > index).is_some() {}
+        // By the log matching property, entries of one term have the same entries before them.
+        let may_be_replaced = self.pending.back().is_some_and(|entry| entry.term != term) && self.has_peers;
+        if std::mem::take(&mut self.is_after_gap) && may_be_replaced {
+            let applied = self.applied.index;
+            self.pending.retain(|entry| entry.index > applied);
+            self.freshness.may_lack_more |= !self.pending.is_empty();
+        }
+    }
+
+    /// Applies committed entries at once, so that the log need not fit in memory.
+    fn commit(&mut self, index: Index) {
+        self.freshness.committed = self.freshness.committed.max(index);
+        // The index may be about entries that have replaced the pending ones.
+        if self.is_after_gap {
+            return;
+        }
+        let committed = self.freshness.committed;
+        while let Some(entry) = self.pending.pop_front_if(|entry| entry.index <= committed) {
+            self.apply(&entry);
+            // Whatever was acknowledged before a committed entry was proposed comes before it in the log.
+            if (self.is_intact() || mutant!("salvage-claims-times-after-a-gap"))
+                && let Ok(Command::Batch(Batch { time: Some(time), .. })) = command::decode(&entry.payload)
+            {
+                self.freshness.complete_before = Some(time);
+            }
+        }
+    }
+
+    fn is_intact(&self) -> bool {
+        self.freshness.entries_lost == 0 && !self.freshness.may_lack_more
+    }
+
+    fn apply(&mut self, entry: &Entry) {
+        // An entry of an earlier term is from a log that a received checkpoint was about to replace.
+        if entry.index <= self.applied.index || entry.term < self.start().term {
+            return;
+        }
+        self.freshness.entries_lost += entry.index.0 - self.applied.index.0 - 1;
+        self.applied = entry.id();
+        if !self.is_intact() {
+            match &mut self.machine {
+                // An entry that cannot be decoded fails again below.
+                StateMachine::Counters(shard) => _ = admit_namespaces(&mut shard.tables.list, &entry.payload),
+                StateMachine::Meta(meta) => _ = self.meta_before_loss.get_or_insert_with(|| MetaBeforeLoss::of(meta)),
+            }
+        }
+        let failed = self.machine.apply(self.routing_seed, entry, &mut self.results).is_err();
+        self.freshness.entries_lost += u64::from(failed);
+        if let Some(shard) = self.machine.counting_mut() {
+            shard.tables.free_dropped();
+        }
+    }
+}
+
+/// Adds the namespaces that an entry counts in to a shard's list. A lost entry may have announced them, and without that
+/// the shard would refuse all their later increments. Their limits are unknown, so none apply.
+fn admit_namespaces(list: &mut NamespaceList, payload: &[u8]) -> Result<(), CommandError> {
+    let Command::Batch(mut batch) = command::decode(payload)? else { return Ok(()) };
+    while let Some(part) = batch.next_part()? {
+        match part {
+            CommandPart::Increments { scope, bounds_from, count, .. } => {
+                batch.skip_increments(count)?;
+                let id = scope.namespace;
+                let is_known = scope.is_default() || list.settings_of(id).is_some() || list.was_dropped(id);
+                if is_known || bounds_from == BoundsFrom::Gateway {
+                    continue;
+                }
+                if let Err(position) = list.existing.binary_search_by_key(&id, |(id, _)| *id) {
+                    list.existing.insert(position, (id, Revision(0)));
+                }
+                let all = list.settings.get_or_insert_default();
+                let settings = NamespaceSettings { id, periods: scope.periods, bounds: Bounds::NONE, first_kept: None };
+                all.insert(all.partition_point(|other| other.id < id), settings);
+            }
+            // The entry brings a list of its own.
+            CommandPart::Namespaces(_) => break,
+            _ => {}
+        }
+    }
+    Ok(())
+}
