@@ -11,6 +11,7 @@ use crate::types::ids::{
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::{Namespace, NamespaceList, PartScope};
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
+use crate::types::user::User;
 
 /// Where a file comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -114,6 +115,8 @@ pub struct Catalog {
     pub last_session: SessionId,
     /// The session names, in ascending order.
     pub names: Vec<SavedName>,
+    /// The users, with the hashes of their tokens. `None` if the writer was not allowed to read them.
+    pub users: Option<Vec<User>>,
 }
 
 impl Catalog {
@@ -128,6 +131,7 @@ impl Catalog {
             expired: Vec::new(),
             last_session: registry.last_session(),
             names: registry.saved_names(&[]).collect(),
+            users: Some(cluster.users().all().to_vec()),
         }
     }
 }
@@ -199,7 +203,7 @@ impl Encode for Range {
     }
 }
 
-/// Without the names, which have envelopes of their own.
+/// Without the names and the users, which have envelopes of their own.
 impl Encode for Catalog {
     fn put(&self, out: &mut Vec<u8>) {
         self.freshness.put(out);

@@ -19,6 +19,7 @@ pub(super) const RANGE: u8 = 2;
 pub(super) const BLOCK: u8 = 3;
 pub(super) const CATALOG: u8 = 4;
 pub(super) const NAMES: u8 = 5;
+pub(super) const USERS: u8 = 6;
 pub(super) const END: u8 = 7;
 
 /// Why a backup file cannot be read.

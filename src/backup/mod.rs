@@ -2,6 +2,7 @@
 //!
 //! | file | what it holds |
 //! |---|---|
+//! | `walk` | the order of the range reads that cover a cluster; which session names are in doubt |
 //! | `content` | what a backup file holds, as plain values |
 //! | `envelope` | checksums and compression |
 //! | `block` | how keys and counts are encoded |
@@ -49,6 +50,7 @@ mod selection;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod walk;
 mod writer;
 
 pub use content::{Block, Catalog, Freshness, Header, Range, Table, Totals};
@@ -56,4 +58,5 @@ pub use envelope::{EnvelopeWriter, ReadError};
 pub use reader::{Item, Reader};
 pub use selection::{MixedClusters, Selection, SourceId, Span};
 pub use summary::{RangeSummary, Summary};
+pub use walk::{BadReply, Step, Walk, mark_names_in_doubt};
 pub use writer::Writer;

@@ -10,6 +10,8 @@ use crate::cluster::codec::Encode;
 use crate::types::ids::KeyHash;
 use crate::types::limits::{NAMESPACES_MAX, NUMBER_MAX, SESSION_NAME_BYTES_MAX, SESSION_NAMES_MAX};
 use crate::types::session::SavedName;
+use crate::wire::calls::Payload;
+use crate::wire::calls::users::UserList;
 
 /// The next thing in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +98,11 @@ impl<R: Read> Reader<R> {
         loop {
             match self.envelopes.read()? {
                 envelope::NAMES => self.add_names(&mut catalog.names)?,
+                envelope::USERS if catalog.users.is_none() => {
+                    let list: Result<UserList, _> = Payload::decode(&self.envelopes.content);
+                    catalog.users =
+                        Some(list.map_err(|_| self.envelopes.damaged("the users cannot be decoded"))?.users);
+                }
                 envelope::END => return self.end(Some(Box::new(catalog))),
                 kind => return Err(self.unexpected(kind)),
             }

@@ -12,6 +12,7 @@ use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::namespace::{Namespace, NamespaceList, PartScope, Periods};
 use crate::types::prng::Prng;
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
+use crate::types::user::{Right, Rights, TokenHash, User};
 
 const HEADER: Header = Header { cluster: ClusterId(u128::MAX - 7), routing_seed: 11, salvaged: Some(NodeId(3)) };
 const HALF: u64 = 1 << 63;
@@ -93,6 +94,12 @@ fn catalog() -> Catalog {
         namespaces: vec![namespace(2, "views", 5)],
         last_session: SessionId(8),
         names: names.map(|(closed, byte)| SavedName { name: vec![byte; 3], session: SessionId(7), closed }).collect(),
+        users: Some(vec![User {
+            name: "web".to_owned(),
+            hash: TokenHash([7; 32]),
+            rights: Rights::of(Right::Count),
+            revision: Revision(2),
+        }]),
         ..Catalog::default()
     }
 }

@@ -6,6 +6,8 @@ use super::block::{self, BLOCK_KEY_BYTES_MAX, BLOCK_KEYS_MAX};
 use super::content::{Block, Catalog, Header, Range, Table, Totals};
 use super::envelope::{self, EnvelopeWriter};
 use crate::cluster::codec::Encode;
+use crate::wire::calls::Payload;
+use crate::wire::calls::users::UserList;
 
 /// Session names in one envelope.
 const ENVELOPE_NAMES_MAX: usize = 1_024;
@@ -60,6 +62,9 @@ impl<W: Write> Writer<W> {
             self.envelopes.write(envelope::CATALOG, &catalog.encode())?;
             for names in catalog.names.chunks(ENVELOPE_NAMES_MAX) {
                 self.envelopes.write(envelope::NAMES, &names.to_vec().encode())?;
+            }
+            if let Some(users) = &catalog.users {
+                self.envelopes.write(envelope::USERS, &Payload::encode(&UserList::of(users.clone())))?;
             }
         }
         self.envelopes.write(envelope::END, &(self.totals.blocks, self.totals.keys).encode())?;

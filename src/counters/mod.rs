@@ -474,6 +474,11 @@ impl Counters {
         self.recent.top(&self.table, k, window)
     }
 
+    /// Forgets all increases so far: time windows begin again with the last entry.
+    pub fn reset_windows(&mut self) {
+        self.recent.reset(&self.table);
+    }
+
     /// Does one slice of background work, about one page of it, if a table scan is under way: a read or a restored
     /// checkpoint has begun it. Returns whether there is more to do. It changes no answers, only how soon they are
     /// available.

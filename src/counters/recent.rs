@@ -201,6 +201,16 @@ impl Recent {
         self.lowest = self.lowest.min(lowest);
     }
 
+    /// Drops all slices, and begins a new one at the time of the last entry. A paused sketch has no slices, and the one that
+    /// replaces it has seen the reset.
+    pub(super) fn reset(&mut self, table: &Table) {
+        if self.open.is_some() && !mutant!("windows-not-reset") {
+            let second = self.second;
+            *self = Recent { lowest: self.lowest, ..Recent::new(self.members_max) };
+            self.begin_entry(table, second);
+        }
+    }
+
     /// The lowest count that any key has ever had, if below 0.
     pub(super) fn lowest(&self) -> i64 {
         self.lowest

@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use crate::store::Store;
 use crate::store::counting::CountingShard;
+use crate::store::counting::backups::{read_range, reset_windows};
 use crate::store::machine::ApplyError;
+use crate::store::meta::backups::{read_catalog, restore_names};
 use crate::store::meta::{MetaShard, users};
 use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;
@@ -28,6 +30,10 @@ fn handler(call: &AnyCall) -> Handler<'_> {
         AnyCall::CreateUser(call) => meta_write(call, users::create),
         AnyCall::DropUser(call) => meta_write(call, users::remove),
         AnyCall::RestoreUsers(call) => meta_write(call, users::restore),
+        AnyCall::ReadRange(call) => store_read(call, read_range),
+        AnyCall::ReadCatalog(call) => store_read(call, read_catalog),
+        AnyCall::RestoreNames(call) => meta_write(call, restore_names),
+        AnyCall::ResetWindows(call) => shard_write(call, reset_windows),
         AnyCall::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
     }
 }
@@ -100,7 +106,6 @@ fn checked_meta_write<C: Call>(
 }
 
 /// A write to a counting shard. It also runs in the replay over a fuzzy checkpoint, whose pages may have its effect already.
-#[allow(dead_code, reason = "no call uses it yet")]
 fn shard_write<C: Call>(
     call: &C,
     write: fn(&mut CountingShard, Index, Option<UnixSeconds>, &C) -> Handled<C>,

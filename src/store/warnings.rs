@@ -21,6 +21,7 @@ impl Store {
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
         warnings.extend(self.cluster_warnings());
+        warnings.extend(self.restore_warning());
         warnings
     }
 

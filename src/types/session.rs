@@ -77,6 +77,9 @@ pub struct NamedSession {
     pub age_micros: u64,
 }
 
+/// How the name of a restore's session begins. While such a session is not complete, the cluster has a warning.
+pub const RESTORE_NAME_PREFIX: &str = "dkc-restore-";
+
 /// A session name, as a backup has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SavedName {

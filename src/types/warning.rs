@@ -21,13 +21,15 @@ pub enum WarningKind {
     Zones,
     /// A replica should move, and cannot.
     MoveBlocked,
+    /// A restore has begun and not finished.
+    RestoreUnfinished,
     /// A kind that only a newer version knows.
     Other,
 }
 
 impl WarningKind {
     /// All kinds that this version reports.
-    pub const ALL: [WarningKind; 8] = [
+    pub const ALL: [WarningKind; 9] = [
         WarningKind::MemoryFull,
         WarningKind::MemoryLow,
         WarningKind::DiskSpace,
@@ -36,6 +38,7 @@ impl WarningKind {
         WarningKind::UnderReplicated,
         WarningKind::Zones,
         WarningKind::MoveBlocked,
+        WarningKind::RestoreUnfinished,
     ];
 
     /// Its name in metrics, JSON and the protocol. A name never changes.
@@ -50,6 +53,7 @@ impl WarningKind {
             WarningKind::UnderReplicated => "under_replicated",
             WarningKind::Zones => "zones",
             WarningKind::MoveBlocked => "move_blocked",
+            WarningKind::RestoreUnfinished => "restore_unfinished",
             WarningKind::Other => "other",
         }
     }

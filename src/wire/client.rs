@@ -13,9 +13,9 @@
 //!
 //! Enum values of a newer version pass the verifier. Every place that reads one has a default.
 
-mod cluster;
+pub(super) mod cluster;
 mod encode;
-mod namespaces;
+pub(super) mod namespaces;
 mod reply;
 #[cfg(test)]
 mod tests;

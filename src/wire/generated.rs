@@ -12586,6 +12586,1450 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
       ds.finish()
   }
 }
+pub enum TableIdOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A table of counters: a namespace, and the number of a period (0 if the namespace has none).
+pub struct TableId<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for TableId<'a> {
+  type Inner = TableId<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> TableId<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_PERIOD: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    TableId { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args TableIdArgs
+  ) -> ::flatbuffers::WIPOffset<TableId<'bldr>> {
+    let mut builder = TableIdBuilder::new(_fbb);
+    builder.add_period(args.period);
+    builder.add_namespace(args.namespace);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(TableId::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn period(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TableId::VT_PERIOD, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for TableId<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .visit_field::<u64>("period", Self::VT_PERIOD, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct TableIdArgs {
+    pub namespace: u32,
+    pub period: u64,
+}
+impl<'a> Default for TableIdArgs {
+  #[inline]
+  fn default() -> Self {
+    TableIdArgs {
+      namespace: 0,
+      period: 0,
+    }
+  }
+}
+
+pub struct TableIdBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TableIdBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(TableId::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_period(&mut self, period: u64) {
+    self.fbb_.push_slot::<u64>(TableId::VT_PERIOD, period, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TableIdBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    TableIdBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<TableId<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for TableId<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("TableId");
+      ds.field("namespace", &self.namespace());
+      ds.field("period", &self.period());
+      ds.finish()
+  }
+}
+pub enum RangePositionOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A position among the keys of a table, which are ordered by hash and then by key.
+pub struct RangePosition<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RangePosition<'a> {
+  type Inner = RangePosition<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RangePosition<'a> {
+  pub const VT_HASH: ::flatbuffers::VOffsetT = 4;
+  pub const VT_KEY: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RangePosition { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RangePositionArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RangePosition<'bldr>> {
+    let mut builder = RangePositionBuilder::new(_fbb);
+    builder.add_hash(args.hash);
+    if let Some(x) = args.key { builder.add_key(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn hash(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RangePosition::VT_HASH, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn key(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(RangePosition::VT_KEY, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RangePosition<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u64>("hash", Self::VT_HASH, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RangePositionArgs<'a> {
+    pub hash: u64,
+    pub key: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for RangePositionArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RangePositionArgs {
+      hash: 0,
+      key: None,
+    }
+  }
+}
+
+pub struct RangePositionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RangePositionBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_hash(&mut self, hash: u64) {
+    self.fbb_.push_slot::<u64>(RangePosition::VT_HASH, hash, 0);
+  }
+  #[inline]
+  pub fn add_key(&mut self, key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RangePosition::VT_KEY, key);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RangePositionBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RangePositionBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RangePosition<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RangePosition<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RangePosition");
+      ds.field("hash", &self.hash());
+      ds.field("key", &self.key());
+      ds.finish()
+  }
+}
+pub enum ReadRangeOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 10. A linearizable read of the next keys of a table, in the shard that owns the hash of `from`. The server keeps
+/// no state between two reads.
+pub struct ReadRange<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ReadRange<'a> {
+  type Inner = ReadRange<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ReadRange<'a> {
+  pub const VT_TABLE_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_FROM: ::flatbuffers::VOffsetT = 6;
+  pub const VT_PREFIX: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ReadRange { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ReadRangeArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ReadRange<'bldr>> {
+    let mut builder = ReadRangeBuilder::new(_fbb);
+    if let Some(x) = args.prefix { builder.add_prefix(x); }
+    if let Some(x) = args.from { builder.add_from(x); }
+    if let Some(x) = args.table_id { builder.add_table_id(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn table_id(&self) -> TableId<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TableId>>(ReadRange::VT_TABLE_ID, None).unwrap()}
+  }
+  /// The first position, inclusive.
+  #[inline]
+  pub fn from(&self) -> RangePosition<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<RangePosition>>(ReadRange::VT_FROM, None).unwrap()}
+  }
+  /// Only keys that begin with these bytes.
+  #[inline]
+  pub fn prefix(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ReadRange::VT_PREFIX, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ReadRange<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("from", Self::VT_FROM, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("prefix", Self::VT_PREFIX, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ReadRangeArgs<'a> {
+    pub table_id: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
+    pub from: Option<::flatbuffers::WIPOffset<RangePosition<'a>>>,
+    pub prefix: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for ReadRangeArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ReadRangeArgs {
+      table_id: None, // required field
+      from: None, // required field
+      prefix: None,
+    }
+  }
+}
+
+pub struct ReadRangeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadRangeBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_table_id(&mut self, table_id: ::flatbuffers::WIPOffset<TableId<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TableId>>(ReadRange::VT_TABLE_ID, table_id);
+  }
+  #[inline]
+  pub fn add_from(&mut self, from: ::flatbuffers::WIPOffset<RangePosition<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<RangePosition>>(ReadRange::VT_FROM, from);
+  }
+  #[inline]
+  pub fn add_prefix(&mut self, prefix: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ReadRange::VT_PREFIX, prefix);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadRangeBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ReadRangeBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ReadRange<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, ReadRange::VT_TABLE_ID,"table_id");
+    self.fbb_.required(o, ReadRange::VT_FROM,"from");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ReadRange<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ReadRange");
+      ds.field("table_id", &self.table_id());
+      ds.field("from", &self.from());
+      ds.field("prefix", &self.prefix());
+      ds.finish()
+  }
+}
+pub enum RangeReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct RangeReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RangeReply<'a> {
+  type Inner = RangeReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RangeReply<'a> {
+  pub const VT_SHARD: ::flatbuffers::VOffsetT = 4;
+  pub const VT_LAST_HASH: ::flatbuffers::VOffsetT = 6;
+  pub const VT_APPLIED_TERM: ::flatbuffers::VOffsetT = 8;
+  pub const VT_APPLIED_INDEX: ::flatbuffers::VOffsetT = 10;
+  pub const VT_PERIOD_SECONDS: ::flatbuffers::VOffsetT = 12;
+  pub const VT_PERIODS_KEPT: ::flatbuffers::VOffsetT = 14;
+  pub const VT_CLEARED: ::flatbuffers::VOffsetT = 16;
+  pub const VT_KEYS: ::flatbuffers::VOffsetT = 18;
+  pub const VT_KEY_ENDS: ::flatbuffers::VOffsetT = 20;
+  pub const VT_COUNTS: ::flatbuffers::VOffsetT = 22;
+  pub const VT_NEXT: ::flatbuffers::VOffsetT = 24;
+  pub const VT_NEXT_TABLE: ::flatbuffers::VOffsetT = 26;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RangeReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RangeReplyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RangeReply<'bldr>> {
+    let mut builder = RangeReplyBuilder::new(_fbb);
+    builder.add_cleared(args.cleared);
+    builder.add_applied_index(args.applied_index);
+    builder.add_applied_term(args.applied_term);
+    builder.add_last_hash(args.last_hash);
+    if let Some(x) = args.next_table { builder.add_next_table(x); }
+    if let Some(x) = args.next { builder.add_next(x); }
+    if let Some(x) = args.counts { builder.add_counts(x); }
+    if let Some(x) = args.key_ends { builder.add_key_ends(x); }
+    if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_periods_kept(args.periods_kept);
+    builder.add_period_seconds(args.period_seconds);
+    builder.add_shard(args.shard);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn shard(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(RangeReply::VT_SHARD, Some(0)).unwrap()}
+  }
+  /// The last hash that the shard owns.
+  #[inline]
+  pub fn last_hash(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RangeReply::VT_LAST_HASH, Some(0)).unwrap()}
+  }
+  /// The last log entry that was applied.
+  #[inline]
+  pub fn applied_term(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RangeReply::VT_APPLIED_TERM, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn applied_index(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RangeReply::VT_APPLIED_INDEX, Some(0)).unwrap()}
+  }
+  /// The periods that the table was created with.
+  #[inline]
+  pub fn period_seconds(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(RangeReply::VT_PERIOD_SECONDS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn periods_kept(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(RangeReply::VT_PERIODS_KEPT, Some(0)).unwrap()}
+  }
+  /// The last clear of the namespace that the shard has applied.
+  #[inline]
+  pub fn cleared(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RangeReply::VT_CLEARED, Some(0)).unwrap()}
+  }
+  /// All keys from `from` up to `next`. There may be none although more follow.
+  #[inline]
+  pub fn keys(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(RangeReply::VT_KEYS, None).unwrap()}
+  }
+  #[inline]
+  pub fn key_ends(&self) -> ::flatbuffers::Vector<'a, u32> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(RangeReply::VT_KEY_ENDS, None).unwrap()}
+  }
+  #[inline]
+  pub fn counts(&self) -> ::flatbuffers::Vector<'a, i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(RangeReply::VT_COUNTS, None).unwrap()}
+  }
+  /// Where the next read begins. Absent at the end of the shard.
+  #[inline]
+  pub fn next(&self) -> Option<RangePosition<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<RangePosition>>(RangeReply::VT_NEXT, None)}
+  }
+  /// The next table that the shard has, if any.
+  #[inline]
+  pub fn next_table(&self) -> Option<TableId<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TableId>>(RangeReply::VT_NEXT_TABLE, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RangeReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
+     .visit_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
+     .visit_field::<u64>("applied_term", Self::VT_APPLIED_TERM, false)?
+     .visit_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
+     .visit_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
+     .visit_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
+     .visit_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("next", Self::VT_NEXT, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("next_table", Self::VT_NEXT_TABLE, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RangeReplyArgs<'a> {
+    pub shard: u32,
+    pub last_hash: u64,
+    pub applied_term: u64,
+    pub applied_index: u64,
+    pub period_seconds: u32,
+    pub periods_kept: u32,
+    pub cleared: u64,
+    pub keys: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub key_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub next: Option<::flatbuffers::WIPOffset<RangePosition<'a>>>,
+    pub next_table: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
+}
+impl<'a> Default for RangeReplyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RangeReplyArgs {
+      shard: 0,
+      last_hash: 0,
+      applied_term: 0,
+      applied_index: 0,
+      period_seconds: 0,
+      periods_kept: 0,
+      cleared: 0,
+      keys: None, // required field
+      key_ends: None, // required field
+      counts: None, // required field
+      next: None,
+      next_table: None,
+    }
+  }
+}
+
+pub struct RangeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RangeReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_shard(&mut self, shard: u32) {
+    self.fbb_.push_slot::<u32>(RangeReply::VT_SHARD, shard, 0);
+  }
+  #[inline]
+  pub fn add_last_hash(&mut self, last_hash: u64) {
+    self.fbb_.push_slot::<u64>(RangeReply::VT_LAST_HASH, last_hash, 0);
+  }
+  #[inline]
+  pub fn add_applied_term(&mut self, applied_term: u64) {
+    self.fbb_.push_slot::<u64>(RangeReply::VT_APPLIED_TERM, applied_term, 0);
+  }
+  #[inline]
+  pub fn add_applied_index(&mut self, applied_index: u64) {
+    self.fbb_.push_slot::<u64>(RangeReply::VT_APPLIED_INDEX, applied_index, 0);
+  }
+  #[inline]
+  pub fn add_period_seconds(&mut self, period_seconds: u32) {
+    self.fbb_.push_slot::<u32>(RangeReply::VT_PERIOD_SECONDS, period_seconds, 0);
+  }
+  #[inline]
+  pub fn add_periods_kept(&mut self, periods_kept: u32) {
+    self.fbb_.push_slot::<u32>(RangeReply::VT_PERIODS_KEPT, periods_kept, 0);
+  }
+  #[inline]
+  pub fn add_cleared(&mut self, cleared: u64) {
+    self.fbb_.push_slot::<u64>(RangeReply::VT_CLEARED, cleared, 0);
+  }
+  #[inline]
+  pub fn add_keys(&mut self, keys: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RangeReply::VT_KEYS, keys);
+  }
+  #[inline]
+  pub fn add_key_ends(&mut self, key_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RangeReply::VT_KEY_ENDS, key_ends);
+  }
+  #[inline]
+  pub fn add_counts(&mut self, counts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RangeReply::VT_COUNTS, counts);
+  }
+  #[inline]
+  pub fn add_next(&mut self, next: ::flatbuffers::WIPOffset<RangePosition<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<RangePosition>>(RangeReply::VT_NEXT, next);
+  }
+  #[inline]
+  pub fn add_next_table(&mut self, next_table: ::flatbuffers::WIPOffset<TableId<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TableId>>(RangeReply::VT_NEXT_TABLE, next_table);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RangeReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RangeReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RangeReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, RangeReply::VT_KEYS,"keys");
+    self.fbb_.required(o, RangeReply::VT_KEY_ENDS,"key_ends");
+    self.fbb_.required(o, RangeReply::VT_COUNTS,"counts");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RangeReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RangeReply");
+      ds.field("shard", &self.shard());
+      ds.field("last_hash", &self.last_hash());
+      ds.field("applied_term", &self.applied_term());
+      ds.field("applied_index", &self.applied_index());
+      ds.field("period_seconds", &self.period_seconds());
+      ds.field("periods_kept", &self.periods_kept());
+      ds.field("cleared", &self.cleared());
+      ds.field("keys", &self.keys());
+      ds.field("key_ends", &self.key_ends());
+      ds.field("counts", &self.counts());
+      ds.field("next", &self.next());
+      ds.field("next_table", &self.next_table());
+      ds.finish()
+  }
+}
+pub enum SavedNameOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A session name, with what is needed to restore it.
+pub struct SavedName<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for SavedName<'a> {
+  type Inner = SavedName<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> SavedName<'a> {
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+  pub const VT_SESSION: ::flatbuffers::VOffsetT = 6;
+  pub const VT_IS_CLOSED: ::flatbuffers::VOffsetT = 8;
+  pub const VT_PROGRESS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_TRACKS_INPUT: ::flatbuffers::VOffsetT = 12;
+  pub const VT_INPUT_DIGEST: ::flatbuffers::VOffsetT = 14;
+  pub const VT_IS_COMPLETE: ::flatbuffers::VOffsetT = 16;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    SavedName { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args SavedNameArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<SavedName<'bldr>> {
+    let mut builder = SavedNameBuilder::new(_fbb);
+    builder.add_input_digest(args.input_digest);
+    builder.add_progress(args.progress);
+    builder.add_session(args.session);
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_is_complete(args.is_complete);
+    builder.add_tracks_input(args.tracks_input);
+    builder.add_is_closed(args.is_closed);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn name(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(SavedName::VT_NAME, None).unwrap()}
+  }
+  #[inline]
+  pub fn session(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(SavedName::VT_SESSION, Some(0)).unwrap()}
+  }
+  /// If not, it is unknown which requests have counted, and the fields below are 0.
+  #[inline]
+  pub fn is_closed(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(SavedName::VT_IS_CLOSED, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn progress(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(SavedName::VT_PROGRESS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn tracks_input(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(SavedName::VT_TRACKS_INPUT, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn input_digest(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(SavedName::VT_INPUT_DIGEST, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn is_complete(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(SavedName::VT_IS_COMPLETE, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for SavedName<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, true)?
+     .visit_field::<u64>("session", Self::VT_SESSION, false)?
+     .visit_field::<bool>("is_closed", Self::VT_IS_CLOSED, false)?
+     .visit_field::<u64>("progress", Self::VT_PROGRESS, false)?
+     .visit_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
+     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .visit_field::<bool>("is_complete", Self::VT_IS_COMPLETE, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct SavedNameArgs<'a> {
+    pub name: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub session: u64,
+    pub is_closed: bool,
+    pub progress: u64,
+    pub tracks_input: bool,
+    pub input_digest: u64,
+    pub is_complete: bool,
+}
+impl<'a> Default for SavedNameArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    SavedNameArgs {
+      name: None, // required field
+      session: 0,
+      is_closed: false,
+      progress: 0,
+      tracks_input: false,
+      input_digest: 0,
+      is_complete: false,
+    }
+  }
+}
+
+pub struct SavedNameBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SavedNameBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SavedName::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_session(&mut self, session: u64) {
+    self.fbb_.push_slot::<u64>(SavedName::VT_SESSION, session, 0);
+  }
+  #[inline]
+  pub fn add_is_closed(&mut self, is_closed: bool) {
+    self.fbb_.push_slot::<bool>(SavedName::VT_IS_CLOSED, is_closed, false);
+  }
+  #[inline]
+  pub fn add_progress(&mut self, progress: u64) {
+    self.fbb_.push_slot::<u64>(SavedName::VT_PROGRESS, progress, 0);
+  }
+  #[inline]
+  pub fn add_tracks_input(&mut self, tracks_input: bool) {
+    self.fbb_.push_slot::<bool>(SavedName::VT_TRACKS_INPUT, tracks_input, false);
+  }
+  #[inline]
+  pub fn add_input_digest(&mut self, input_digest: u64) {
+    self.fbb_.push_slot::<u64>(SavedName::VT_INPUT_DIGEST, input_digest, 0);
+  }
+  #[inline]
+  pub fn add_is_complete(&mut self, is_complete: bool) {
+    self.fbb_.push_slot::<bool>(SavedName::VT_IS_COMPLETE, is_complete, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SavedNameBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    SavedNameBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<SavedName<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, SavedName::VT_NAME,"name");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for SavedName<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("SavedName");
+      ds.field("name", &self.name());
+      ds.field("session", &self.session());
+      ds.field("is_closed", &self.is_closed());
+      ds.field("progress", &self.progress());
+      ds.field("tracks_input", &self.tracks_input());
+      ds.field("input_digest", &self.input_digest());
+      ds.field("is_complete", &self.is_complete());
+      ds.finish()
+  }
+}
+pub enum ReadCatalogOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 11. A linearizable read of the meta shard, with up to 1,000 session names.
+pub struct ReadCatalog<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ReadCatalog<'a> {
+  type Inner = ReadCatalog<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ReadCatalog<'a> {
+  pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ReadCatalog { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ReadCatalogArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ReadCatalog<'bldr>> {
+    let mut builder = ReadCatalogBuilder::new(_fbb);
+    if let Some(x) = args.after { builder.add_after(x); }
+    builder.finish()
+  }
+
+
+  /// Only names after this one.
+  #[inline]
+  pub fn after(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ReadCatalog::VT_AFTER, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ReadCatalog<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ReadCatalogArgs<'a> {
+    pub after: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for ReadCatalogArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ReadCatalogArgs {
+      after: None,
+    }
+  }
+}
+
+pub struct ReadCatalogBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadCatalogBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_after(&mut self, after: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ReadCatalog::VT_AFTER, after);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadCatalogBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ReadCatalogBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ReadCatalog<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ReadCatalog<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ReadCatalog");
+      ds.field("after", &self.after());
+      ds.finish()
+  }
+}
+pub enum CatalogReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct CatalogReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for CatalogReply<'a> {
+  type Inner = CatalogReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> CatalogReply<'a> {
+  pub const VT_CLUSTER_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_ROUTING_SEED: ::flatbuffers::VOffsetT = 6;
+  pub const VT_APPLIED_TERM: ::flatbuffers::VOffsetT = 8;
+  pub const VT_APPLIED_INDEX: ::flatbuffers::VOffsetT = 10;
+  pub const VT_TIME: ::flatbuffers::VOffsetT = 12;
+  pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_LAST_NAMESPACE: ::flatbuffers::VOffsetT = 16;
+  pub const VT_NAMESPACES: ::flatbuffers::VOffsetT = 18;
+  pub const VT_LAST_SESSION: ::flatbuffers::VOffsetT = 20;
+  pub const VT_NAMES: ::flatbuffers::VOffsetT = 22;
+  pub const VT_IS_LAST: ::flatbuffers::VOffsetT = 24;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    CatalogReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args CatalogReplyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<CatalogReply<'bldr>> {
+    let mut builder = CatalogReplyBuilder::new(_fbb);
+    builder.add_last_session(args.last_session);
+    builder.add_time(args.time);
+    builder.add_applied_index(args.applied_index);
+    builder.add_applied_term(args.applied_term);
+    builder.add_routing_seed(args.routing_seed);
+    if let Some(x) = args.names { builder.add_names(x); }
+    if let Some(x) = args.namespaces { builder.add_namespaces(x); }
+    builder.add_last_namespace(args.last_namespace);
+    if let Some(x) = args.settings { builder.add_settings(x); }
+    if let Some(x) = args.cluster_id { builder.add_cluster_id(x); }
+    builder.add_is_last(args.is_last);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn cluster_id(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(CatalogReply::VT_CLUSTER_ID, None)}
+  }
+  #[inline]
+  pub fn routing_seed(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(CatalogReply::VT_ROUTING_SEED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn applied_term(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(CatalogReply::VT_APPLIED_TERM, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn applied_index(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(CatalogReply::VT_APPLIED_INDEX, Some(0)).unwrap()}
+  }
+  /// The cluster's time in seconds since 1970; 0 if it is not known.
+  #[inline]
+  pub fn time(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(CatalogReply::VT_TIME, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn settings(&self) -> ClusterSettings<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<ClusterSettings>>(CatalogReply::VT_SETTINGS, None).unwrap()}
+  }
+  /// The last number that was given to a namespace.
+  #[inline]
+  pub fn last_namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(CatalogReply::VT_LAST_NAMESPACE, Some(0)).unwrap()}
+  }
+  /// Only in the reply with the last names.
+  #[inline]
+  pub fn namespaces(&self) -> NamespacesReply<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<NamespacesReply>>(CatalogReply::VT_NAMESPACES, None).unwrap()}
+  }
+  /// The last session that was opened.
+  #[inline]
+  pub fn last_session(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(CatalogReply::VT_LAST_SESSION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn names(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SavedName<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SavedName>>>>(CatalogReply::VT_NAMES, None).unwrap()}
+  }
+  #[inline]
+  pub fn is_last(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(CatalogReply::VT_IS_LAST, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for CatalogReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
+     .visit_field::<u64>("routing_seed", Self::VT_ROUTING_SEED, false)?
+     .visit_field::<u64>("applied_term", Self::VT_APPLIED_TERM, false)?
+     .visit_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
+     .visit_field::<u64>("time", Self::VT_TIME, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, true)?
+     .visit_field::<u32>("last_namespace", Self::VT_LAST_NAMESPACE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<NamespacesReply>>("namespaces", Self::VT_NAMESPACES, true)?
+     .visit_field::<u64>("last_session", Self::VT_LAST_SESSION, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SavedName>>>>("names", Self::VT_NAMES, true)?
+     .visit_field::<bool>("is_last", Self::VT_IS_LAST, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct CatalogReplyArgs<'a> {
+    pub cluster_id: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub routing_seed: u64,
+    pub applied_term: u64,
+    pub applied_index: u64,
+    pub time: u64,
+    pub settings: Option<::flatbuffers::WIPOffset<ClusterSettings<'a>>>,
+    pub last_namespace: u32,
+    pub namespaces: Option<::flatbuffers::WIPOffset<NamespacesReply<'a>>>,
+    pub last_session: u64,
+    pub names: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SavedName<'a>>>>>,
+    pub is_last: bool,
+}
+impl<'a> Default for CatalogReplyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    CatalogReplyArgs {
+      cluster_id: None,
+      routing_seed: 0,
+      applied_term: 0,
+      applied_index: 0,
+      time: 0,
+      settings: None, // required field
+      last_namespace: 0,
+      namespaces: None, // required field
+      last_session: 0,
+      names: None, // required field
+      is_last: false,
+    }
+  }
+}
+
+pub struct CatalogReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CatalogReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_cluster_id(&mut self, cluster_id: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(CatalogReply::VT_CLUSTER_ID, cluster_id);
+  }
+  #[inline]
+  pub fn add_routing_seed(&mut self, routing_seed: u64) {
+    self.fbb_.push_slot::<u64>(CatalogReply::VT_ROUTING_SEED, routing_seed, 0);
+  }
+  #[inline]
+  pub fn add_applied_term(&mut self, applied_term: u64) {
+    self.fbb_.push_slot::<u64>(CatalogReply::VT_APPLIED_TERM, applied_term, 0);
+  }
+  #[inline]
+  pub fn add_applied_index(&mut self, applied_index: u64) {
+    self.fbb_.push_slot::<u64>(CatalogReply::VT_APPLIED_INDEX, applied_index, 0);
+  }
+  #[inline]
+  pub fn add_time(&mut self, time: u64) {
+    self.fbb_.push_slot::<u64>(CatalogReply::VT_TIME, time, 0);
+  }
+  #[inline]
+  pub fn add_settings(&mut self, settings: ::flatbuffers::WIPOffset<ClusterSettings<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<ClusterSettings>>(CatalogReply::VT_SETTINGS, settings);
+  }
+  #[inline]
+  pub fn add_last_namespace(&mut self, last_namespace: u32) {
+    self.fbb_.push_slot::<u32>(CatalogReply::VT_LAST_NAMESPACE, last_namespace, 0);
+  }
+  #[inline]
+  pub fn add_namespaces(&mut self, namespaces: ::flatbuffers::WIPOffset<NamespacesReply<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<NamespacesReply>>(CatalogReply::VT_NAMESPACES, namespaces);
+  }
+  #[inline]
+  pub fn add_last_session(&mut self, last_session: u64) {
+    self.fbb_.push_slot::<u64>(CatalogReply::VT_LAST_SESSION, last_session, 0);
+  }
+  #[inline]
+  pub fn add_names(&mut self, names: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<SavedName<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(CatalogReply::VT_NAMES, names);
+  }
+  #[inline]
+  pub fn add_is_last(&mut self, is_last: bool) {
+    self.fbb_.push_slot::<bool>(CatalogReply::VT_IS_LAST, is_last, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CatalogReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    CatalogReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<CatalogReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, CatalogReply::VT_SETTINGS,"settings");
+    self.fbb_.required(o, CatalogReply::VT_NAMESPACES,"namespaces");
+    self.fbb_.required(o, CatalogReply::VT_NAMES,"names");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for CatalogReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("CatalogReply");
+      ds.field("cluster_id", &self.cluster_id());
+      ds.field("routing_seed", &self.routing_seed());
+      ds.field("applied_term", &self.applied_term());
+      ds.field("applied_index", &self.applied_index());
+      ds.field("time", &self.time());
+      ds.field("settings", &self.settings());
+      ds.field("last_namespace", &self.last_namespace());
+      ds.field("namespaces", &self.namespaces());
+      ds.field("last_session", &self.last_session());
+      ds.field("names", &self.names());
+      ds.field("is_last", &self.is_last());
+      ds.finish()
+  }
+}
+pub enum RestoreNamesOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 12; the reply is empty. Adds up to 1,000 session names. Names that exist stay as they are. A name that is not
+/// closed is added as expired.
+pub struct RestoreNames<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RestoreNames<'a> {
+  type Inner = RestoreNames<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RestoreNames<'a> {
+  pub const VT_SESSION: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NAMES: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RestoreNames { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RestoreNamesArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RestoreNames<'bldr>> {
+    let mut builder = RestoreNamesBuilder::new(_fbb);
+    builder.add_session(args.session);
+    if let Some(x) = args.names { builder.add_names(x); }
+    builder.finish()
+  }
+
+
+  /// The session of the restore. Names are added only while it is open, so a late attempt revives no forgotten name.
+  #[inline]
+  pub fn session(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreNames::VT_SESSION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn names(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SavedName<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SavedName>>>>(RestoreNames::VT_NAMES, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RestoreNames<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u64>("session", Self::VT_SESSION, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SavedName>>>>("names", Self::VT_NAMES, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RestoreNamesArgs<'a> {
+    pub session: u64,
+    pub names: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SavedName<'a>>>>>,
+}
+impl<'a> Default for RestoreNamesArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RestoreNamesArgs {
+      session: 0,
+      names: None, // required field
+    }
+  }
+}
+
+pub struct RestoreNamesBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RestoreNamesBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_session(&mut self, session: u64) {
+    self.fbb_.push_slot::<u64>(RestoreNames::VT_SESSION, session, 0);
+  }
+  #[inline]
+  pub fn add_names(&mut self, names: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<SavedName<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreNames::VT_NAMES, names);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RestoreNamesBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RestoreNamesBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RestoreNames<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, RestoreNames::VT_NAMES,"names");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RestoreNames<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RestoreNames");
+      ds.field("session", &self.session());
+      ds.field("names", &self.names());
+      ds.finish()
+  }
+}
+pub enum ResetWindowsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 13; the reply is empty. The time windows of these namespaces forget all increases so far.
+pub struct ResetWindows<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ResetWindows<'a> {
+  type Inner = ResetWindows<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ResetWindows<'a> {
+  pub const VT_NAMESPACES: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ResetWindows { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ResetWindowsArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ResetWindows<'bldr>> {
+    let mut builder = ResetWindowsBuilder::new(_fbb);
+    if let Some(x) = args.namespaces { builder.add_namespaces(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn namespaces(&self) -> ::flatbuffers::Vector<'a, u32> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ResetWindows::VT_NAMESPACES, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ResetWindows<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("namespaces", Self::VT_NAMESPACES, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ResetWindowsArgs<'a> {
+    pub namespaces: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+}
+impl<'a> Default for ResetWindowsArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ResetWindowsArgs {
+      namespaces: None, // required field
+    }
+  }
+}
+
+pub struct ResetWindowsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ResetWindowsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespaces(&mut self, namespaces: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ResetWindows::VT_NAMESPACES, namespaces);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ResetWindowsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ResetWindowsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ResetWindows<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, ResetWindows::VT_NAMESPACES,"namespaces");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ResetWindows<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ResetWindows");
+      ds.field("namespaces", &self.namespaces());
+      ds.finish()
+  }
+}
 }  // pub mod wire
 }  // pub mod dkc
 

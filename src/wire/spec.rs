@@ -15,6 +15,7 @@ use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::update::Update;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
 use crate::wire::calls::AnyCall;
+use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
 /// Bytes that one shard's part of a TopK takes, beside the keys and counts.
@@ -130,6 +131,15 @@ impl AnyCall {
             AnyCall::CreateUser(_) | AnyCall::DropUser(_) | AnyCall::RestoreUsers(_) => {
                 Spec::write(Access::Operator, Route::MetaThenAllStores, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
             }
+            AnyCall::ReadRange(call) => {
+                Spec::read(Access::AllNamespaces(Read), Route::Owner(call.from.hash), FormatLevel::CALLS)
+                    .long()
+                    .reply_bytes(RangeReply::BYTES_MAX)
+            }
+            AnyCall::ReadCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALLS)
+                .reply_bytes(CatalogReply::BYTES_MAX),
+            AnyCall::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta, FormatLevel::CALLS),
+            AnyCall::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards, FormatLevel::CALLS),
             AnyCall::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
         }
     }

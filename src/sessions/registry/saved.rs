@@ -1,16 +1,54 @@
-//! Session names for backups.
+//! Session names in backups and restores.
 
 use std::ops::Bound;
 
-use super::SessionRegistry;
-use crate::types::ids::SessionId;
-use crate::types::session::{ClosedSession, SavedName};
+use super::{NameRecord, SessionRegistry};
+use crate::mutant::mutant;
+use crate::types::ids::{Sequence, SessionEpoch, SessionId};
+use crate::types::session::{ClosedSession, RESTORE_NAME_PREFIX, SavedName};
+
+/// How many names of restores are searched for an unfinished one.
+const RESTORES_SEARCHED_MAX: usize = 4_096;
 
 impl SessionRegistry {
     /// The last session that was opened.
     #[must_use]
     pub fn last_session(&self) -> SessionId {
         self.last
+    }
+
+    /// Whether a session has been opened and has not ended.
+    #[must_use]
+    pub fn is_open(&self, session: SessionId) -> bool {
+        self.opened.contains_key(&session)
+    }
+
+    /// Adds a name from a backup, unless it exists. It gets a new session, which has ended already. So a name that is in
+    /// doubt is expired.
+    pub fn restore_name(&mut self, SavedName { name, closed, .. }: &SavedName) {
+        if self.knows(name) {
+            return;
+        }
+        self.last.0 += 1;
+        let record = NameRecord {
+            session: self.last,
+            epoch: SessionEpoch(1),
+            progress: closed.map_or(Sequence(0), |closed| closed.progress),
+            closed: closed.is_some() || mutant!("names-in-doubt-restored-as-closed"),
+            openings: Default::default(),
+            input: closed.and_then(|closed| closed.input),
+        };
+        self.names.insert(name.clone(), record);
+        self.named.insert(self.last, name.clone());
+    }
+
+    /// Whether the session of a restore is not complete.
+    #[must_use]
+    pub fn has_unfinished_restore(&self) -> bool {
+        let prefix = RESTORE_NAME_PREFIX.as_bytes();
+        let names = self.names.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        let mut restores = names.take_while(|(name, _)| name.starts_with(prefix)).take(RESTORES_SEARCHED_MAX);
+        restores.any(|(_, record)| record.complete_answer().is_none())
     }
 
     /// The names after this one, in ascending order.

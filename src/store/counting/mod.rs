@@ -7,9 +7,11 @@
 //! | `batch` | what a batch of increments does |
 //! | `replay` | which increments a fuzzy checkpoint already has |
 //! | `reads`, `scans` | what reads return |
+//! | `backups` | what range reads return; the reset of time windows after a restore |
 //! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
 //! | `memory_use` | whether there is memory for new keys |
 
+pub(super) mod backups;
 pub(super) mod batch;
 pub(super) mod memory_use;
 pub(super) mod namespaces;

@@ -14,6 +14,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::iter;
+use std::ops::Bound;
 
 use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::counters::checkpoint::AppliedUpTo;
@@ -255,6 +256,11 @@ impl Tables {
     /// All tables, ascending by key. Table 0 is the first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TableKey, &Table)> {
         iter::once((DEFAULT_TABLE, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, table)))
+    }
+
+    /// The key of the next table.
+    pub(crate) fn key_after(&self, key: TableKey) -> Option<TableKey> {
+        self.others.range((Bound::Excluded(key), Bound::Unbounded)).next().map(|(key, _)| *key)
     }
 
     fn values_mut(&mut self) -> impl Iterator<Item = &mut Table> {

@@ -7,9 +7,11 @@
 //! | `control` | when the controller runs |
 //! | `cluster_view` | what every store knows of the cluster, and reports |
 //! | `cluster_clock` | what time it is, by the clocks of most nodes |
+//! | `backups` | what a backup reads here, and which session names a restore adds |
 //! | `sessions` | how all shards learn which sessions have expired or ended |
 //! | `users` | what the calls about users do |
 
+pub(super) mod backups;
 pub(super) mod cluster_clock;
 pub(super) mod cluster_view;
 mod control;

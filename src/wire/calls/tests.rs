@@ -2,10 +2,14 @@
 
 use std::fmt::Debug;
 
+use super::backups::{CatalogReply, RangePosition, RangeReply};
 use super::users::{UserList, UsersChanged};
 use super::*;
-use crate::types::ids::{NodeNumber, Revision};
+use crate::types::ids::{KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId};
+use crate::types::keys::PackedKeys;
+use crate::types::namespace::Namespace;
 use crate::types::operator::PlannedNode;
+use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::{NamespaceFilter, Right, Rights, TokenHash, User};
 
 fn user() -> User {
@@ -42,6 +46,27 @@ fn calls_round_trip_and_survive_damage() {
     let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
     check(&UserList { users: vec![user()], revision, last_drop, operator_revision });
     check(&UsersChanged { revision, names: vec!["web".into()], unconfirmed: vec![NodeNumber(3)] });
+}
+
+#[test]
+fn the_calls_of_backups_round_trip_and_survive_damage() {
+    let (table, from) = ((NamespaceId(2), 9), RangePosition { hash: KeyHash(5), key: b"k".to_vec() });
+    check(&AnyCall::from(ReadRange { table, from: from.clone(), prefix: b"p".to_vec() }));
+    let keys = PackedKeys { bytes: b"ab".to_vec(), ends: vec![1, 2] };
+    check(&RangeReply {
+        keys,
+        counts: vec![-1, 7],
+        next: Some(from),
+        next_table: Some(table),
+        ..RangeReply::default()
+    });
+    let input = Some(InputProgress { digest: 8, is_complete: true });
+    let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
+    let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
+    check(&AnyCall::from(ReadCatalog { after: b"a".to_vec() }));
+    check(&CatalogReply { namespaces: vec![Namespace::default()], names: names.clone(), ..CatalogReply::default() });
+    check(&AnyCall::from(RestoreNames { session: SessionId(1), names }));
+    check(&AnyCall::from(ResetWindows { namespaces: vec![NamespaceId(0), NamespaceId(2)] }));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::wire::calls::{Payload as _, PlanCluster};
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::payload::{create_problems, problems};
-use flatbuffers::WIPOffset;
+use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 impl Encoder {
     /// Asks for the state of the cluster.
@@ -36,7 +36,7 @@ impl Encoder {
             ClusterChange::Recommission(node) => of_node(fb::ClusterChangeKind::Recommission, *node),
             ClusterChange::Configure(settings) => fb::ChangeClusterRequestArgs {
                 kind: fb::ClusterChangeKind::Configure,
-                settings: Some(self.settings(settings)),
+                settings: Some(create_settings(&mut self.builder, settings)),
                 ..Default::default()
             },
             ClusterChange::Join { .. } => panic!("a node joins with an invitation"),
@@ -95,7 +95,7 @@ impl Encoder {
         let nodes: Vec<_> = status.nodes.iter().map(|node| self.node(node)).collect();
         let args = fb::ClusterStatusReplyArgs {
             revision: status.revision.0,
-            settings: Some(self.settings(&status.settings)),
+            settings: Some(create_settings(&mut self.builder, &status.settings)),
             nodes: Some(self.builder.create_vector(&nodes)),
             shards: status.shards,
             shards_lacking_copies: status.shards_lacking_copies,
@@ -122,11 +122,6 @@ impl Encoder {
         let args = fb::JoinClusterReplyArgs { number: number.0, state: Some(self.builder.create_vector(state)) };
         let root = fb::JoinClusterReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::JoinClusterReply, request_id, root);
-    }
-
-    fn settings(&mut self, settings: &ClusterSettings) -> WIPOffset<fb::ClusterSettings<'static>> {
-        let ClusterSettings { copies, dead_after_micros, balance } = *settings;
-        fb::ClusterSettings::create(&mut self.builder, &fb::ClusterSettingsArgs { copies, dead_after_micros, balance })
     }
 
     fn node(&mut self, node: &NodeStatus) -> WIPOffset<fb::ClusterNode<'static>> {
@@ -220,7 +215,15 @@ pub(super) fn decode_status(table: fb::ClusterStatusReply<'_>) -> Result<Cluster
     })
 }
 
-fn decode_settings(table: fb::ClusterSettings<'_>) -> ClusterSettings {
+pub(crate) fn create_settings<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    settings: &ClusterSettings,
+) -> WIPOffset<fb::ClusterSettings<'a>> {
+    let ClusterSettings { copies, dead_after_micros, balance } = *settings;
+    fb::ClusterSettings::create(builder, &fb::ClusterSettingsArgs { copies, dead_after_micros, balance })
+}
+
+pub(crate) fn decode_settings(table: fb::ClusterSettings<'_>) -> ClusterSettings {
     let (copies, dead_after_micros, balance) = (table.copies(), table.dead_after_micros(), table.balance());
     ClusterSettings { copies, dead_after_micros, balance }
 }

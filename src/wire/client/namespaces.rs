@@ -1,5 +1,7 @@
 //! Requests about namespaces, and their answers.
 
+use flatbuffers::{FlatBufferBuilder, WIPOffset};
+
 use super::encode::Encoder;
 use super::{NamespacesRequest, PayloadError, Request, fb};
 use crate::types::error::ErrorCode;
@@ -57,26 +59,31 @@ impl Encoder {
 
     /// Answers `Namespaces`.
     pub fn namespaces_reply(&mut self, out: &mut Vec<u8>, request_id: u64, namespaces: &[Namespace]) {
-        let tables: Vec<_> = namespaces
-            .iter()
-            .map(|Namespace { id, name, periods, bounds, cleared }| {
-                let (period_seconds, periods_kept) = Periods::numbers(*periods);
-                let args = fb::NamespaceArgs {
-                    namespace: id.0,
-                    name: Some(self.builder.create_string(name)),
-                    period_seconds,
-                    periods_kept,
-                    minimum: bounds.minimum,
-                    maximum: bounds.maximum,
-                    cleared: cleared.0,
-                };
-                fb::Namespace::create(&mut self.builder, &args)
-            })
-            .collect();
-        let args = fb::NamespacesReplyArgs { namespaces: Some(self.builder.create_vector(&tables)) };
-        let root = fb::NamespacesReply::create(&mut self.builder, &args);
+        let root = create_reply(&mut self.builder, namespaces);
         self.finish(out, FrameKind::NamespacesReply, request_id, root);
     }
+}
+
+pub(crate) fn create_reply<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    namespaces: &[Namespace],
+) -> WIPOffset<fb::NamespacesReply<'a>> {
+    let create = |Namespace { id, name, periods, bounds, cleared }: &Namespace| {
+        let (period_seconds, periods_kept) = Periods::numbers(*periods);
+        let args = fb::NamespaceArgs {
+            namespace: id.0,
+            name: Some(builder.create_string(name)),
+            period_seconds,
+            periods_kept,
+            minimum: bounds.minimum,
+            maximum: bounds.maximum,
+            cleared: cleared.0,
+        };
+        fb::Namespace::create(builder, &args)
+    };
+    let tables: Vec<_> = namespaces.iter().map(create).collect();
+    let args = fb::NamespacesReplyArgs { namespaces: Some(builder.create_vector(&tables)) };
+    fb::NamespacesReply::create(builder, &args)
 }
 
 pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request<'_>, PayloadError> {
@@ -111,7 +118,7 @@ pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request
     Ok(Request::Namespaces(request))
 }
 
-pub(super) fn decode_reply(table: fb::NamespacesReply<'_>) -> Result<Vec<Namespace>, PayloadError> {
+pub(crate) fn decode_reply(table: fb::NamespacesReply<'_>) -> Result<Vec<Namespace>, PayloadError> {
     let tables = table.namespaces();
     if tables.len() > NAMESPACES_MAX {
         return Err(PayloadError::too_large("namespaces", tables.len(), NAMESPACES_MAX));

@@ -1,0 +1,216 @@
+//! The order of the range reads that cover a cluster.
+//!
+//! ```text
+//! range (one shard, as of its first reply)   table 0: first hash … last hash │ next table: first hash … last hash │ …
+//! ```
+//!
+//! Each reply names the next hash, and the next table that its shard has. So empty tables cost nothing. If a shard is
+//! split meanwhile, the range stays the same, and the reads go on in both halves.
+//!
+//! Each key is covered by one linearizable read. So it gets a count that it had at some moment during the walk.
+
+use std::ops::RangeInclusive;
+
+use super::content::{Block, Freshness, Range, Table};
+use crate::mutant::mutant;
+use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::namespace::PartScope;
+use crate::types::session::SavedName;
+use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange};
+
+/// Namespace and period.
+type TableKey = (NamespaceId, u64);
+
+/// A reply does not continue the walk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the server's reply to a range read does not fit the request")]
+pub struct BadReply;
+
+/// The result of one range read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// The range that begins with this read, if any. It has no time.
+    pub range: Option<Range>,
+    /// The keys. There may be none.
+    pub block: Block,
+}
+
+/// A walk over all hashes of some tables.
+#[derive(Clone, Debug)]
+pub struct Walk {
+    tables: RangeInclusive<TableKey>,
+    request: Option<ReadRange>,
+    /// The first and the last hash of the present range. `None` before its first reply.
+    range: Option<(KeyHash, KeyHash)>,
+    /// The lowest table after the present one that a shard of the range has reported.
+    next_table: Option<TableKey>,
+}
+
+impl Walk {
+    /// A walk over all keys of a cluster.
+    #[must_use]
+    pub fn everything() -> Walk {
+        Walk::new((NamespaceId::DEFAULT, 0)..=(NamespaceId(u32::MAX), u64::MAX), Vec::new())
+    }
+
+    /// A walk over the keys of these tables that begin with a prefix.
+    #[must_use]
+    pub fn new(tables: RangeInclusive<TableKey>, prefix: Vec<u8>) -> Walk {
+        let request = Some(ReadRange { table: *tables.start(), from: RangePosition::default(), prefix });
+        Walk { tables, request, range: None, next_table: None }
+    }
+
+    /// The next request. `None` at the end.
+    #[must_use]
+    pub fn request(&self) -> Option<&ReadRange> {
+        self.request.as_ref()
+    }
+
+    /// Takes the reply to [`Walk::request`].
+    ///
+    /// # Errors
+    /// With this reply, the walk would leave out hashes or never end.
+    pub fn advance(&mut self, reply: RangeReply) -> Result<Step, BadReply> {
+        let request = self.request.as_mut().ok_or(BadReply)?;
+        let (first, last) = self.range.unwrap_or((request.from.hash, reply.last_hash));
+        let advances = (request.from.hash..=last).contains(&reply.last_hash)
+            && reply.next.as_ref().is_none_or(|next| *next > request.from && next.hash <= reply.last_hash)
+            && reply.next_table.is_none_or(|next| next > request.table);
+        if !advances {
+            return Err(BadReply);
+        }
+        let freshness = Freshness::of_applied(reply.applied, None);
+        let is_new = self.range.replace((first, last)).is_none();
+        let range = is_new.then(|| Range { first, last, shard: reply.shard, freshness, ..Range::default() });
+        let scope = PartScope { namespace: request.table.0, periods: reply.periods, period: request.table.1 };
+        let block = Block { table: Table { scope, cleared: reply.cleared }, keys: reply.keys, counts: reply.counts };
+
+        let next_table = reply.next_table.filter(|next| self.tables.contains(next));
+        self.next_table = self.next_table.into_iter().chain(next_table).min();
+        let after = |hash: KeyHash| hash.0.checked_add(1).map(|next| RangePosition::at(KeyHash(next)));
+        if let Some(next) = reply.next.or(after(reply.last_hash).filter(|next| next.hash <= last)) {
+            request.from = next;
+        } else if let Some(table) = self.next_table.take() {
+            (request.table, request.from) = (table, RangePosition::at(first));
+        } else if let Some(next) = after(last) {
+            (request.table, request.from, self.range) = (*self.tables.start(), next, None);
+        } else {
+            self.request = None;
+        }
+        Ok(Step { range, block })
+    }
+}
+
+/// Compares the session names from before a walk with those after it, both in ascending order. A name stays closed only if
+/// the same session was closed before. Any other job may have counted during the walk, which then has a part of its counts.
+pub fn mark_names_in_doubt(before: &[SavedName], after: &mut [SavedName]) {
+    for saved in after {
+        let earlier =
+            before.binary_search_by(|earlier| earlier.name.cmp(&saved.name)).map(|position| &before[position]);
+        let is_same = |earlier: &SavedName| {
+            earlier.closed == saved.closed
+                && (earlier.session == saved.session || mutant!("names-compared-by-progress"))
+        };
+        if !earlier.is_ok_and(is_same) && !mutant!("names-listed-only-after") {
+            saved.closed = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::sessions::registry::{Registered, SessionRegistry};
+    use crate::types::ids::{FormatLevel, NameVersion, OpeningId, Sequence};
+    use crate::types::keys::PackedKeys;
+    use crate::types::prng::Prng;
+
+    /// Replies like a cluster whose shards end at these hashes. A key is its hash, and a reply has one key at most.
+    fn reply(keys: &BTreeSet<(TableKey, u64)>, ends: &BTreeSet<u64>, request: &ReadRange) -> RangeReply {
+        let from = request.from.hash.0;
+        let first = ends.range(..from).next_back().map_or(0, |before| before + 1);
+        let last = *ends.range(from..).next().unwrap();
+        let mut rest = keys.range((request.table, from)..=(request.table, last)).map(|(_, hash)| *hash);
+        let mut found = PackedKeys::default();
+        rest.next().into_iter().for_each(|hash| found.push(&hash.to_be_bytes()));
+        let next_table = keys.iter().find(|(table, hash)| *table > request.table && (first..=last).contains(hash));
+        RangeReply {
+            last_hash: KeyHash(last),
+            keys: found,
+            next: rest.next().map(|hash| RangePosition::at(KeyHash(hash))),
+            next_table: next_table.map(|(table, _)| *table),
+            ..RangeReply::default()
+        }
+    }
+
+    #[test]
+    fn a_walk_returns_each_key_once_and_in_its_range_while_shards_split() {
+        for seed in 0..100 {
+            let mut prng = Prng::new(seed);
+            let mut key = |_| ((NamespaceId(prng.below(4) as u32), prng.below(3)), prng.bits());
+            let keys: BTreeSet<_> = (0..20).map(&mut key).collect();
+            let (mut ends, mut walk, mut range, mut found) =
+                (BTreeSet::from([u64::MAX]), Walk::everything(), None, Vec::new());
+            while let Some(request) = walk.request() {
+                ends.extend(prng.chance(1, 8).then(|| prng.bits()));
+                let step = walk.advance(reply(&keys, &ends, request)).unwrap();
+                range = step.range.map(|range| range.first.0..=range.last.0).or(range);
+                for hash in step.block.keys.iter().map(|key| u64::from_be_bytes(key.try_into().unwrap())) {
+                    assert!(range.as_ref().unwrap().contains(&hash), "seed {seed}");
+                    found.push(((step.block.table.scope.namespace, step.block.table.scope.period), hash));
+                }
+            }
+            found.sort_unstable();
+            assert_eq!(found, Vec::from_iter(keys), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_reply_that_does_not_advance_is_refused() {
+        let whole = RangeReply { last_hash: KeyHash(u64::MAX), ..RangeReply::default() };
+        let same_hash = RangeReply { next: Some(RangePosition::default()), ..whole.clone() };
+        let same_table = RangeReply { next_table: Some((NamespaceId::DEFAULT, 0)), ..whole };
+        assert_eq!(
+            [same_hash, same_table].map(|reply| Walk::everything().advance(reply)),
+            [Err(BadReply), Err(BadReply)]
+        );
+    }
+
+    #[test]
+    fn a_job_that_may_have_counted_during_the_walk_is_in_doubt() {
+        let mut registry = SessionRegistry::default();
+        registry.raise_level(FormatLevel::NEWEST);
+        let run = |registry: &mut SessionRegistry, name: &str, closes: bool| {
+            let Registered::Opened { session, epoch, .. } = registry.open_named(name.as_bytes(), OpeningId(0), false)
+            else {
+                panic!("{name} was not opened")
+            };
+            if closes {
+                registry.close_and_free_slot(session, epoch, Sequence(5), None);
+            }
+        };
+        for (name, closes) in [("done", true), ("ends", false), ("open", false), ("reused", true), ("resumes", true)] {
+            run(&mut registry, name, closes);
+        }
+        let before: Vec<SavedName> = registry.saved_names(&[]).collect();
+        let Registered::NameVersion(version) = registry.forget(b"reused", NameVersion(0)) else { panic!("it exists") };
+        registry.forget(b"reused", version);
+        for (name, closes) in [("ends", true), ("new", true), ("reused", true), ("resumes", false)] {
+            run(&mut registry, name, closes);
+        }
+        let mut after: Vec<SavedName> = registry.saved_names(&[]).collect();
+        mark_names_in_doubt(&before, &mut after);
+        let closed: Vec<&[u8]> =
+            after.iter().filter(|saved| saved.closed.is_some()).map(|saved| &saved.name[..]).collect();
+        assert_eq!((after.len(), closed), (6, vec![&b"done"[..]]));
+    }
+
+    #[test]
+    fn jobs_that_are_wrongly_taken_for_done_are_noticed() {
+        for mutant in ["names-listed-only-after", "names-compared-by-progress"] {
+            crate::mutant::assert_caught(mutant, a_job_that_may_have_counted_during_the_walk_is_in_doubt);
+        }
+    }
+}

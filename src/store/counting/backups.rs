@@ -1,0 +1,52 @@
+//! The handlers of range reads, and of the call that ends a restore.
+
+use crate::counters::RangeRead;
+use crate::store::Store;
+use crate::store::calls::Handled;
+use crate::store::counting::CountingShard;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Index, UnixSeconds};
+use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange, ResetWindows};
+
+/// Reads a table as it is, also a period that has expired and is not deleted yet.
+pub(crate) fn read_range(store: &mut Store, position: usize, call: &ReadRange) -> Handled<ReadRange> {
+    let replica = &store.replicas[position];
+    let (first, last_hash) = replica.range();
+    let shard = replica.machine.counting().filter(|_| (first..=last_hash).contains(&call.from.hash));
+    let tables = &shard.ok_or(ErrorCode::WrongShard)?.tables;
+    let mut reply = RangeReply {
+        shard: replica.group.shard(),
+        last_hash,
+        applied: replica.group.applied_entry_id(),
+        cleared: tables.list.cleared(call.table.0).unwrap_or_default(),
+        next_table: tables.key_after(call.table),
+        ..RangeReply::default()
+    };
+    let Some(table) = tables.get(call.table) else { return Ok(reply) };
+    let from = (call.from.hash, &call.from.key[..]);
+    let RangeRead { counters, next } = table.counters.read_range(from, RangeReply::KEYS_MAX, RangeReply::KEY_BYTES_MAX);
+    for counter in counters.iter().filter(|counter| counter.key.starts_with(&call.prefix)) {
+        reply.keys.push(counter.key);
+        reply.counts.push(counter.count);
+    }
+    reply.next = next.map(|(hash, key)| RangePosition { hash, key: key.to_vec() });
+    reply.periods = table.periods;
+    Ok(reply)
+}
+
+/// Tables of periods have no time windows, so only period 0 of each namespace is concerned.
+#[allow(clippy::unnecessary_wraps, reason = "the signature of a handler")]
+pub(crate) fn reset_windows(
+    shard: &mut CountingShard,
+    _: Index,
+    _: Option<UnixSeconds>,
+    call: &ResetWindows,
+) -> Handled<ResetWindows> {
+    for key in call.namespaces.iter().map(|namespace| (*namespace, 0)) {
+        if let Some(table) = shard.tables.get_mut(key) {
+            table.counters.reset_windows();
+            shard.tables.account(key);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! What the meta shard does for backups: it lists its catalog, takes session names, and warns of unfinished restores.
+
+use crate::mutant::mutant;
+use crate::store::Store;
+use crate::store::calls::{CallError, Handled};
+use crate::store::meta::MetaShard;
+use crate::types::error::ErrorCode;
+use crate::types::limits::{SESSION_NAMES_MAX, SESSIONS_LISTED_MAX};
+use crate::types::session::RESTORE_NAME_PREFIX;
+use crate::types::warning::{Warning, WarningKind};
+use crate::wire::calls::backups::{CatalogReply, ReadCatalog, RestoreNames};
+
+pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadCatalog) -> Handled<ReadCatalog> {
+    let replica = &store.replicas[position];
+    let MetaShard { registry, cluster, .. } = replica.machine.meta().ok_or(ErrorCode::WrongShard)?;
+    let mut rest = registry.saved_names(&call.after);
+    let names = rest.by_ref().take(SESSIONS_LISTED_MAX).collect();
+    let is_last = rest.next().is_none();
+    Ok(CatalogReply {
+        cluster: store.config.cluster,
+        routing_seed: store.config.founding_map.routing_seed,
+        applied: replica.group.applied_entry_id(),
+        time: store.entry_time(),
+        settings: *cluster.settings(),
+        last_namespace: cluster.namespaces().last(),
+        namespaces: cluster.namespaces().staying().filter(|_| is_last).cloned().collect(),
+        last_session: registry.last_session(),
+        names,
+        is_last,
+    })
+}
+
+pub(crate) fn restore_names(meta: &mut MetaShard, call: &RestoreNames) -> Handled<RestoreNames> {
+    let registry = &mut meta.registry;
+    let new = call.names.iter().filter(|saved| !registry.knows(&saved.name)).count();
+    if new == 0 {
+        return Ok(());
+    }
+    if !registry.is_open(call.session) && !mutant!("late-attempts-restore-names") {
+        return Err(ErrorCode::SessionExpired.into());
+    }
+    if registry.names() + new > SESSION_NAMES_MAX {
+        let text = format!("a cluster has at most {SESSION_NAMES_MAX} session names; use `dkc session forget`");
+        return Err(CallError::Refused(ErrorCode::Refused, text));
+    }
+    call.names.iter().for_each(|saved| registry.restore_name(saved));
+    Ok(())
+}
+
+impl Store {
+    /// The warning that counts are missing, if this store is the controller.
+    pub(crate) fn restore_warning(&self) -> Option<Warning> {
+        let meta = self.replicas.first().filter(|_| self.is_controller())?.machine.meta()?;
+        meta.registry.has_unfinished_restore().then(|| Warning {
+            kind: WarningKind::RestoreUnfinished,
+            text: format!(
+                "a restore is unfinished, so counts may be missing: if it has stopped, run the same `dkc restore` again; to \
+                 give it up, forget its session, {RESTORE_NAME_PREFIX}... in `dkc session list`"
+            ),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::CheckpointHeader;
+    use crate::sessions::registry::{Registered, SessionRegistry};
+    use crate::types::ids::{FormatLevel, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId};
+    use crate::types::session::{ClosedSession, InputProgress, SavedName};
+
+    #[test]
+    fn names_are_restored_once_survive_a_checkpoint_and_stay_forgotten() {
+        let mut meta = MetaShard::default();
+        meta.registry.raise_level(FormatLevel::NEWEST);
+        meta.registry.open_named(b"dkc-restore-1", OpeningId(1), true);
+        let input = Some(InputProgress { digest: 7, is_complete: true });
+        let closed = Some(ClosedSession { progress: Sequence(4), input });
+        let saved = |name: &[u8], closed| SavedName { name: name.to_vec(), session: SessionId(90), closed };
+        let call = RestoreNames { session: SessionId(1), names: vec![saved(b"done", closed), saved(b"open", None)] };
+        assert_eq!([restore_names(&mut meta, &call), restore_names(&mut meta, &call)], [Ok(()), Ok(())]);
+
+        let (registry, mut header) = (&mut meta.registry, CheckpointHeader::default());
+        assert_eq!(registry.last_session(), SessionId(3));
+        registry.put_into(&mut header);
+        let loaded = SessionRegistry::of_pieces(
+            &header,
+            &registry.pieces(),
+            &registry.ended_pieces(),
+            &registry.inputs_pieces(),
+        );
+        assert_eq!(loaded.as_ref(), Ok(&*registry));
+        assert_eq!(
+            registry.open_named(b"done", OpeningId(2), true),
+            Registered::Complete { progress: Sequence(4), digest: 7 }
+        );
+        assert_eq!(registry.open_named(b"open", OpeningId(3), true), Registered::Expired);
+
+        assert!(registry.has_unfinished_restore());
+        registry.close_and_free_slot(SessionId(1), SessionEpoch(1), Sequence(1), input);
+        assert!(!registry.has_unfinished_restore());
+        let Registered::NameVersion(version) = registry.forget(b"open", NameVersion(0)) else { panic!("it exists") };
+        registry.forget(b"open", version);
+        assert!(restore_names(&mut meta, &call).is_err() && !meta.registry.knows(b"open"));
+    }
+
+    #[test]
+    fn a_late_attempt_that_revives_a_name_is_noticed() {
+        crate::mutant::assert_caught(
+            "late-attempts-restore-names",
+            names_are_restored_once_survive_a_checkpoint_and_stay_forgotten,
+        );
+    }
+}
