@@ -5,6 +5,7 @@ use crate::types::ids::{NameVersion, NodeNumber, Revision};
 use crate::types::namespace::NamespaceChange;
 use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
+use crate::wire::calls::backups::{ReadCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 use crate::wire::calls::{AnyCall, PlanCluster};
 use crate::wire::client::{NamedSession, NamedState, NamespacesRequest, Request, SessionList, decode_request};
@@ -133,6 +134,10 @@ fn calls() -> Vec<(Needs, AnyCall)> {
         (Needs::AdminLogin, DropUser { name: "web".into(), revision: Revision(1) }.into()),
         (Needs::AdminLogin, RestoreUsers { users: Vec::new(), last_drop: Revision(0) }.into()),
         (Needs::AdminLogin, ConfirmUsers(Revision(1)).into()),
+        (Needs::Everywhere(Right::Read), ReadRange::default().into()),
+        (Needs::Everywhere(Right::Read), ReadCatalog::default().into()),
+        (Needs::Anywhere(Right::Admin), RestoreNames { session: SessionId(1), names: Vec::new() }.into()),
+        (Needs::Anywhere(Right::Admin), ResetWindows { namespaces: vec![OWN] }.into()),
     ]
 }
 
