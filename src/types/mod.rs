@@ -14,6 +14,7 @@ pub mod prng;
 pub mod session;
 pub mod status;
 pub mod totals;
+pub mod units;
 pub mod update;
 pub mod user;
 pub mod warning;

@@ -11,6 +11,7 @@ use crate::types::limits::{
     CHECKPOINT_LOG_BYTES_MIN, CHECKPOINT_RATE_MIN, MEMORY_BYTES_MIN, WAL_BLOCK_BYTES, WAL_SEGMENT_BYTES_MAX,
     WAL_SEGMENT_BYTES_MIN, ZONE_BYTES_MAX,
 };
+use crate::types::units::{parse_bytes, parse_micros, show_micros};
 
 /// The address that clients are told to use: a host, and the port of store 0 if it differs from the one listened on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,21 +102,8 @@ pub(super) fn parse_zone(text: &str) -> Result<String, String> {
     }
 }
 
-/// A size in bytes. All units are powers of 1,024, however they are written, as in systemd and Docker.
-pub(super) fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let shift = match &unit.trim_start().to_ascii_lowercase()[..] {
-        "" | "b" => Some(0),
-        "k" | "kb" | "ki" | "kib" => Some(10),
-        "m" | "mb" | "mi" | "mib" => Some(20),
-        "g" | "gb" | "gi" | "gib" => Some(30),
-        "t" | "tb" | "ti" | "tib" => Some(40),
-        _ => None,
-    };
-    let size = shift.and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift));
-    size.filter(|&size| size > 0)
-        .ok_or_else(|| "expected a whole number of B, KiB, MiB, GiB or TiB, such as 512MiB".into())
+fn parse_size(text: &str) -> Result<u64, String> {
+    parse_bytes(text).ok_or_else(|| "expected a whole number of B, KiB, MiB, GiB or TiB, such as 512MiB".into())
 }
 
 pub(super) fn parse_memory(text: &str) -> Result<u64, String> {
@@ -152,31 +140,17 @@ pub(super) fn parse_filter(text: &str) -> Result<String, String> {
     EnvFilter::try_new(text).map(|_| text.into()).map_err(|error| error.to_string())
 }
 
-/// Units of time in microseconds, the longest first.
-const TIME_UNITS: [(&str, u64); 5] =
-    [("d", 86_400_000_000), ("h", 3_600_000_000), ("m", 60_000_000), ("s", 1_000_000), ("ms", 1_000)];
-
 /// A duration in microseconds, from a whole number and its unit.
 pub(super) fn parse_duration(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit = TIME_UNITS.iter().find(|(name, _)| *name == unit);
-    let micros = unit.and_then(|(_, micros)| number.parse::<u64>().ok()?.checked_mul(*micros));
-    let micros = micros.ok_or("expected a whole number of ms, s, m, h or d, such as 90s or 24h")?;
+    let micros = parse_micros(text).ok_or("expected a whole number of ms, s, m, h or d, such as 90s or 24h")?;
     if !allowed.contains(&micros) {
         return Err(format!(
             "expected a time from {} to {}",
-            show_duration(*allowed.start()),
-            show_duration(*allowed.end())
+            show_micros(*allowed.start()),
+            show_micros(*allowed.end())
         ));
     }
     Ok(micros)
-}
-
-/// A duration in the largest unit that gives a whole number.
-fn show_duration(micros: u64) -> String {
-    let (name, unit) = TIME_UNITS.iter().find(|(_, unit)| micros.is_multiple_of(*unit)).unwrap_or(&("µs", 1));
-    format!("{}{name}", micros / unit)
 }
 
 #[cfg(test)]
@@ -247,9 +221,9 @@ mod tests {
             ("100d", 8_640_000_000_000),
         ] {
             assert_eq!(parsed(text), Ok(micros), "{text}");
-            assert_eq!(parse_duration(&show_duration(micros), 0..=u64::MAX), Ok(micros), "{text}");
+            assert_eq!(parse_duration(&show_micros(micros), 0..=u64::MAX), Ok(micros), "{text}");
         }
-        for text in ["", "s", "1", "0s", "0ms", "-1s", "1.5h", "1 s", "101d", "99999999999999999999d", "1w", "1S"] {
+        for text in ["", "s", "1", "0s", "0ms", "-1s", "1.5h", "1 s", "101d", "99999999999999999999d", "1y", "1S"] {
             assert!(parsed(text).is_err(), "{text}");
         }
         assert_eq!(parsed("101d"), Err("expected a time from 1ms to 100d".into()));

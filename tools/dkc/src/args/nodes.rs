@@ -2,6 +2,7 @@
 
 use clap::{Subcommand, ValueEnum};
 use dkc::types::limits::{DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, PLANNED_NODES_MAX};
+use dkc::types::units::{parse_bytes, parse_micros};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ pub enum NodeCommand {
 #[derive(clap::Args, Debug)]
 pub struct KeyArgs {
     /// File with the operator's key, which `dkc-server operator-key` prints. Without this flag, the variable
-    /// DKC_OPERATOR_KEY has the key, or the name of the file
+    /// DKC_OPERATOR_KEY has the key, or the name of the file. An admin with --credentials needs no key
     #[arg(long, value_name = "FILE")]
     pub operator_key: Option<PathBuf>,
 }
@@ -123,14 +124,9 @@ fn parse_dead_after(text: &str) -> Result<Duration, String> {
     parse_time(text, DEAD_AFTER_MICROS_MIN)
 }
 
-/// A whole number with a unit, such as `30m`.
+/// Whole seconds, written as a number with a unit, such as `30m`.
 pub(super) fn whole_time(text: &str) -> Option<Duration> {
-    const UNITS: [(&str, u64); 5] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("w", 7 * 86_400)];
-    let seconds = UNITS.iter().find_map(|(name, seconds)| {
-        let number: u64 = text.strip_suffix(name)?.parse().ok()?;
-        number.checked_mul(*seconds)
-    });
-    seconds.map(Duration::from_secs)
+    parse_micros(text).map(Duration::from_micros).filter(|time| time.subsec_nanos() == 0)
 }
 
 /// Parses a whole number with a unit, from `micros_min` to 30 days.
@@ -147,20 +143,13 @@ pub(super) fn parse_window(text: &str) -> Result<Duration, String> {
     parse_time(text, 1_000_000)
 }
 
-/// Parses `COUNTxMEMORY`. As for the server, all units are powers of 1,024, however they are written.
+/// Parses `COUNTxMEMORY`.
 fn parse_nodes(text: &str) -> Result<NewNodes, String> {
     let parsed = text.split_once('x').and_then(|(count, size)| {
-        let digits = size.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(size.len());
-        let (number, unit) = size.split_at(digits);
-        let shift = match unit.to_ascii_lowercase().as_str() {
-            "m" | "mb" | "mib" => 20,
-            "g" | "gb" | "gib" => 30,
-            "t" | "tb" | "tib" => 40,
-            _ => return None,
-        };
-        let memory_bytes = number.parse::<u64>().ok()?.checked_mul(1 << shift)?;
+        // A number without a unit is most likely a mistake.
+        let memory_bytes = parse_bytes(size).filter(|bytes| *bytes >= 1 << 20)?;
         let count = count.parse().ok().filter(|count| (1..=PLANNED_NODES_MAX).contains(count))?;
-        (memory_bytes > 0).then_some(NewNodes { count, memory_bytes })
+        Some(NewNodes { count, memory_bytes })
     });
     parsed.ok_or_else(|| {
         format!("expected 1 to {PLANNED_NODES_MAX} nodes and the memory of each in MiB, GiB or TiB, such as 2x8GiB")
