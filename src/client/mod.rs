@@ -7,6 +7,7 @@
 //! | `tokio` | an async client (feature `tokio`): clone it to use it from several tasks |
 //! | [`core`] | the logic of both, without I/O: sequence numbers, routing, retries, hedged requests |
 //! | [`Options`] | a builder for the options of all clients |
+//! | `Credentials` | the CA and the token for a secure cluster (feature `tls`) |
 //! | [`batch`] | many increments in one request |
 //! | [`request_id`], [`resolved`] | the id of a request, and its outcome, which can be looked up later |
 //! | [`blocking::Connection`] | one low-level connection without a session, for tests and measurements |
@@ -18,7 +19,7 @@
 //! |---|---|
 //! | an answer | each succeeded or failed by itself; one that failed was not counted |
 //! | [`ClientError::Refused`] | were not counted, and never will be |
-//! | [`ClientError::Unreachable`] | were not sent |
+//! | [`ClientError::Unreachable`], [`ClientError::Tls`] | were not sent |
 //! | [`ClientError::Unknown`] | were counted once or not at all; `resolve` finds out which, by the request's id |
 //!
 //! Changes of nodes, namespaces and session names end with [`ClientError::InDoubt`] instead of `Unknown`.
@@ -39,6 +40,8 @@ pub mod batch;
 mod batcher;
 pub mod blocking;
 pub mod core;
+#[cfg(feature = "tls")]
+mod credentials;
 mod options;
 mod pipeline;
 mod process;
@@ -52,6 +55,8 @@ mod transport;
 mod socket_tests;
 
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
+#[cfg(feature = "tls")]
+pub use credentials::{Credentials, CredentialsError};
 pub use options::Options;
 pub use transport::Transport;
 
@@ -128,6 +133,13 @@ pub enum ClientError {
         /// The rule that was broken.
         reason: String,
     },
+    /// The client has credentials, and the server does not speak TLS or has no certificate of their CA. Nothing was sent to
+    /// it, and no increment was applied.
+    #[error("no secure connection: {reason}")]
+    Tls {
+        /// What is wrong, and what to do.
+        reason: String,
+    },
 }
 
 impl ClientError {
@@ -158,6 +170,29 @@ impl ClientError {
             ClientError::Unknown { last, .. } | ClientError::InDoubt { last, .. } => *last,
             _ => None,
         }
+    }
+
+    /// The message, without the words for the kind of error.
+    fn reason(&self) -> &str {
+        let (ClientError::Unreachable { reason }
+        | ClientError::Refused { text: reason, .. }
+        | ClientError::Unknown { reason, .. }
+        | ClientError::InDoubt { reason, .. }
+        | ClientError::Protocol { reason }
+        | ClientError::Tls { reason }) = self;
+        reason
+    }
+
+    /// The same error, with the server's address in front of its message.
+    fn at(mut self, endpoint: &str) -> ClientError {
+        let (ClientError::Unreachable { reason }
+        | ClientError::Refused { text: reason, .. }
+        | ClientError::Unknown { reason, .. }
+        | ClientError::InDoubt { reason, .. }
+        | ClientError::Protocol { reason }
+        | ClientError::Tls { reason }) = &mut self;
+        reason.insert_str(0, &format!("{endpoint}: "));
+        self
     }
 }
 

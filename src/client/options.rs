@@ -1,8 +1,13 @@
 //! The options of a client.
 
 use super::TIMEOUT_MAX;
+#[cfg(feature = "tls")]
+use super::{Credentials, CredentialsError};
+#[cfg(feature = "tls")]
+use crate::tls::Connector;
 use crate::types::ids::ClusterId;
 use crate::types::limits::{CLIENT_NAME_BYTES_MAX, CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
+use crate::types::user::Token;
 use std::time::Duration;
 
 /// The timeout of each call, unless another one is set.
@@ -49,6 +54,18 @@ pub struct Options {
     pub(super) config: Config,
     pub(super) timeout: Duration,
     pub(super) cluster: Option<ClusterId>,
+    pub(super) token: Option<Token>,
+    /// With a CA, every connection uses TLS.
+    #[cfg(feature = "tls")]
+    pub(super) ca: Option<TrustedCa>,
+}
+
+/// The CA that has to have signed the certificates of servers.
+#[cfg(feature = "tls")]
+#[derive(Clone, Debug)]
+pub(super) struct TrustedCa {
+    pem: String,
+    pub(super) connector: Connector,
 }
 
 impl Options {
@@ -87,6 +104,52 @@ impl Options {
         self
     }
 
+    /// Uses TLS for every connection, and logs in if the credentials have a token. The client never falls back to plain
+    /// text. It verifies that a server belongs to the cluster, and not its host name, so any address of a node will do.
+    ///
+    /// If the options have no endpoints, they take those of the credentials.
+    ///
+    /// ```no_run
+    /// # use dkc::client::{Credentials, Options, blocking::Client};
+    /// let options = Options::new(&[]).credentials(&Credentials::read("web.pem")?)?;
+    /// let count = Client::with_options(&options).increment("apples", 1)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// A certificate in the credentials is damaged.
+    #[cfg(feature = "tls")]
+    pub fn credentials(mut self, credentials: &Credentials) -> Result<Options, CredentialsError> {
+        let connector = Connector::new(&credentials.ca);
+        let connector = connector.map_err(|error| CredentialsError::Invalid { reason: error.to_string() })?;
+        self.ca = Some(TrustedCa { pem: credentials.ca.clone(), connector });
+        self.token = credentials.token.or(self.token);
+        if self.config.endpoints.is_empty() {
+            self.config.endpoints.clone_from(&credentials.endpoints);
+        }
+        Ok(self)
+    }
+
+    /// Logs in with this token. Without credentials there is no TLS, so everybody who sees the connection can read it.
+    #[must_use]
+    pub fn token(mut self, token: Token) -> Options {
+        self.token = Some(token);
+        self
+    }
+
+    /// The token that the client logs in with.
+    #[must_use]
+    pub fn login(&self) -> Option<Token> {
+        self.token
+    }
+
+    /// The certificates of the credentials, in PEM.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn ca(&self) -> Option<&str> {
+        self.ca.as_ref().map(|ca| ca.pem.as_str())
+    }
+
     /// The servers to connect to first.
     #[must_use]
     pub fn endpoints(&self) -> &[String] {
@@ -97,6 +160,14 @@ impl Options {
 impl From<Config> for Options {
     fn from(config: Config) -> Options {
         let name = config.client_name.clone();
-        Options { config, timeout: TIMEOUT_DEFAULT, cluster: None }.client_name(&name)
+        let options = Options {
+            config,
+            timeout: TIMEOUT_DEFAULT,
+            cluster: None,
+            token: None,
+            #[cfg(feature = "tls")]
+            ca: None,
+        };
+        options.client_name(&name)
     }
 }

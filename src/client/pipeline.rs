@@ -4,10 +4,12 @@
 //! size that its request asks for. Anything else means that the two sides do not understand each other, and ends the
 //! connection.
 
+use super::ClientError;
 use super::batch::Batch;
 use super::options::Options;
 use super::transport::Transport;
 use crate::types::consistency::ReadConsistency;
+use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, NodeId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Scope;
@@ -98,10 +100,10 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    pub(super) fn new() -> Pipeline {
+    pub(super) fn new(transport: Transport) -> Pipeline {
         Pipeline {
             encoder: Encoder::new(),
-            transport: Transport::plain(),
+            transport,
             last_id: 0,
             waiting: BTreeMap::new(),
             replies: VecDeque::new(),
@@ -111,11 +113,11 @@ impl Pipeline {
         }
     }
 
-    /// Introduces the client, and requests the shard map. A server of another cluster than `cluster_id` refuses.
+    /// Introduces the client, logs in, and requests the shard map. A server of another cluster than `cluster_id` refuses.
     pub(super) fn hello(&mut self, options: &Options, cluster_id: Option<ClusterId>) -> u64 {
         let client_name = &options.config.client_name;
         let hello = Hello { protocol_min: PROTOCOL_VERSION, protocol_max: PROTOCOL_VERSION, cluster_id, client_name };
-        self.request(Expected::Welcome, |encoder, out, id| encoder.hello(out, id, &hello))
+        self.request(Expected::Welcome, |encoder, out, id| encoder.login(out, id, &hello, options.token))
     }
 
     pub(super) fn increment(&mut self, batch: &Batch, want_values: bool) -> u64 {
@@ -151,6 +153,7 @@ impl Pipeline {
         self.last_id += 1;
         write(&mut self.encoder, self.transport.queue(), self.last_id);
         let end = self.transport.queued_bytes();
+        self.transport.seal();
         self.waiting.insert(self.last_id, Waiting { expected, end });
         self.last_id
     }
@@ -178,9 +181,15 @@ impl Pipeline {
     /// Records that `count` bytes were read into [`space`](Self::space), and decodes the replies among them.
     ///
     /// # Errors
-    /// How the server violated the protocol, or why it ends the connection. Nothing more can be read from it.
-    pub(super) fn note_read(&mut self, count: usize) -> Result<(), String> {
-        self.transport.note_read(count);
+    /// How the server violated the protocol, why TLS failed, or why the server ends the connection. Nothing more can be
+    /// read from it.
+    pub(super) fn note_read(&mut self, count: usize) -> Result<(), ClientError> {
+        let opened = self.transport.note_read(count);
+        self.decode_replies().and(opened)
+    }
+
+    fn decode_replies(&mut self) -> Result<(), ClientError> {
+        let violation = |reason| ClientError::Protocol { reason };
         let speaks_http = !self.has_received_frame && self.transport.received().pending().starts_with(b"HTTP/");
         loop {
             let frame = match self.transport.received().next_frame() {
@@ -191,7 +200,7 @@ impl Pipeline {
                     let http = || {
                         "an HTTP server answers there: is it the port for metrics? Clients use another port".to_owned()
                     };
-                    return Err(if speaks_http { http() } else { error.to_string() });
+                    return Err(violation(if speaks_http { http() } else { error.to_string() }));
                 }
             };
             self.has_received_frame = true;
@@ -199,19 +208,30 @@ impl Pipeline {
                 self.map_changed = true;
                 continue;
             }
-            let reply = decode_reply(frame.kind, frame.payload).map_err(|error| error.text)?;
+            let reply = decode_reply(frame.kind, frame.payload).map_err(|error| violation(error.text))?;
             let Some(waiting) = self.waiting.get(&frame.request_id) else {
                 return Err(match reply {
-                    Reply::Error { text, .. } => format!("the server closed the connection: {text}"),
-                    _ => format!("a reply to request {}, which is not in flight", frame.request_id),
+                    Reply::Error { code: code @ ErrorCode::Unauthenticated, text } => {
+                        ClientError::Refused { code, text }
+                    }
+                    Reply::Error { text, .. } => violation(format!("the server closed the connection: {text}")),
+                    _ => violation(format!("a reply to request {}, which is not in flight", frame.request_id)),
                 });
             };
             if !waiting.expected.fits(&reply) {
-                return Err(format!("the reply to request {} does not fit the request", frame.request_id));
+                return Err(violation(format!("the reply to request {} does not fit the request", frame.request_id)));
             }
             self.waiting.remove(&frame.request_id);
             self.replies.push_back((frame.request_id, reply));
         }
+    }
+
+    /// The reason why the connection has ended, with advice if that was during the TLS handshake.
+    pub(super) fn explain_end(&self, reason: &str) -> String {
+        if self.transport.is_handshaking() {
+            return format!("{reason} (during the TLS handshake; servers of version 0.0.1 have no TLS)");
+        }
+        reason.to_owned()
     }
 
     /// Gives up the protocol's state.
@@ -273,7 +293,6 @@ impl Pipeline {
 #[cfg(test)]
 mod tests {
     use crate::client::pipeline::*;
-    use crate::types::error::ErrorCode;
     use crate::types::limits::REQUEST_BYTES_MAX;
     use crate::wire::client::{GetReply, IncrementReply, Part, TopKReply};
     use crate::wire::frame::Decoder;
@@ -291,7 +310,7 @@ mod tests {
     }
 
     /// Feeds a server's reply to the pipeline.
-    fn answer(pipeline: &mut Pipeline, write: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Result<(), String> {
+    fn answer(pipeline: &mut Pipeline, write: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Result<(), ClientError> {
         let mut bytes = Vec::new();
         write(&mut Encoder::new(), &mut bytes);
         pipeline.space()[..bytes.len()].copy_from_slice(&bytes);
@@ -304,7 +323,7 @@ mod tests {
 
     #[test]
     fn replies_may_overtake_each_other() {
-        let mut pipeline = Pipeline::new();
+        let mut pipeline = Pipeline::new(Transport::plain());
         let (first, second) = (pipeline.increment(&batch(2), false), pipeline.increment(&batch(3), false));
         let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
         let bytes = pipeline.unsent();
@@ -327,7 +346,7 @@ mod tests {
     #[test]
     fn replies_that_do_not_fit_are_refused() {
         let refused = |write: fn(&mut Encoder, &mut Vec<u8>)| {
-            let mut pipeline = Pipeline::new();
+            let mut pipeline = Pipeline::new(Transport::plain());
             assert_eq!(pipeline.increment(&batch(2), false), 1);
             assert_eq!(pipeline.top_k(5, ReadConsistency::Linearizable), 2);
             assert_eq!(pipeline.increment(&batch(1), true), 3);
@@ -346,7 +365,7 @@ mod tests {
 
     #[test]
     fn only_increments_that_left_completely_are_unknown() {
-        let mut pipeline = Pipeline::new();
+        let mut pipeline = Pipeline::new(Transport::plain());
         pipeline.get(batch(1).keys(), ReadConsistency::Linearizable);
         pipeline.increment(&batch(2), false);
         let both = pipeline.unsent().len();

@@ -51,8 +51,8 @@ impl Connection {
     /// `timeout`, DNS lookups included. `timeout` also bounds each later call.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] names each endpoint with its error. [`ClientError::Refused`] and
-    /// [`ClientError::Protocol`] are from the last server that answered.
+    /// [`ClientError::Unreachable`] names each endpoint with its error. Other errors are from the last server that
+    /// replied.
     pub fn connect(endpoints: &[String], timeout: Duration) -> Result<Connection, ClientError> {
         Connection::open(&Options::new(endpoints).timeout(timeout))
     }
@@ -89,7 +89,7 @@ impl Connection {
             stream,
             endpoint: endpoint.to_owned(),
             timeout: options.timeout,
-            pipeline: Pipeline::new(),
+            pipeline: Pipeline::new(Transport::new(options)?),
             welcome: Welcome::default(),
             failure: None,
             send_failure: None,
@@ -217,9 +217,9 @@ impl Connection {
     pub fn finalize_without(&mut self, lost: &[NodeId]) -> Result<FinalizeReply, ClientError> {
         self.ready_to_send()?;
         let request_id = self.pipeline.finalize(lost);
-        match self.receive_until(Some(request_id), self.deadline()).map_err(in_doubt)?.1 {
+        match self.receive_until(Some(request_id), self.deadline()).map_err(|error| in_doubt(&error))?.1 {
             Reply::Finalize(reply) => Ok(reply),
-            Reply::Error { code, text } => Err(in_doubt(ClientError::from_code(code, text, 0))),
+            Reply::Error { code, text } => Err(change_error(code, text)),
             _ => Err(unexpected_reply()),
         }
     }
@@ -238,9 +238,9 @@ impl Connection {
         let request_id = self
             .pipeline
             .request(Expected::Joining, |encoder, out, id| encoder.join_cluster(out, id, invitation, description));
-        match self.receive_until(Some(request_id), self.deadline()).map_err(in_doubt)?.1 {
+        match self.receive_until(Some(request_id), self.deadline()).map_err(|error| in_doubt(&error))?.1 {
             Reply::JoinCluster { number, state } => Ok((number, state)),
-            Reply::Error { code, text } => Err(in_doubt(ClientError::from_code(code, text, 0))),
+            Reply::Error { code, text } => Err(change_error(code, text)),
             _ => Err(unexpected_reply()),
         }
     }
@@ -276,7 +276,7 @@ impl Connection {
         while !self.pipeline.unsent().is_empty() {
             self.turn(deadline)?;
             if Instant::now() >= deadline && !self.pipeline.unsent().is_empty() {
-                return Err(self.fail(unreachable, TOO_LATE));
+                return Err(self.fail(unreachable(TOO_LATE)));
             }
         }
         Ok(())
@@ -305,7 +305,7 @@ impl Connection {
     /// Two processes that read from one socket would take each other's replies.
     fn notice_fork(&mut self) {
         if !self.process.is_current() && self.failure.is_none() {
-            self.fail(unreachable, "the process was forked, and the connection belongs to the parent");
+            self.fail(unreachable("the process was forked, and the connection belongs to the parent"));
         }
     }
 
@@ -333,13 +333,16 @@ impl Connection {
             }
             if is_late {
                 // Other frames may have kept coming, so that waiting never timed out.
-                return Err(self.fail(unreachable, TOO_LATE));
+                return Err(self.fail(unreachable(TOO_LATE)));
             }
             if !self.pipeline.is_waiting() {
                 let reason = "nothing is in flight that could be received".to_owned();
                 return Err(self.failure.clone().unwrap_or(ClientError::Protocol { reason }));
             }
-            self.turn(deadline)?;
+            if let Err(error) = self.turn(deadline) {
+                // The reply may have come together with the end of the connection.
+                return self.pipeline.take_reply(request_id).ok_or(error);
+            }
             is_late = Instant::now() >= deadline;
         }
     }
@@ -381,14 +384,14 @@ impl Connection {
         match self.stream.read(self.pipeline.space()) {
             Ok(0) => {
                 let reason = self.send_failure.take().unwrap_or_else(|| "the server closed the connection".to_owned());
-                Err(self.fail(unreachable, &reason))
+                Err(self.fail(unreachable(&self.pipeline.explain_end(&reason))))
             }
             Ok(count) => match self.pipeline.note_read(count) {
                 Ok(()) => Ok(true),
-                Err(reason) => Err(self.fail(protocol_broken, &reason)),
+                Err(error) => Err(self.fail(error)),
             },
             Err(error) if is_transient(error.kind()) => Ok(false),
-            Err(error) => Err(self.fail(unreachable, &error.to_string())),
+            Err(error) => Err(self.fail(unreachable(&self.pipeline.explain_end(&error.to_string())))),
         }
     }
 
@@ -402,21 +405,21 @@ impl Connection {
         let left_timespec = Timespec::try_from(left).ok();
         let mut fds = [PollFd::new(&self.stream, events)];
         match poll(&mut fds, left_timespec.as_ref()) {
-            Ok(0) => Err(self.fail(unreachable, TOO_LATE)),
+            Ok(0) => Err(self.fail(unreachable(TOO_LATE))),
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
-            Err(error) => Err(self.fail(unreachable, &error.to_string())),
+            Err(error) => Err(self.fail(unreachable(&error.to_string()))),
         }
     }
 
     /// Marks the connection as failed. If increments are in flight, the error says that their outcome is unknown,
     /// whatever the cause.
-    fn fail(&mut self, otherwise: fn(String) -> ClientError, reason: &str) -> ClientError {
-        let reason = format!("{}: {reason}", self.endpoint);
+    fn fail(&mut self, cause: ClientError) -> ClientError {
+        let cause = cause.at(&self.endpoint);
         let increments = self.pipeline.unknown_increments();
         let failure = if increments > 0 {
-            ClientError::Unknown { increments, reason, last: None, id: None }
+            ClientError::Unknown { increments, reason: cause.reason().to_owned(), last: cause.code(), id: None }
         } else {
-            otherwise(reason)
+            cause
         };
         self.failure = Some(failure.clone());
         failure
@@ -435,19 +438,21 @@ fn refuse_empty(count: usize) -> Result<(), ClientError> {
 }
 
 /// A change of the cluster that got no reply may have been applied.
-fn in_doubt(error: ClientError) -> ClientError {
-    match error {
-        ClientError::Unreachable { reason } => ClientError::InDoubt { reason, last: None },
-        error => error,
+fn in_doubt(failure: &ClientError) -> ClientError {
+    ClientError::InDoubt { reason: failure.reason().to_owned(), last: failure.code() }
+}
+
+/// What an error reply to a change of the cluster means.
+fn change_error(code: ErrorCode, text: String) -> ClientError {
+    if code.is_definite() {
+        ClientError::Refused { code, text }
+    } else {
+        ClientError::InDoubt { reason: text, last: None }
     }
 }
 
-fn unreachable(reason: String) -> ClientError {
-    ClientError::Unreachable { reason }
-}
-
-fn protocol_broken(reason: String) -> ClientError {
-    ClientError::Protocol { reason }
+fn unreachable(reason: &str) -> ClientError {
+    ClientError::Unreachable { reason: reason.to_owned() }
 }
 
 #[cfg(test)]

@@ -27,8 +27,8 @@ impl Client {
         let mut result = link.pipeline.note_read(count);
         let map_changed = link.pipeline.take_map_changed();
         while let Some((request_id, reply)) = self.links.get_mut(id).and_then(|link| link.pipeline.take_reply(None)) {
-            if let Err(reason) = self.reply(now, id, request_id, reply) {
-                result = Err(reason);
+            if let Err(error) = self.reply(now, id, request_id, reply) {
+                result = Err(error);
                 break;
             }
         }
@@ -36,11 +36,11 @@ impl Client {
             // After the replies, because a welcome among them is out of date already.
             self.links.ask_for_map(id);
         }
-        if let Err(reason) = result {
+        if let Err(error) = result {
             if self.links.get_mut(id).is_some_and(|link| link.pipeline.is_other_protocol()) {
                 self.links.note_misdirection(id);
             }
-            self.break_link(now, id, &reason, true);
+            self.fail_link(now, id, &error);
         }
     }
 
@@ -48,18 +48,19 @@ impl Client {
     ///
     /// # Errors
     /// Why the link has to be closed.
-    fn reply(&mut self, now: Micros, link_id: LinkId, request_id: u64, reply: Reply) -> Result<(), String> {
+    fn reply(&mut self, now: Micros, link_id: LinkId, request_id: u64, reply: Reply) -> Result<(), ClientError> {
+        let violation = |reason| ClientError::Protocol { reason };
         let Some(link) = self.links.get_mut(link_id) else { return Ok(()) };
         if link.greeting == Some(request_id) {
             return match reply {
-                Reply::Welcome(welcome) => self.links.welcomed(link_id, welcome),
+                Reply::Welcome(welcome) => self.links.welcomed(link_id, welcome).map_err(violation),
                 Reply::Error { code, text } => {
                     if code == ErrorCode::Unsupported {
                         self.links.note_misdirection(link_id);
                     }
-                    Err(format!("refused: {text}"))
+                    Err(ClientError::Refused { code, text })
                 }
-                _ => Err("the server did not answer Hello with Welcome".to_owned()),
+                _ => Err(violation("the server did not answer Hello with Welcome".to_owned())),
             };
         }
         // The operation may have ended.
@@ -99,7 +100,7 @@ impl Client {
                 self.refused(now, id, code, text);
                 Ok(())
             }
-            reply => self.read(now, id, attempt, reply),
+            reply => self.read(now, id, attempt, reply).map_err(violation),
         }
     }
 

@@ -19,9 +19,9 @@
 
 use super::LinkId;
 use super::operation::Attempt;
-use crate::client::TOO_LATE;
 use crate::client::options::Options;
 use crate::client::pipeline::Pipeline;
+use crate::client::{ClientError, TOO_LATE, Transport};
 use crate::types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
 use crate::types::limits::{
     CLIENT_AVOID_DOUBLINGS_MAX, CLIENT_AVOID_MICROS_MIN, CLIENT_AVOIDED_NODES_MAX, CLIENT_DIAL_AFTER,
@@ -63,6 +63,8 @@ pub(super) struct Link {
     pub(super) operations: BTreeMap<u64, super::OpId>,
     /// The request for the shard map, if one is in flight.
     pub(super) greeting: Option<u64>,
+    /// Why it is being closed, if no retry can change that.
+    pub(super) rejection: Option<ClientError>,
     /// When bytes last came, or the server last took some of those that wait to be sent.
     pub(super) last_progress: Micros,
     /// The same, or when a request was sent while no other one was waiting: since then the server has been silent.
@@ -162,6 +164,8 @@ struct Endpoint {
     wanted: u32,
     /// Why the last connection ended.
     error: Option<String>,
+    /// The same, if no retry can change it.
+    rejection: Option<ClientError>,
     /// The host name does not exist, or something else than a server of this protocol answers.
     misdirected: bool,
 }
@@ -263,13 +267,18 @@ impl Links {
     }
 
     /// A connection is established.
-    pub(super) fn connected(&mut self, now: Micros, id: LinkId) {
-        let Some(link) = self.links.get_mut(&id) else { return };
+    ///
+    /// # Errors
+    /// Its TLS handshake cannot begin.
+    pub(super) fn connected(&mut self, now: Micros, id: LinkId) -> Result<(), ClientError> {
+        let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         if let Phase::Dialling { until } = link.phase {
+            link.pipeline = Pipeline::new(Transport::new(&self.options)?);
             link.phase = Phase::Greeting { until };
             link.note_bytes(now);
             link.greet(&self.options, self.cluster);
         }
+        Ok(())
     }
 
     /// Removes a link. Its endpoint is dialled again only after a back-off.
@@ -282,6 +291,7 @@ impl Links {
             let wait = wait.min(CLIENT_DIAL_BACK_OFF_MICROS_MAX);
             endpoint.not_before = now.plus(wait / 2 + self.prng.below(wait / 2 + 1));
             endpoint.failures += 1;
+            endpoint.rejection.clone_from(&link.rejection);
             endpoint.error = Some(reason.chars().take(super::REASON_CHARACTERS_MAX).collect());
         }
         self.drop_unlisted_endpoints();
@@ -303,6 +313,16 @@ impl Links {
         let is_marked_wrong =
             |address: &Arc<str>| self.endpoints.get(address).is_some_and(|endpoint| endpoint.misdirected);
         self.map.is_none() && !self.order.is_empty() && self.order.iter().all(is_marked_wrong)
+    }
+
+    /// Why no connection can be made, if retries cannot help (see `rejection`). Later calls need new evidence.
+    pub(super) fn take_rejection(&mut self) -> Option<ClientError> {
+        let rejections = || self.order.iter().map(|address| self.endpoints.get(address)?.rejection.as_ref());
+        let of_token = rejections().flatten().find(|error| error.code().is_some() && self.options.token.is_some());
+        let of_all = || rejections().collect::<Option<Vec<_>>>()?.first().copied();
+        let rejection = of_token.or_else(of_all).filter(|_| !self.is_any_up())?.clone();
+        self.endpoints.values_mut().for_each(|endpoint| endpoint.rejection = None);
+        Some(rejection)
     }
 
     /// Whether a connection has failed.
@@ -383,7 +403,7 @@ impl Links {
             }
             (link.phase, link.greeting, link.node) = (Phase::Up, None, node);
             if let Some(endpoint) = self.endpoints.get_mut(&link.endpoint) {
-                (endpoint.node, endpoint.misdirected) = (node, false);
+                (endpoint.node, endpoint.misdirected, endpoint.rejection) = (node, false, None);
             }
         }
         if self.map.as_ref().is_none_or(|map| map.epoch <= welcome.map_epoch) {
@@ -561,9 +581,11 @@ impl Links {
             node: None,
             phase: Phase::Dialling { until: now.plus(CLIENT_DIAL_MICROS_MAX) },
             dialled: now,
-            pipeline: Pipeline::new(),
+            // It is replaced before anything is sent.
+            pipeline: Pipeline::new(Transport::plain()),
             operations: BTreeMap::new(),
             greeting: None,
+            rejection: None,
             last_progress: now,
             silent_since: now,
             avoided_until: Micros(0),

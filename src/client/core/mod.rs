@@ -19,6 +19,7 @@
 //! | `operation` | how an operation is sent, and how long to wait for its answer |
 //! | `flow` | when to send; timers; broken connections |
 //! | `answers` | what to do with replies |
+//! | `rejection` | when a wrong token or certificate ends operations before their deadline |
 //! | `cluster` | how to ask about the cluster as a whole, and to change it |
 //! | `outcome` | nothing: these are the types of results |
 //!
@@ -49,6 +50,7 @@ mod links;
 mod numbers;
 mod operation;
 mod outcome;
+mod rejection;
 mod verdict;
 
 #[cfg(test)]
@@ -462,8 +464,15 @@ impl Client {
     /// Handles an event.
     pub fn step(&mut self, now: Micros, event: Event) {
         match event {
-            Event::Connected(link) => self.links.connected(now, link),
-            Event::Disconnected(link, reason) => self.break_link(now, link, &reason, false),
+            Event::Connected(link) => {
+                if let Err(error) = self.links.connected(now, link) {
+                    self.fail_link(now, link, &error);
+                }
+            }
+            Event::Disconnected(link, reason) => {
+                let reason = self.links.get(link).map(|link| link.pipeline.explain_end(&reason));
+                self.break_link(now, link, &reason.unwrap_or_default(), false);
+            }
             Event::Received(link, count) => self.receive(now, link, count),
             Event::Sent(link, count) => {
                 if let Some(link) = self.links.get_mut(link) {

@@ -1,6 +1,7 @@
 //! The client's core against a scripted server: sessions, routing, bounds.
 
 mod cluster;
+mod login;
 
 use crate::client::core::*;
 use crate::mutant;

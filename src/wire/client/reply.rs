@@ -563,7 +563,7 @@ fn decode_status(table: fb::StatusReply<'_>) -> Result<Status, PayloadError> {
 fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
     let warning = |warning: fb::Warning<'_>| Warning {
         kind: WarningKind::from_name(warning.kind().unwrap_or_default()),
-        text: warning.text().unwrap_or_default().to_owned(),
+        text: printable(warning.text().unwrap_or_default()),
     };
     StoreStatus {
         store: StoreId(table.store()),
@@ -677,7 +677,12 @@ fn decode_error(table: fb::ErrorReply<'_>) -> Result<Reply, PayloadError> {
     if text.len() > ERROR_TEXT_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of an error's text", text.len(), ERROR_TEXT_BYTES_MAX));
     }
-    Ok(Reply::Error { code, text: text.to_owned() })
+    Ok(Reply::Error { code, text: printable(text) })
+}
+
+/// A server's message without control characters, because applications print it to terminals and logs.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// The parts, and the total number of their keys.

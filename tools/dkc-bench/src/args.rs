@@ -4,10 +4,12 @@ use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::schedule::Arrivals;
 use clap::{Parser, Subcommand};
-use dkc::client::Options;
+use dkc::client::{Credentials, CredentialsError, Options};
 use dkc::types::limits::{
-    BATCH_KEYS_MAX, CONNECTION_REQUESTS_MAX, GROUP_VOTERS_MAX, KEY_BYTES_MAX, LOCAL_NODES_MAX, SHARDS_MAX, TOP_KEYS_MAX,
+    BATCH_KEYS_MAX, CLIENT_PORT_DEFAULT, CONNECTION_REQUESTS_MAX, GROUP_VOTERS_MAX, KEY_BYTES_MAX, LOCAL_NODES_MAX,
+    SHARDS_MAX, TOP_KEYS_MAX,
 };
+use dkc::types::units;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -58,15 +60,13 @@ pub(crate) enum Command {
 /// Where the servers are, and the timeouts.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ServerArgs {
-    /// Servers to try, in this order
-    #[arg(
-        long,
-        env = "DKC_ENDPOINTS",
-        value_name = "HOST:PORT,...",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:7400"
-    )]
+    /// Servers to try, in this order [default: those of the credentials, or 127.0.0.1:7400]
+    #[arg(long, env = "DKC_ENDPOINTS", value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) endpoints: Vec<String>,
+
+    /// Use TLS, and log in with this file, which `dkc-server credentials` or `dkc user create` prints
+    #[arg(long, env = "DKC_CREDENTIALS", value_name = "FILE", value_parser = read_credentials)]
+    pub(crate) credentials: Option<Options>,
 
     /// Timeout for connecting to a server, in seconds, and again for its welcome
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "5")]
@@ -80,8 +80,24 @@ pub(crate) struct ServerArgs {
 impl ServerArgs {
     /// How to connect to the servers.
     pub(crate) fn options(&self) -> Options {
-        Options::new(&self.endpoints).client_name(concat!("dkc-bench ", env!("CARGO_PKG_VERSION")))
+        let options = options_for(&self.endpoints, self.credentials.as_ref());
+        if options.endpoints().is_empty() {
+            options.with_endpoints(&[format!("127.0.0.1:{CLIENT_PORT_DEFAULT}")])
+        } else {
+            options
+        }
     }
+}
+
+/// How to connect to `endpoints`, or to those of the credentials if there are none.
+pub(crate) fn options_for(endpoints: &[String], credentials: Option<&Options>) -> Options {
+    let options = credentials.cloned().unwrap_or_else(|| Options::new(&[]));
+    let options = if endpoints.is_empty() { options } else { options.with_endpoints(endpoints) };
+    options.client_name(concat!("dkc-bench ", env!("CARGO_PKG_VERSION")))
+}
+
+fn read_credentials(path: &str) -> Result<Options, CredentialsError> {
+    Options::new(&[]).credentials(&Credentials::read(path)?)
 }
 
 #[derive(clap::Args, Debug)]
@@ -256,9 +272,15 @@ pub(crate) struct CompareArgs {
     /// The Redis server to compare with; for a fair comparison, run it with --appendonly yes and --appendfsync always
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) redis: Option<String>,
+    /// Credentials for --redis, if that is the address of a dkc server
+    #[arg(long, value_name = "FILE", value_parser = read_credentials, requires = "redis")]
+    pub(crate) redis_credentials: Option<Options>,
     /// Another dkc server to compare with, such as an older version or one with other settings
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) other: Option<String>,
+    /// Credentials for --other
+    #[arg(long, value_name = "FILE", value_parser = read_credentials, requires = "other")]
+    pub(crate) other_credentials: Option<Options>,
     /// The loads to measure
     #[arg(long, value_name = "LOAD,...", value_enum, value_delimiter = ',', default_value = "one,many,batches")]
     pub(crate) loads: Vec<Load>,
@@ -315,8 +337,8 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
 
 fn parse_duration(text: &str, seconds_min: f64) -> Result<Duration, String> {
     const SECONDS_MAX: f64 = 86_400.0;
-    match text.parse() {
-        Ok(seconds) if (seconds_min..=SECONDS_MAX).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
+    match units::parse_seconds(text) {
+        Some(time) if (seconds_min..=SECONDS_MAX).contains(&time.as_secs_f64()) => Ok(time),
         _ => Err(format!("expected a number of seconds from {seconds_min} to {SECONDS_MAX}")),
     }
 }

@@ -80,7 +80,9 @@ fn run_load(args: &ClustersArgs, endpoint: &str, load: &str) -> anyhow::Result<L
     if load.ends_with("--rate") {
         words.push(&rate);
     }
-    let Command::Run(run) = Args::try_parse_from(words)?.command else { bail!("it is no run") };
+    let Command::Run(mut run) = Args::try_parse_from(words)?.command else { bail!("it is no run") };
+    // DKC_CREDENTIALS is for another cluster.
+    run.server.credentials = None;
     let mut plan = Plan::new(*run).map_err(anyhow::Error::msg)?;
     let outcome = run::run(&mut plan)?;
     if let Some(failure) = outcome.measured.failures().next() {

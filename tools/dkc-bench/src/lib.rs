@@ -76,7 +76,8 @@ pub fn main() -> ExitCode {
         Ok(false) => ExitCode::from(EXIT_OTHER),
         Err(error) => {
             warn(&format!("{error:#}"));
-            let is_unreachable = matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. }));
+            let is_unreachable =
+                matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. } | ClientError::Tls { .. }));
             ExitCode::from(if is_unreachable { EXIT_UNREACHABLE } else { EXIT_OTHER })
         }
     }

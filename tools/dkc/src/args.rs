@@ -11,6 +11,7 @@ pub use scope::{At, NamespaceCommand, ScopeArgs};
 use clap::{Parser, Subcommand, ValueEnum};
 use dkc::client::request_id::{RequestId, RequestIdError};
 use dkc::types::limits::{CLIENT_PORT_DEFAULT, SESSION_NAME_BYTES_MAX, TOP_KEYS_MAX};
+use dkc::types::units::parse_seconds;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -22,9 +23,10 @@ Exit codes:
   0  done
   1  some input was skipped, files are damaged, or another failure
   2  wrong usage
-  3  no server could be reached, or none answered a read in time;
-     nothing was counted
-  4  refused by the server, and not applied
+  3  no server could be reached or verified, or none answered a read in
+     time; nothing was counted
+  4  refused by the server, and not applied; also a wrong token, or a
+     missing right
   5  unknown outcome: some or all of it may have been applied; the message
      says why, and what to do
   130, 143  stopped by Ctrl-C or SIGTERM; `count` and `import` say how to resume
@@ -58,7 +60,7 @@ Examples:
 #[command(name = "dkc", version, after_help = EXIT_CODES)]
 pub struct Args {
     /// Servers to connect to, tried in this order; the default port is 7400. One server of a cluster is enough: it
-    /// knows the others
+    /// knows the others. With --credentials, the default is the servers in that file
     #[arg(
         long,
         global = true,
@@ -69,6 +71,10 @@ pub struct Args {
         default_value = "127.0.0.1:7400"
     )]
     pub endpoints: Vec<String>,
+
+    /// Use TLS, and log in with this file, which `dkc-server credentials` or `dkc user create` prints
+    #[arg(long, global = true, env = "DKC_CREDENTIALS", value_name = "FILE")]
+    pub credentials: Option<PathBuf>,
 
     /// Output format
     #[arg(short = 'o', long, global = true, env = "DKC_OUTPUT", value_enum, default_value_t = Format::Text)]
@@ -225,7 +231,8 @@ pub enum Command {
     /// A request that is not applied by now never will be. Without KEYs, all shards are asked. For several requests,
     /// prints how many of their increments were counted.
     Resolve {
-        /// The request id that was printed with the unknown outcome; separate several ids by commas
+        /// The request id that was printed with the unknown outcome; separate several ids by commas. `-` reads them
+        /// from standard input: an id has the token of its session, and other users can see the arguments of a program
         #[arg(value_name = "ID", value_parser = parse_ids)]
         ids: RequestIds,
         /// The keys of the request
@@ -557,7 +564,10 @@ pub enum FileFormat {
 
 /// The requests of one `dkc resolve`.
 #[derive(Clone, Debug)]
-pub struct RequestIds(pub Vec<RequestId>);
+pub struct RequestIds(
+    /// Empty if they are to be read from standard input.
+    pub Vec<RequestId>,
+);
 
 impl FileFormat {
     /// The format that a file extension stands for, if any.
@@ -591,11 +601,17 @@ fn parse_session(text: &str) -> Result<String, String> {
 }
 
 fn parse_ids(text: &str) -> Result<RequestIds, RequestIdError> {
+    if text == "-" {
+        return Ok(RequestIds(Vec::new()));
+    }
     text.split(',').map(str::parse).collect::<Result<_, _>>().map(RequestIds)
 }
 
 /// Parses a host and an optional port. Whether the host exists is only known when connecting.
-fn parse_endpoint(text: &str) -> Result<String, String> {
+///
+/// # Errors
+/// The text is no address.
+pub fn parse_endpoint(text: &str) -> Result<String, String> {
     const EXPECTED: &str = "expected HOST or HOST:PORT, with an IPv6 address in brackets";
     let text = text.trim();
     let has_port = text.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
@@ -612,14 +628,8 @@ fn parse_endpoint(text: &str) -> Result<String, String> {
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     const RANGE: &str = "expected a time from 1ms to 24h, such as 0.5 (seconds), 500ms, 5s or 2m";
-    const UNITS: [(&str, f64); 4] = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3_600.0)];
-    let with_unit = UNITS.iter().find_map(|(name, seconds)| Some((text.strip_suffix(name)?, *seconds)));
-    let (number, unit) = with_unit.unwrap_or((text, 1.0));
-    let seconds = unit * number.parse::<f64>().map_err(|_| RANGE.to_owned())?;
-    if !(0.001..=86_400.0).contains(&seconds) {
-        return Err(RANGE.to_owned());
-    }
-    Ok(Duration::from_secs_f64(seconds))
+    let allowed = Duration::from_millis(1)..=Duration::from_secs(86_400);
+    parse_seconds(text).filter(|time| allowed.contains(time)).ok_or_else(|| RANGE.to_owned())
 }
 
 #[cfg(test)]

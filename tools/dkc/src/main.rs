@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads files and clocks")]
 
 mod commands;
+mod connect;
 mod count;
 mod export;
 mod export_folder;
@@ -21,11 +22,10 @@ mod requests;
 use args::{Args, Command, Format, SessionCommand, UsageError};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{change, cluster, namespace, operator, resolve, session, status};
 use dkc::client::ClientError;
-use dkc::client::blocking::{Client, survey};
-use dkc::client::core::Config;
+use dkc::client::blocking::{Client, survey_with};
 use dkc::types::totals::Totals;
 use dkc_cli::args;
 use indicatif::HumanCount;
@@ -48,8 +48,11 @@ const EXIT_REFUSED: u8 = 4;
 const EXIT_UNKNOWN: u8 = 5;
 
 fn main() -> ExitCode {
-    let args = read_arguments();
-    let mut client = Client::new(Config::new(&args.endpoints), args.timeout);
+    let (args, matches) = read_arguments();
+    let mut client = match connect::options(&args, &matches) {
+        Ok(options) => Client::with_options(&options),
+        Err(error) => return ExitCode::from(report_result(Err(error))),
+    };
     let timeout = args.timeout;
     client.tell_outages(move |reason| warn(&format!("no server answers yet: {reason}; trying for {timeout:?}")));
     client.tell_refusals(move |reason| warn(&format!("refused for now: {reason}; trying for {timeout:?}")));
@@ -73,7 +76,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 }
 
 /// Parses the command line and the environment. Ends the program after a usage error, or after printing help.
-fn read_arguments() -> Args {
+fn read_arguments() -> (Args, ArgMatches) {
     let arguments: Vec<_> = std::env::args_os().collect();
     let matches = without_empty_variables(Args::command()).try_get_matches_from(&arguments);
     let read = matches.and_then(|matches| {
@@ -82,7 +85,7 @@ fn read_arguments() -> Args {
             let is_asked = matches.value_source("output") == Some(ValueSource::CommandLine);
             export.output = is_asked.then_some(args.output);
         }
-        Ok(args)
+        Ok((args, matches))
     });
     read.unwrap_or_else(|error| usage::explain(error, &arguments).exit())
 }
@@ -216,7 +219,7 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
             return inspect::run(format, what);
         }
         Command::Status { details, .. } => {
-            let cluster = survey(client.endpoints(), client.timeout().min(STATUS_TIMEOUT))?;
+            let cluster = survey_with(&client.options().clone().timeout(client.timeout().min(STATUS_TIMEOUT)))?;
             let is_whole = status::write(&mut out, format, &cluster, *details)?;
             out.flush()?;
             return Ok(if is_whole { 0 } else { EXIT_OTHER });
@@ -228,7 +231,8 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
 
 /// Says that an increment was not applied, if the error means that: then no copy of it was.
 fn not_applied(error: ClientError) -> anyhow::Error {
-    let is_certain = matches!(error, ClientError::Refused { .. } | ClientError::Unreachable { .. });
+    let is_certain =
+        matches!(error, ClientError::Refused { .. } | ClientError::Unreachable { .. } | ClientError::Tls { .. });
     let error = anyhow::Error::from(error);
     if is_certain { error.context("the increment was not applied") } else { error }
 }
@@ -243,7 +247,7 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 fn client_exit_code(error: &ClientError) -> u8 {
     match error {
         error if error.may_be_done() => EXIT_UNKNOWN,
-        ClientError::Unreachable { .. } => EXIT_UNREACHABLE,
+        ClientError::Unreachable { .. } | ClientError::Tls { .. } => EXIT_UNREACHABLE,
         ClientError::Refused { .. } => EXIT_REFUSED,
         _ => EXIT_OTHER,
     }

@@ -217,7 +217,7 @@ fn empty_variables_are_ignored() {
         [(&["completions", "bash"][..], "_dkc()"), (&["--endpoints", &server.endpoint(), "incr", "a"], "1\n")]
     {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
-        command.envs(["DKC_ENDPOINTS", "DKC_OUTPUT", "DKC_TIMEOUT"].map(|name| (name, "")));
+        command.envs(["DKC_CREDENTIALS", "DKC_ENDPOINTS", "DKC_OUTPUT", "DKC_TIMEOUT"].map(|name| (name, "")));
         let output = command.args(args).output().expect("it runs");
         assert!(output.status.success(), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
@@ -449,6 +449,9 @@ fn an_unknown_outcome_is_resolved() {
     let id = said.split("dkc resolve ").nth(1).expect("an id").trim();
     assert_eq!(printed(&endpoint, &["resolve", id, "apples"]), "applied\n");
     assert_eq!(printed(&endpoint, &["resolve", id]), "applied\n");
+    assert_eq!(dkc_with_input(&endpoint, &["resolve", "-"], format!("{id}\n").as_bytes()).stdout, b"applied\n");
+    assert_fails(&dkc_with_input(&endpoint, &["resolve", "-"], b"\n"), 2, "no request id");
+    assert_fails(&dkc_with_input(&endpoint, &["resolve", "-"], b"1_2_3"), 2, "not the id of a request");
     assert!(printed(&endpoint, &["resolve", id, "-o", "csv"]).starts_with("1,applied,"));
     assert!(printed(&endpoint, &["resolve", id, "-o", "json"]).contains("\"fate\":\"applied\""));
     assert_eq!(printed(&endpoint, &["get", "apples"]), "1\n");

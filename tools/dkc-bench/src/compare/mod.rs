@@ -14,7 +14,7 @@ mod library;
 pub(crate) mod redis;
 mod summary;
 
-use crate::args::{CompareArgs, Load};
+use crate::args::{CompareArgs, Load, options_for};
 use crate::control;
 use crate::dkc_protocol::DkcProtocol;
 use crate::load::distribution::Distribution;
@@ -28,6 +28,7 @@ use crate::run::{addresses, measure};
 use anyhow::Context;
 use bare_loop::BareLoop;
 use baseline::{DurableFile, Echo};
+use dkc::client::Options;
 use dkc::client::blocking::Connection;
 use dkc::types::consistency::ReadConsistency;
 use hdrhistogram::Histogram;
@@ -145,13 +146,14 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
     let all = plan(args, Load::Many, &prefix);
     let mut control = control::connect(&all, &all.options)?;
     let environment = Environment::new(Some(&control.status()?));
-    let redis_settings =
-        args.redis.as_ref().map(|endpoint| RedisSettings::ask(endpoint, Instant::now() + server.dial_timeout));
+    let redis_settings = args.redis.as_ref().map(|endpoint| {
+        RedisSettings::ask(&options_of(args, Contestant::Redis), endpoint, Instant::now() + server.dial_timeout)
+    });
     let redis_settings = redis_settings.transpose()?;
-    let other = match args.other.as_slice() {
-        [] => Default::default(),
-        endpoints => {
-            let control = control::connect(&all, &all.options.clone().with_endpoints(endpoints))?;
+    let other = match args.other {
+        None => Default::default(),
+        Some(_) => {
+            let control = control::connect(&all, &options_of(args, Contestant::Other))?;
             (addresses(&all, &control), processes_of(&control))
         }
     };
@@ -207,6 +209,16 @@ fn processes_of(control: &Connection) -> Vec<u32> {
     listening_at(&control::store_addresses(control))
 }
 
+/// How to connect to the server of a contestant. Each gets only its own credentials.
+fn options_of(args: &CompareArgs, who: Contestant) -> Options {
+    match who {
+        Contestant::Redis => options_for(args.redis.as_slice(), args.redis_credentials.as_ref()),
+        Contestant::Other => options_for(args.other.as_slice(), args.other_credentials.as_ref()),
+        Contestant::BareLoop => options_for(&[], None),
+        _ => args.server.options(),
+    }
+}
+
 fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
     let (connections, depth, batch) = load.shape(args);
     Plan {
@@ -244,6 +256,7 @@ impl Contest<'_> {
         let warmup = slice / WARMUP_PART;
         let measured = slice - warmup;
         let mut plan = plan(self.args, load, &self.prefix);
+        plan.options = options_of(self.args, who);
         plan.want_values = who == Contestant::DkcValues;
         plan.owners = (who == Contestant::DkcRouted).then(|| self.owners.clone());
         (plan.warmup, plan.until, plan.seed) = (warmup, Until::Elapsed(measured), round);

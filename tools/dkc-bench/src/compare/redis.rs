@@ -8,7 +8,8 @@ use crate::load::socket::Socket;
 use crate::plan::Plan;
 use crate::protocol::{Answer, Protocol, Request};
 use anyhow::{Context, bail};
-use dkc::client::ClientError;
+use dkc::client::{ClientError, Options};
+use dkc::types::error::ErrorCode;
 use dkc::wire::frame::Decoder;
 use std::collections::VecDeque;
 use std::io::Write;
@@ -44,8 +45,8 @@ pub(crate) struct Header {
 impl Protocol for Redis {
     type Writer = Header;
 
-    fn open(_plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Redis), ClientError> {
-        Ok((Socket::connect(endpoint, deadline)?, Redis::default()))
+    fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Redis), ClientError> {
+        Ok((connect(&plan.options, endpoint, deadline)?, Redis::default()))
     }
 
     fn write(&mut self, header: &mut Header, out: &mut Vec<u8>, id: u64, request: &Request<'_>) {
@@ -91,6 +92,22 @@ impl Protocol for Redis {
     }
 }
 
+/// Connects, and logs in if `options` have a token. With TLS, the handshake is complete afterwards.
+fn connect(options: &Options, endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
+    let mut socket = Socket::connect(options, endpoint, deadline)?;
+    let reply = match options.login() {
+        Some(token) => call(&mut socket, &["AUTH", &token.to_string()], deadline),
+        None if options.ca().is_some() => call(&mut socket, &["PING"], deadline),
+        None => return Ok(socket),
+    };
+    match reply.map_err(|error| ClientError::Unreachable { reason: format!("{endpoint}: {error:#}") })? {
+        Value::Error(text) => {
+            Err(ClientError::Refused { code: ErrorCode::Unauthenticated, text: format!("{endpoint}: {text:?}") })
+        }
+        _ => Ok(socket),
+    }
+}
+
 /// Sends one command, and waits for its reply.
 fn call(socket: &mut Socket, words: &[&str], deadline: Instant) -> anyhow::Result<Value> {
     let mut command = format!("*{}\r\n", words.len());
@@ -120,8 +137,8 @@ impl RedisSettings {
     ///
     /// # Errors
     /// It cannot be reached, or does not answer like Redis.
-    pub(crate) fn ask(endpoint: &str, deadline: Instant) -> anyhow::Result<RedisSettings> {
-        let mut socket = Socket::connect(endpoint, deadline)?;
+    pub(crate) fn ask(options: &Options, endpoint: &str, deadline: Instant) -> anyhow::Result<RedisSettings> {
+        let mut socket = connect(options, endpoint, deadline)?;
         let mut ask = |words: &[&str]| call(&mut socket, words, deadline);
         let info = ask(&["INFO", "server"])?;
         let Value::Text(info) = info else { bail!("unexpected answer of Redis to INFO: {info:?}") };

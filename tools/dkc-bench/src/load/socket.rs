@@ -1,7 +1,7 @@
 //! A connected non-blocking socket, with the buffers of the client library. It sends only when it is told to.
 
 use dkc::client::blocking::{Connection, dial};
-use dkc::client::{ClientError, Transport};
+use dkc::client::{ClientError, Options, Transport};
 use dkc::wire::frame::Decoder;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
@@ -27,12 +27,12 @@ impl From<Connection> for Socket {
 }
 
 impl Socket {
-    /// Connects to a server of another protocol.
+    /// Connects to a server of another protocol, with TLS if `options` have credentials.
     ///
     /// # Errors
     /// Nothing listens there, or the timeout passed.
-    pub(crate) fn connect(endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
-        Ok(Socket { stream: dial(endpoint, deadline)?, transport: Transport::plain() })
+    pub(crate) fn connect(options: &Options, endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
+        Ok(Socket { stream: dial(endpoint, deadline)?, transport: Transport::new(options)? })
     }
 
     /// Number of unsent bytes.
@@ -53,6 +53,7 @@ impl Socket {
     /// # Errors
     /// The connection is broken.
     pub(crate) fn flush(&mut self) -> Result<(), String> {
+        self.transport.seal();
         while !self.transport.unsent().is_empty() {
             match self.stream.write(self.transport.unsent()) {
                 Ok(count) => self.transport.note_sent(count),
@@ -71,7 +72,7 @@ impl Socket {
     pub(crate) fn read(&mut self) -> Result<bool, String> {
         match self.stream.read(self.transport.space()) {
             Ok(0) => return Err("the server closed the connection".to_owned()),
-            Ok(count) => self.transport.note_read(count),
+            Ok(count) => self.transport.note_read(count).map_err(|error| error.to_string())?,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(false),
             Err(error) => return Err(error.to_string()),
         }
@@ -128,7 +129,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let endpoint = listener.local_addr().expect("bound").to_string();
         let deadline = Instant::now() + Duration::from_secs(60);
-        let mut socket = Socket::connect(&endpoint, deadline).expect("listening");
+        let mut socket = Socket::connect(&Options::new(&[]), &endpoint, deadline).expect("listening");
         let (mut peer, _) = listener.accept().expect("dialled");
         // More than the kernel's socket buffers hold.
         let sent: Vec<u8> = (0..64u32 << 18).flat_map(u32::to_le_bytes).collect();
@@ -152,10 +153,11 @@ mod tests {
     fn nobody_and_silence_are_told_apart() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let endpoint = listener.local_addr().expect("bound").to_string();
-        let mut socket = Socket::connect(&endpoint, Instant::now() + Duration::from_secs(60)).expect("listening");
+        let mut socket = Socket::connect(&Options::new(&[]), &endpoint, Instant::now() + Duration::from_secs(60))
+            .expect("listening");
         assert_eq!(socket.exchange(Instant::now()), Err(TIMED_OUT.to_owned()));
         drop(listener);
-        let gone = Socket::connect(&endpoint, Instant::now() + Duration::from_secs(60));
+        let gone = Socket::connect(&Options::new(&[]), &endpoint, Instant::now() + Duration::from_secs(60));
         assert!(matches!(gone, Err(ClientError::Unreachable { .. })), "{gone:?}");
     }
 }

@@ -4,8 +4,8 @@ use crate::args::{Cluster, Format, UsageError};
 use crate::commands::operator;
 use crate::output::csv_field;
 use crate::warn;
-use dkc::client::ClientError;
-use dkc::client::blocking::{Client, Connection, NodeReport, survey};
+use dkc::client::blocking::{Client, Connection, NodeReport, survey_with};
+use dkc::client::{ClientError, Options};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::NodeId;
 use dkc::wire::client::{FinalizeReply, Readiness};
@@ -39,7 +39,7 @@ fn find_lost(client: &Client, names: &[String]) -> anyhow::Result<Vec<NodeId>> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let nodes = survey(client.endpoints(), client.timeout().min(LOOK_UP_TIMEOUT))?.nodes;
+    let nodes = survey_with(&client.options().clone().timeout(client.timeout().min(LOOK_UP_TIMEOUT)))?.nodes;
     Ok(names.iter().map(|name| find(&nodes, name)).collect::<Result<_, _>>()?)
 }
 
@@ -63,7 +63,7 @@ fn finalize(client: &Client, out: &mut impl Write, format: Format, lost: &[NodeI
     let (mut was_reached, mut is_in_doubt) = (false, false);
     loop {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let (reply, addresses) = match request_finalize(client.endpoints(), lost, timeout, &mut was_reached) {
+        let (reply, addresses) = match request_finalize(client.options(), lost, timeout, &mut was_reached) {
             // For example, an election was under way. The request may be repeated at any time.
             Err(error) if was_reached && is_transient(&error) && Instant::now() + POLL_INTERVAL < deadline => {
                 is_in_doubt |= error.may_be_done();
@@ -107,12 +107,12 @@ fn is_transient(error: &ClientError) -> bool {
 
 /// Sends one request. Also returns the address of each node. Sets `was_reached` once a server has answered.
 fn request_finalize(
-    endpoints: &[String],
+    options: &Options,
     lost: &[NodeId],
     timeout: Duration,
     was_reached: &mut bool,
 ) -> Result<(FinalizeReply, BTreeMap<NodeId, String>), ClientError> {
-    let mut connection = Connection::connect(endpoints, timeout.max(POLL_INTERVAL))?;
+    let mut connection = Connection::open(&options.clone().timeout(timeout.max(POLL_INTERVAL)))?;
     *was_reached = true;
     let mut addresses = BTreeMap::new();
     for store in &connection.welcome().stores {

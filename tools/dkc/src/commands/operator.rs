@@ -2,6 +2,7 @@
 
 use crate::args::{Format, KeyArgs, NodeCommand, PlanArgs, SettingArgs, Switch, UsageError};
 use crate::commands::status::printable;
+use crate::connect::operator_key;
 use crate::interrupt::{self, Interrupt};
 use crate::output::csv_field;
 use crate::output::nodes::{self, Progress, name_of, short_time};
@@ -15,7 +16,6 @@ use dkc::types::operator::{OperatorKey, PlannedNode};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Pause between two looks at the cluster.
@@ -24,8 +24,6 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const DRAIN_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// While replicas move, the progress is printed whenever one has arrived, and at least this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// The variable with the operator's key, or with the name of the file that has it.
-const KEY_VARIABLE: &str = "DKC_OPERATOR_KEY";
 /// Moves the cursor to the top of a terminal, and clears it from there.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
@@ -44,7 +42,7 @@ pub(crate) fn run_node(
             nodes::write(out, format, &client.cluster_status()?, &Progress::default(), *all)?;
         }
         NodeCommand::Drain { node, time, key, .. } => {
-            let (key, node) = (read_key(key)?, look_up(client, node)?);
+            let (key, node) = (operator_key(client.options(), key)?, look_up(client, node)?);
             let micros = time.map_or(0, |time| time.as_micros() as u64);
             change(client, key, ClusterChange::Drain { node: node.number, micros })?;
             if micros > 0 {
@@ -58,7 +56,7 @@ pub(crate) fn run_node(
             write_changed(out, format, &node, state, &text)?;
         }
         NodeCommand::Decommission { node, no_wait, key } => {
-            let (key, node) = (read_key(key)?, look_up(client, node)?);
+            let (key, node) = (operator_key(client.options(), key)?, look_up(client, node)?);
             change(client, key, ClusterChange::Decommission(node.number))?;
             if !no_wait {
                 return watch_leaving(client, out, format, &node);
@@ -67,7 +65,7 @@ pub(crate) fn run_node(
             write_changed(out, format, &node, "leaving", &text)?;
         }
         NodeCommand::Cancel { node, key } => {
-            let (key, node) = (read_key(key)?, look_up(client, node)?);
+            let (key, node) = (operator_key(client.options(), key)?, look_up(client, node)?);
             change(client, key, ClusterChange::Recommission(node.number))?;
             let text = format!("{} stays in the cluster; what has moved does not move back by itself", name_of(&node));
             write_changed(out, format, &node, "active", &text)?;
@@ -87,7 +85,7 @@ pub(crate) fn set(
     new: &SettingArgs,
     key: &KeyArgs,
 ) -> anyhow::Result<()> {
-    let key = read_key(key)?;
+    let key = operator_key(client.options(), key)?;
     let mut settings = client.cluster_status()?.settings;
     if new.replication_factor == Some(1) && settings.copies > 1 {
         confirm_single_replicas()?;
@@ -315,35 +313,6 @@ fn usual_stores(status: &ClusterStatus) -> u16 {
     let mut stores: Vec<u16> = present.map(|node| node.description.stores.max(1)).collect();
     stores.sort_unstable();
     stores.chunk_by(|a, b| a == b).max_by_key(|equal| equal.len()).map_or(1, |equal| equal[0])
-}
-
-/// Reads the operator's key from the file that is given, or from the environment.
-fn read_key(args: &KeyArgs) -> anyhow::Result<OperatorKey> {
-    if let Some(path) = &args.operator_key {
-        if path.to_str().is_some_and(|text| text.parse::<OperatorKey>().is_ok()) {
-            let text = "--operator-key takes the name of a file: other users can see the arguments of a program";
-            return Err(UsageError(text.to_owned()).into());
-        }
-        return read_key_file(path.clone())
-            .with_context(|| format!("cannot read the operator's key from {}", path.display()));
-    }
-    let Some(value) = std::env::var_os(KEY_VARIABLE) else {
-        let text = format!(
-            "changes need the operator's key; run `dkc-server operator-key > FILE` on a node, then give --operator-key \
-             FILE or set {KEY_VARIABLE}"
-        );
-        return Err(UsageError(text).into());
-    };
-    match value.to_str().map(str::trim).and_then(|text| text.parse().ok()) {
-        Some(key) => Ok(key),
-        // Not with the value: it may be a key with a typo.
-        None => read_key_file(value.into())
-            .with_context(|| format!("{KEY_VARIABLE} has no key, and no readable file with one")),
-    }
-}
-
-fn read_key_file(path: PathBuf) -> anyhow::Result<OperatorKey> {
-    Ok(std::fs::read_to_string(path)?.trim().parse()?)
 }
 
 #[cfg(test)]

@@ -1,13 +1,17 @@
 //! `dkc resolve`: finds out whether requests with an unknown outcome were applied, and cancels them if not.
 
-use crate::args::Format;
+use crate::args::{Format, UsageError};
 use crate::output::write_resolved;
 use dkc::client::blocking::Client;
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::Fate;
-use std::io::Write;
+use std::io::{self, Read, Write};
 
-/// Resolves each request. As text, the result for several requests is the number of counted increments.
+/// Bytes of standard input, at most: enough for ten thousand ids.
+const INPUT_BYTES_MAX: u64 = 1 << 20;
+
+/// Resolves each request; without `ids`, those on standard input. As text, the result for several requests is the number
+/// of counted increments.
 ///
 /// # Errors
 /// Those of the cluster and of standard output. It is safe to repeat the command.
@@ -18,8 +22,9 @@ pub(crate) fn run(
     ids: &[RequestId],
     keys: &[Vec<u8>],
 ) -> anyhow::Result<()> {
+    let ids = if ids.is_empty() { read_ids(io::stdin())? } else { ids.to_vec() };
     let mut sum = Sum::default();
-    for id in ids {
+    for id in &ids {
         let resolved = client.resolve(*id, keys)?;
         if format != Format::Text || ids.len() == 1 {
             write_resolved(out, format, id, &resolved)?;
@@ -30,6 +35,19 @@ pub(crate) fn run(
         writeln!(out, "{}", sum.text())?;
     }
     Ok(())
+}
+
+/// Reads ids that are separated by commas or white space.
+fn read_ids(input: impl Read) -> anyhow::Result<Vec<RequestId>> {
+    let text = io::read_to_string(input.take(INPUT_BYTES_MAX + 1))?;
+    let words = text.split(|letter: char| letter == ',' || letter.is_whitespace()).filter(|word| !word.is_empty());
+    let problem = match words.map(str::parse).collect::<Result<Vec<RequestId>, _>>() {
+        _ if text.len() as u64 > INPUT_BYTES_MAX => format!("it has more than {INPUT_BYTES_MAX} bytes"),
+        Ok(ids) if ids.is_empty() => "it has no request id".to_owned(),
+        Ok(ids) => return Ok(ids),
+        Err(error) => error.to_string(),
+    };
+    Err(UsageError(format!("standard input: {problem}")).into())
 }
 
 /// The total over several requests.

@@ -1,0 +1,48 @@
+//! Connections that fail for a reason that no retry changes: the token is wrong, or the server is not trusted.
+//!
+//! Operations then end at once, and not at their deadline:
+//!
+//! - if a server refuses the client's token, and no other connection is up. All nodes have the same users, and one that
+//!   is behind replies `Unavailable`.
+//! - otherwise only if all endpoints are rejected. One address may belong to another cluster by now, and while a cluster
+//!   becomes secure, some of its nodes still serve clients without a login.
+//!
+//! A rejection says nothing about earlier attempts. If one of them had no reply, the outcome is unknown.
+
+use super::{Client, LinkId, OpId};
+use crate::client::ClientError;
+use crate::types::error::ErrorCode;
+use crate::types::ids::Micros;
+
+impl Client {
+    /// Closes a link because of what its server has sent.
+    pub(super) fn fail_link(&mut self, now: Micros, id: LinkId, error: &ClientError) {
+        let is_rejection =
+            matches!(error, ClientError::Tls { .. } | ClientError::Refused { code: ErrorCode::Unauthenticated, .. });
+        if let Some(link) = self.links.get_mut(id).filter(|_| is_rejection) {
+            link.rejection = Some(error.clone().at(&link.endpoint));
+        }
+        let refused = if error.code().is_some() { "refused: " } else { "" };
+        self.break_link(now, id, &format!("{refused}{}", error.reason()), true);
+        if is_rejection {
+            self.end_rejected();
+        }
+    }
+
+    /// Ends all operations, if no connection can be made for a lasting reason. The next operation tries again.
+    fn end_rejected(&mut self) {
+        let Some(rejection) = self.links.take_rejection() else { return };
+        for id in self.operations.keys().copied().collect::<Vec<OpId>>() {
+            self.give_up(id);
+            match self.output.done.last_mut().filter(|(done, _)| *done == id) {
+                Some((_, Err(ClientError::Unknown { reason, last, .. } | ClientError::InDoubt { reason, last }))) => {
+                    *reason = format!("the connection was lost, and the next one failed: {}", rejection.reason());
+                    *last = rejection.code().or(*last);
+                }
+                Some((_, Err(error))) => *error = rejection.clone(),
+                // Some shards have applied their part, and the reply says which.
+                Some((_, Ok(_))) | None => {}
+            }
+        }
+    }
+}

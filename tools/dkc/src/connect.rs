@@ -1,0 +1,79 @@
+//! How `dkc` connects: servers, credentials, and the operator's key.
+
+use crate::args::{Args, KeyArgs, UsageError, parse_endpoint};
+use anyhow::{Context, anyhow};
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use dkc::client::{Credentials, Options};
+use dkc::types::operator::OperatorKey;
+use std::path::{Path, PathBuf};
+
+/// The variable with the operator's key, or with the name of the file that has it.
+const KEY_VARIABLE: &str = "DKC_OPERATOR_KEY";
+
+/// The client's options, from the command line, the environment and the credentials file.
+///
+/// # Errors
+/// The credentials or the operator's key cannot be read.
+pub(crate) fn options(args: &Args, matches: &ArgMatches) -> anyhow::Result<Options> {
+    let options = Options::new(&args.endpoints).timeout(args.timeout);
+    let Some(path) = &args.credentials else { return Ok(options) };
+    let credentials = Credentials::read(path)?;
+    let mut options = options.credentials(&credentials).with_context(|| path.display().to_string())?;
+    if matches.value_source("endpoints") == Some(ValueSource::DefaultValue) && !credentials.endpoints.is_empty() {
+        let endpoints: Result<Vec<_>, _> = credentials.endpoints.iter().map(|text| parse_endpoint(text)).collect();
+        options = options.with_endpoints(&endpoints.map_err(|why| anyhow!("{}: `endpoints`: {why}", path.display()))?);
+    }
+    if credentials.token.is_none()
+        && let Some(key) = given_key(key_flag(matches))?
+    {
+        options = options.token(key.into());
+    }
+    Ok(options)
+}
+
+/// The value of `--operator-key`, which only some commands have.
+fn key_flag(matches: &ArgMatches) -> Option<&Path> {
+    let own = matches.try_get_one::<PathBuf>("operator_key").ok().flatten();
+    own.map(PathBuf::as_path).or_else(|| key_flag(matches.subcommand()?.1))
+}
+
+/// The key to send with a change of the cluster. A user who is logged in needs none: the server checks the user's rights.
+///
+/// # Errors
+/// There is neither a key nor a login, or the key cannot be read.
+pub(crate) fn operator_key(options: &Options, args: &KeyArgs) -> anyhow::Result<OperatorKey> {
+    let missing = || {
+        UsageError(format!(
+            "changes need an admin; run `dkc-server credentials > FILE` on a node, then give --credentials FILE. Or run \
+             `dkc-server operator-key > FILE`, then give --operator-key FILE or set {KEY_VARIABLE}"
+        ))
+    };
+    let key = given_key(args.operator_key.as_deref())?;
+    Ok(key.or(options.login().map(|_| OperatorKey(0))).ok_or_else(missing)?)
+}
+
+/// The operator's key from this file, or else from the environment.
+fn given_key(file: Option<&Path>) -> anyhow::Result<Option<OperatorKey>> {
+    if let Some(path) = file {
+        if path.to_str().is_some_and(|text| text.parse::<OperatorKey>().is_ok()) {
+            let text = "--operator-key takes the name of a file: other users can see the arguments of a program";
+            return Err(UsageError(text.to_owned()).into());
+        }
+        return read_key(path)
+            .map(Some)
+            .with_context(|| format!("cannot read the operator's key from {}", path.display()));
+    }
+    let Some(value) = std::env::var_os(KEY_VARIABLE).filter(|value| !value.is_empty()) else { return Ok(None) };
+    match value.to_str().and_then(|text| text.trim().parse().ok()) {
+        Some(key) => Ok(Some(key)),
+        // The message leaves the value out: it may be a key with a typo.
+        None => read_key(value.as_ref())
+            .map(Some)
+            .with_context(|| format!("{KEY_VARIABLE} has no key, and no readable file with one")),
+    }
+}
+
+fn read_key(path: &Path) -> anyhow::Result<OperatorKey> {
+    Ok(std::fs::read_to_string(path)?.trim().parse()?)
+}
