@@ -66,7 +66,7 @@ use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 #[cfg(doc)]
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, NodeNumber, ShardId};
+use crate::types::ids::{Micros, NodeNumber, Sequence, ShardId};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
@@ -439,6 +439,11 @@ impl Client {
     /// See [`ClientError`].
     pub fn open(&mut self, name: &[u8]) -> Result<Named, ClientError> {
         self.call(Op::Open { name: name.to_vec() })?.into_named()
+    }
+
+    /// See [`core::Client::skip_number`].
+    pub fn skip_number(&mut self, number: Sequence) {
+        self.core.skip_number(number);
     }
 
     /// Closes the named session. All of its requests must have been answered. When the name is opened again, however

@@ -635,6 +635,19 @@ impl Client {
         self.sessions.get(&self.named?).filter(|numbers| !numbers.closing).map(SequenceNumbers::next)
     }
 
+    /// Counts a request of the named session as answered, because its outcome does not matter any more: its period has
+    /// expired. The number is the next one, or that of a request that has failed. Any other number is ignored.
+    pub fn skip_number(&mut self, number: Sequence) {
+        let numbers = self.named.and_then(|key| self.sessions.get_mut(&key));
+        let Some(numbers) = numbers.filter(|numbers| !numbers.closing) else { return };
+        if number == numbers.next() {
+            numbers.take(0);
+        } else if numbers.number_state(number) != Some(NumberState::Unresolved) {
+            return;
+        }
+        numbers.mark_answered(number);
+    }
+
     fn next_operation(&mut self) -> OpId {
         self.last_operation += 1;
         OpId(self.last_operation)

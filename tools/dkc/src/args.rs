@@ -1,9 +1,11 @@
 //! The command line's arguments.
 
+mod backups;
 mod columns;
 mod nodes;
 mod scope;
 
+pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use scope::{At, NamespaceCommand, ScopeArgs};
@@ -282,6 +284,23 @@ pub enum Command {
     /// are refused for the same --session.
     #[command(after_long_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
+    /// Write all namespaces, periods, settings and session names to one checksummed, compressed file
+    ///
+    /// Counting goes on meanwhile. Each key gets a count that it had at some moment during the backup, so the file has
+    /// everything that was acknowledged before. A named session that was open or ran meanwhile is in doubt: its name is
+    /// printed, and a restored cluster refuses its job. Only the backup of an admin has the users.
+    #[command(after_long_help = backups::BACKUP_EXAMPLES)]
+    Backup(BackupArgs),
+    /// Restore a backup, or a part of it, into a cluster of any size
+    ///
+    /// All files are checked before anything changes. A pipe goes to a temporary file first. The restore is refused if the
+    /// keys exist, or a namespace has other settings. If it is interrupted, run it again, and it resumes; after it has
+    /// finished, the same command adds nothing.
+    ///
+    /// With --namespace, only that namespace is restored: all its periods, or that of --at. Of several files, the newest
+    /// source of each key is taken.
+    #[command(after_long_help = backups::RESTORE_EXAMPLES)]
+    Restore(RestoreArgs),
     /// Manage namespaces: separate sets of counters, which can reset every hour or day and have a retention
     #[command(subcommand)]
     Namespace(NamespaceCommand),
@@ -308,7 +327,7 @@ pub enum Command {
     /// Manage the cluster as a whole
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Inspect the files of a server offline: print their content, and check them for damage
+    /// Inspect a backup or the files of a server offline: print their content, and check them for damage
     ///
     /// Files are not changed, and no server is asked. The exit code is 1 if something is damaged. If a server is
     /// running on the files, the end of its log may look torn. To check everything that a restart needs, including the
@@ -401,6 +420,11 @@ pub enum Inspect {
     /// older, unnamed or unknown), index and term at its start, index and term at its end, pages, counters, bytes,
     /// damage. JSON output has one object per checkpoint.
     Checkpoint(InspectCheckpointArgs),
+    /// Check every byte of a backup file, and print what it holds
+    ///
+    /// CSV output has one line for each namespace and period with keys: namespace, start of the period, keys. JSON output
+    /// is one object.
+    Backup(InspectBackupArgs),
 }
 
 #[derive(clap::Args, Debug)]

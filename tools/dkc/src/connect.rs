@@ -1,6 +1,6 @@
 //! How `dkc` connects: servers, credentials, and the operator's key.
 
-use crate::args::{Args, KeyArgs, UsageError, parse_endpoint};
+use crate::args::{Args, Command, KeyArgs, UsageError, parse_endpoint};
 use anyhow::{Context, anyhow};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -17,19 +17,26 @@ const KEY_VARIABLE: &str = "DKC_OPERATOR_KEY";
 /// The credentials or the operator's key cannot be read.
 pub(crate) fn options(args: &Args, matches: &ArgMatches) -> anyhow::Result<Options> {
     let options = Options::new(&args.endpoints).timeout(args.timeout);
-    let Some(path) = &args.credentials else { return Ok(options) };
+    let Some(path) = &args.credentials else {
+        // Users are read and restored only after a login, also on an open port.
+        let is_about_users = matches!(args.command, Some(Command::Backup(_) | Command::Restore(_)));
+        return if is_about_users { with_operator_login(options, matches) } else { Ok(options) };
+    };
     let credentials = Credentials::read(path)?;
     let mut options = options.credentials(&credentials).with_context(|| path.display().to_string())?;
     if matches.value_source("endpoints") == Some(ValueSource::DefaultValue) && !credentials.endpoints.is_empty() {
         let endpoints: Result<Vec<_>, _> = credentials.endpoints.iter().map(|text| parse_endpoint(text)).collect();
         options = options.with_endpoints(&endpoints.map_err(|why| anyhow!("{}: `endpoints`: {why}", path.display()))?);
     }
-    if credentials.token.is_none()
-        && let Some(key) = given_key(key_flag(matches))?
-    {
-        options = options.token(key.into());
-    }
-    Ok(options)
+    if credentials.token.is_none() { with_operator_login(options, matches) } else { Ok(options) }
+}
+
+/// Logs in with the operator's key, if there is one.
+fn with_operator_login(options: Options, matches: &ArgMatches) -> anyhow::Result<Options> {
+    Ok(match given_key(key_flag(matches))? {
+        Some(key) => options.token(key.into()),
+        None => options,
+    })
 }
 
 /// The value of `--operator-key`, which only some commands have.

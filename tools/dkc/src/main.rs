@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads files and clocks")]
 
+mod backup;
 mod commands;
 mod connect;
 mod count;
@@ -18,6 +19,7 @@ mod interactive;
 mod interrupt;
 mod output;
 mod requests;
+mod restore;
 
 use args::{Args, Command, Format, SessionCommand, UsageError};
 use clap::builder::Resettable;
@@ -84,6 +86,9 @@ fn read_arguments() -> (Args, ArgMatches) {
         if let Some(Command::Export(export)) = &mut args.command {
             let is_asked = matches.value_source("output") == Some(ValueSource::CommandLine);
             export.output = is_asked.then_some(args.output);
+        }
+        if let Some(Command::Restore(restore)) = &mut args.command {
+            restore.scope = std::mem::take(&mut args.scope);
         }
         Ok((args, matches))
     });
@@ -214,6 +219,8 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
             let run = if args.all { export_folder::import_all } else { import::run };
             return run(client, format, args);
         }
+        Command::Backup(args) => return backup::run(client, args),
+        Command::Restore(args) => return restore::run(client, args),
         Command::Inspect(what) => {
             drop(out);
             return inspect::run(format, what);

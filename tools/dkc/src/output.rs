@@ -1,6 +1,7 @@
 //! Prints keys and counts.
 
 pub(crate) mod atomic_file;
+pub(crate) mod backups;
 pub(crate) mod keys;
 pub(crate) mod nodes;
 pub(crate) mod recent;

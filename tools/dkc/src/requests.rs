@@ -1,7 +1,9 @@
 //! Splits any number of keys into requests. A request has a limit of keys and a limit of bytes.
 
 pub(crate) mod periods;
+pub(crate) mod ranges;
 pub(crate) mod scan;
+pub(crate) mod users;
 
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;

@@ -107,6 +107,7 @@ impl Command {
                 | Command::Count(_)
                 | Command::Export(_)
                 | Command::Import(_)
+                | Command::Backup(_)
                 | Command::Session(SessionCommand::Forget { .. })
         )
     }

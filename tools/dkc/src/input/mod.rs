@@ -1,6 +1,7 @@
 //! Reads files for `dkc count` and `dkc import`: `source` opens them, `decode` makes plain text, and `split` or `records` find
-//! the keys and pass them to a `sink`.
+//! the keys and pass them to a `sink`. `backups` opens and checks backup files.
 
+pub(crate) mod backups;
 pub(crate) mod columns;
 pub(crate) mod decode;
 pub(crate) mod key_reader;

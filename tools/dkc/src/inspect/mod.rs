@@ -5,10 +5,12 @@
 //! | `folder` | finds the files, and gives the library read access to them |
 //! | `log` | prints segments and records of write-ahead logs |
 //! | `checkpoint` | prints checkpoints |
+//! | `backup` | prints backup files |
 //!
 //! Damage is reported with its position, and the exit code is 1. The files of a running server can be inspected too,
 //! but they change meanwhile: the end of its log may look torn, and files may disappear.
 
+mod backup;
 mod checkpoint;
 mod folder;
 mod log;
@@ -23,6 +25,7 @@ pub(crate) fn run(format: Format, what: &Inspect) -> anyhow::Result<u8> {
     let whole = match what {
         Inspect::Wal(args) => log::print(&mut out, format, args)?,
         Inspect::Checkpoint(args) => checkpoint::print(&mut out, format, args)?,
+        Inspect::Backup(args) => backup::print(&mut out, format, args).map(|()| true)?,
     };
     out.flush()?;
     Ok(if whole { 0 } else { crate::EXIT_OTHER })

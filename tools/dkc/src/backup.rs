@@ -1,0 +1,161 @@
+//! `dkc backup`: writes all that a cluster stores to one file ([`dkc::backup`]).
+//!
+//! The catalog is read before the first key and after the last. The two lists of session names show which jobs ran
+//! meanwhile. Namespaces and settings are those of the second list.
+
+use crate::args::BackupArgs;
+use crate::input::source::shown;
+use crate::output::atomic_file::{AtomicFile, is_standard_output};
+use crate::output::backups::{self, counted};
+use crate::requests::periods::{Retention, in_scope};
+use crate::requests::{ranges, users};
+use crate::warn;
+use anyhow::{Context, anyhow, bail, ensure};
+use dkc::backup::{Catalog, Freshness, Header, Totals, Walk, Writer, mark_names_in_doubt};
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, Namespace, Scope};
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::{NamespaceId, UnixSeconds};
+use dkc::types::limits::SESSION_NAMES_MAX;
+use dkc::types::namespace::PartScope;
+use dkc::wire::calls::backups::{CatalogReply, ReadCatalog};
+use dkc::wire::calls::users::ListUsers;
+use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
+use std::time::{Instant, SystemTime};
+
+/// Writes a backup. Returns the exit code.
+///
+/// # Errors
+/// Those of the cluster and of the output. Then there is no file, and a pipe has got one without its end.
+pub(crate) fn run(client: &mut Client, args: &BackupArgs) -> anyhow::Result<u8> {
+    if client.scope() != Scope::default() {
+        warn("a backup has all namespaces and periods; --namespace and --at have no effect");
+    }
+    let started = Instant::now();
+    // Without the type of an I/O error, so that a closed pipe is a failure like any other.
+    let totals = write_file(client, args).map_err(|error| match error.is::<io::Error>() {
+        true => anyhow!("{}: {error:#}", shown(&args.file)),
+        false => error,
+    });
+    let Totals { keys, bytes, .. } = totals.context("the backup has failed")?;
+    warn(&format!("{} backed up in {}: {}", counted(keys, "key"), HumanDuration(started.elapsed()), HumanBytes(bytes)));
+    Ok(0)
+}
+
+fn write_file(client: &mut Client, args: &BackupArgs) -> anyhow::Result<Totals> {
+    let path = args.file.as_path();
+    let stream = if is_standard_output(path) {
+        File::from(io::stdout().as_fd().try_clone_to_owned()?)
+    } else if fs::metadata(path).is_ok_and(|existing| !existing.is_file()) {
+        File::options().write(true).open(path)?
+    } else {
+        let file = AtomicFile::create(path)?;
+        let totals = write(client, file.file(), args)?;
+        file.finish()?;
+        return Ok(totals);
+    };
+    ensure!(!stream.is_terminal(), "a backup is not text; give a file name, or use a pipe");
+    write(client, &stream, args)
+}
+
+fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Result<Totals> {
+    let local_time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok();
+    let before = read_catalog(client)?;
+    // A cluster has no time until enough of its clocks agree.
+    let start = before.time.or(local_time.map(|time| UnixSeconds(time.as_secs())));
+    let header = Header { cluster: before.cluster, routing_seed: before.routing_seed, salvaged: None };
+    let mut writer = Writer::new(output, &header)?;
+    let progress = backups::progress("{wide_bar} {msg}, {elapsed}", u64::MAX);
+    let periods = write_keys(client, &mut writer, start, &progress);
+    progress.finish_and_clear();
+    let expired = expired_periods(client, &periods?)?;
+
+    let CatalogReply { cluster, applied, settings, last_namespace, namespaces, mut names, .. } = read_catalog(client)?;
+    ensure!(cluster == header.cluster, "another cluster has answered; check --endpoints");
+    mark_names_in_doubt(&before.names, &mut names);
+    let in_doubt = backups::warn_of_names_in_doubt(&names);
+    if args.strict && in_doubt > 0 {
+        bail!("--strict allows no session in doubt; let these jobs finish, or use `dkc session forget NAME`");
+    }
+    let freshness = Freshness::of_applied(applied, start);
+    let last_session = before.last_session;
+    let users = users::list_if_admin(client, ListUsers { with_hashes: true })?.map(|list| list.users);
+    if users.is_none() {
+        warn("the backup has no users: that needs the login of an admin");
+    }
+    let catalog = Catalog { freshness, settings, last_namespace, namespaces, expired, last_session, names, users };
+    Ok(writer.finish(Some(&catalog))?)
+}
+
+/// Reads the catalog with all session names. Its time and its last session are from before the first name was read.
+fn read_catalog(client: &mut Client) -> anyhow::Result<CatalogReply> {
+    let mut all = client.call(ReadCatalog { after: Vec::new() })?;
+    while !all.is_last {
+        let after = all.names.last().map(|last| last.name.clone()).unwrap_or_default();
+        let mut next = client.call(ReadCatalog { after: after.clone() })?;
+        let advances = next.names.first().map_or(next.is_last, |first| first.name > after);
+        ensure!(advances && all.names.len() < 2 * SESSION_NAMES_MAX, "the list of session names does not end");
+        all.names.append(&mut next.names);
+        all = CatalogReply { time: all.time, last_session: all.last_session, names: all.names, ..next };
+    }
+    Ok(all)
+}
+
+/// Writes all keys. Returns the tables that are periods.
+fn write_keys(
+    client: &mut Client,
+    writer: &mut Writer<&File>,
+    start: Option<UnixSeconds>,
+    progress: &ProgressBar,
+) -> anyhow::Result<BTreeSet<PartScope>> {
+    let (mut walk, mut periods, mut keys) = (Walk::everything(), BTreeSet::new(), 0);
+    while let Some(step) = ranges::next(client, &mut walk)? {
+        if let Some(mut range) = step.range {
+            range.freshness.complete_before = start;
+            writer.begin_range(&range)?;
+        }
+        let block = step.block;
+        for (key, count) in block.keys.iter().zip(&block.counts) {
+            writer.add(block.table, key, *count)?;
+        }
+        periods.extend(Some(block.table.scope).filter(|scope| scope.periods.is_some()));
+        keys += block.keys.len() as u64;
+        progress.set_position(walk.request().map_or(u64::MAX, |next| next.from.hash.0).max(progress.position()));
+        progress.set_message(format!("{} keys", HumanCount(keys)));
+    }
+    Ok(periods)
+}
+
+/// The periods that cannot be read any more. Shards may have deleted them during the backup.
+fn expired_periods(client: &mut Client, tables: &BTreeSet<PartScope>) -> anyhow::Result<Vec<(NamespaceId, u64)>> {
+    let (mut expired, tables) = (Vec::new(), Vec::from_iter(tables));
+    for tables in tables.chunk_by(|one, next| one.namespace == next.namespace) {
+        let namespace = Namespace { id: tables[0].namespace, periods: tables[0].periods, ..Namespace::default() };
+        // Periods expire in order.
+        for period in tables.iter().map(|table| table.period).collect::<BTreeSet<_>>() {
+            match has_expired(client, &namespace, period) {
+                Ok(true) => expired.push((namespace.id, period)),
+                Ok(false) => break,
+                Err(error) if error.code() == Some(ErrorCode::NoNamespace) => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(expired)
+}
+
+/// Asks all shards, because a period that one of them has deleted stays deleted if the retention is raised.
+fn has_expired(client: &mut Client, namespace: &Namespace, period: u64) -> Result<bool, ClientError> {
+    let Some(retention) = Retention::of(client, namespace)?.filter(|retention| period <= retention.present) else {
+        return Ok(false);
+    };
+    let scope = Scope { namespace: namespace.id, at: Some(retention.periods.start(period)) };
+    match in_scope(client, scope, |client| client.top_k(1)) {
+        Err(error) if error.code() == Some(ErrorCode::NoPeriod) => Ok(true),
+        result => result.map(|_| false),
+    }
+}

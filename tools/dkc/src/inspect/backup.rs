@@ -1,0 +1,120 @@
+//! `dkc inspect backup`: checks every byte of a backup file, and prints what a restore would take from it.
+
+use crate::args::{Format, InspectBackupArgs};
+use crate::commands::namespace::settings_of;
+use crate::input::backups::{check, open};
+use crate::input::source::shown;
+use crate::output::backups::{self, counted};
+use crate::output::keys::escape;
+use crate::output::{add_bytes, csv_field};
+use anyhow::Context;
+use dkc::backup::{Catalog, Freshness, RangeSummary, Selection, Summary};
+use dkc::types::namespace::PartScope;
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+/// The number of keys in each table, with the name of its namespace. The default namespace has none.
+type Tables<'a> = Vec<(Option<&'a str>, PartScope, u64)>;
+
+/// Prints a file.
+///
+/// # Errors
+/// It is damaged or incomplete. Also those of standard output.
+pub(super) fn print(out: &mut impl Write, format: Format, args: &InspectBackupArgs) -> anyhow::Result<()> {
+    let read = || anyhow::Ok(check(&open(&args.file)?, io::sink())?);
+    let files = [read().with_context(|| shown(&args.file))?];
+    let (summary, selection) = (&files[0], Selection::of(&files)?);
+    let tables = tables(summary, &selection);
+    match format {
+        Format::Text => write_text(out, summary, &selection, &tables)?,
+        Format::Json => writeln!(out, "{}", json_of(summary, &selection, &tables))?,
+        Format::Csv => {
+            for (name, scope, keys) in tables {
+                let period = scope.period_start().map(|start| start.to_string()).unwrap_or_default();
+                writeln!(out, "{},{period},{keys}", csv_field(name.unwrap_or_default()))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn tables<'a>(summary: &Summary, selection: &'a Selection<'_>) -> Tables<'a> {
+    // The retention is part of a table's scope, and may have changed during the backup.
+    let mut tables = BTreeMap::new();
+    for (table, keys) in summary.tables.iter().filter(|(table, _)| selection.includes(0, **table)) {
+        let name = selection.namespaces.get(&table.scope.namespace).map(|namespace| namespace.name.as_str());
+        tables.entry((table.scope.namespace, table.scope.period)).or_insert((name, table.scope, 0)).2 += keys;
+    }
+    tables.into_values().collect()
+}
+
+fn write_text(
+    out: &mut impl Write,
+    summary: &Summary,
+    selection: &Selection<'_>,
+    tables: &Tables<'_>,
+) -> io::Result<()> {
+    let (keys, size) = (tables.iter().map(|(_, _, keys)| keys).sum(), HumanBytes(summary.totals.bytes));
+    writeln!(out, "{}", backups::origin(&summary.header))?;
+    writeln!(out, "intact: {}, {size}, digest {:016x}", counted(keys, "key"), summary.totals.digest)?;
+    for (name, scope, keys) in tables {
+        writeln!(out, "  {}: {}", backups::table(*name, *scope), counted(*keys, "key"))?;
+    }
+    if summary.header.salvaged.is_some() {
+        for RangeSummary { range, .. } in &summary.ranges {
+            let (hashes, freshness) = (backups::hashes(range.first, range.last), backups::freshness(&range.freshness));
+            writeln!(out, "shard {}, {hashes}: {freshness}", range.shard)?;
+        }
+        writeln!(out, "{}", backups::SALVAGE_NOTE)?;
+    } else if let Some(catalog) = &summary.catalog {
+        writeln!(out, "{}", backups::completeness(&catalog.freshness))?;
+    }
+    for span in selection.spans.iter().filter(|span| span.source.is_none()) {
+        writeln!(out, "{} are NOT IN THIS FILE", backups::hashes(span.first, span.last))?;
+    }
+    let Some(Catalog { namespaces, names, users, .. }) = &summary.catalog else {
+        return writeln!(out, "no namespace names, session names or users: the node had no replica of shard 0");
+    };
+    let (namespaces, sessions) = (namespaces.len() as u64, names.len() as u64);
+    let users = users
+        .as_ref()
+        .map_or("no users: it is not an admin's backup".to_owned(), |users| counted(users.len() as u64, "user"));
+    writeln!(out, "{}, {}, {users}", counted(namespaces, "namespace"), counted(sessions, "session name"))?;
+    let mut in_doubt = names.iter().filter(|saved| saved.closed.is_none());
+    in_doubt.try_for_each(|saved| writeln!(out, "  session in doubt: {}", escape(&saved.name)))
+}
+
+fn json_of(summary: &Summary, selection: &Selection<'_>, tables: &Tables<'_>) -> Value {
+    let table = |(name, scope, keys): &(Option<&str>, PartScope, u64)| json!({"namespace": name, "period": scope.period_start(), "keys": keys});
+    let range = |RangeSummary { range, keys }: &RangeSummary| {
+        let Freshness { last, entries_lost, may_lack_more, complete_before, .. } = range.freshness;
+        json!({
+            "shard": range.shard, "first_hash": format!("{:016x}", range.first.0), "last_hash": format!("{:016x}", range.last.0),
+            "keys": keys, "term": last.term, "index": last.index, "entries_lost": entries_lost, "may_lack_more": may_lack_more,
+            "complete_before": complete_before,
+        })
+    };
+    let names = summary.catalog.iter().flat_map(|catalog| &catalog.names);
+    let in_doubt = names.clone().filter(|saved| saved.closed.is_none()).map(|saved| {
+        let mut object = json!({});
+        add_bytes(&mut object, "name", &saved.name);
+        object
+    });
+    let users = summary.catalog.as_ref().and_then(|catalog| catalog.users.as_ref());
+    json!({
+        "cluster": format!("{:032x}", summary.header.cluster.0),
+        "salvaged_node": summary.header.salvaged.map(|node| node.to_string()),
+        "bytes": summary.totals.bytes,
+        "digest": format!("{:016x}", summary.totals.digest),
+        "keys": tables.iter().map(|(_, _, keys)| keys).sum::<u64>(),
+        "has_all_hashes": !selection.has_gaps(),
+        "ranges": summary.ranges.iter().map(range).collect::<Value>(),
+        "namespaces": selection.namespaces.values().map(settings_of).collect::<Value>(),
+        "tables": tables.iter().map(table).collect::<Value>(),
+        "session_names": names.count(),
+        "sessions_in_doubt": in_doubt.collect::<Value>(),
+        "users": users.map(|users| users.iter().map(|user| user.name.as_str()).collect::<Value>()),
+    })
+}

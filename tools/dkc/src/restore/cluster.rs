@@ -1,0 +1,75 @@
+//! What only a full restore brings back: the settings of the cluster, and its users.
+
+use crate::output::backups::counted;
+use crate::requests::users;
+use crate::warn;
+use anyhow::{Context, bail};
+use dkc::backup::Catalog;
+use dkc::client::ClientError;
+use dkc::client::blocking::Client;
+use dkc::types::cluster::{ClusterChange, ClusterSettings};
+use dkc::types::error::ErrorCode;
+use dkc::types::operator::OperatorKey;
+use dkc::wire::calls::users::{ListUsers, RestoreUsers};
+
+/// Refuses to begin if the users could not be restored at the end, unless `is_partial`.
+pub(super) fn check_login(client: &mut Client, catalog: &Catalog, is_partial: bool) -> anyhow::Result<()> {
+    let has_users = catalog.users.as_ref().is_some_and(|users| !users.is_empty());
+    if has_users && !is_partial && users::list_if_admin(client, ListUsers::default())?.is_none() {
+        let text = "the backup has users: log in as an admin, give --operator-key, or leave them out with --partial";
+        bail!(ClientError::Refused { code: ErrorCode::Forbidden, text: text.to_owned() });
+    }
+    Ok(())
+}
+
+/// Sets `dead-after` and `balance`, or prints the command for that. The replication factor depends on the number of nodes,
+/// so it stays as it is.
+pub(super) fn restore_settings(client: &mut Client, saved: ClusterSettings) -> anyhow::Result<()> {
+    let present = client.cluster_status()?.settings;
+    let wanted = ClusterSettings { copies: present.copies, ..saved };
+    if wanted == present {
+        return Ok(());
+    }
+    let (seconds, balance) = (saved.dead_after_micros / 1_000_000, if saved.balance { "on" } else { "off" });
+    let options = format!("--dead-after {seconds}s --balance {balance}");
+    if users::list_if_admin(client, ListUsers::default())?.is_none() {
+        warn(&format!("the backup has other settings; to restore them, run: dkc cluster set {options}"));
+        return Ok(());
+    }
+    // An admin needs no key.
+    client
+        .change_cluster(OperatorKey(0), ClusterChange::Configure(wanted))
+        .context("the settings were not restored")?;
+    warn(&format!("settings restored: {options}"));
+    Ok(())
+}
+
+/// Adds the users whose names are free, and prints them.
+pub(super) fn restore_users(client: &mut Client, catalog: &Catalog) -> anyhow::Result<()> {
+    let users = match &catalog.users {
+        Some(users) if users.is_empty() => return Ok(()),
+        Some(users) => users.clone(),
+        None => {
+            warn("no users were restored: only the backup of an admin has them");
+            return Ok(());
+        }
+    };
+    let Some(existing) = users::list_if_admin(client, ListUsers::default())? else {
+        warn(&format!("{} left out: they need the login of an admin", counted(users.len() as u64, "user")));
+        return Ok(());
+    };
+    let mut skipped: Vec<String> = users.iter().map(|user| user.name.clone()).collect();
+    let restored = client.call(RestoreUsers { users, last_drop: existing.last_drop })?;
+    skipped.retain(|name| !restored.names.contains(name));
+    if !skipped.is_empty() {
+        warn(&format!("users that exist already, and stay as they are: {}", skipped.join(", ")));
+    }
+    if !restored.names.is_empty() {
+        warn(&format!("users restored: {}", restored.names.join(", ")));
+        warn("their old tokens work, so drop again any user that was dropped after the backup");
+        warn(
+            "a new cluster has a new CA: clients need the certificate that `dkc-server ca` prints on one of its nodes",
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! The cluster that a restore writes to: what it must not have yet, and where each table of the backup goes.
+
+use super::part::Part;
+use crate::output::backups::{self, counted};
+use crate::output::keys::escape;
+use crate::output::shell;
+use crate::requests::periods::{Retention, time_of};
+use crate::requests::ranges;
+use crate::warn;
+use anyhow::{Context, bail};
+use dkc::backup::Walk;
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, Namespace, Scope};
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::{NamespaceId, UnixSeconds};
+use dkc::types::namespace::PartScope;
+use dkc::types::prng::mix;
+use std::collections::BTreeMap;
+
+/// Namespace and period, as the backup numbers them.
+type TableKey = (NamespaceId, u64);
+
+/// Where a restore writes.
+pub(super) struct Target {
+    /// The namespaces of the cluster, by their numbers in the backup. With the default one, if that is restored.
+    pub(super) namespaces: BTreeMap<NamespaceId, Namespace>,
+    /// The only period that is restored.
+    pub(super) period: Option<u64>,
+    /// The periods that the cluster cannot take, each with its description and its number of keys.
+    left_out: BTreeMap<TableKey, (String, u64)>,
+}
+
+impl Target {
+    /// Looks up the namespaces that exist. A single namespace is created, because the name of the session has its number.
+    pub(super) fn find(client: &mut Client, part: &Part) -> anyhow::Result<Target> {
+        let existing = client.namespaces()?;
+        let find = |saved: &Namespace| Some((saved.id, existing.iter().find(|one| one.name == saved.name)?.clone()));
+        let namespaces = part.namespaces.iter().filter_map(find).collect();
+        let mut target = Target { namespaces, period: None, left_out: BTreeMap::new() };
+        if part.has_default {
+            target.namespaces.insert(NamespaceId::DEFAULT, Namespace::default());
+            return Ok(target);
+        }
+        target.create_namespaces(client, part)?;
+        if let (Some(at), Some(Namespace { id, periods: Some(periods), .. })) = (part.at, target.only_namespace()) {
+            target.period = Some(periods.number(UnixSeconds(time_of(client, *id, *periods, at)?)));
+        }
+        Ok(target)
+    }
+
+    /// The namespace of `--namespace`.
+    pub(super) fn only_namespace(&self) -> Option<&Namespace> {
+        self.namespaces.values().next().filter(|first| first.id != NamespaceId::DEFAULT)
+    }
+
+    /// The numbers of the namespaces in the cluster.
+    pub(super) fn ids(&self) -> Vec<NamespaceId> {
+        self.namespaces.values().map(|namespace| namespace.id).collect()
+    }
+
+    /// A hash that changes when one of the namespaces is cleared, or dropped and created again. Never 0.
+    pub(super) fn digest(&self) -> u64 {
+        let add = |digest, one: &Namespace| mix(digest ^ mix(one.cleared.0 ^ mix(one.id.0.into())));
+        self.namespaces.values().fold(1, add).max(1)
+    }
+
+    /// Refuses namespaces that exist with other settings.
+    pub(super) fn check_settings(&self, part: &Part) -> Result<(), ClientError> {
+        for saved in &part.namespaces {
+            let Some(existing) = self.namespaces.get(&saved.id) else { continue };
+            if let Some(command) = command_to_match(existing, saved) {
+                let name = escape(saved.name.as_bytes());
+                return Err(refused(format!(
+                    "namespace {name} has other settings than in the backup; first run `{command}`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a cluster that has keys in the part that is restored.
+    pub(super) fn check_empty(&self, client: &mut Client, part: &Part) -> anyhow::Result<()> {
+        let id = self.only_namespace().map_or(NamespaceId::DEFAULT, |namespace| namespace.id);
+        let tables = (id, self.period.unwrap_or(0))..=(id, self.period.unwrap_or(u64::MAX));
+        let prefix = part.prefix.clone().unwrap_or_default();
+        let mut walk = if part.is_everything() { Walk::everything() } else { Walk::new(tables, prefix) };
+        while let Some(step) = ranges::next(client, &mut walk)? {
+            if step.block.keys.is_empty() {
+                continue;
+            }
+            let text = match (&part.prefix, self.only_namespace()) {
+                (Some(_), _) => "keys with this prefix exist; delete them first".to_owned(),
+                (None, Some(one)) => format!("namespace {} has keys; delete them first", escape(one.name.as_bytes())),
+                (None, None) => {
+                    "the cluster has keys; use an empty one, or select a part with -n or --prefix".to_owned()
+                }
+            };
+            return Err(refused(text + ", or add to their counts with --add").into());
+        }
+        Ok(())
+    }
+
+    /// Creates the namespaces that do not exist.
+    pub(super) fn create_namespaces(&mut self, client: &mut Client, part: &Part) -> anyhow::Result<()> {
+        for saved in &part.namespaces {
+            if !self.namespaces.contains_key(&saved.id) {
+                let created = client.create_namespace(saved.clone());
+                let created = created.with_context(|| format!("namespace {}", escape(saved.name.as_bytes())))?;
+                self.namespaces.insert(saved.id, created);
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves out the periods that are not kept any more. Periods of the future are refused, unless `is_partial`.
+    pub(super) fn check_periods(
+        &mut self,
+        client: &mut Client,
+        tables: impl Iterator<Item = PartScope>,
+        is_partial: bool,
+    ) -> anyhow::Result<()> {
+        let mut retentions = BTreeMap::new();
+        for (id, namespace) in &self.namespaces {
+            retentions.extend(Retention::of(client, namespace)?.map(|retention| (*id, retention)));
+        }
+        for table in tables {
+            let Some(retention) = retentions.get(&table.namespace).filter(|_| self.scope(table).is_some()) else {
+                continue;
+            };
+            if table.period < *retention.numbers().start() {
+                self.leave_out(table, "is not kept any more");
+            } else if table.period > retention.present && is_partial {
+                self.leave_out(table, "has not begun");
+            } else if table.period > retention.present {
+                let table = self.describe(table);
+                bail!(
+                    "{table}, has not begun by the cluster's clock; check its clocks, or leave that out with --partial"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the cluster whether a period has expired since the restore began. Then it is left out from now on.
+    pub(super) fn has_expired(&mut self, client: &mut Client, table: PartScope) -> Result<bool, ClientError> {
+        if !self.is_left_out(table)
+            && let Some(retention) = Retention::of(client, &self.namespaces[&table.namespace])?
+            && table.period < *retention.numbers().start()
+        {
+            self.leave_out(table, "has expired during the restore");
+        }
+        Ok(self.is_left_out(table))
+    }
+
+    /// Where the keys of a table of the backup go. `None` if it is not in the part that is restored.
+    pub(super) fn scope(&self, table: PartScope) -> Option<Scope> {
+        let namespace = self.namespaces.get(&table.namespace)?;
+        let at = namespace.periods.map(|periods| periods.start(table.period));
+        self.period.is_none_or(|period| period == table.period).then_some(Scope { namespace: namespace.id, at })
+    }
+
+    pub(super) fn is_left_out(&self, table: PartScope) -> bool {
+        self.left_out.contains_key(&(table.namespace, table.period))
+    }
+
+    /// Notes keys of a period that is left out.
+    pub(super) fn note_left_out(&mut self, table: PartScope, keys: u64) {
+        self.left_out.entry((table.namespace, table.period)).and_modify(|(_, sum)| *sum += keys);
+    }
+
+    pub(super) fn report_left_out(&self) {
+        for (reason, keys) in self.left_out.values().filter(|(_, keys)| *keys > 0) {
+            warn(&format!("{reason}: {} left out", counted(*keys, "key")));
+        }
+    }
+
+    fn leave_out(&mut self, table: PartScope, reason: &str) {
+        self.left_out.insert((table.namespace, table.period), (format!("{}, {reason}", self.describe(table)), 0));
+    }
+
+    fn describe(&self, table: PartScope) -> String {
+        backups::table(Some(&self.namespaces[&table.namespace].name), table)
+    }
+}
+
+/// The command after which a namespace can take the counts of a saved one. `None` if it can already.
+fn command_to_match(existing: &Namespace, saved: &Namespace) -> Option<String> {
+    let name = format!("{}{}", if saved.name.starts_with('-') { "-- " } else { "" }, shell::quote(&saved.name));
+    if existing.periods.map(|periods| periods.seconds) != saved.periods.map(|periods| periods.seconds) {
+        return Some(format!("dkc namespace drop {name}"));
+    }
+    let mut options = String::new();
+    if existing.bounds.minimum != saved.bounds.minimum {
+        options += &format!("--min={} ", saved.bounds.minimum);
+    }
+    if existing.bounds.maximum != saved.bounds.maximum {
+        options += &format!("--max={} ", saved.bounds.maximum);
+    }
+    if let Some(periods) = saved.periods.filter(|periods| Some(*periods) != existing.periods) {
+        options += &format!("--keep={} ", periods.kept);
+    }
+    (!options.is_empty()).then(|| format!("dkc namespace set {options}{name}"))
+}
+
+fn refused(text: String) -> ClientError {
+    ClientError::Refused { code: ErrorCode::Refused, text }
+}
