@@ -172,6 +172,15 @@ impl Server {
         pages * rustix::param::page_size() as u64
     }
 
+    /// The CPU time that the process has used so far.
+    pub(crate) fn cpu_seconds(&self) -> f64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("the server is running");
+        // User and system time are the 12th and 13th field after the program's name.
+        let fields = stat.rsplit_once(") ").expect("it has a name").1.split(' ');
+        let ticks: u64 = fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum();
+        ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+    }
+
     /// `kill -9`.
     pub(crate) fn kill(&mut self) {
         self.child.kill().expect("the server was running");

@@ -1,66 +1,26 @@
-//! Tests backups, and the periods that commands choose. The clock of the server is years behind that of `dkc`.
-
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
+//! Tests `dkc export --all`, `dkc import --all`, and the periods that commands choose.
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use dkc::sim::host::{ClosedPort, Server};
+use dkc::sim::host::ClosedPort;
 use dkc::types::ids::UnixSeconds;
-use tempfile::TempDir;
 
-/// 2020-06-15T12:10:00Z.
-const START: u64 = 1_592_223_000;
-const DAY: u64 = 86_400;
-
-/// A server, and the working directory of `dkc`.
-struct Site {
-    server: Server,
-    folder: TempDir,
-}
+use crate::{DAY, START, Site};
 
 impl Site {
-    fn start() -> Site {
-        let site = Site { server: Server::start(), folder: tempfile::tempdir().expect("a directory") };
-        site.server.set_time(UnixSeconds(START));
-        site
-    }
-
-    /// Runs a command line, which must end with `code`. Returns standard output and standard error.
-    #[track_caller]
-    fn run(&self, code: i32, line: &str) -> (String, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
-        command.args(line.split(' ')).env("DKC_ENDPOINTS", self.server.endpoint()).current_dir(&self.folder);
-        let output = command.output().expect("dkc runs");
-        let [printed, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
-        assert_eq!(output.status.code(), Some(code), "{line}: {said}");
-        (printed, said)
-    }
-
-    #[track_caller]
-    fn printed(&self, line: &str) -> String {
-        self.run(0, line).0
-    }
-
-    #[track_caller]
-    fn assert_says(&self, code: i32, line: &str, expected: &str) {
-        let (_, said) = self.run(code, line);
-        assert!(said.contains(expected), "{line}: {said}");
-    }
-
     /// Exports three files with keys, and returns the path of the folder.
-    fn backup(&self) -> String {
+    fn export(&self) -> String {
         for line in [
             "incr first 12345",
             "namespace create daily --every 1d --keep 3 --max 900",
             "-n daily --at 2d incr past 500",
             "-n daily incr present 700",
-            "export --all nested/backup",
+            "export --all nested/export",
         ] {
             self.printed(line);
         }
-        self.folder.path().join("nested/backup").display().to_string()
+        self.folder.path().join("nested/export").display().to_string()
     }
 
     /// Begins to count 5,000 rows with the count 1, and stops after the first request.
@@ -77,22 +37,22 @@ impl Site {
 #[test]
 fn the_clock_of_the_cluster_chooses_periods() {
     let (from, to) = (Site::start(), Site::start());
-    let backup = from.backup();
+    let export = from.export();
     assert_eq!(from.printed("-n daily --at 2020-06-13 list"), "past\t500\n");
     assert_eq!(from.printed("-n daily --at 12h list"), "present\t700\n");
     assert_eq!(from.printed("-n daily --at 37h list"), "past\t500\n");
     to.server.set_time(UnixSeconds(START + DAY));
-    to.printed(&format!("import --all {backup}"));
+    to.printed(&format!("import --all {export}"));
     assert_eq!(to.printed("-n daily --at yesterday list"), "present\t700\n");
     assert_eq!(to.printed("-n daily --at 2020-06-12T23:30:00-08:00 list"), "past\t500\n");
-    to.printed(&format!("-n daily import {backup}/0.csv"));
+    to.printed(&format!("-n daily import {export}/0.csv"));
     assert_eq!(to.printed("-n daily list"), "first\t12345\n");
 }
 
 #[test]
 fn expired_periods_are_skipped_and_future_periods_refused() {
     let (from, to) = (Site::start(), Site::start());
-    let import = format!("import --all {}", from.backup());
+    let import = format!("import --all {}", from.export());
     to.server.set_time(UnixSeconds(START - DAY));
     to.assert_says(1, &import, "has not begun by the cluster's clock");
     assert_eq!(to.printed("list"), "");
@@ -103,12 +63,12 @@ fn expired_periods_are_skipped_and_future_periods_refused() {
 
 /// Changes a file, checks that nothing is imported, and restores the file.
 #[track_caller]
-fn assert_refused(site: &Site, backup: &str, file: &str, damage: impl Fn(&str) -> Option<String>, expected: &str) {
-    let path = Path::new(backup).join(file);
+fn assert_refused(site: &Site, export: &str, file: &str, damage: impl Fn(&str) -> Option<String>, expected: &str) {
+    let path = Path::new(export).join(file);
     let intact = fs::read_to_string(&path).expect("exported");
     damage(&intact).map_or_else(|| fs::remove_file(&path), |damaged| fs::write(&path, damaged)).expect("changed");
-    site.assert_says(1, &format!("import --all {backup}"), expected);
-    site.assert_says(1, &format!("import --all --dry-run {backup}"), expected);
+    site.assert_says(1, &format!("import --all {export}"), expected);
+    site.assert_says(1, &format!("import --all --dry-run {export}"), expected);
     assert_eq!(site.printed("list") + &site.printed("namespace list"), "");
     fs::write(&path, intact).expect("restored");
 }
@@ -122,40 +82,40 @@ fn first_line(text: &str) -> Option<String> {
 }
 
 #[test]
-fn nothing_of_a_damaged_backup_is_imported() {
+fn nothing_of_a_damaged_export_is_imported() {
     let (from, to) = (Site::start(), Site::start());
-    let backup = from.backup();
-    assert_refused(&to, &backup, "2.csv", |text| Some(without_last_bytes(text)), "2.csv: it has 9 bytes, but 12 were");
-    assert_refused(&to, &backup, "2.csv", |_| Some(String::new()), "2.csv: it has 0 bytes");
-    assert_refused(&to, &backup, "2.csv", |text| Some(text.replace('7', "6")), "2.csv: its checksum does not match");
-    assert_refused(&to, &backup, "2.csv", |_| None, "2.csv: No such file");
-    assert_refused(&to, &backup, "namespaces.json", |_| Some(String::new()), "namespaces.json: it is empty");
-    assert_refused(&to, &backup, "namespaces.json", first_line, "the export has 3 files");
-    assert_refused(&to, &backup, "namespaces.json", |text| Some(text.replace(":900", ":90")), "line 2: its checksum");
+    let export = from.export();
+    assert_refused(&to, &export, "2.csv", |text| Some(without_last_bytes(text)), "2.csv: it has 9 bytes, but 12 were");
+    assert_refused(&to, &export, "2.csv", |_| Some(String::new()), "2.csv: it has 0 bytes");
+    assert_refused(&to, &export, "2.csv", |text| Some(text.replace('7', "6")), "2.csv: its checksum does not match");
+    assert_refused(&to, &export, "2.csv", |_| None, "2.csv: No such file");
+    assert_refused(&to, &export, "namespaces.json", |_| Some(String::new()), "namespaces.json: it is empty");
+    assert_refused(&to, &export, "namespaces.json", first_line, "the export has 3 files");
+    assert_refused(&to, &export, "namespaces.json", |text| Some(text.replace(":900", ":90")), "line 2: its checksum");
     to.printed("namespace create daily");
-    to.assert_says(4, &format!("import --all {backup}"), "namespace daily exists with other settings");
+    to.assert_says(4, &format!("import --all {export}"), "namespace daily exists with other settings");
     assert_eq!(to.printed("list"), "");
 }
 
 #[test]
-fn a_backup_without_checksums_is_checked_as_far_as_possible() {
+fn an_export_without_checksums_is_checked_as_far_as_possible() {
     let site = Site::start();
-    let backup = site.folder.path().display().to_string();
+    let export = site.folder.path().display().to_string();
     let list = "{\"file\":\"0.csv\"}\n{\"file\":\"1.csv\",\"name\":\"a\"}\n";
     for (file, text) in [("namespaces.json", list), ("0.csv", "x,1\n"), ("1.csv", "y,12345\n")] {
         fs::write(site.folder.path().join(file), text).expect("written");
     }
-    assert_refused(&site, &backup, "1.csv", |text| Some(without_last_bytes(text)), "1.csv: it is truncated");
-    assert_refused(&site, &backup, "1.csv", |_| None, "1.csv: No such file");
-    assert_refused(&site, &backup, "namespaces.json", first_line, "does not list 1.csv");
-    site.assert_says(0, &format!("import --all {backup}"), "has no checksums");
+    assert_refused(&site, &export, "1.csv", |text| Some(without_last_bytes(text)), "1.csv: it is truncated");
+    assert_refused(&site, &export, "1.csv", |_| None, "1.csv: No such file");
+    assert_refused(&site, &export, "namespaces.json", first_line, "does not list 1.csv");
+    site.assert_says(0, &format!("import --all {export}"), "has no checksums");
     assert_eq!(site.printed("-n a list"), "y\t12345\n");
 }
 
 #[test]
-fn a_dry_run_lists_a_backup_without_a_server() {
+fn a_dry_run_lists_an_export_without_a_server() {
     let (site, closed) = (Site::start(), ClosedPort::new());
-    let line = format!("--endpoints {} -o csv import --all --dry-run {}", closed.endpoint(), site.backup());
+    let line = format!("--endpoints {} -o csv import --all --dry-run {}", closed.endpoint(), site.export());
     assert_eq!(site.printed(&line), "0.csv,,,1\n1.csv,daily,1592006400,1\n2.csv,daily,1592179200,1\n");
 }
 

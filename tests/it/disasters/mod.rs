@@ -1,0 +1,3 @@
+//! Backups, and ways back from damaged or lost disks.
+
+mod backups;

@@ -1,0 +1,60 @@
+//! Tests backups and exports of all namespaces. The clock of the server is years behind that of `dkc`.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
+
+mod export_folder;
+mod restore;
+
+use std::process::Command;
+
+use dkc::sim::host::Server;
+use dkc::types::ids::UnixSeconds;
+use tempfile::TempDir;
+
+/// 2020-06-15T12:10:00Z.
+const START: u64 = 1_592_223_000;
+const DAY: u64 = 86_400;
+
+/// A server, and the working directory of `dkc`.
+struct Site {
+    server: Server,
+    folder: TempDir,
+}
+
+impl Site {
+    fn start() -> Site {
+        Site::of(Server::start())
+    }
+
+    fn of(server: Server) -> Site {
+        let site = Site { server, folder: tempfile::tempdir().expect("a directory") };
+        site.server.set_time(UnixSeconds(START));
+        site
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
+        command.args(line.split(' ')).env("DKC_ENDPOINTS", self.server.endpoint()).current_dir(&self.folder);
+        command
+    }
+
+    /// Runs a command line, which must end with `code`. Returns standard output and standard error.
+    #[track_caller]
+    fn run(&self, code: i32, line: &str) -> (String, String) {
+        let output = self.command(line).output().expect("dkc runs");
+        let [printed, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
+        assert_eq!(output.status.code(), Some(code), "{line}: {said}");
+        (printed, said)
+    }
+
+    #[track_caller]
+    fn printed(&self, line: &str) -> String {
+        self.run(0, line).0
+    }
+
+    #[track_caller]
+    fn assert_says(&self, code: i32, line: &str, expected: &str) {
+        let (_, said) = self.run(code, line);
+        assert!(said.contains(expected), "{line}: {said}");
+    }
+}
