@@ -529,6 +529,20 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "session-names-belong-to-all",
         what: "any user can open and forget the session names of any namespace",
     },
+    Mutant { name: "admitted-in-plain-text", what: "a new node gets the cluster's secret without TLS" },
+    Mutant {
+        name: "id-taken-for-proof",
+        what: "a used invitation gets the secret, with the id and incarnation of its node",
+    },
+    Mutant {
+        name: "expired-invitations-accepted",
+        what: "only the new node checks whether its invitation has expired",
+    },
+    Mutant {
+        name: "second-invitation-stays-valid",
+        what: "an invitation with which a node repeats its request admits another node, too",
+    },
+    Mutant { name: "admitted-during-a-rotation", what: "an invitation from an old disk gets the new secret" },
     Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {
         name: "voters-replaced-all-at-once",

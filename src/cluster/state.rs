@@ -61,6 +61,9 @@ pub struct ClusterState {
     namespaces: Namespaces,
     /// Empty below [`FormatLevel::CALLS`].
     users: Users,
+    /// The invitations with which nodes have repeated their requests after their admission, and those nodes. Empty below
+    /// [`FormatLevel::CALLS`].
+    further_invitations: Vec<(u64, NodeNumber)>,
 }
 
 encode_structs! {
@@ -176,7 +179,8 @@ impl ClusterState {
     #[must_use]
     pub fn without_placements(&self) -> ClusterState {
         let (nodes, namespaces) = (self.nodes.clone(), self.namespaces.clone());
-        ClusterState { placements: BTreeMap::new(), nodes, namespaces, users: self.users.clone(), ..*self }
+        let (users, further_invitations) = (self.users.clone(), self.further_invitations.clone());
+        ClusterState { placements: BTreeMap::new(), nodes, namespaces, users, further_invitations, ..*self }
     }
 
     /// The cluster's format level, if it is at least [`FormatLevel::UPDATES`].
@@ -375,9 +379,9 @@ impl ClusterState {
             self.find(description.node).filter(|(_, node)| node.description.incarnation == description.incarnation);
         if let Some((number, node)) = same {
             let is_removed = node.state == NodeState::Removed;
-            return if is_removed { Err(ChangeError::Removed(number)) } else { Ok((number, false)) };
+            return if is_removed { Err(ChangeError::Removed(number)) } else { self.join_again(number, invitation) };
         }
-        if let Some((number, _)) = self.nodes().find(|(_, node)| node.invitation == invitation && invitation != 0)
+        if let Some(number) = self.user_of(invitation)
             && !mutant!("invitations-used-again")
         {
             return Err(ChangeError::InvitationUsed(number));
@@ -399,6 +403,33 @@ impl ClusterState {
         let description = description.clone();
         self.nodes.push(NodeRecord { description, invitation, ..NodeRecord::default() });
         Ok((NodeNumber(self.nodes.len() as u32), true))
+    }
+
+    /// A member repeats its request to join. From [`FormatLevel::CALLS`] on the reply has the cluster's secret, so the
+    /// invitation must be the node's own, or unused. An unused one is used up.
+    fn join_again(&mut self, number: NodeNumber, invitation: u64) -> Result<(NodeNumber, bool), ChangeError> {
+        if self.level < FormatLevel::CALLS || mutant!("second-invitation-stays-valid") {
+            return Ok((number, false));
+        }
+        match self.user_of(invitation) {
+            Some(user) if user == number => Ok((number, false)),
+            Some(user) => Err(ChangeError::InvitationUsed(user)),
+            None if self.further_invitations.len() >= NODES_MAX => Err(ChangeError::BadDescription(
+                "too many nodes have joined with a second invitation; join with an empty data directory, and `--replaces`"
+                    .into(),
+            )),
+            None => {
+                self.further_invitations.push((invitation, number));
+                Ok((number, true))
+            }
+        }
+    }
+
+    /// The node that has used an invitation.
+    fn user_of(&self, invitation: u64) -> Option<NodeNumber> {
+        let first = self.nodes().map(|(number, node)| (node.invitation, number));
+        let mut used = first.chain(self.further_invitations.iter().copied());
+        used.find(|(used, _)| *used == invitation && invitation != 0).map(|(_, number)| number)
     }
 
     /// An address of this node that also belongs to a node that was not removed, other than `except`.
@@ -553,7 +584,8 @@ impl Encode for ClusterState {
             self.namespaces.put(out);
         }
         if self.level >= FormatLevel::CALLS {
-            out.extend(Payload::encode(&ClusterExtension { users: self.users.list().clone() }));
+            let (users, further_invitations) = (self.users.list().clone(), self.further_invitations.clone());
+            out.extend(Payload::encode(&ClusterExtension { users, further_invitations }));
         }
     }
 
@@ -571,7 +603,8 @@ impl Encode for ClusterState {
         } else {
             Payload::decode(rest.take_rest())
         };
-        let ClusterExtension { users } = extension.map_err(|_| DecodeError("its extension is invalid"))?;
+        let ClusterExtension { users, further_invitations } =
+            extension.map_err(|_| DecodeError("its extension is invalid"))?;
         Ok(ClusterState {
             revision,
             nodes_revision,
@@ -581,6 +614,7 @@ impl Encode for ClusterState {
             level,
             namespaces,
             users: Users::of(users),
+            further_invitations,
         })
     }
 }

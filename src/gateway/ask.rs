@@ -56,6 +56,10 @@ impl Gateway {
                 let (finalizing, parts) = self.begin_finalizing(ticket, without);
                 (ReplyBuilder::Finalize(finalizing), parts)
             }
+            Request::Call(AnyCall::Admit(call)) => {
+                let join = operators::join(&call.invitation, call.description);
+                self.ask_about_cluster(ticket, ClusterRequest::Admit(call.purpose), join)
+            }
             Request::Call(call) => self.begin_call(ticket, call, FrameKind::CallReply),
             Request::PlanCluster { leaving, joining } if self.level() >= FormatLevel::CALLS => {
                 self.begin_call(ticket, PlanCluster { leaving, joining }.into(), FrameKind::PlanClusterReply)

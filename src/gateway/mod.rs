@@ -13,6 +13,7 @@
 //! are retried. After [`LEADER_WAIT_MICROS_MAX`] they are refused: nothing of them was applied.
 
 mod access;
+mod admission;
 mod ask;
 mod calls;
 mod clock;
@@ -92,7 +93,7 @@ pub struct GatewayConfig {
     pub addresses: Vec<StoreAddress>,
     /// Key with which session tokens are computed.
     pub session_secret: SessionSecret,
-    /// The secrets whose operator's key and invitations are accepted.
+    /// The secrets whose operator's key and invitations are accepted: the signing secret, and during a rotation another.
     pub operator_secrets: Vec<SessionSecret>,
     /// Whether the client port is secure, so that clients have to log in.
     pub requires_login: bool,

@@ -1,11 +1,13 @@
 //! Requests about the cluster as a whole: its nodes, its settings and its problems. The meta shard's leader answers
 //! them.
 
-use super::{ConnectionId, Gateway};
+use super::{ConnectionId, Gateway, admission};
 use crate::store::part::{PartAnswer, PartBody};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
-use crate::types::operator::{ClusterPlan, Invitation, limit_problems};
+use crate::types::operator::{ClusterPlan, Invitation, InvitationPurpose, limit_problems};
+use crate::wire::calls::Payload as _;
+use crate::wire::calls::admission::Admitted;
 
 /// What was asked about the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +16,7 @@ pub(super) enum ClusterRequest {
     Plan,
     Change,
     Join,
+    Admit(InvitationPurpose),
 }
 
 impl ClusterRequest {
@@ -22,7 +25,7 @@ impl ClusterRequest {
         match self {
             ClusterRequest::Describe => matches!(answer, PartAnswer::Cluster(_)),
             ClusterRequest::Plan => matches!(answer, PartAnswer::ClusterPlan { .. } | PartAnswer::ChangeRefused(_)),
-            ClusterRequest::Change | ClusterRequest::Join => {
+            ClusterRequest::Change | ClusterRequest::Join | ClusterRequest::Admit(_) => {
                 matches!(answer, PartAnswer::ClusterChanged { .. } | PartAnswer::ChangeRefused(_))
             }
         }
@@ -58,12 +61,17 @@ impl Gateway {
                 let plan = ClusterPlan { replicas, bytes, busiest_bytes, problems };
                 self.reply(connection, false, |encoder, out| encoder.plan_cluster_reply(out, id, &plan));
             }
-            PartAnswer::ClusterChanged { node, state } if asked == ClusterRequest::Join => {
-                self.reply(connection, false, |encoder, out| encoder.join_cluster_reply(out, id, node, &state));
-            }
-            PartAnswer::ClusterChanged { node, .. } => {
-                self.reply(connection, false, |encoder, out| encoder.change_cluster_reply(out, id, node));
-            }
+            PartAnswer::ClusterChanged { node, state } => match asked {
+                ClusterRequest::Admit(purpose) => {
+                    let secrets = admission::grant(&self.config.session_secret, &self.config.operator_secrets, purpose);
+                    let reply = Admitted { number: node, state, secrets }.encode();
+                    self.reply(connection, false, |encoder, out| encoder.call_reply(out, id, &reply));
+                }
+                ClusterRequest::Join => {
+                    self.reply(connection, false, |encoder, out| encoder.join_cluster_reply(out, id, node, &state));
+                }
+                _ => self.reply(connection, false, |encoder, out| encoder.change_cluster_reply(out, id, node)),
+            },
             PartAnswer::ChangeRefused(why) => self.reply_error(connection, id, ErrorCode::Refused, &why, false),
             _ => unreachable!("an answer fits its question"),
         }

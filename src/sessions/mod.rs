@@ -45,6 +45,7 @@
 //! close. So a later run can compare its input before it sends anything. Other input under the same name is refused,
 //! and never counted in part.
 
+pub mod admission;
 pub mod ended;
 #[cfg(test)]
 mod late_copies_tests;

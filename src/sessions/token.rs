@@ -13,13 +13,15 @@ use siphasher::sip128::{Hasher128 as _, SipHasher24};
 
 use crate::mutant::mutant;
 use crate::types::ids::{NodeNumber, Revision, SessionEpoch, SessionId, SessionToken};
-use crate::types::operator::{Invitation, OperatorKey};
+use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
 use crate::types::session::Credentials;
 
 /// What the operator's key is made of.
 const OPERATOR: &[u8] = b"the right to change the cluster";
 /// What the code of an invitation is made of, besides its content.
 const INVITATION: &[u8] = b"the right to join the cluster";
+/// The same from format level 5 on.
+const ADMISSION: &[u8] = b"the right to be admitted to the cluster";
 
 /// The secret of a cluster, chosen when the cluster is created. Its `Debug` output does not reveal it.
 #[derive(Clone, PartialEq, Eq)]
@@ -72,7 +74,7 @@ impl SessionSecret {
         (self.operator_key_at(revision).0 ^ key.0) == 0 || mutant!("any-operator-key")
     }
 
-    /// The message authentication code of an invitation.
+    /// The message authentication code of an invitation below format level 5.
     #[must_use]
     pub fn invitation_mac(&self, number: u64, replaces: Option<NodeNumber>) -> u128 {
         let mut hasher = SipHasher24::new_with_key(&self.0);
@@ -89,6 +91,27 @@ impl SessionSecret {
         let Invitation { number, replaces, mac } = *invitation;
         // In constant time, as above.
         (number != 0 && (self.invitation_mac(number, replaces) ^ mac) == 0) || mutant!("any-invitation")
+    }
+
+    /// The message authentication code of an invitation from format level 5 on. It also covers the purpose.
+    #[must_use]
+    pub fn admission_code(&self, number: u64, replaces: Option<NodeNumber>, purpose: InvitationPurpose) -> u128 {
+        let mut hasher = SipHasher24::new_with_key(&self.0);
+        hasher.write(ADMISSION);
+        hasher.write(&number.to_le_bytes());
+        hasher.write(&replaces.unwrap_or_default().0.to_le_bytes());
+        if let InvitationPurpose::Join { expires } = purpose {
+            hasher.write(&expires.0.to_le_bytes());
+        }
+        hasher.finish128().as_u128()
+    }
+
+    /// Whether an invitation has the [`admission_code`](Self::admission_code) of this secret.
+    #[must_use]
+    pub fn has_issued(&self, invitation: &Invitation, purpose: InvitationPurpose) -> bool {
+        let Invitation { number, replaces, mac } = *invitation;
+        // In constant time, as above.
+        number != 0 && (self.admission_code(number, replaces, purpose) ^ mac) == 0
     }
 }
 

@@ -34,6 +34,7 @@ fn handler(call: &AnyCall) -> Handler<'_> {
         AnyCall::ReadCatalog(call) => store_read(call, read_catalog),
         AnyCall::RestoreNames(call) => meta_write(call, restore_names),
         AnyCall::ResetWindows(call) => shard_write(call, reset_windows),
+        AnyCall::Admit(_) => Handler::Gateway,
         AnyCall::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::cluster::NodeDescription;
-use super::ids::{NodeId, NodeNumber};
+use super::ids::{NodeId, NodeNumber, UnixSeconds};
 use super::limits::CLUSTER_PROBLEMS_MAX;
 
 /// Proves the right to change the cluster. As text it has 32 hexadecimal digits. Its `Debug` output does not reveal it.
@@ -47,6 +47,28 @@ pub struct Invitation {
     pub replaces: Option<NodeNumber>,
     /// Message authentication code of the other fields: proves that a node of the cluster has made the invitation.
     pub mac: u128,
+}
+
+/// What an invitation is for, from format level 5 on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InvitationPurpose {
+    /// A new node joins, and gets the cluster's secret.
+    Join {
+        /// From then on the invitation is refused.
+        expires: UnixSeconds,
+    },
+    /// A node replaces itself. It makes the invitation for each request, and never saves it.
+    Rebuild,
+}
+
+/// The random number from which a new node's identity is derived. Its `Debug` output does not reveal it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct JoinProof(pub u128);
+
+impl fmt::Debug for JoinProof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JoinProof")
+    }
 }
 
 /// A node that might join, for a plan.

@@ -2995,6 +2995,134 @@ impl<'a> PlannedNode {
 
 }
 
+/// An invitation with which a node has repeated its request after its admission.
+// struct FurtherInvitation, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct FurtherInvitation(pub [u8; 16]);
+impl Default for FurtherInvitation { 
+  fn default() -> Self { 
+    Self([0; 16])
+  }
+}
+impl ::core::fmt::Debug for FurtherInvitation {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("FurtherInvitation")
+      .field("invitation", &self.invitation())
+      .field("node", &self.node())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for FurtherInvitation {}
+impl<'a> ::flatbuffers::Follow<'a> for FurtherInvitation {
+  type Inner = &'a FurtherInvitation;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a FurtherInvitation>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a FurtherInvitation {
+  type Inner = &'a FurtherInvitation;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<FurtherInvitation>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for FurtherInvitation {
+    type Output = FurtherInvitation;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const FurtherInvitation as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for FurtherInvitation {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> FurtherInvitation {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    invitation: u64,
+    node: u32,
+  ) -> Self {
+    let mut s = Self([0; 16]);
+    s.set_invitation(invitation);
+    s.set_node(node);
+    s
+  }
+
+  pub fn invitation(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_invitation(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn node(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_node(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
 pub enum HelloOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -10859,7 +10987,8 @@ impl ::core::fmt::Debug for PlanClusterReply<'_> {
 pub enum JoinClusterRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A new node joins the cluster. Kind 18. Only for servers. It may be repeated with the same invitation.
+/// A new node joins the cluster. Kind 18. Only for servers, and only below format level 5; see AdmitRequest. It may be
+/// repeated with the same invitation.
 pub struct JoinClusterRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -12489,6 +12618,310 @@ impl ::core::fmt::Debug for ConfirmUsers<'_> {
       ds.finish()
   }
 }
+pub enum AdmitRequestOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 20: a new node joins the cluster. Only for servers. It needs TLS, and no login.
+pub struct AdmitRequest<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for AdmitRequest<'a> {
+  type Inner = AdmitRequest<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> AdmitRequest<'a> {
+  pub const VT_JOIN: ::flatbuffers::VOffsetT = 4;
+  pub const VT_IS_REBUILD: ::flatbuffers::VOffsetT = 6;
+  pub const VT_EXPIRES: ::flatbuffers::VOffsetT = 8;
+  pub const VT_PROOF: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    AdmitRequest { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args AdmitRequestArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<AdmitRequest<'bldr>> {
+    let mut builder = AdmitRequestBuilder::new(_fbb);
+    builder.add_expires(args.expires);
+    if let Some(x) = args.proof { builder.add_proof(x); }
+    if let Some(x) = args.join { builder.add_join(x); }
+    builder.add_is_rebuild(args.is_rebuild);
+    builder.finish()
+  }
+
+
+  /// The code of the invitation also covers the next two fields.
+  #[inline]
+  pub fn join(&self) -> JoinClusterRequest<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<JoinClusterRequest>>(AdmitRequest::VT_JOIN, None).unwrap()}
+  }
+  /// A node replaces itself. It has the cluster's secret, and gets none.
+  #[inline]
+  pub fn is_rebuild(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(AdmitRequest::VT_IS_REBUILD, Some(false)).unwrap()}
+  }
+  /// When the invitation expires, in seconds since 1970. Unused for a rebuild.
+  #[inline]
+  pub fn expires(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AdmitRequest::VT_EXPIRES, Some(0)).unwrap()}
+  }
+  /// 16 random bytes, from which the node's id and incarnation are derived.
+  #[inline]
+  pub fn proof(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AdmitRequest::VT_PROOF, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for AdmitRequest<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<JoinClusterRequest>>("join", Self::VT_JOIN, true)?
+     .visit_field::<bool>("is_rebuild", Self::VT_IS_REBUILD, false)?
+     .visit_field::<u64>("expires", Self::VT_EXPIRES, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("proof", Self::VT_PROOF, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct AdmitRequestArgs<'a> {
+    pub join: Option<::flatbuffers::WIPOffset<JoinClusterRequest<'a>>>,
+    pub is_rebuild: bool,
+    pub expires: u64,
+    pub proof: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for AdmitRequestArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    AdmitRequestArgs {
+      join: None, // required field
+      is_rebuild: false,
+      expires: 0,
+      proof: None, // required field
+    }
+  }
+}
+
+pub struct AdmitRequestBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AdmitRequestBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_join(&mut self, join: ::flatbuffers::WIPOffset<JoinClusterRequest<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<JoinClusterRequest>>(AdmitRequest::VT_JOIN, join);
+  }
+  #[inline]
+  pub fn add_is_rebuild(&mut self, is_rebuild: bool) {
+    self.fbb_.push_slot::<bool>(AdmitRequest::VT_IS_REBUILD, is_rebuild, false);
+  }
+  #[inline]
+  pub fn add_expires(&mut self, expires: u64) {
+    self.fbb_.push_slot::<u64>(AdmitRequest::VT_EXPIRES, expires, 0);
+  }
+  #[inline]
+  pub fn add_proof(&mut self, proof: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AdmitRequest::VT_PROOF, proof);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AdmitRequestBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    AdmitRequestBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<AdmitRequest<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, AdmitRequest::VT_JOIN,"join");
+    self.fbb_.required(o, AdmitRequest::VT_PROOF,"proof");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for AdmitRequest<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("AdmitRequest");
+      ds.field("join", &self.join());
+      ds.field("is_rebuild", &self.is_rebuild());
+      ds.field("expires", &self.expires());
+      ds.field("proof", &self.proof());
+      ds.finish()
+  }
+}
+pub enum AdmitReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct AdmitReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for AdmitReply<'a> {
+  type Inner = AdmitReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> AdmitReply<'a> {
+  pub const VT_NUMBER: ::flatbuffers::VOffsetT = 4;
+  pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_SESSION_SECRET: ::flatbuffers::VOffsetT = 8;
+  pub const VT_SIGNING_SECRET: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    AdmitReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args AdmitReplyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<AdmitReply<'bldr>> {
+    let mut builder = AdmitReplyBuilder::new(_fbb);
+    if let Some(x) = args.signing_secret { builder.add_signing_secret(x); }
+    if let Some(x) = args.session_secret { builder.add_session_secret(x); }
+    if let Some(x) = args.state { builder.add_state(x); }
+    builder.add_number(args.number);
+    builder.finish()
+  }
+
+
+  /// As in JoinClusterReply.
+  #[inline]
+  pub fn number(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(AdmitReply::VT_NUMBER, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn state(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AdmitReply::VT_STATE, None).unwrap()}
+  }
+  /// 16 bytes each: the key of session tokens, and the cluster's present secret. Absent for a rebuild.
+  #[inline]
+  pub fn session_secret(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AdmitReply::VT_SESSION_SECRET, None)}
+  }
+  #[inline]
+  pub fn signing_secret(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AdmitReply::VT_SIGNING_SECRET, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for AdmitReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("number", Self::VT_NUMBER, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("state", Self::VT_STATE, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("session_secret", Self::VT_SESSION_SECRET, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("signing_secret", Self::VT_SIGNING_SECRET, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct AdmitReplyArgs<'a> {
+    pub number: u32,
+    pub state: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub session_secret: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub signing_secret: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for AdmitReplyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    AdmitReplyArgs {
+      number: 0,
+      state: None, // required field
+      session_secret: None,
+      signing_secret: None,
+    }
+  }
+}
+
+pub struct AdmitReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AdmitReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_number(&mut self, number: u32) {
+    self.fbb_.push_slot::<u32>(AdmitReply::VT_NUMBER, number, 0);
+  }
+  #[inline]
+  pub fn add_state(&mut self, state: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AdmitReply::VT_STATE, state);
+  }
+  #[inline]
+  pub fn add_session_secret(&mut self, session_secret: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AdmitReply::VT_SESSION_SECRET, session_secret);
+  }
+  #[inline]
+  pub fn add_signing_secret(&mut self, signing_secret: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AdmitReply::VT_SIGNING_SECRET, signing_secret);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AdmitReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    AdmitReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<AdmitReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, AdmitReply::VT_STATE,"state");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for AdmitReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("AdmitReply");
+      ds.field("number", &self.number());
+      ds.field("state", &self.state());
+      ds.field("session_secret", &self.session_secret());
+      ds.field("signing_secret", &self.signing_secret());
+      ds.finish()
+  }
+}
 pub enum ClusterExtensionOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -12507,6 +12940,7 @@ impl<'a> ::flatbuffers::Follow<'a> for ClusterExtension<'a> {
 
 impl<'a> ClusterExtension<'a> {
   pub const VT_USERS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_FURTHER_INVITATIONS: ::flatbuffers::VOffsetT = 6;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -12518,6 +12952,7 @@ impl<'a> ClusterExtension<'a> {
     args: &'args ClusterExtensionArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClusterExtension<'bldr>> {
     let mut builder = ClusterExtensionBuilder::new(_fbb);
+    if let Some(x) = args.further_invitations { builder.add_further_invitations(x); }
     if let Some(x) = args.users { builder.add_users(x); }
     builder.finish()
   }
@@ -12530,6 +12965,13 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<UserList>>(ClusterExtension::VT_USERS, None)}
   }
+  #[inline]
+  pub fn further_invitations(&self) -> Option<::flatbuffers::Vector<'a, FurtherInvitation>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, FurtherInvitation>>>(ClusterExtension::VT_FURTHER_INVITATIONS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
@@ -12539,18 +12981,21 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
     v.visit_table(pos)?
      .visit_field::<::flatbuffers::ForwardsUOffset<UserList>>("users", Self::VT_USERS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FurtherInvitation>>>("further_invitations", Self::VT_FURTHER_INVITATIONS, false)?
      .finish();
     Ok(())
   }
 }
 pub struct ClusterExtensionArgs<'a> {
     pub users: Option<::flatbuffers::WIPOffset<UserList<'a>>>,
+    pub further_invitations: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, FurtherInvitation>>>,
 }
 impl<'a> Default for ClusterExtensionArgs<'a> {
   #[inline]
   fn default() -> Self {
     ClusterExtensionArgs {
       users: None,
+      further_invitations: None,
     }
   }
 }
@@ -12563,6 +13008,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, '
   #[inline]
   pub fn add_users(&mut self, users: ::flatbuffers::WIPOffset<UserList<'b >>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<UserList>>(ClusterExtension::VT_USERS, users);
+  }
+  #[inline]
+  pub fn add_further_invitations(&mut self, further_invitations: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , FurtherInvitation>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterExtension::VT_FURTHER_INVITATIONS, further_invitations);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
@@ -12583,6 +13032,7 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("ClusterExtension");
       ds.field("users", &self.users());
+      ds.field("further_invitations", &self.further_invitations());
       ds.finish()
   }
 }

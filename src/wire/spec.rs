@@ -15,6 +15,7 @@ use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::update::Update;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
 use crate::wire::calls::AnyCall;
+use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
@@ -25,7 +26,7 @@ const SHARD_STATUS_BYTES: usize = 320;
 /// Bytes of a shard's part in the reply about a session.
 const SESSION_PART_BYTES: usize = 64;
 
-/// Who may send a request. On an open port, a client without a login passes all but the last three.
+/// Who may send a request. On an open port, a client without a login passes all but the last four.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access<'a> {
     /// Any client, also before a login.
@@ -48,6 +49,8 @@ pub enum Access<'a> {
     OperatorKey(OperatorKey),
     /// Any client with a valid invitation, also before a login.
     Invitation(&'a Invitation),
+    /// The same from format level 5 on, over TLS.
+    Admission(&'a Admit),
 }
 
 /// Where the gateway sends a request.
@@ -140,6 +143,8 @@ impl AnyCall {
                 .reply_bytes(CatalogReply::BYTES_MAX),
             AnyCall::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta, FormatLevel::CALLS),
             AnyCall::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards, FormatLevel::CALLS),
+            AnyCall::Admit(call) => Spec::write(Access::Admission(call), Route::Gateway, FormatLevel::CALLS)
+                .reply_bytes(CLUSTER_STATE_BYTES_MAX),
             AnyCall::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
         }
     }

@@ -88,7 +88,9 @@ pub(in crate::gateway) fn is_audited(spec: &Spec<'_>) -> bool {
         | Access::NamespaceNamed(right, _)
         | Access::AllNamespaces(right) => right >= Right::Manage,
         Access::AnyUser | Access::SessionName(_) => false,
-        Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Invitation(_) => true,
+        Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Invitation(_) | Access::Admission(_) => {
+            true
+        }
     };
     is_privileged && !spec.is_read
 }
@@ -161,6 +163,7 @@ impl Gateway {
             Request::Call(AnyCall::CreateUser(call)) => {
                 format!("create user {} with {:?}", call.user.name, call.user.rights)
             }
+            Request::Call(AnyCall::Admit(call)) => format!("join as {:?}", call.description.clients),
             Request::Call(AnyCall::DropUser(call)) => format!("drop user {}", call.name),
             Request::Call(call) => call.name().into(),
         }

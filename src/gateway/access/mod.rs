@@ -16,13 +16,14 @@ mod listing;
 pub mod login;
 pub(super) mod users;
 
-use super::{ConnectionId, Gateway};
+use super::{ConnectionId, Gateway, admission};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::NamespaceId;
 use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::session::namespace_of_session;
 use crate::types::user::{LoginError, Right, Rights};
+use crate::wire::calls::admission::Admit;
 use crate::wire::client::Request;
 use crate::wire::spec::Access;
 use login::{Identity, Login};
@@ -82,21 +83,21 @@ impl Gateway {
     ) -> Result<(), Denial> {
         match login {
             Login::Anonymous if !self.config.requires_login || connection == ConnectionId::PROBE => {
-                self.authorize_on_open_port(access)
+                self.authorize_on_open_port(connection, access)
             }
-            Login::Anonymous => self.authorize_before_login(access),
+            Login::Anonymous => self.authorize_before_login(connection, access),
             // Enough to see why the cluster has not formed, and to give a cluster of the first format level its state.
             Login::User(user) if user.is_provisional => match request {
                 Request::Status | Request::Finalize { .. } => Ok(()),
                 _ => Err(LoginError::NotYetKnown.into()),
             },
-            Login::User(user) => self.authorize_user(user, access),
+            Login::User(user) => self.authorize_user(connection, user, access),
             Login::Revoked(_) => Err(LoginError::Wrong.into()),
         }
     }
 
     #[inline]
-    fn authorize_on_open_port(&self, access: Access<'_>) -> Result<(), Denial> {
+    fn authorize_on_open_port(&self, connection: ConnectionId, access: Access<'_>) -> Result<(), Denial> {
         match access {
             Access::Anyone
             | Access::AnyUser
@@ -111,13 +112,15 @@ impl Gateway {
             )),
             Access::OperatorKey(key) => self.check_operator_key(key),
             Access::Invitation(invitation) => self.check_invitation(invitation),
+            Access::Admission(call) => self.check_admission(connection, call),
         }
     }
 
-    fn authorize_before_login(&self, access: Access<'_>) -> Result<(), Denial> {
+    fn authorize_before_login(&self, connection: ConnectionId, access: Access<'_>) -> Result<(), Denial> {
         match access {
             Access::Anyone => Ok(()),
             Access::Invitation(invitation) => self.check_invitation(invitation),
+            Access::Admission(call) => self.check_admission(connection, call),
             Access::AnyUser
             | Access::Cluster(_)
             | Access::Namespace(..)
@@ -132,7 +135,7 @@ impl Gateway {
         }
     }
 
-    fn authorize_user(&self, user: &Identity, access: Access<'_>) -> Result<(), Denial> {
+    fn authorize_user(&self, connection: ConnectionId, user: &Identity, access: Access<'_>) -> Result<(), Denial> {
         let rights = &user.rights;
         let require =
             |has_it: bool, right, place| if has_it { Ok(()) } else { Err(Denial::forbidden(user, right, place)) };
@@ -160,6 +163,7 @@ impl Gateway {
             Access::OperatorKey(key) if self.check_operator_key(key).is_ok() => Ok(()),
             Access::Operator | Access::OperatorKey(_) => require(rights.has(Right::Admin), Right::Admin, ""),
             Access::Invitation(invitation) => self.check_invitation(invitation),
+            Access::Admission(call) => self.check_admission(connection, call),
         }
     }
 
@@ -197,6 +201,13 @@ impl Gateway {
         }
         let text = "no node of this cluster has made this invitation; make one with `dkc-server invite`";
         Err(Denial::new(ErrorCode::Refused, text))
+    }
+
+    #[cold]
+    fn check_admission(&self, connection: ConnectionId, call: &Admit) -> Result<(), Denial> {
+        let now = self.clock.map(|_| self.unix_time());
+        admission::check(&self.config.operator_secrets, now, self.is_encrypted(connection), call)
+            .map_err(|error| Denial::new(error.code(), error.to_string()))
     }
 
     /// Refuses a request that was not admitted.

@@ -1,10 +1,14 @@
 //! Tests of requests about the cluster as a whole.
 
 use super::*;
+use crate::gateway::ClientOrigin;
+use crate::sessions::admission::identity_of;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
-use crate::types::ids::NodeNumber;
+use crate::types::ids::{NodeNumber, UnixSeconds};
 use crate::types::limits::CLUSTER_PROBLEMS_MAX;
-use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
+use crate::types::operator::{ClusterPlan, Invitation, InvitationPurpose, JoinProof, OperatorKey, PlannedNode};
+use crate::wire::calls::Payload;
+use crate::wire::calls::admission::{Admit, Admitted, GrantedSecrets};
 
 const LEAVE: ClusterChange = ClusterChange::Decommission(NodeNumber(2));
 
@@ -79,6 +83,43 @@ fn only_invited_nodes_may_join() {
     let (asked, reply) = ask(join(invitation), answer);
     assert_eq!(asked, PartBody::ChangeCluster(ClusterChange::Join { invitation: 5, replaces, description }));
     assert_eq!(reply, Reply::JoinCluster { number: NodeNumber(4), state: vec![1, 2] });
+}
+
+/// A valid request for admission.
+pub(super) fn admit(purpose: InvitationPurpose) -> Admit {
+    let (proof, (node, incarnation)) = (JoinProof(1), identity_of(JoinProof(1)));
+    let invitation = Invitation { number: 5, replaces: None, mac: SECRET.admission_code(5, None, purpose) };
+    Admit { invitation, purpose, proof, description: NodeDescription { node, incarnation, ..Default::default() } }
+}
+
+#[test]
+fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
+    let mut subject = Subject::greeted(2);
+    subject.gateway.config.requires_login = true;
+    subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1_000_000_000)));
+    let request = |subject: &mut Subject, expires, answer: PartAnswer| {
+        let call = admit(InvitationPurpose::Join { expires: UnixSeconds(expires) });
+        let join = ClusterChange::Join { invitation: 5, replaces: None, description: call.description.clone() };
+        subject.send(|encoder, out| encoder.call(out, 1, &call.into()));
+        let (mut replies, parts) = subject.output();
+        for PartRequest { ticket, shard, body } in parts {
+            assert_eq!(body, PartBody::ChangeCluster(join.clone()), "neither the code nor the proof leaves the node");
+            subject.gateway.answer(PartReply { ticket, shard, body: answer.clone() });
+        }
+        replies.extend(subject.output().0);
+        match replies.remove(0).1 {
+            Reply::Call(reply) => Ok(<Admitted as Payload>::decode(&reply).expect("valid").secrets),
+            Reply::Error { code, .. } => Err(code),
+            reply => panic!("{reply:?}"),
+        }
+    };
+    let admitted = || PartAnswer::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
+    assert_eq!(request(&mut subject, 1_001, admitted()), Err(ErrorCode::Refused), "in plain text");
+    subject.gateway.connect(CLIENT, ClientOrigin { is_encrypted: true, ..ClientOrigin::default() });
+    assert_eq!(request(&mut subject, 1_000, admitted()), Err(ErrorCode::Refused), "expired");
+    assert_eq!(request(&mut subject, 1_001, PartAnswer::ChangeRefused("used".into())), Err(ErrorCode::Refused));
+    let secrets = GrantedSecrets { session: SECRET.0, signing: SECRET.0 };
+    assert_eq!(request(&mut subject, 1_001, admitted()), Ok(Some(secrets)));
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Every kind of request, with every right, in the user's own, a foreign and a missing namespace.
 
+use crate::gateway::ClientOrigin;
 use crate::gateway::tests::*;
 use crate::types::ids::{NameVersion, NodeNumber, Revision};
 use crate::types::namespace::NamespaceChange;
-use crate::types::operator::{Invitation, OperatorKey};
+use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
@@ -40,6 +41,7 @@ pub(super) fn gateway(state: &ClusterState, is_secure: bool) -> Subject {
     (subject.gateway.config.requires_login, subject.gateway.config.adopted_level) = (is_secure, FormatLevel::NEWEST);
     subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1 << 50)));
     subject.gateway.cluster_changed(&Arc::new(state.clone()));
+    subject.gateway.connect(CLIENT, ClientOrigin { is_encrypted: true, ..ClientOrigin::default() });
     subject
 }
 
@@ -133,6 +135,7 @@ fn calls() -> Vec<(Needs, AnyCall)> {
         (Needs::AdminLogin, CreateUser { user, last_drop: Revision(0) }.into()),
         (Needs::AdminLogin, DropUser { name: "web".into(), revision: Revision(1) }.into()),
         (Needs::AdminLogin, RestoreUsers { users: Vec::new(), last_drop: Revision(0) }.into()),
+        (Needs::Nothing, super::operators::admit(InvitationPurpose::Rebuild).into()),
         (Needs::AdminLogin, ConfirmUsers(Revision(1)).into()),
         (Needs::Everywhere(Right::Read), ReadRange::default().into()),
         (Needs::Everywhere(Right::Read), ReadCatalog::default().into()),

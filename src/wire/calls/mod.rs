@@ -8,6 +8,7 @@
 //! The layers in between know a call only as an [`AnyCall`], and its reply only as bytes. Clients repeat a call that has
 //! no reply, so a write must be idempotent. ARCHITECTURE.md lists the steps to add one.
 
+pub mod admission;
 pub mod backups;
 pub mod extension;
 mod plan;
@@ -24,6 +25,7 @@ use crate::wire::client::Encoder;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::generated::dkc::wire as fb;
 use crate::wire::payload::{PayloadError, create_bytes, root};
+use admission::Admit;
 use backups::{ReadCatalog, ReadRange, ResetWindows, RestoreNames};
 use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 
@@ -126,6 +128,7 @@ calls! {
     11 => ReadCatalog,
     12 => RestoreNames,
     13 => ResetWindows,
+    20 => Admit,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -2,13 +2,15 @@
 
 use std::fmt::Debug;
 
+use super::admission::{Admitted, GrantedSecrets};
 use super::backups::{CatalogReply, RangePosition, RangeReply};
 use super::users::{UserList, UsersChanged};
 use super::*;
-use crate::types::ids::{KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId};
+use crate::types::cluster::NodeDescription;
+use crate::types::ids::{KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Namespace;
-use crate::types::operator::PlannedNode;
+use crate::types::operator::{Invitation, InvitationPurpose, JoinProof, PlannedNode};
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::{NamespaceFilter, Right, Rights, TokenHash, User};
 
@@ -67,6 +69,19 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     check(&CatalogReply { namespaces: vec![Namespace::default()], names: names.clone(), ..CatalogReply::default() });
     check(&AnyCall::from(RestoreNames { session: SessionId(1), names }));
     check(&AnyCall::from(ResetWindows { namespaces: vec![NamespaceId(0), NamespaceId(2)] }));
+}
+
+#[test]
+fn an_admission_round_trips_and_survives_damage() {
+    let invitation = Invitation { number: 5, replaces: Some(NodeNumber(3)), mac: u128::MAX - 1 };
+    let description = NodeDescription { stores: 2, clients: "db4:7400".into(), ..NodeDescription::default() };
+    for purpose in [InvitationPurpose::Join { expires: UnixSeconds(9) }, InvitationPurpose::Rebuild] {
+        check(&AnyCall::from(Admit { invitation, purpose, proof: JoinProof(7), description: description.clone() }));
+    }
+    for secrets in [None, Some(GrantedSecrets { session: [1; 16], signing: [2; 16] })] {
+        check(&Admitted { number: NodeNumber(4), state: vec![1, 2], secrets });
+    }
+    check(&extension::ClusterExtension { further_invitations: vec![(5, NodeNumber(4))], ..Default::default() });
 }
 
 #[test]

@@ -72,21 +72,7 @@ impl Encoder {
         invitation: &Invitation,
         description: &NodeDescription,
     ) {
-        let (mac_low, mac_high) = words(invitation.mac);
-        let args = fb::JoinClusterRequestArgs {
-            invitation: invitation.number,
-            replaces: invitation.replaces.unwrap_or_default().0,
-            mac_low,
-            mac_high,
-            node: description.node.0,
-            incarnation: description.incarnation,
-            stores: description.stores,
-            zone: Some(self.builder.create_string(&description.zone)),
-            address: Some(self.builder.create_string(&description.clients)),
-            peer_address: Some(self.builder.create_string(&description.peers)),
-            memory_bytes_max: description.memory_bytes_max,
-        };
-        let root = fb::JoinClusterRequest::create(&mut self.builder, &args);
+        let root = create_join(&mut self.builder, invitation, description);
         self.finish(out, FrameKind::JoinCluster, request_id, root);
     }
 
@@ -174,7 +160,35 @@ pub(super) fn decode_finalize(table: fb::FinalizeRequest<'_>) -> Result<Request<
     Ok(Request::Finalize { without: without.iter().map(NodeId).collect() })
 }
 
+pub(in crate::wire) fn create_join<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    invitation: &Invitation,
+    description: &NodeDescription,
+) -> WIPOffset<fb::JoinClusterRequest<'a>> {
+    let (mac_low, mac_high) = words(invitation.mac);
+    let args = fb::JoinClusterRequestArgs {
+        invitation: invitation.number,
+        replaces: invitation.replaces.unwrap_or_default().0,
+        mac_low,
+        mac_high,
+        node: description.node.0,
+        incarnation: description.incarnation,
+        stores: description.stores,
+        zone: Some(builder.create_string(&description.zone)),
+        address: Some(builder.create_string(&description.clients)),
+        peer_address: Some(builder.create_string(&description.peers)),
+        memory_bytes_max: description.memory_bytes_max,
+    };
+    fb::JoinClusterRequest::create(builder, &args)
+}
+
 pub(super) fn decode_join(table: fb::JoinClusterRequest<'_>) -> Result<Request<'_>, PayloadError> {
+    join_of(table).map(|(invitation, description)| Request::JoinCluster { invitation, description })
+}
+
+pub(in crate::wire) fn join_of(
+    table: fb::JoinClusterRequest<'_>,
+) -> Result<(Invitation, NodeDescription), PayloadError> {
     let text = |what: &str, text: Option<&str>, bytes_max: usize| {
         let text = text.unwrap_or_default();
         match text.len() <= bytes_max {
@@ -196,7 +210,7 @@ pub(super) fn decode_join(table: fb::JoinClusterRequest<'_>) -> Result<Request<'
         peers: text("bytes of an address", table.peer_address(), ADDRESS_BYTES_MAX)?,
         memory_bytes_max: table.memory_bytes_max(),
     };
-    Ok(Request::JoinCluster { invitation, description })
+    Ok((invitation, description))
 }
 
 pub(super) fn decode_status(table: fb::ClusterStatusReply<'_>) -> Result<ClusterStatus, PayloadError> {
