@@ -17,7 +17,7 @@ impl Gateway {
         match &broadcast {
             Broadcast::Cluster(state) => self.cluster_changed(state),
             Broadcast::Leader(shard, leader) => self.leader_changed(*shard, *leader),
-            Broadcast::SessionsExpired(_) | Broadcast::SessionsEnded(_) => {}
+            Broadcast::UsersSaved(_) | Broadcast::SessionsExpired(_) | Broadcast::SessionsEnded(_) => {}
         }
         if let Some(input) = broadcast.into_input() {
             store.step(now, input);

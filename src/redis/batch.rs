@@ -141,6 +141,7 @@ impl Batch {
             Command::Add { key, .. } => (1, key.len()),
             Command::Task { keys: Some(keys), .. } => (keys.len(), keys.clone().map(<[u8]>::len).sum()),
             Command::Task { keys: None, .. } => (0, 0),
+            Command::Local(local) if local.changes_user() => return self.is_empty(),
             // Their size is limited by `held_bytes`.
             Command::Nothing | Command::Local(_) | Command::Refused(_) => return true,
         };

@@ -6,6 +6,7 @@ use super::command_table::{self, CommandQuery};
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::local::Local;
+use super::login::Login;
 use super::reply::ReadKind;
 use super::task::Work;
 use super::{request, sorted_set, unsupported};
@@ -179,15 +180,8 @@ fn local<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Option<Local<'a>>, Re
         (b"EXEC", 0) => Local::Exec,
         (b"DISCARD", 0) => Local::Discard,
         (b"HELLO", _) => hello(rest)?,
-        (b"AUTH", 1) => {
-            let text = "ERR AUTH <password> called without any password configured for the default user. Are you sure \
-                        your configuration is correct?";
-            return Err(text.into());
-        }
-        (b"AUTH", 2) => {
-            authenticate(rest.next().unwrap_or_default())?;
-            Local::Fine
-        }
+        (b"AUTH", 1) => Local::Auth(Login::new(None, rest.next().unwrap_or_default())),
+        (b"AUTH", 2) => Local::Auth(Login::new(rest.next(), rest.next().unwrap_or_default())),
         (b"CLIENT", 1..) => client(rest)?,
         _ => return Ok(None),
     }))
@@ -295,15 +289,6 @@ fn credentials(word: &[u8]) -> Option<Credentials> {
     Some(Credentials { session: SessionId(session), epoch: SessionEpoch(epoch), token: SessionToken(token) })
 }
 
-/// There are no passwords. So the user `default` may have any, as in a Redis without one.
-fn authenticate(user: &[u8]) -> Result<(), Refusal> {
-    if user == b"default" {
-        Ok(())
-    } else {
-        Err("WRONGPASS invalid username-password pair or user is disabled.".into())
-    }
-}
-
 /// `HELLO [version [AUTH user password] [SETNAME name]]`.
 fn hello(mut rest: WordsOf<'_>) -> Result<Local<'_>, Refusal> {
     let version = match rest.next() {
@@ -312,18 +297,15 @@ fn hello(mut rest: WordsOf<'_>) -> Result<Local<'_>, Refusal> {
         Some(b"3") => Some(RespVersion::Three),
         Some(_) => return Err("NOPROTO unsupported protocol version".into()),
     };
-    let mut name = None;
+    let (mut name, mut login) = (None, None);
     while let Some(option) = rest.next() {
         match (option, rest.len()) {
-            (word, 2..) if is(word, "AUTH") => {
-                authenticate(rest.next().unwrap_or_default())?;
-                rest.next();
-            }
+            (word, 2..) if is(word, "AUTH") => login = Some(Login::new(rest.next(), rest.next().unwrap_or_default())),
             (word, 1..) if is(word, "SETNAME") => name = Some(client_name(&mut rest)?),
             _ => return Err(SYNTAX.into()),
         }
     }
-    Ok(Local::Hello { version, name })
+    Ok(Local::Hello { version, name, login })
 }
 
 fn client_name<'a>(words: &mut WordsOf<'a>) -> Result<&'a [u8], Refusal> {

@@ -100,7 +100,7 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
     entry("reset", 1, Other, "connection", "", "Resets the connection."),
     entry("select", 2, Other, "connection", "index", "Selects a database. Only 0 exists."),
     entry("hello", -1, Other, "connection", "[version], [AUTH user password], [SETNAME name]", "Chooses RESP 2 or 3."),
-    entry("auth", -2, Other, "connection", "user, password", "Accepts any password for the user default."),
+    entry("auth", -2, Other, "connection", "[user], token", "Logs in with the token of a user."),
     entry(
         "client",
         -2,

@@ -3,6 +3,8 @@
 //! A name means its counter if there is one, and else its set. As in Redis, a set without members does not exist; `DEL`
 //! still drops its namespace, which frees the place. A set with periods or bounds belongs to an operator. `DEL` refuses it
 //! before it deletes any key, and the meta shard checks that again.
+//!
+//! Sets that the user may not read do not exist here. For a user without the default namespace, names mean only sets.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -15,6 +17,7 @@ use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
 use crate::types::namespace::Namespace;
 use crate::types::update::Update;
+use crate::types::user::Right;
 use crate::wire::client::Reply;
 use crate::wire::resp::Replies;
 
@@ -65,7 +68,20 @@ impl Keyspace {
             true => Call::Write(NamespaceId::DEFAULT, Update::Delete),
             false => Call::Read(NamespaceId::DEFAULT),
         };
+        let right = if self.deletes { Right::Count } else { Right::Read };
         match self.stage {
+            Stage::Check | Stage::Counters if !context.node.may(Right::Read, None) => {
+                let failure = match arguments.keys().all(|key| context.may(right, key)) {
+                    true if !context.has_looked_up => return Some(Call::Lookup),
+                    true => arguments.keys().find_map(refusal_of).filter(|_| self.deletes),
+                    false => Some(Failure::lacks(right)),
+                };
+                if let Some(failure) = failure {
+                    self.fail(&failure, replies);
+                    return None;
+                }
+                (self.unmatched, self.stage) = ((0..arguments.keys.len() as u32).collect(), Stage::Sets);
+            }
             Stage::Check if !context.has_looked_up => return Some(Call::Lookup),
             Stage::Check if arguments.keys().any(|key| refusal_of(key).is_some()) => {
                 return Some(Call::Read(NamespaceId::DEFAULT));
@@ -73,7 +89,7 @@ impl Keyspace {
             Stage::Verify
                 if let Some(why) = self.unmatched.iter().find_map(|at| refusal_of(arguments.key(*at as usize))) =>
             {
-                self.fail(&Failure::Refused(why), replies);
+                self.fail(&why, replies);
                 return None;
             }
             Stage::Check | Stage::Verify | Stage::Counters => {
@@ -87,7 +103,7 @@ impl Keyspace {
         while let Some(position) = self.unmatched.pop() {
             let Some(set) = context.set(arguments.key(position as usize)) else { continue };
             let Some(why) = refusal(set, context).filter(|_| self.deletes) else { return Some(Call::size_of(set.id)) };
-            self.fail(&Failure::Refused(why), replies);
+            self.fail(&why, replies);
             return None;
         }
         replies.integer(self.found.into());
@@ -159,18 +175,20 @@ fn unmatched(results: &[KeyResult], arguments: &Arguments<'_>) -> Vec<u32> {
 }
 
 /// Why `DEL` cannot delete a set.
-fn refusal(set: &Namespace, context: &Context<'_>) -> Option<String> {
+fn refusal(set: &Namespace, context: &Context<'_>) -> Option<Failure> {
     let name = &set.name;
-    if !set.is_plain() {
-        Some(format!(
+    if !context.may(Right::Manage, name.as_bytes()) {
+        Some(Failure::lacks(Right::Manage))
+    } else if !set.is_plain() {
+        Some(Failure::Refused(format!(
             "this is a sorted set with periods or limits, which DEL does not delete: '{name}'; use ZREM, `dkc namespace \
              clear` or `dkc namespace drop`"
-        ))
+        )))
     } else if context.node.level() < FormatLevel::RETENTION {
-        Some(format!(
+        Some(Failure::Refused(format!(
             "this is a sorted set, which DEL deletes only once the upgrade is finished: '{name}'; run `dkc cluster \
              finalize`"
-        ))
+        )))
     } else {
         None
     }

@@ -2,6 +2,7 @@
 
 use super::command::Command;
 use super::facts::REDIS_VERSION;
+use super::login::{Login, NO_LOGIN};
 use super::reply::{Effect, Failure};
 use crate::types::limits::CLIENT_NAME_BYTES_MAX;
 use crate::wire::resp::{Replies, RespVersion};
@@ -17,6 +18,9 @@ pub(super) enum Local<'a> {
     Echo(&'a [u8]),
     /// `OK`, for commands without any effect here.
     Fine,
+    Auth(Login<'a>),
+    /// Any command that needs a login which the connection lacks.
+    Unauthenticated,
     Quit,
     Reset,
     Select(i64),
@@ -26,10 +30,27 @@ pub(super) enum Local<'a> {
     Hello {
         version: Option<RespVersion>,
         name: Option<&'a [u8]>,
+        login: Option<Login<'a>>,
     },
     SetName(&'a [u8]),
     GetName,
     Id,
+}
+
+impl<'a> Local<'a> {
+    /// The login that it carries.
+    pub(super) fn login(self) -> Option<Login<'a>> {
+        match self {
+            Local::Auth(login) => Some(login),
+            Local::Hello { login, .. } => login,
+            _ => None,
+        }
+    }
+
+    /// Whether it may change the user, so that the commands before it have to be finished first.
+    pub(super) fn changes_user(self) -> bool {
+        matches!(self, Local::Reset) || self.login().is_some()
+    }
 }
 
 /// What the commands of a connection have set.
@@ -43,6 +64,8 @@ pub(super) struct ConnectionState {
     has_other_database: bool,
     /// Within `MULTI`. Nothing is applied.
     is_in_transaction: bool,
+    /// The port is secure, and the client has not logged in.
+    pub(super) lacks_login: bool,
 }
 
 impl ConnectionState {
@@ -51,11 +74,19 @@ impl ConnectionState {
     }
 
     pub(super) fn may_count(&self) -> bool {
-        !(self.has_other_database || self.is_in_transaction)
+        !(self.has_other_database || self.is_in_transaction || self.lacks_login)
     }
 
     /// The command, or a refusal if nothing may be counted in this state.
     pub(super) fn admitted<'a>(&self, command: Command<'a>) -> Command<'a> {
+        let needs_login = match &command {
+            Command::Nothing | Command::Refused(_) => false,
+            Command::Local(local) => !(local.changes_user() || matches!(local, Local::Quit)),
+            Command::Add { .. } | Command::Task { .. } => true,
+        };
+        if self.lacks_login && needs_login {
+            return Command::Local(Local::Unauthenticated);
+        }
         let is_allowed = matches!(
             &command,
             Command::Nothing | Command::Local(Local::Exec | Local::Discard | Local::Multi | Local::Reset | Local::Quit)
@@ -98,7 +129,14 @@ impl ConnectionState {
             Local::Exec => replies.error("ERR EXEC without MULTI"),
             Local::Discard if !was_in_transaction => replies.error("ERR DISCARD without MULTI"),
             Local::Reset => replies.simple("RESET"),
-            Local::Fine | Local::Quit | Local::Select(_) | Local::Multi | Local::Discard | Local::SetName(_) => {
+            Local::Unauthenticated => replies.error(NO_LOGIN),
+            Local::Fine
+            | Local::Auth(_)
+            | Local::Quit
+            | Local::Select(_)
+            | Local::Multi
+            | Local::Discard
+            | Local::SetName(_) => {
                 replies.simple("OK");
             }
             Local::GetName if self.name.is_empty() => replies.nil(),

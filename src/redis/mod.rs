@@ -15,6 +15,7 @@
 //! | `task`, `keyspace` | which requests a command needs |
 //! | `request` | how requests are encoded, and which commands share one |
 //! | `reply` | how results and errors look |
+//! | `login` | what `AUTH` accepts |
 //! | `local`, `facts` | the state of the connection, and what the server says about itself |
 //!
 //! **One batch at a time.** The commands that have arrived become a batch, and the next ones wait until it is answered.
@@ -34,6 +35,7 @@ mod command_table;
 pub mod facts;
 mod keyspace;
 mod local;
+mod login;
 mod order;
 mod reply;
 mod request;
@@ -48,6 +50,7 @@ use std::mem;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId};
 use crate::types::namespace::Namespace;
+use crate::types::user::{LoginError, Right, Token};
 use crate::wire::client::{IncrementReply, IncrementRequest, NamespacesRequest, Reply, decode_reply};
 use crate::wire::frame::Frame;
 use crate::wire::payload::PayloadError;
@@ -55,7 +58,8 @@ use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
 use batch::Batch;
 use command::Command;
 use facts::Statistics;
-use local::ConnectionState;
+use local::{ConnectionState, Local};
+use login::LoginFailure;
 use reply::{Effect, Failure};
 use request::RequestScratch;
 
@@ -79,6 +83,20 @@ pub trait Node {
     fn is_cut_off(&self) -> bool;
     /// The statistics of all its stores.
     fn statistics(&self) -> Statistics;
+    /// Whether the port is secure, so that clients have to log in.
+    fn requires_login(&self) -> bool;
+    /// Whether a user has this token.
+    fn knows(&self, token: Token) -> bool;
+    /// Logs the connection in. `name` is the user that the client claims to be; `token` is `None` for any other password.
+    ///
+    /// # Errors
+    /// Why the login stays as it was.
+    fn log_in(&mut self, name: Option<&[u8]>, token: Option<Token>) -> Result<(), LoginError>;
+    /// Logs the connection out.
+    fn log_out(&mut self);
+    /// Whether the connection has a right in a sorted set; `None` stands for the counters. The gateway checks each
+    /// request anyway. This serves the commands that would be answered without one.
+    fn may(&self, right: Right, set: Option<&str>) -> bool;
 }
 
 /// What translating commands needs for a moment. The connections of a store share it.
@@ -188,12 +206,13 @@ impl Session {
         &mut self,
         now: Micros,
         bytes: &[u8],
-        node: &impl Node,
+        node: &mut impl Node,
         scratch: &'s mut Scratch,
         progress: &mut Progress,
     ) -> (usize, Next<'s>) {
         let Scratch { words, request } = scratch;
         if !mem::replace(&mut self.has_greeted, true) {
+            self.connection.lacks_login = node.requires_login();
             return (0, request.hello());
         }
         let mut taken = 0;
@@ -268,7 +287,7 @@ impl Session {
         &mut self,
         now: Micros,
         bytes: &[u8],
-        node: &impl Node,
+        node: &mut impl Node,
         words: &mut Words,
         progress: &mut Progress,
     ) -> usize {
@@ -300,10 +319,7 @@ impl Session {
                 Command::Nothing => {}
                 Command::Add { key, delta } => batch.push(None, [key].into_iter(), task::Work::Add(delta), version),
                 Command::Task { set, keys, work } => batch.push(set, keys.into_iter().flatten(), work, version),
-                Command::Local(local) => {
-                    self.farewell = matches!(local, local::Local::Quit).then(Vec::new);
-                    batch.reply(&mut progress.replies, |out| self.connection.run(local, is_cut_off, out));
-                }
+                Command::Local(local) => batch.reply(&mut progress.replies, |out| self.run_local(local, node, out)),
                 Command::Refused(text) => {
                     progress.refused.push(unsupported::known_name(name));
                     batch.reply(&mut progress.replies, |out| Replies { out, version }.error(&text));
@@ -315,6 +331,30 @@ impl Session {
             self.running = Running::Batch(Box::new(batch));
         }
         taken
+    }
+
+    /// Runs a command that concerns only the connection, and writes its reply.
+    fn run_local(&mut self, local: Local<'_>, node: &mut impl Node, out: &mut Vec<u8>) {
+        if let Some(login) = local.login() {
+            let mut replies = Replies { out, version: self.connection.version };
+            match login.run(node) {
+                Ok(()) => self.connection.lacks_login = false,
+                Err(LoginFailure::Refused(text)) => return replies.error(text),
+                Err(LoginFailure::Later(text)) => {
+                    self.farewell = Some(Vec::new());
+                    return replies.error(&text);
+                }
+            }
+        }
+        self.connection.run(local, node.is_cut_off(), out);
+        match local {
+            Local::Quit => self.farewell = Some(Vec::new()),
+            Local::Reset => {
+                node.log_out();
+                self.connection.lacks_login = node.requires_login();
+            }
+            _ => {}
+        }
     }
 
     /// Reads the next command, or a part of an oversized one.
@@ -389,6 +429,9 @@ impl Session {
         match decode_reply(kind, payload) {
             Ok(Reply::Error { code: ErrorCode::Refused, text }) => {
                 self.take_answer(now, request_id, Err(Failure::Refused(text)), out);
+            }
+            Ok(Reply::Error { code: ErrorCode::Forbidden, text }) => {
+                self.take_answer(now, request_id, Err(Failure::Forbidden(text)), out);
             }
             Ok(Reply::Error { code, .. }) => self.take_answer(now, request_id, Err(Failure::Code(code)), out),
             Ok(Reply::Increment(reply)) => self.incremented(now, request_id, &reply, out),

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::task::KeyResult;
 use crate::types::error::ErrorCode;
 use crate::types::update::Update;
+use crate::types::user::Right;
 use crate::wire::client::{IncrementReply, Resolution, ResolveReply, TopKReply};
 use crate::wire::resp::{Replies, RespVersion};
 
@@ -16,6 +17,8 @@ pub(super) enum Failure {
     Code(ErrorCode),
     /// The cluster refuses a change, for this reason.
     Refused(String),
+    /// The user lacks a right; the text says which.
+    Forbidden(String),
     /// A call that comes before the command's own got no answer.
     Late,
     /// It was not sent, because another request of the batch has stalled.
@@ -36,6 +39,14 @@ pub(super) enum Effect {
 }
 
 impl Failure {
+    /// The user lacks a right in a sorted set. The text is the same whether the set exists or not.
+    pub(super) fn lacks(right: Right) -> Failure {
+        Failure::Forbidden(format!(
+            "the user lacks the right `{}` for this key; `dkc user list` shows all rights",
+            right.name()
+        ))
+    }
+
     /// Why it may work later or on another node, if it may.
     fn passing_cause(&self) -> Option<&'static str> {
         Some(match self {
@@ -47,7 +58,7 @@ impl Failure {
             Failure::Code(ErrorCode::Unknown) | Failure::Late => "no answer in time",
             Failure::Skipped => "another command of the pipeline got no answer from its shard",
             Failure::CutOff => "this node is cut off from the cluster, so connect to another one",
-            Failure::Code(_) | Failure::Refused(_) => return None,
+            Failure::Code(_) | Failure::Refused(_) | Failure::Forbidden(_) => return None,
         })
     }
 
@@ -57,6 +68,7 @@ impl Failure {
         let Some(cause) = self.passing_cause() else {
             return match self {
                 Failure::Refused(why) => format!("ERR {why}").into(),
+                Failure::Forbidden(why) => format!("NOPERM {why}").into(),
                 Failure::Code(code) => lasting_refusal(*code),
                 Failure::Late | Failure::Skipped | Failure::CutOff => unreachable!("they pass"),
             };
@@ -96,6 +108,7 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
         ErrorCode::Unsupported => {
             "ERR the cluster's format level is too low for this; finish the upgrade with `dkc cluster finalize`"
         }
+        ErrorCode::Unauthenticated => "NOAUTH the user of this connection was dropped",
         ErrorCode::TooLarge => "ERR the request is too large; send less at once",
         code => return format!("ERR {}", code.cause()).into(),
     };
@@ -105,7 +118,7 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
 /// The error of a delete that may have been applied in part.
 pub(super) fn partly_deleted(failure: &Failure) -> Cow<'static, str> {
     let cause = match failure {
-        Failure::Refused(why) => why,
+        Failure::Refused(why) | Failure::Forbidden(why) => why,
         Failure::Code(code) => failure.passing_cause().unwrap_or(code.cause()),
         _ => failure.passing_cause().unwrap_or_default(),
     };

@@ -21,6 +21,7 @@ use crate::types::keys::PackedKeys;
 use crate::types::namespace::{Limit, Namespace};
 use crate::types::session::Credentials;
 use crate::types::update::Update;
+use crate::types::user::Right;
 use crate::wire::client::Reply;
 use crate::wire::resp::Replies;
 
@@ -146,8 +147,14 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The set with this name, if the user may read it.
     pub(super) fn set(&self, name: &[u8]) -> Option<&Namespace> {
-        self.node.namespace(std::str::from_utf8(name).ok()?)
+        self.node.namespace(std::str::from_utf8(name).ok()?).filter(|_| self.may(Right::Read, name))
+    }
+
+    /// Whether the user has a right in the set with this name.
+    pub(super) fn may(&self, right: Right, name: &[u8]) -> bool {
+        self.node.may(right, Some(&String::from_utf8_lossy(name)))
     }
 }
 
@@ -192,6 +199,11 @@ impl Task {
         context: &Context<'_>,
         replies: &mut Replies<'_>,
     ) -> Option<Call> {
+        let right = if self.work.effect() == Effect::Reads { Right::Read } else { Right::Count };
+        if arguments.set.is_some_and(|name| !context.may(right, name)) {
+            replies.error(&Failure::lacks(right).text(self.work.effect()));
+            return None;
+        }
         let namespace = match arguments.set.map(|name| (name, context.set(name))) {
             None => NamespaceId::DEFAULT,
             Some(_) if self.is_stale => return Some(Call::Lookup),

@@ -5,6 +5,7 @@
 //! parser, its default and its help all follow from that field (`layers`). No code outside of this module looks at
 //! flags, environment or file.
 
+pub mod audit;
 pub mod commands;
 mod layers;
 pub mod logs;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::gateway::Gateway;
 use crate::raft::Message;
+use crate::runtime::config::audit;
 use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
@@ -421,6 +422,7 @@ impl Driver {
         loop {
             let mut asked = self.gateway.take_output();
             state.gateway_deadline = asked.deadline;
+            asked.audit.iter().for_each(audit::log);
             let idle = asked.parts.is_empty() && asked.frames.is_empty();
             let mut for_neighbours = Vec::new();
             for (store, part) in asked.parts.drain(..) {

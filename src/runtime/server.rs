@@ -53,9 +53,10 @@ use crate::runtime::os::signals::handle_signals;
 use crate::runtime::os::{executors, memory, tasks};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
-use crate::runtime::reactor::mailbox::Mailbox;
+use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::runtime::reactor::mesh::Mesh;
 use crate::sessions::token::SessionSecret;
+use crate::store::output::Broadcast;
 use crate::store::peer::starts::{Start, StartHistory};
 use crate::store::{Store, StoreConfig};
 use crate::types::cluster::{NodeDescription, NodeState};
@@ -525,7 +526,13 @@ impl Server {
             nodes_file::write(&self.data_dir, &self.nodes)
                 .map_err(|error| format!("cannot {} {}: {}", error.action, error.path.display(), error.error))
         }) {
-            Ok(()) => self.has_unsaved_nodes = false,
+            Ok(()) => {
+                self.has_unsaved_nodes = false;
+                let saved = Broadcast::UsersSaved(self.nodes.users().revision());
+                self.mailboxes
+                    .iter()
+                    .for_each(|mailbox| mailbox.send(StoreId(0), MeshMessage::Broadcast(saved.clone())));
+            }
             Err(Some(error)) => tracing::warn!(error, "the new list of the cluster's nodes is not saved; will retry"),
             Err(None) => {}
         }

@@ -131,6 +131,8 @@ report! {
     replicas_begun: "replicas added",
     replicas_ended: "replicas removed",
     cluster_changes: "changes of the cluster asked for",
+    users_dropped: "drops of users answered",
+    users_unconfirmed: "changes of users that some node did not confirm",
     nodes_removed: "nodes removed for ever",
     nodes_lost: "nodes lost with their disks",
     nodes_lost_during_faults: "nodes lost with their disks during other faults",

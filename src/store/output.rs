@@ -20,7 +20,7 @@ use crate::store::checkpoint::{CheckpointNotice, FileOp};
 use crate::store::input::Input;
 use crate::store::part::PartReply;
 use crate::store::peer::PeerMessage;
-use crate::types::ids::{Index, Micros, ReplicaId, SessionId, ShardId, StoreId, Term};
+use crate::types::ids::{Index, Micros, ReplicaId, Revision, SessionId, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
 
@@ -106,6 +106,8 @@ impl ReplicaEvent {
 pub enum Broadcast {
     /// A newer cluster state. The runtime also saves it.
     Cluster(Arc<ClusterState>),
+    /// The node has saved a cluster state with this revision of the users. The runtime sends it.
+    UsersSaved(Revision),
     /// All sessions up to this one have expired.
     SessionsExpired(SessionId),
     /// Sessions in these ranges have ended.
@@ -122,6 +124,7 @@ impl Broadcast {
             Broadcast::Cluster(state) => Some(Input::Cluster(state)),
             Broadcast::SessionsExpired(session) => Some(Input::SessionsExpired(session)),
             Broadcast::SessionsEnded(ranges) => Some(Input::SessionsEnded(ranges)),
+            Broadcast::UsersSaved(revision) => Some(Input::UsersSaved(revision)),
             Broadcast::Leader(..) => None,
         }
     }

@@ -17,6 +17,7 @@ use crate::types::namespace::Namespace;
 use crate::types::session::{Credentials, Opened};
 use crate::types::totals::Totals;
 use crate::types::update::Update;
+use crate::types::user::{LoginError, Right, Token};
 use crate::wire::client::{
     Encoder, GetReply, IncrementReply, IncrementRequest, NamespacesRequest, Part, Request, ResolveReply, Status,
     TopKReply, decode_request,
@@ -47,6 +48,24 @@ impl Node for View {
 
     fn statistics(&self) -> Statistics {
         Statistics { commands: 9, connections: 2, refused: [("expire", 50)].into() }
+    }
+
+    fn requires_login(&self) -> bool {
+        false
+    }
+
+    fn knows(&self, _: Token) -> bool {
+        false
+    }
+
+    fn log_in(&mut self, _: Option<&[u8]>, _: Option<Token>) -> Result<(), LoginError> {
+        Err(LoginError::Wrong)
+    }
+
+    fn log_out(&mut self) {}
+
+    fn may(&self, _: Right, _: Option<&str>) -> bool {
+        true
     }
 }
 
@@ -110,7 +129,7 @@ impl Subject {
     fn run(&mut self) {
         while !self.is_closed {
             let (taken, next) =
-                self.session.next(self.now, &self.unread, &self.view, &mut self.scratch, &mut self.progress);
+                self.session.next(self.now, &self.unread, &mut self.view, &mut self.scratch, &mut self.progress);
             self.unread.drain(..taken);
             self.out.append(&mut self.progress.replies);
             let mut frame = Vec::new();

@@ -151,7 +151,7 @@ fn a_pipeline_holds_little_memory() {
         assert_eq!(subject.requests.len(), 1, "{command}");
         subject.answer(None);
         let (_, next) =
-            subject.session.next(subject.now, &[], &subject.view, &mut subject.scratch, &mut subject.progress);
+            subject.session.next(subject.now, &[], &mut subject.view, &mut subject.scratch, &mut subject.progress);
         assert!(subject.progress.replies.len() < 20_000, "one at a time: {command} {next:?}");
     }
     let mut subject = Subject::new();

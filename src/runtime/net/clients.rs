@@ -577,7 +577,7 @@ fn take_commands(
     intake: &mut Intake,
 ) -> ControlFlow<(), bool> {
     let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
-    let (count, next) = redis.next(now, session, decoder.pending(), gateway, out);
+    let (count, next) = redis.next(now, (id, session), decoder.pending(), gateway, out);
     decoder.consume(count);
     if count > 0 {
         connection.note_progress(now);

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::cut_off::CutOffDetector;
-use crate::gateway::Gateway;
+use crate::gateway::{ConnectionId, Gateway};
 use crate::redis::facts::Statistics;
 use crate::redis::{self, Next, Progress, Scratch, Session, unsupported};
 use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::namespace::Namespace;
+use crate::types::user::{LoginError, Right, Token};
 
 /// Capacity that the buffer for replies keeps, bytes.
 const REPLY_BYTES_KEPT: usize = 64 << 10;
@@ -102,13 +103,14 @@ impl RedisFront {
     pub(super) fn next(
         &mut self,
         now: Micros,
-        session: &mut Session,
+        (connection, session): (ConnectionId, &mut Session),
         bytes: &[u8],
-        gateway: &Gateway,
+        gateway: &mut Gateway,
         out: &mut Vec<u8>,
     ) -> (usize, Next<'_>) {
-        let node = NodeView { gateway, is_cut_off: self.cut_off.is_cut_off(), statistics: &self.statistics };
-        let next = session.next(now, bytes, &node, &mut self.scratch, &mut self.progress);
+        let mut node =
+            NodeView { gateway, connection, is_cut_off: self.cut_off.is_cut_off(), statistics: &self.statistics };
+        let next = session.next(now, bytes, &mut node, &mut self.scratch, &mut self.progress);
         let Progress { replies, commands, refused } = &mut self.progress;
         add(&self.statistics.stores[self.store].commands, std::mem::take(commands));
         if !replies.is_empty() {
@@ -123,7 +125,8 @@ impl RedisFront {
 }
 
 struct NodeView<'a> {
-    gateway: &'a Gateway,
+    gateway: &'a mut Gateway,
+    connection: ConnectionId,
     is_cut_off: bool,
     statistics: &'a RedisStatistics,
 }
@@ -144,4 +147,27 @@ impl redis::Node for NodeView<'_> {
     fn statistics(&self) -> Statistics {
         self.statistics.sum()
     }
+
+    fn requires_login(&self) -> bool {
+        self.gateway.requires_login()
+    }
+
+    fn knows(&self, token: Token) -> bool {
+        self.gateway.authenticate(token).is_ok()
+    }
+
+    fn log_in(&mut self, name: Option<&[u8]>, token: Option<Token>) -> Result<(), LoginError> {
+        self.gateway.log_in(self.connection, name, token)
+    }
+
+    fn log_out(&mut self) {
+        self.gateway.log_out(self.connection);
+    }
+
+    fn may(&self, right: Right, set: Option<&str>) -> bool {
+        self.gateway.may(self.connection, right, set)
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -10,7 +10,7 @@ use crate::gateway::{Gateway, GatewayConfig};
 use crate::sessions::token::SessionSecret;
 use crate::store::StoreConfig;
 use crate::store::input::Input;
-use crate::store::output::ReplicaEvent;
+use crate::store::output::{Broadcast, ReplicaEvent};
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeDescription;
@@ -131,6 +131,9 @@ impl ClusterHost {
         let is_busy = has_work || !messages.is_empty() || !turn.output.is_empty();
         let leaders = turn.output.events.into_iter().filter_map(ReplicaEvent::broadcast);
         for broadcast in turn.output.broadcasts.into_iter().chain(leaders) {
+            if let Broadcast::Cluster(state) = &broadcast {
+                host.step(Input::UsersSaved(state.users().revision()));
+            }
             gateway.deliver(host.now, &mut host.store, broadcast);
         }
         for (to, message) in messages {

@@ -12,6 +12,7 @@
 //! | `full_disk` | the last phase of some runs: one disk is full, and the others have room |
 //! | `broken_links` | a phase of some runs: one link is down for long, and every node must serve |
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
+//! | `users` | an admin creates and drops users; which nodes accept their tokens |
 //! | `windows` | what shards answer about windows of time; a phase that fills their sketches |
 //! | `clocks` | the true time, wrong clocks, and checks of the time that each store uses |
 //! | `levels` | format levels: older programs, and upgrades node by node |
@@ -49,6 +50,7 @@ mod operators;
 mod peers;
 mod raw_clients;
 mod resizing;
+mod users;
 mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,6 +90,7 @@ use node::{Core, Process, SimNode};
 use old_disks::{OldDisks, StartFiles};
 use peers::Peers;
 use raw_clients::RawClient;
+use users::Admins;
 
 const CLUSTER: ClusterId = ClusterId(0x5eed);
 /// The number of events within which a healed world must have answered every client.
@@ -115,6 +118,7 @@ pub struct World {
     /// The shards that hold counters are 1 to this.
     shards: u64,
     raw_clients: Vec<RawClient>,
+    admins: Admins,
     applications: Vec<Application>,
     /// How often applications have opened each named session.
     openings: BTreeMap<Vec<u8>, u32>,
@@ -244,6 +248,7 @@ impl World {
             peers: Peers::new(&mut Prng::new(mix(seed ^ 0xfeed))),
             shards: u64::from(shards),
             raw_clients: Vec::new(),
+            admins: Admins::new(Prng::new(mix(seed ^ 0xad31)), levels.last >= FormatLevel::CALLS),
             applications: Vec::new(),
             openings: BTreeMap::new(),
             network: Network::default(),
@@ -566,6 +571,7 @@ impl World {
         self.report.events += 1;
         self.drill_sometimes()?;
         let site = self.prng.below(self.sites() as u64) as usize;
+        self.users_event(site)?;
         if self.is_cluster() && self.prng.chance(2, 3) {
             return self.cluster_event(site);
         }

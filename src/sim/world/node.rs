@@ -7,11 +7,11 @@ use super::clocks::ProcessClocks;
 use super::levels::NodeLevels;
 use super::old_disks::{PeerMemory, StartFiles};
 use super::operators::OPERATOR_SLOT;
+use super::users::SECRET;
 use super::{CLUSTER, World};
 use crate::cluster::state::ClusterState;
 use crate::counters::Pool;
 use crate::gateway::{ConnectionId, Gateway, GatewayConfig};
-use crate::sessions::token::SessionSecret;
 use crate::sim::disk::SimDisk;
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
@@ -359,15 +359,21 @@ impl World {
     /// The gateway sends an answer. All copies of a request with a sequence number must get the same answer, from
     /// any connection.
     fn send_reply(&mut self, site: usize, connection: ConnectionId, bytes: &[u8], close: bool) -> Result<(), String> {
-        let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
+        if self.process_of(site).is_none() {
+            return Ok(());
+        }
         let frame = Frame::parse(bytes, REPLY_BYTES_MAX).map_err(|error| error.to_string())?;
         let frame = frame.ok_or("half a frame was sent")?;
+        if self.answer_admin(connection, frame)? {
+            return Ok(());
+        }
         if frame.kind == FrameKind::FinalizeReply as u8
             && let Ok(Reply::Finalize(reply)) = decode_reply(frame.kind, frame.payload)
         {
             self.finalize_answered(&reply);
             return Ok(());
         }
+        let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
         if let Some(number) = process.numbers.remove(&(connection, frame.request_id)) {
             let reply = decode_reply(frame.kind, frame.payload).map_err(|error| error.text)?;
             match process.reusing_connections.contains(&connection) {
@@ -618,10 +624,10 @@ fn gateway_config(config: &StoreConfig, addresses: Vec<StoreAddress>, first_gene
         store: config.store,
         founding_map: Arc::clone(&config.founding_map),
         addresses,
-        operator_secrets: vec![SessionSecret([7; 16])],
+        operator_secrets: vec![SECRET],
         requires_login: false,
         adopted_level: config.adopted_level,
-        session_secret: SessionSecret([7; 16]),
+        session_secret: SECRET,
         session_age_micros: config.session_age_micros,
         top_margin: 0,
         level: config.level,

@@ -9,6 +9,7 @@ use super::World;
 use super::node::{Event, SimNode};
 use crate::cluster::is_at_target;
 use crate::cluster::state::ClusterState;
+use crate::store::input::Input;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement};
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId};
@@ -144,8 +145,13 @@ impl World {
             self.roster = Arc::clone(nodes);
         }
         // A process may die before they are saved.
-        if self.is_healed || self.prng.chance(3, 4) {
-            self.nodes[node].saved_cluster = Arc::clone(nodes);
+        let is_newer = nodes.nodes_revision() > self.nodes[node].saved_cluster.nodes_revision();
+        if (self.is_healed || self.prng.chance(3, 4)) && is_newer {
+            let before = std::mem::replace(&mut self.nodes[node].saved_cluster, Arc::clone(nodes));
+            let revision = Some(nodes.users().revision()).filter(|revision| *revision > before.users().revision());
+            for core in self.nodes[node].process.iter_mut().flat_map(|process| &mut process.stores) {
+                core.inbox.extend(revision.map(|revision| Event::Input(Input::UsersSaved(revision))));
+            }
         }
         if is_removed(nodes, self.nodes[node].id) {
             self.remove_node(node);

@@ -1,5 +1,6 @@
 //! Tests of whole stores.
 
+mod calls;
 mod checkpoint;
 mod follower;
 mod install;

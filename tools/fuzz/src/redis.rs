@@ -6,6 +6,7 @@ use dkc::redis::{Next, Node, Progress, Scratch, Session};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{FormatLevel, Micros, NamespaceId};
 use dkc::types::namespace::Namespace;
+use dkc::types::user::{LoginError, Right, Token};
 use dkc::wire::client::Encoder;
 
 use crate::Fault;
@@ -49,18 +50,36 @@ impl Node for OneSet {
     fn statistics(&self) -> Statistics {
         Statistics::default()
     }
+
+    fn requires_login(&self) -> bool {
+        false
+    }
+
+    fn knows(&self, _: Token) -> bool {
+        false
+    }
+
+    fn log_in(&mut self, _: Option<&[u8]>, _: Option<Token>) -> Result<(), LoginError> {
+        Err(LoginError::Wrong)
+    }
+
+    fn log_out(&mut self) {}
+
+    fn may(&self, _: Right, _: Option<&str>) -> bool {
+        true
+    }
 }
 
 /// The replies, and whether the session closed the connection.
 fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
     let (mut session, mut scratch, mut progress) = (Session::new(1), Scratch::default(), Progress::default());
-    let node = OneSet(Namespace { id: NamespaceId(1), name: "views".into(), ..Namespace::default() });
+    let mut node = OneSet(Namespace { id: NamespaceId(1), name: "views".into(), ..Namespace::default() });
     let (mut unread, mut out, mut encoder) = (Vec::new(), Vec::new(), Encoder::new());
     for bytes in input.chunks(slice) {
         unread.extend_from_slice(bytes);
         let mut requests = Vec::new();
         loop {
-            let (taken, next) = session.next(Micros(0), &unread, &node, &mut scratch, &mut progress);
+            let (taken, next) = session.next(Micros(0), &unread, &mut node, &mut scratch, &mut progress);
             unread.drain(..taken);
             out.append(&mut progress.replies);
             match next {

@@ -7,6 +7,7 @@ use crate::redis::{Next, Node, Progress, Scratch};
 use crate::runtime::net::buffered_socket::BufferedSocket;
 use crate::runtime::net::connection::{Connection, Timeout};
 use crate::types::namespace::Namespace;
+use crate::types::user::{LoginError, Right, Token};
 
 /// The client's and the server's end of a connection.
 fn sockets() -> (TcpStream, TcpStream) {
@@ -55,6 +56,24 @@ impl Node for CutOffNode {
     fn statistics(&self) -> Statistics {
         Statistics { commands: 0, connections: 0, refused: [].into() }
     }
+
+    fn requires_login(&self) -> bool {
+        false
+    }
+
+    fn knows(&self, _: Token) -> bool {
+        false
+    }
+
+    fn log_in(&mut self, _: Option<&[u8]>, _: Option<Token>) -> Result<(), LoginError> {
+        Err(LoginError::Wrong)
+    }
+
+    fn log_out(&mut self) {}
+
+    fn may(&self, _: Right, _: Option<&str>) -> bool {
+        true
+    }
 }
 
 /// Lets the session refuse one command, and queues the reply.
@@ -62,7 +81,7 @@ fn refuse_command(now: Micros, connection: &mut Connection) {
     let (session, out) = connection.redis().expect("it speaks Redis");
     let (mut bytes, mut scratch, mut progress) = (&b"incr a\n"[..], Scratch::default(), Progress::default());
     loop {
-        match session.next(now, bytes, &CutOffNode, &mut scratch, &mut progress) {
+        match session.next(now, bytes, &mut CutOffNode, &mut scratch, &mut progress) {
             (_, Next::Bytes) => break,
             (taken, _) => bytes = &bytes[taken..],
         }

@@ -1,0 +1,14 @@
+//! Writes the audit log: the lines of the server's log with the target `audit`.
+
+use crate::gateway::audit::{AuditEvent, AuditKind};
+
+/// Logs an event.
+pub fn log(event: &AuditEvent) {
+    let AuditEvent { kind, user, address, detail, suppressed } = event;
+    let (user, address, detail) = (user.as_deref().unwrap_or("-"), address.as_str(), detail.as_str());
+    match kind {
+        AuditKind::FailedLogin => tracing::warn!(target: "audit", address, detail, suppressed, "login failed"),
+        AuditKind::Refusal => tracing::warn!(target: "audit", user, address, detail, suppressed, "request refused"),
+        AuditKind::Change => tracing::info!(target: "audit", user, address, detail, "change"),
+    }
+}

@@ -1,0 +1,264 @@
+//! Logins and rights of Redis clients, with a real gateway and a real store.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::cluster::ClusterMap;
+use crate::counters::Pool;
+use crate::gateway::GatewayConfig;
+use crate::sessions::token::SessionSecret;
+use crate::sim::host::{MemoryDir, StoreHost, store_config};
+use crate::store::StoreConfig;
+use crate::store::input::Input;
+use crate::store::part::PartBody;
+use crate::types::clock::WallClock;
+use crate::types::cluster::NodeDescription;
+use crate::types::ids::{NodeId, Revision, ShardId};
+use crate::types::location::{StoreAddress, StoreLocation};
+use crate::types::user::{NamespaceFilter, Rights, User};
+use crate::wire::calls::AnyCall;
+use crate::wire::calls::users::{CreateUser, DropUser};
+
+const SECRET: SessionSecret = SessionSecret([3; 16]);
+const WEB: Token = Token { revision: Revision(1), secret: 77 };
+
+/// A node with one store, and the latest connection to it.
+struct Server {
+    front: RedisFront,
+    gateway: Gateway,
+    host: StoreHost,
+    connection: ConnectionId,
+    session: Session,
+    is_closed: bool,
+}
+
+impl Server {
+    /// It has the counter `k`, the sets `own` and `foreign`, and the user `web` with these rights.
+    fn start(requires_login: bool, rights: Rights) -> Server {
+        let (node, store, level) = (NodeId(1), StoreId(0), FormatLevel::NEWEST);
+        let description = NodeDescription { node, stores: 1, ..NodeDescription::default() };
+        let config = store_config(Arc::new(ClusterMap::even(9, node, 1, 1)), StoreLocation { node, store });
+        let config = StoreConfig {
+            level,
+            adopted_level: level,
+            founders: Arc::new([description.clone()]),
+            description,
+            ..config
+        };
+        let gateway = GatewayConfig {
+            cluster: config.cluster,
+            node,
+            store,
+            founding_map: Arc::clone(&config.founding_map),
+            addresses: vec![StoreAddress { node, store, address: "db1:7400".into() }],
+            session_secret: SECRET,
+            operator_secrets: vec![SECRET],
+            requires_login,
+            session_age_micros: config.session_age_micros,
+            top_margin: 0,
+            level,
+            adopted_level: level,
+            first_generation: 0,
+        };
+        let mut server = Server {
+            front: RedisFront::new(true, store, Arc::new(RedisStatistics::new(1))),
+            gateway: Gateway::new(gateway, Micros(0)),
+            host: StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), Micros(0))
+                .expect("an empty log opens"),
+            connection: ConnectionId(0),
+            session: Session::new(0),
+            is_closed: false,
+        };
+        server.host.store.set_wall_clock(WallClock::showing(Micros(0), 1 << 50));
+        (0..100).for_each(|_| server.turn(&mut Vec::new()));
+        let user = User { name: "web".into(), hash: WEB.hash(), rights, revision: Revision(0) };
+        server.change_users(CreateUser { user, last_drop: Revision(0) }.into());
+        let commands = format!("AUTH {},INCR k,ZINCRBY own 1 m,ZINCRBY foreign 1 m", SECRET.operator_key());
+        assert_eq!(server.run(&commands), "+OK :1 $1 1 $1 1");
+        server.reconnect();
+        server
+    }
+
+    fn reconnect(&mut self) {
+        self.connection.0 += 1;
+        (self.session, self.is_closed) = (Session::new(self.connection.0), false);
+    }
+
+    fn change_users(&mut self, call: AnyCall) {
+        self.host.ask_shard(ShardId::META, PartBody::Call(Arc::new(call)));
+        (0..5).for_each(|_| self.turn(&mut Vec::new()));
+    }
+
+    /// A millisecond passes, and gateway and store do their work.
+    fn turn(&mut self, out: &mut Vec<u8>) {
+        let now = self.host.now.plus(1_000);
+        self.host.now = now;
+        self.gateway.set_clock(self.host.store.clock());
+        self.gateway.tick(now);
+        let output = self.gateway.take_output();
+        for frame in output.frames.iter().filter(|frame| frame.connection == self.connection) {
+            match frame.unencoded.map(|position| &output.unencoded[position as usize]) {
+                Some((id, reply)) => self.session.incremented(now, *id, reply, out),
+                None => self.session.answered(now, &output.bytes[frame.range.clone()], out),
+            }
+            self.is_closed |= frame.close;
+        }
+        let inputs = output.parts.into_iter().map(|(_, part)| Input::Part(part));
+        inputs.chain([Input::Tick, Input::RunLongReads]).for_each(|input| self.host.step(input));
+        let output = self.host.turn().output;
+        output.broadcasts.into_iter().for_each(|broadcast| self.gateway.deliver(now, &mut self.host.store, broadcast));
+        output.replies.into_iter().for_each(|reply| self.gateway.answer(reply));
+    }
+
+    /// Sends commands, separated by commas, as one pipeline. Returns the first word of each line of the replies.
+    fn run(&mut self, commands: &str) -> String {
+        let text = self.text(commands);
+        text.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+    }
+
+    fn text(&mut self, commands: &str) -> String {
+        let (bytes, mut out, id) = (commands.replace(',', "\r\n") + "\r\n", Vec::new(), self.connection);
+        let mut unread = bytes.as_bytes();
+        for _ in 0..10_000 {
+            let now = self.host.now;
+            let (taken, next) = self.front.next(now, (id, &mut self.session), unread, &mut self.gateway, &mut out);
+            unread = &unread[taken..];
+            match next {
+                Next::Request(frame) => _ = self.gateway.request(now, id, frame),
+                Next::Increments(request_id, request) => _ = self.gateway.increment(now, id, request_id, request),
+                Next::Namespaces(request_id, request) => _ = self.gateway.namespaces(now, id, request_id, request),
+                Next::Close => self.is_closed = true,
+                Next::Again | Next::Bytes | Next::Answer => {}
+            }
+            self.turn(&mut out);
+            if self.is_closed || (unread.is_empty() && !self.session.is_waiting() && !self.session.is_ready()) {
+                return String::from_utf8(out).expect("text");
+            }
+        }
+        panic!("{commands} is not answered");
+    }
+}
+
+fn limited(right: Right, has_default: bool) -> Rights {
+    let filter = NamespaceFilter { patterns: vec!["ow*".into()], has_default };
+    Rights {
+        may: vec![right],
+        namespaces: matches!(right, Right::Read | Right::Count | Right::Manage).then_some(filter),
+    }
+}
+
+/// The commands that every user may send, and those about counters and about the set `#`, with the right that they need.
+const FOR_ALL: &str = "INFO,CONFIG GET save,COMMAND COUNT,PING,ECHO x,SELECT 0,HELLO,CLIENT ID,READONLY,READWRITE,ASKING,MULTI,\
+                       DISCARD,EXEC";
+const OF_COUNTERS: [(Right, &str); 2] = [
+    (Right::Read, "GET k,MGET k,EXISTS k,DBSIZE,DKC.TOP 1"),
+    (Right::Count, "INCR k,INCRBY k 2,DECR k,DECRBY k 2,INCREX k,DEL k,UNLINK k"),
+];
+const OF_SETS: [(Right, &str); 2] = [
+    (Right::Read, "ZSCORE # m,ZMSCORE # m,ZCARD #,ZREVRANGE # 0 1,ZRANGE # 0 1 REV"),
+    (Right::Count, "ZREM # x,ZINCRBY # 1 m"),
+];
+const OF_SESSIONS: &str = "DKC.SESSION,DKC.RESOLVE 1-1-0 1";
+
+#[test]
+fn the_table_has_every_command() {
+    let lists =
+        OF_COUNTERS.iter().chain(&OF_SETS).map(|(_, list)| *list).chain([FOR_ALL, OF_SESSIONS, "AUTH,RESET,QUIT"]);
+    let name = |command: &str| command.split(' ').next().unwrap_or_default().to_lowercase();
+    let tested: BTreeSet<String> = lists.flat_map(|list| list.split(',')).map(name).collect();
+    let offered = Server::start(false, Rights::of(Right::Read)).text("COMMAND LIST");
+    assert_eq!(tested, offered.lines().filter(|line| !line.starts_with(['*', '$'])).map(name).collect());
+}
+
+#[test]
+fn each_command_needs_its_right_in_its_set() {
+    for (held, has_default) in Right::ALL.into_iter().flat_map(|right| [(right, false), (right, true)]) {
+        let mut server = Server::start(true, limited(held, has_default));
+        let mut check = |list: &str, is_allowed: &dyn Fn(&str) -> bool| {
+            for command in list.split(',') {
+                server.reconnect();
+                assert_eq!(server.run(command), "-NOAUTH", "{command}");
+                let reply = server.run(&format!("AUTH {WEB},{command}"));
+                assert!(reply.starts_with("+OK ") && !reply.contains("UNAVAILABLE"), "{command}: {reply}");
+                assert_eq!(reply != "+OK -NOPERM", is_allowed(command), "{held:?}, {has_default}, {command}: {reply}");
+            }
+        };
+        check(FOR_ALL, &|_| true);
+        check(OF_SESSIONS, &|_| held.includes(Right::Count));
+        for (right, list) in OF_COUNTERS {
+            check(list, &|_| held.includes(right) && (has_default || held == Right::Admin));
+        }
+        for (set, (right, list)) in
+            ["own", "owl", "foreign", "fox"].into_iter().flat_map(|set| OF_SETS.map(|one| (set, one)))
+        {
+            let creates = |command: &str| set == "owl" && command.starts_with("ZINCRBY");
+            let is_allowed = |command: &str| held.includes(if creates(command) { Right::Manage } else { right });
+            check(&list.replace('#', set), &|command| {
+                is_allowed(command) && (set.starts_with("ow") || held == Right::Admin)
+            });
+        }
+    }
+}
+
+#[test]
+fn forbidden_sets_look_the_same_whether_they_exist_or_not() {
+    for has_default in [false, true] {
+        let mut server = Server::start(true, limited(Right::Manage, has_default));
+        server.run(&format!("AUTH {WEB}"));
+        for command in ["EXISTS #", "DEL #", "DEL # #", "ZCARD #", "ZINCRBY # 1 m"] {
+            let [exists, missing] = ["foreign", "fox"].map(|set| server.text(&command.replace('#', set)));
+            assert_eq!(exists, missing, "{command}");
+        }
+        assert_eq!(server.run("EXISTS own owl,DEL own owl,EXISTS own"), ":1 :1 :0");
+    }
+}
+
+#[test]
+fn dropping_a_set_needs_the_right_to_manage_it() {
+    for has_default in [false, true] {
+        let mut server = Server::start(true, limited(Right::Count, has_default));
+        assert_eq!(server.run(&format!("AUTH {WEB},DEL own,DEL k own,EXISTS own")), "+OK -NOPERM -NOPERM :1");
+        assert_eq!(server.run(&format!("AUTH {},GET k", SECRET.operator_key())), "+OK $1 1", "nothing was deleted");
+    }
+}
+
+#[test]
+fn a_login_holds_from_its_place_in_the_pipeline_until_reset() {
+    let mut server = Server::start(true, Rights::of(Right::Read));
+    let operator = SECRET.operator_key();
+    let pipeline =
+        format!("AUTH {operator},INCR k,GET k,INCR k,AUTH web {WEB},INCR k,AUTH web {operator},GET k,RESET,GET k");
+    assert_eq!(server.run(&pipeline), "+OK :2 $1 2 :3 +OK -NOPERM -WRONGPASS $1 3 +RESET -NOAUTH");
+    for user in ["web", "default", "\"\""] {
+        assert!(server.run(&format!("RESET,HELLO 3 AUTH {user} {WEB},GET k")).ends_with("$1 3"), "{user}");
+    }
+    assert_eq!(
+        server.run("RESET,AUTH default anything,HELLO 3 AUTH web dkc_1_x,PING"),
+        "+RESET -WRONGPASS -WRONGPASS -NOAUTH"
+    );
+    assert_eq!(server.run("QUIT"), "+OK");
+}
+
+#[test]
+fn an_open_port_accepts_any_password_that_is_no_token() {
+    let mut server = Server::start(false, Rights::of(Right::Read));
+    let pipeline = format!(
+        "AUTH default anything,AUTH default {},AUTH anything,AUTH me x,AUTH default dkc_x,INCR k",
+        "a".repeat(32)
+    );
+    assert_eq!(server.run(&pipeline), "+OK +OK -ERR -WRONGPASS -WRONGPASS :2");
+    assert_eq!(server.run(&format!("AUTH {WEB},INCR k,RESET,INCR k")), "+OK -NOPERM +RESET :3");
+}
+
+#[test]
+fn a_token_that_is_too_new_and_a_dropped_user_end_the_connection() {
+    let mut server = Server::start(true, Rights::of(Right::Count));
+    assert_eq!(server.run(&format!("AUTH {},INCR k", Token { revision: Revision(2), secret: 1 })), "-LOADING");
+    assert!(server.is_closed);
+    server.reconnect();
+    assert_eq!(server.run(&format!("AUTH {WEB},INCR k")), "+OK :2");
+    server.change_users(DropUser { name: "web".into(), revision: WEB.revision }.into());
+    assert!(server.is_closed);
+    server.reconnect();
+    assert_eq!(server.run(&format!("AUTH {WEB},INCR k")), "-WRONGPASS -NOAUTH");
+}

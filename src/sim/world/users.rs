@@ -1,0 +1,194 @@
+//! An admin creates and drops users during the faults, at any gateway. Its requests may be repeated much later.
+//!
+//! The laws, for every token:
+//! - Until an admin tries to drop its user, no node calls it wrong, and the nodes that have confirmed the creation accept it.
+//! - Once a drop is answered, the nodes that have confirmed it never accept the token again, also not after a crash, and
+//!   none of their connections belongs to the user.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::node::{Event, OwnedFrame};
+use super::{CLUSTER, World};
+use crate::gateway::ConnectionId;
+use crate::sessions::token::SessionSecret;
+use crate::types::cluster::NodeState;
+use crate::types::ids::{FormatLevel, NodeId, NodeNumber, Revision};
+use crate::types::prng::Prng;
+use crate::types::user::{LoginError, Right, Rights, Token, User};
+use crate::wire::calls::users::{CreateUser, DropUser, UsersChanged};
+use crate::wire::calls::{AnyCall, Payload};
+use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, decode_reply};
+use crate::wire::frame::Frame;
+
+/// The secret of every simulated cluster.
+pub(super) const SECRET: SessionSecret = SessionSecret([7; 16]);
+/// The connections of admins and users have numbers from here on.
+const FIRST_CONNECTION: u64 = 1 << 40;
+/// Few names, so that they are used again.
+const NAMES: [&str; 2] = ["web", "app"];
+
+/// What admins and users have done. It has random numbers of its own, so it does not change the worlds without users.
+pub(super) struct Admins {
+    prng: Prng,
+    is_active: bool,
+    last_connection: u64,
+    /// Every change that was sent.
+    sent: Vec<Change>,
+    /// The changes without a reply, as positions in `sent`.
+    waiting: BTreeMap<ConnectionId, usize>,
+    /// The users whose creation was answered, by their revision.
+    created: BTreeMap<Revision, Created>,
+    /// The revisions of the users that an admin has tried to drop.
+    doomed: BTreeSet<Revision>,
+}
+
+#[derive(Clone)]
+struct Change {
+    call: AnyCall,
+    secret: u128,
+    /// The members of the cluster when it was first sent.
+    members: Vec<(NodeNumber, NodeId)>,
+}
+
+struct Created {
+    token: Token,
+    /// The nodes that have confirmed the creation, and those that have confirmed the drop.
+    known_at: BTreeSet<NodeId>,
+    dropped_at: BTreeSet<NodeId>,
+    /// Sites and connections at which it has tried to log in.
+    logins: Vec<(usize, ConnectionId)>,
+}
+
+impl Admins {
+    /// A third of the worlds have users, if they `may_have` any.
+    pub(super) fn new(mut prng: Prng, may_have: bool) -> Admins {
+        let is_active = may_have && prng.chance(1, 3);
+        let (sent, waiting, created, doomed) = Default::default();
+        Admins { prng, is_active, last_connection: FIRST_CONNECTION, sent, waiting, created, doomed }
+    }
+}
+
+impl World {
+    /// Sometimes an admin or a user acts at this site.
+    pub(super) fn users_event(&mut self, site: usize) -> Result<(), String> {
+        // A node that starts from an old image has old users. The others refuse it, but its clients cannot know that.
+        if !self.admins.is_active || self.mistakes_disks || self.roster.level() < FormatLevel::CALLS {
+            return Ok(());
+        }
+        match self.admins.prng.below(128) {
+            0 if !self.is_healed => {
+                let change = self.choose_change_of_users();
+                self.admins.sent.push(change);
+                self.send_change_of_users(site, self.admins.sent.len() - 1);
+            }
+            1 if !self.is_healed && !self.admins.sent.is_empty() => {
+                let position = self.admins.prng.below(self.admins.sent.len() as u64) as usize;
+                self.send_change_of_users(site, position);
+            }
+            2 | 3 if !self.is_healed => {
+                let Some((&revision, user)) = self.admins.created.last_key_value() else { return Ok(()) };
+                let connection = self.send_as(site, user.token, None);
+                self.admins.created.entry(revision).and_modify(|user| user.logins.push((site, connection)));
+            }
+            4..=19 => return self.check_tokens(site),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Creates a user if its name is free, and drops it otherwise.
+    fn choose_change_of_users(&mut self) -> Change {
+        let (name, users) = (NAMES[self.admins.prng.below(NAMES.len() as u64) as usize], self.roster.users());
+        let secret = u128::from(self.admins.prng.bits());
+        let call = match users.revision_of(name) {
+            Some(revision) => {
+                self.admins.doomed.insert(revision);
+                DropUser { name: name.into(), revision }.into()
+            }
+            None => {
+                let (hash, rights) = (Token { revision: Revision(0), secret }.hash(), Rights::of(Right::Read));
+                let user = User { name: name.into(), hash, rights, revision: Revision(0) };
+                CreateUser { user, last_drop: users.list().last_drop }.into()
+            }
+        };
+        let members = self.roster.nodes().filter(|(_, node)| node.state != NodeState::Removed);
+        Change { call, secret, members: members.map(|(number, node)| (number, node.description.node)).collect() }
+    }
+
+    fn send_change_of_users(&mut self, site: usize, position: usize) {
+        let call = self.admins.sent[position].call.clone();
+        self.note(&format!("an admin sends change {position} of the users to store {site}: {}", call.name()));
+        let connection = self.send_as(site, SECRET.operator_key().into(), Some(&call));
+        self.admins.waiting.insert(connection, position);
+    }
+
+    /// Logs in on a new connection, and may send a call.
+    fn send_as(&mut self, site: usize, token: Token, call: Option<&AnyCall>) -> ConnectionId {
+        self.admins.last_connection += 1;
+        let connection = ConnectionId(self.admins.last_connection);
+        let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
+        let hello = Hello { protocol_min, protocol_max, cluster_id: Some(CLUSTER), client_name: "sim" };
+        let (mut encoder, mut frames) = (Encoder::new(), [Vec::new(), Vec::new()]);
+        encoder.login(&mut frames[0], 0, &hello, Some(token));
+        call.into_iter().for_each(|call| encoder.call(&mut frames[1], 1, call));
+        if let Some(core) = self.core(site) {
+            let frames = frames.iter().filter(|frame| !frame.is_empty());
+            core.inbox.extend(frames.map(|frame| Event::Frame(connection, OwnedFrame::of_bytes(frame))));
+        }
+        connection
+    }
+
+    /// A gateway sends a frame. Returns whether it is for an admin or a user.
+    pub(super) fn answer_admin(&mut self, connection: ConnectionId, frame: Frame<'_>) -> Result<bool, String> {
+        if connection.0 < FIRST_CONNECTION {
+            return Ok(false);
+        }
+        let Ok(Reply::Call(reply)) = decode_reply(frame.kind, frame.payload) else { return Ok(true) };
+        let position = self.admins.waiting.remove(&connection).ok_or("a change of the users is answered twice")?;
+        let changed = UsersChanged::decode(&reply).map_err(|error| error.text)?;
+        self.note(&format!("change {position} of the users is answered: {changed:?}"));
+        self.report.users_unconfirmed += u64::from(!changed.unconfirmed.is_empty());
+        let Change { call, secret, members } = &self.admins.sent[position];
+        let confirmed = members.iter().filter(|(number, _)| !changed.unconfirmed.contains(number)).map(|(_, id)| *id);
+        // A node that was removed meanwhile is not asked.
+        let is_member = |id: &NodeId| self.roster.find(*id).is_some_and(|(_, node)| node.state != NodeState::Removed);
+        let confirmed = confirmed.filter(is_member);
+        if let AnyCall::DropUser(DropUser { revision, .. }) = call {
+            self.report.users_dropped += 1;
+            self.admins.created.entry(*revision).and_modify(|user| user.dropped_at.extend(confirmed));
+        } else {
+            let (token, (known_at, dropped_at, logins)) =
+                (Token { revision: changed.revision, secret: *secret }, Default::default());
+            let user =
+                self.admins.created.entry(changed.revision).or_insert(Created { token, known_at, dropped_at, logins });
+            user.known_at.extend(confirmed);
+        }
+        Ok(true)
+    }
+
+    /// Checks the laws at the gateway of a site.
+    fn check_tokens(&self, site: usize) -> Result<(), String> {
+        let node = &self.nodes[site / self.stores];
+        let Some(process) = &node.process else { return Ok(()) };
+        let gateway = &process.stores[site % self.stores].gateway;
+        for (revision, user) in &self.admins.created {
+            let result = gateway.authenticate(user.token).map(drop);
+            let is_connected =
+                user.logins.iter().any(|(at, connection)| *at == site && gateway.is_logged_in(*connection));
+            let is_right = match (self.admins.doomed.contains(revision), user.dropped_at.contains(&node.id)) {
+                (_, true) => result == Err(LoginError::Wrong) && !is_connected,
+                (true, false) => true,
+                (false, false) if user.known_at.contains(&node.id) => result.is_ok(),
+                (false, false) => result != Err(LoginError::Wrong),
+            };
+            if !is_right {
+                let Created { known_at, dropped_at, .. } = user;
+                return Err(format!(
+                    "store {site} answers the token of revision {revision} with {result:?}, connected: {is_connected}; nodes \
+                     {known_at:?} have confirmed its creation, and {dropped_at:?} its drop"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

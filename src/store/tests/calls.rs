@@ -1,0 +1,147 @@
+//! Calls in a store: the controller's example, and the users.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::follower::{Follower, LEADER};
+use crate::cluster::ClusterMap;
+use crate::cluster::codec::Encode;
+use crate::cluster::state::{ClusterCommand, ClusterState};
+use crate::counters::Pool;
+use crate::mutant;
+use crate::raft::configuration::Configuration;
+use crate::raft::{Entry, Envelope, Message};
+use crate::sim::host::{MemoryDir, StoreHost, store_config};
+use crate::store::input::Input;
+use crate::store::part::{PartAnswer, PartBody};
+use crate::store::peer::PeerMessage;
+use crate::store::{StoreConfig, command};
+use crate::types::cluster::NodeDescription;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{
+    AppendNumber, EntryId, FormatLevel, Index, Micros, NodeId, ReplicaId, Revision, ShardId, Term,
+};
+use crate::types::location::StoreLocation;
+use crate::types::operator::{ClusterPlan, PlannedNode};
+use crate::types::user::{Right, Rights, TokenHash, User};
+use crate::wire::calls::users::{ConfirmUsers, CreateUser, ListUsers, UserList};
+use crate::wire::calls::{AnyCall, Call, Payload, PlanCluster};
+
+fn founder() -> NodeDescription {
+    NodeDescription { node: LEADER.node, stores: 1, ..NodeDescription::default() }
+}
+
+fn config() -> StoreConfig {
+    let (level, adopted_level) = (FormatLevel::NEWEST, FormatLevel::NEWEST);
+    let config = store_config(Arc::new(ClusterMap::even(9, LEADER.node, 1, 2)), LEADER);
+    StoreConfig { level, adopted_level, founders: Arc::new([founder()]), description: founder(), ..config }
+}
+
+fn start(dir: MemoryDir) -> StoreHost {
+    let mut host = StoreHost::start(Pool::borrowed(), config(), dir, Micros(0)).expect("the log is intact");
+    for _ in 0..3 {
+        while host.turn().had_work {}
+        host.now = host.now.plus(1_000_000);
+        host.step(Input::Tick);
+    }
+    host
+}
+
+fn answer(host: &mut StoreHost, shard: ShardId, body: PartBody) -> PartAnswer {
+    host.ask_shard(shard, body);
+    let reply = (0..10).find_map(|_| {
+        host.step(Input::RunLongReads);
+        host.turn().output.replies.pop()
+    });
+    reply.expect("it is answered").body
+}
+
+fn call<C: Call>(host: &mut StoreHost, call: C) -> Result<C::Reply, ErrorCode> {
+    match answer(host, ShardId::META, PartBody::Call(Arc::new(call.into()))) {
+        PartAnswer::Called(reply) => Ok(Payload::decode(&reply).expect("a reply")),
+        PartAnswer::CallRefused { code, .. } | PartAnswer::Refused { code } => Err(code),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn web() -> CreateUser {
+    let user =
+        User { name: "web".into(), hash: TokenHash([1; 32]), rights: Rights::of(Right::Read), revision: Revision(1) };
+    CreateUser { user, last_drop: Revision(0) }
+}
+
+#[test]
+fn a_plan_is_the_same_as_a_call_and_as_the_older_part() {
+    let (mut host, joining) = (start(MemoryDir::default()), vec![PlannedNode { stores: 1, memory_bytes_max: 1 << 30 }]);
+    let leaving = vec![crate::types::ids::NodeNumber(1)];
+    let older = PartBody::PlanCluster { without: leaving.clone(), with: PlannedNode::describe_all(&joining) };
+    let older = answer(&mut host, ShardId::META, older);
+    let ClusterPlan { replicas, bytes, busiest_bytes, problems } =
+        call(&mut host, PlanCluster { leaving, joining }).expect("planned");
+    assert!(replicas > 0, "{problems:?}");
+    assert_eq!(older, PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems });
+}
+
+#[test]
+fn users_outlive_a_restart_and_hashes_are_listed_only_on_request() {
+    let mut host = start(MemoryDir::default());
+    let at_counting_shard = answer(&mut host, ShardId(1), PartBody::Call(Arc::new(web().into())));
+    assert_eq!(at_counting_shard, PartAnswer::Refused { code: ErrorCode::WrongShard });
+    assert_eq!(call(&mut host, web()).map(|changed| changed.revision), Ok(Revision(1)));
+    let twin = CreateUser { user: User { hash: TokenHash([2; 32]), ..web().user }, ..web() };
+    assert_eq!(call(&mut host, twin), Err(ErrorCode::Refused));
+    let mut host = start(host.dir);
+    let mut users = |with_hashes| call(&mut host, ListUsers { with_hashes }).map(|UserList { users, .. }| users);
+    assert_eq!(users(true), Ok(vec![web().user]));
+    assert_eq!(users(false), Ok(vec![User { hash: TokenHash::default(), ..web().user }]));
+}
+
+#[test]
+fn a_store_confirms_users_only_once_its_node_has_saved_them() {
+    let check = || {
+        let mut host = start(MemoryDir::default());
+        let revision = call(&mut host, web()).expect("created").revision;
+        assert_eq!(call(&mut host, ConfirmUsers(revision)), Err(ErrorCode::Unavailable));
+        host.step(Input::UsersSaved(Revision(2)));
+        assert_eq!(call(&mut host, ConfirmUsers(revision)), Ok(()));
+        assert_eq!(
+            call(&mut host, ConfirmUsers(Revision(2))),
+            Err(ErrorCode::Unavailable),
+            "only another store has it"
+        );
+    };
+    check();
+    mutant::assert_caught("unsaved-users-confirmed", check);
+}
+
+/// The cluster state that a follower of the meta shard passes on, after it has applied the creation of a user.
+fn state_of_follower(saved: ClusterState) -> Arc<ClusterState> {
+    let config = StoreConfig { nodes: Arc::new(saved), ..config() };
+    let mut follower = Follower::new(config);
+    let members = [1, 2, 3].map(|node| StoreLocation { node: NodeId(node), ..LEADER });
+    let mut parts = Vec::new();
+    command::begin_meta(&mut parts, 0);
+    parts.extend(command::level_part(FormatLevel::NEWEST));
+    parts.extend(command::cluster_part(&Encode::encode(&ClusterCommand::Found(vec![founder()], 1))));
+    parts.extend(command::call_part(&Payload::encode(&AnyCall::from(web()))));
+    let payloads = [Configuration::initial(&members).expect("three nodes").encode(), parts];
+    let entry = |(index, payload)| Entry { term: Term(1), index: Index(index), payload: Rc::new(payload) };
+    let entries = (1..).zip(payloads).map(entry).collect();
+    let message = Message::Append { number: AppendNumber(1), previous: EntryId::default(), commit: Index(2), entries };
+    let envelope = Envelope { shard: ShardId::META, from: ReplicaId(1), to: ReplicaId(2), term: Term(1), message };
+    follower.step(Input::Peer(LEADER, PeerMessage::Raft(envelope)));
+    assert_eq!(follower.store.group(ShardId::META).map(|group| group.applied()), Some(Index(2)));
+    Arc::clone(&follower.store.cluster.state)
+}
+
+#[test]
+fn a_node_that_has_lost_its_cluster_state_takes_no_users_from_its_log() {
+    let check = || {
+        assert!(state_of_follower(ClusterState::default()).is_empty(), "a later entry may have dropped the user");
+        let mut saved = ClusterState::default();
+        saved.apply(&ClusterCommand::Found(vec![founder()], 1)).expect("the first node");
+        assert_eq!(state_of_follower(saved).users().all(), [web().user]);
+    };
+    check();
+    mutant::assert_caught("users-learned-from-replay", check);
+}
