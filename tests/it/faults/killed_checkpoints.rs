@@ -85,7 +85,10 @@ fn work(mut client: Client, stop: &AtomicBool, acknowledged: &AtomicU64) -> (Cli
 /// Whether there is a checkpoint that the log does not name.
 fn has_unnamed_checkpoint(data: &Path) -> bool {
     let mut log = LogDirectory::open_read_only(data, StoreId(0)).expect("it can be read").expect("it is there");
-    let files = CheckpointDirectory::open_read_only(&log).expect("it can be read").expect("it is there").list();
+    let files = CheckpointDirectory::open_read_only(log.path(), rustix::fs::OFlags::empty())
+        .expect("it can be read")
+        .expect("it is there")
+        .list();
     let owner = read_headers(&mut log).expect("it is listed").owner;
     let (identity, config) = owner.expect("the log has a header");
     let survey =
