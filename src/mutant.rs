@@ -67,6 +67,11 @@ pub const NODE: &[Mutant] = &[
         what: "a late copy of an opening takes a named session from its present holder",
     },
     Mutant { name: "low-water-past-unknown", what: "a client acknowledges past a request whose outcome is unknown" },
+    Mutant {
+        name: "stale-findings-believed",
+        what: "a file that was recycled while it was scrubbed counts as damaged",
+    },
+    Mutant { name: "rotation-taken-for-repair", what: "a damaged segment counts as repaired once the next one begins" },
     Mutant { name: "dead-files-recycled", what: "a file of a dead process is reused, and a late write lands in it" },
     Mutant { name: "header-not-awaited", what: "a store counts as open before its first log header is durable" },
     Mutant {

@@ -40,6 +40,7 @@ mod freeing;
 mod log_ops;
 pub(crate) mod read_only;
 pub(crate) mod recovery_progress;
+pub mod scrubber;
 pub mod segment_dir;
 mod sync_method;
 

@@ -26,7 +26,7 @@ use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::fair_scheduler::FairScheduler;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
-use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage};
+use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage, ScrubList, ScrubMessage};
 use crate::runtime::reactor::mesh::Mesh;
 use crate::runtime::reactor::metrics::{Metrics, StoreReport};
 use crate::runtime::reactor::source::Source;
@@ -42,7 +42,7 @@ use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, SUSPENDED_MICROS_MIN};
 use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
 use crate::wal::DiskDone;
-use shard_events::{log_checkpoint_notice, log_replica_event};
+use shard_events::{log_checkpoint_notice, log_replica_event, log_scrub_notice};
 use warning_log::WarningLog;
 
 /// Everything that belongs to a store, on the thread that owns it.
@@ -289,6 +289,9 @@ impl Driver {
             let askers = std::mem::take(&mut state.mail.status_requests);
             self.report_status(&askers, state);
         }
+        if !state.mail.scrub.is_empty() {
+            state.mail.scrub.drain(..).for_each(|message| self.take_scrub_message(now, message));
+        }
         let mut allowance = TurnBudget::of_a_turn();
         while allowance.is_left()
             && let Some((from, message)) = state.mail.messages.pop_front()
@@ -296,6 +299,15 @@ impl Driver {
             // A large answer is copied several times before it is sent.
             allowance.spend(if let MeshMessage::Reply(reply) = &message { reply.bytes() } else { 0 });
             self.take_message(now, from, message, state);
+        }
+    }
+
+    fn take_scrub_message(&mut self, now: Micros, message: ScrubMessage) {
+        match message {
+            ScrubMessage::List(reply_to) => {
+                reply_to.send(ScrubList { targets: self.store.scrub_targets(), direct_io: self.disk.direct_io() });
+            }
+            ScrubMessage::Report(report) => self.store.step(now, Input::Scrub(report)),
         }
     }
 
@@ -468,6 +480,7 @@ impl Driver {
             disk,
             checkpoint,
             notices,
+            scrub,
             replies,
             broadcasts,
             neighbours,
@@ -501,6 +514,7 @@ impl Driver {
             self.send_answer(reply);
         }
         notices.iter().for_each(|notice| log_checkpoint_notice(self.id, notice));
+        scrub.iter().for_each(|notice| log_scrub_notice(self.id, notice));
         for event in events {
             if let Some(broadcast) = event.broadcast() {
                 self.broadcast(now, broadcast);
@@ -603,6 +617,7 @@ impl Driver {
             namespaces,
             node_numbers: self.store.node_numbers(),
             clock_offset_micros: self.store.clock_offset_micros(),
+            scrub: self.store.scrub_status(),
         };
         self.add_runtime_status(&mut report.status);
         report.metrics.log_writes = self.disk.append_times().clone();

@@ -11,7 +11,7 @@
 //! store thread   net (clients) ─┐                          ▼                │
 //!                mailbox, links ┼─► epoll ─► driver: gateway, store ─► disk, mesh, links, net
 //!                disk ──────────┘
-//! background     admin ─► mailboxes
+//! background     admin, scrubber ─► mailboxes
 //! ```
 //!
 //! A store sleeps in one place (`Driver::sleep`), and epoll says what is ready ([`reactor::inbox`]). The driver handles everything
@@ -25,7 +25,7 @@
 //! | `reactor` | what wakes a store |
 //! | `config` | settings and logging |
 //! | `data_dir` | the files that identify a node |
-//! | `disk` | I/O of the log and of checkpoints |
+//! | `disk` | I/O of the log and of checkpoints; scrubbing |
 //! | `net` | connections of clients |
 //! | `admin` | the HTTP port |
 //! | `links` | connections between nodes |

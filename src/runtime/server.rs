@@ -19,6 +19,7 @@ mod network_wait;
 mod ports;
 mod save_attempts;
 pub(crate) mod serve_error;
+mod small_files;
 pub(crate) mod startup_message;
 
 use std::net::{SocketAddr, TcpListener};
@@ -43,6 +44,7 @@ use crate::runtime::disk::Disk;
 use crate::runtime::disk::advice;
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
 use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
+use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::driver::Driver;
 use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{Links, PeerAddresses, PeerIdentities};
@@ -67,6 +69,7 @@ use network_wait::NetworkWait;
 use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
 use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use serve_error::ServeError;
+use small_files::SmallFiles;
 use startup_message::{ListenAddresses, print_startup_message};
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
@@ -109,6 +112,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         threads: Vec::with_capacity(ports.clients.len()),
         peer_identities,
         peers_file,
+        small_files: SmallFiles::new(&config.data_dir, node.shape.stores),
         data_dir: config.data_dir.clone(),
         redis_statistics: Arc::new(RedisStatistics::new(mailboxes.len())),
         mailboxes,
@@ -120,11 +124,12 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         identity_saves: SaveAttempts::default(),
         level_saves: SaveAttempts::default(),
     };
-    server.start_background(admin_listener)?;
+    server.start_background(config, admin_listener, &events)?;
     server.start_stores(config, limits, ports, &told, &description, &events)?;
     if !server.wait_until_ready()? {
         return Ok(());
     }
+    server.small_files.remember_starts();
     server.lifecycle.enter(Phase::Serving);
     if !server.await_first_peer()? {
         return server.drain();
@@ -265,6 +270,7 @@ struct Server {
     threads: Vec<JoinHandle<()>>,
     peer_identities: Arc<PeerIdentities>,
     peers_file: Option<Arc<PeersFile>>,
+    small_files: SmallFiles,
     data_dir: PathBuf,
     /// Of each store.
     mailboxes: Vec<Arc<Mailbox>>,
@@ -281,7 +287,12 @@ struct Server {
 
 impl Server {
     /// Starts the background executor with its tasks.
-    fn start_background(&self, admin_listener: Option<TcpListener>) -> Result<(), ServeError> {
+    fn start_background(
+        &self,
+        config: &Config,
+        admin_listener: Option<TcpListener>,
+        events: &Sender<ServerEvent>,
+    ) -> Result<(), ServeError> {
         let admin = Admin {
             cluster: self.node.cluster,
             node: self.node.node,
@@ -290,8 +301,22 @@ impl Server {
             lifecycle: self.lifecycle.clone(),
             stores: self.mailboxes.clone(),
         };
-        tasks::start_executor(move |replies| admin.spawn(admin_listener, &replies))
-            .map_err(|error| ServeError::Process("start the background executor", error))
+        let scrubber = (config.scrub_every_micros > 0).then(|| Scrubber {
+            every_micros: config.scrub_every_micros,
+            data_dir: self.data_dir.clone(),
+            small_files: self.small_files.list(),
+            clock: self.clock,
+            lifecycle: self.lifecycle.clone(),
+            stores: self.mailboxes.clone(),
+            events: events.clone(),
+        });
+        let start = move |replies: tasks::Replies| {
+            admin.spawn(admin_listener, &replies);
+            if let Some(scrubber) = scrubber {
+                tasks::spawn(scrubber.run(replies));
+            }
+        };
+        tasks::start_executor(start).map_err(|error| ServeError::Process("start the background executor", error))
     }
 
     fn start_stores(
@@ -568,6 +593,10 @@ impl Server {
                 Some(ServerEvent::NewPeer(node, incarnation)) => {
                     self.remember(node, incarnation);
                     return Ok(Some(ServerEvent::NewPeer(node, incarnation)));
+                }
+                Some(ServerEvent::RewriteFile(name, done)) => {
+                    self.small_files.rewrite(&name, &self.node, &self.nodes);
+                    done.send(());
                 }
                 Some(ServerEvent::RaiseLevel(level)) => self.raise_level(level),
                 Some(ServerEvent::NodesChanged(nodes)) => {

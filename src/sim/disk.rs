@@ -4,6 +4,7 @@
 //! under way reaches `live` sector by sector, in any order, even after its process has crashed. An fsync makes what is
 //! in `live` durable. File names also have two states ([`names`]).
 
+mod bit_rot;
 mod files;
 mod names;
 
@@ -22,6 +23,7 @@ use crate::wal::{
 
 use super::host::MemoryDir;
 use super::sabotage::Sabotage;
+use bit_rot::RottenBit;
 use names::{FileId, SimDirectory};
 
 /// The faults that a simulated disk may have in a run.
@@ -97,6 +99,8 @@ pub(super) struct SimDisk {
     calls_until_crash: Option<u32>,
     /// The bit that was flipped while the process was down. It is restored after the store has refused to start.
     flipped: Option<FlippedBit>,
+    /// Bits that have flipped while the process runs.
+    rotten: Vec<RottenBit>,
 }
 
 impl SimDisk {
@@ -115,20 +119,25 @@ impl SimDisk {
             given_back: 0,
             calls_until_crash: None,
             flipped: None,
+            rotten: Vec::new(),
         }
     }
 
-    /// A copy in the same state, with the same random numbers to come, but without the operations under way.
+    /// A copy in the same state, with the same random numbers to come, but without the operations under way and without
+    /// unrepaired bit rot.
     pub(super) fn idle_copy(&self) -> SimDisk {
-        SimDisk {
+        let mut copy = SimDisk {
             prng: self.prng.clone(),
             files: self.files.clone(),
             log: self.log.clone(),
             checkpoints: self.checkpoints.clone(),
             pending: Vec::new(),
             orphaned_writes: self.orphaned_writes.clone(),
+            rotten: self.rotten.clone(),
             ..*self
-        }
+        };
+        copy.undo_rot();
+        copy
     }
 
     /// The files that a start would find if the process died now, or the power failed.
@@ -299,6 +308,7 @@ impl SimDisk {
 
     /// The process dies. Its writes may still reach their files.
     pub(super) fn kill(&mut self) {
+        self.undo_rot();
         for PendingOp { op, pending_write } in std::mem::take(&mut self.pending) {
             match (pending_write, op) {
                 (Some(pending_write), _) => self.orphaned_writes.push(pending_write),

@@ -81,6 +81,7 @@ report! {
     torn_tails: "torn writes cut",
     torn_headers: "torn segment headers dropped",
     flips_refused: "flipped bits refused",
+    files_repaired: "damaged files repaired by running stores",
     logs_poisoned: "logs poisoned by a failed operation",
     disk_full: "requests refused on a full disk",
     memory_full: "parts refused for lack of memory",

@@ -1,7 +1,7 @@
 //! The store's checkpoints: when the next one begins, what can be freed once one is in force, and snapshot transfers to
 //! and from other stores. A checkpoint is what Raft calls a snapshot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::mutant::mutant;
 use crate::raft::snapshot_transfer::CheckpointId;
@@ -14,7 +14,7 @@ use crate::store::output::{Output, ReplicaEvent};
 use crate::store::recovery::wanted;
 use crate::store::replica::Replica;
 use crate::store::{OpenError, Store};
-use crate::types::ids::{CheckpointNumber, Micros, ShardId};
+use crate::types::ids::{CheckpointNumber, Index, Micros, ShardId};
 use crate::wal::{Record, Wal};
 
 /// The store's own checkpoints, and snapshot transfers.
@@ -114,6 +114,12 @@ impl Checkpoints {
     /// A follower needs a newer checkpoint than there is.
     pub(super) fn request_now(&mut self, shard: ShardId) {
         self.scheduler.request_now(shard);
+        self.next_checkpoint_at_bytes = 0;
+    }
+
+    /// A repair needs checkpoints of these shards that release these entries.
+    pub(super) fn request_repairs(&mut self, to_release: BTreeMap<ShardId, Index>) {
+        self.scheduler.set_repairs(to_release);
         self.next_checkpoint_at_bytes = 0;
     }
 

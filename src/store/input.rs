@@ -8,6 +8,7 @@ use crate::sessions::ended::SessionRange;
 use crate::store::checkpoint::FileDone;
 use crate::store::part::PartRequest;
 use crate::store::peer::PeerMessage;
+use crate::store::scrub::ScrubReport;
 use crate::types::cluster::Placement;
 use crate::types::ids::{NodeId, Revision, SessionId, ShardId};
 use crate::types::location::StoreLocation;
@@ -47,6 +48,8 @@ pub enum Input {
         /// The target stores, each on a node of its own.
         placement: Placement,
     },
+    /// The scrubber has read files of this store.
+    Scrub(ScrubReport),
     /// Graceful shutdown: accept no further increments, finish what was accepted, and transfer leadership to others.
     Drain,
 }

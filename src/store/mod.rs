@@ -29,6 +29,7 @@
 //! | `maintenance` | background maintenance: who should lead, and where a group should be |
 //! | `checkpoints` | the store's own checkpoints, and snapshot transfers |
 //! | `disk_health` | whether disks hang or are full, here and at other stores |
+//! | `scrub` | which damage matters, and how it is repaired |
 //! | `warnings` | what operators must be told |
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
@@ -56,6 +57,7 @@ mod recovery;
 mod replica;
 pub mod salvage;
 mod schedule;
+pub mod scrub;
 mod warnings;
 
 #[cfg(test)]
@@ -98,6 +100,7 @@ use peer::outbox::Outbox;
 use reads::Reads;
 use recovery::Recovery;
 use schedule::Schedule;
+use scrub::Findings;
 
 #[cfg(any(test, feature = "sim"))]
 pub use recovery::digest_of_log;
@@ -225,6 +228,8 @@ pub struct Store {
     reads: Reads,
     schedule: Schedule,
     disk_health: DiskHealth,
+    /// What scrubbing has found.
+    findings: Findings,
     membership: Membership,
     memory: MemoryUse,
     sessions: SessionExpiry,
@@ -291,6 +296,7 @@ impl Store {
             reads: Reads::default(),
             schedule: Schedule::default(),
             disk_health: DiskHealth::new(now),
+            findings: Findings::default(),
             sessions: SessionExpiry::default(),
             clock: ClusterClock::default(),
             cluster,
@@ -330,6 +336,7 @@ impl Store {
                 self.run_long_reads();
             }
             Input::Idle => {
+                self.continue_repairs();
                 self.run_checkpoints();
                 self.maintain_tables();
             }
@@ -343,6 +350,7 @@ impl Store {
             Input::SessionsExpired(expired_up_to) => self.expire_sessions(expired_up_to),
             Input::SessionsEnded(ranges) => self.refuse_ended_sessions(&ranges),
             Input::Relocate { shard, placement } => self.relocate(shard, placement),
+            Input::Scrub(report) => self.take_scrub_report(report),
             Input::Drain => self.drain(),
         }
     }

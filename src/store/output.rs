@@ -20,6 +20,7 @@ use crate::store::checkpoint::{CheckpointNotice, FileOp};
 use crate::store::input::Input;
 use crate::store::part::PartReply;
 use crate::store::peer::PeerMessage;
+use crate::store::scrub::ScrubNotice;
 use crate::types::ids::{Index, Micros, ReplicaId, Revision, SessionId, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
@@ -141,6 +142,8 @@ pub struct Output {
     pub checkpoint: Vec<FileOp>,
     /// What has happened to checkpoints, for logs.
     pub notices: Vec<CheckpointNotice>,
+    /// Damaged and repaired files, for logs.
+    pub scrub: Vec<ScrubNotice>,
     /// What has happened to replicas.
     pub events: Vec<ReplicaEvent>,
     /// Answers to parts.
@@ -173,6 +176,7 @@ impl Output {
             && self.disk.is_empty()
             && self.checkpoint.is_empty()
             && self.notices.is_empty()
+            && self.scrub.is_empty()
             && self.events.is_empty()
             && self.replies.is_empty()
             && self.broadcasts.is_empty()

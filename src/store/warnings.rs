@@ -20,6 +20,7 @@ impl Store {
             let text = "no disk space to receive replicas: free or add space";
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
+        warnings.extend(self.damage_warning());
         warnings.extend(self.cluster_warnings());
         warnings.extend(self.restore_warning());
         warnings

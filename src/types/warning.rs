@@ -23,13 +23,15 @@ pub enum WarningKind {
     MoveBlocked,
     /// A restore has begun and not finished.
     RestoreUnfinished,
+    /// Scrubbing has found a damaged file. The text says whether it is repaired.
+    DamagedFile,
     /// A kind that only a newer version knows.
     Other,
 }
 
 impl WarningKind {
     /// All kinds that this version reports.
-    pub const ALL: [WarningKind; 9] = [
+    pub const ALL: [WarningKind; 10] = [
         WarningKind::MemoryFull,
         WarningKind::MemoryLow,
         WarningKind::DiskSpace,
@@ -38,6 +40,7 @@ impl WarningKind {
         WarningKind::UnderReplicated,
         WarningKind::Zones,
         WarningKind::MoveBlocked,
+        WarningKind::DamagedFile,
         WarningKind::RestoreUnfinished,
     ];
 
@@ -54,6 +57,7 @@ impl WarningKind {
             WarningKind::Zones => "zones",
             WarningKind::MoveBlocked => "move_blocked",
             WarningKind::RestoreUnfinished => "restore_unfinished",
+            WarningKind::DamagedFile => "damaged_file",
             WarningKind::Other => "other",
         }
     }

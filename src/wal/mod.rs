@@ -10,6 +10,7 @@
 //! recovery    what is read back after a crash: a table of cases                  recovery
 //! merging     at a start: almost empty segments of dead processes become one     writer/merge
 //! tolerant    what is left of a damaged log, for salvage                         tolerant
+//! scrubbing   checking the segments of a running log, and leaving damage behind  scrub, writer/abandon
 //! inspection  reading a log without its store, for tools                         inspection
 //! ```
 //!
@@ -28,6 +29,7 @@ mod disk_op;
 pub mod inspection;
 pub mod record;
 pub mod recovery;
+pub mod scrub;
 pub mod sector;
 pub mod segment;
 mod segment_dir;

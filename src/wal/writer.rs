@@ -13,6 +13,7 @@
 //! A full disk is only noticed while a segment is being prepared. The last prepared segment is kept as a reserve:
 //! [`Wal::accepts`] returns false before increments would use it.
 
+mod abandon;
 mod merge;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -59,6 +60,8 @@ pub struct Wal {
     freed: VecDeque<SegmentEpoch>,
     /// Segments that are no longer needed and will be removed.
     to_remove: VecDeque<SegmentEpoch>,
+    /// The newest segment that has to leave the log because of damage (`abandon.rs`).
+    abandoned: Option<SegmentEpoch>,
     /// For each group, the index up to which its entries are no longer needed.
     released: BTreeMap<ShardId, Index>,
     prepared: VecDeque<SegmentEpoch>,
@@ -188,6 +191,7 @@ impl Wal {
             freed_count: 0,
             freed: VecDeque::new(),
             to_remove: VecDeque::new(),
+            abandoned: None,
             released: recovered.groups.iter().map(|(&shard, group)| (shard, group.released())).collect(),
             prepared: VecDeque::new(),
             next_epoch: recovered.end.epoch.next(),
@@ -362,9 +366,11 @@ impl Wal {
 
     /// Whether a segment holds entries that are still needed, or that are to be kept anyway.
     fn is_needed(&self, segment: &UsedSegment) -> bool {
-        let released = |shard: ShardId| self.released.get(&shard).copied().unwrap_or_default();
-        let is_needed = |last: &LastEntry| last.index > released(last.shard) && self.lives(last);
-        self.config.keeps_all || segment.last.iter().any(is_needed)
+        self.config.keeps_all || segment.last.iter().any(|last| self.is_entry_needed(last))
+    }
+
+    fn is_entry_needed(&self, last: &LastEntry) -> bool {
+        last.index > self.released.get(&last.shard).copied().unwrap_or_default() && self.lives(last)
     }
 
     /// A group's checkpoints, as the log's last record or header names them.
@@ -400,10 +406,11 @@ impl Wal {
             while let Some(segment) = self.segments.pop_front_if(|segment| segment.epoch < oldest) {
                 self.freed_count += 1;
                 let own = segment.epoch >= self.first_own || mutant!("dead-files-recycled");
-                let reusable = own && self.freed.len() < WAL_SEGMENTS_AHEAD;
+                let reusable = own && self.freed.len() < WAL_SEGMENTS_AHEAD && Some(segment.epoch) > self.abandoned;
                 let queue = if reusable { &mut self.freed } else { &mut self.to_remove };
                 queue.push_back(segment.epoch);
             }
+            self.abandoned.take_if(|abandoned| *abandoned < oldest);
         }
     }
 
@@ -492,13 +499,14 @@ impl Wal {
     }
 
     fn start_write(&mut self) {
+        let leaves_damage = self.abandoned.is_some() && self.must_rotate_past_damage();
         let fits = |current: &CurrentSegment, record: &Record| {
             let bytes = disk_bytes(WRITE_START_BYTES + record.stream_bytes()) as u64;
             current.offset + bytes <= self.config.segment_bytes
         };
         match (&self.current, self.pending.front()) {
-            (Some(_), None) if !self.must_rotate() => {}
-            (Some(current), Some(record)) if fits(current, record) => self.write_records(),
+            (Some(_), None) if !leaves_damage && !self.must_rotate() => {}
+            (Some(current), Some(record)) if !leaves_damage && fits(current, record) => self.write_records(),
             // The segment is full, or there is none yet. The first write of the next one holds nothing but its header.
             _ => {
                 if let Some(epoch) = self.prepared.pop_front() {
@@ -510,7 +518,9 @@ impl Wal {
 
     /// The oldest full segment that holds entries that are still needed.
     fn oldest_needed(&self) -> Option<SegmentEpoch> {
-        self.segments.iter().find(|segment| self.is_needed(segment)).map(|segment| segment.epoch)
+        let released = self.abandoned_and_released();
+        let mut kept = self.segments.iter().filter(|segment| Some(segment.epoch) > released);
+        kept.find(|segment| self.is_needed(segment)).map(|segment| segment.epoch)
     }
 
     /// Whether to open the next segment although the current one is not full. That frees old segments on a full disk,

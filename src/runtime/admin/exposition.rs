@@ -87,6 +87,17 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         "Disk operations that failed because too many files were open. Until that passes, dkc_disk_full may be 1.",
         |report| report.metrics.file_limit_errors as f64,
     ),
+    ("dkc_scrub_passes_total", "Complete passes of scrubbing over the store's files.", |report| {
+        report.scrub.passes as f64
+    }),
+    ("dkc_scrub_damaged_files_total", "Damaged files that scrubbing has found.", |report| {
+        report.scrub.damaged_files as f64
+    }),
+    (
+        "dkc_scrub_unrepaired_files",
+        "Damaged files that are not repaired yet. A restart may fail until this is 0.",
+        |report| report.scrub.unrepaired_files as f64,
+    ),
     ("dkc_clock_synchronized", "1 if the store knows the cluster's time.", |report| {
         report.clock_offset_micros.is_some().into()
     }),

@@ -15,7 +15,7 @@ use crate::cluster::state::ClusterState;
 use crate::runtime::data_dir::checksummed_file::{FileError, replace, strip_checksum};
 
 const FORMAT: u32 = 1;
-const FILE: &str = "cluster-state.toml";
+pub(crate) const FILE: &str = "cluster-state.toml";
 const UNFINISHED_FILE: &str = "cluster-state.toml.tmp";
 const HEADING: &str = "# The nodes of the cluster, as this one last heard. Written by dkc-server, not to be edited.\n\
      # `dkc node list` shows them.\n";

@@ -61,7 +61,7 @@ impl StoreDir for StoreDirectory {
 }
 
 /// The path of the checkpoints that belong to this log.
-fn path_beside(log: &Path) -> PathBuf {
+pub(super) fn path_beside(log: &Path) -> PathBuf {
     log.with_file_name("checkpoint")
 }
 

@@ -2,6 +2,7 @@
 
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::output::ReplicaEvent;
+use crate::store::scrub::ScrubNotice;
 use crate::types::ids::StoreId;
 
 /// Logs what became of a checkpoint.
@@ -20,6 +21,17 @@ pub(crate) fn log_checkpoint_notice(store: StoreId, notice: &CheckpointNotice) {
             why,
             "this file system cannot reserve space for checkpoints; do not let the disk fill up"
         ),
+    }
+}
+
+/// Logs that a file is damaged, or repaired.
+pub(crate) fn log_scrub_notice(store: StoreId, notice: &ScrubNotice) {
+    let store = store.0;
+    match notice {
+        ScrubNotice::Damaged { file, what, advice } => {
+            tracing::error!(store, %file, what, "scrubbing found a damaged file; {advice}");
+        }
+        ScrubNotice::Repaired { file, advice } => tracing::warn!(store, %file, "a damaged file was repaired; {advice}"),
     }
 }
 

@@ -78,6 +78,15 @@ impl StartLine {
     }
 }
 
+/// The path of a store's list of starts in the data directory.
+pub(crate) fn relative_path(store: StoreId) -> String {
+    format!("{}/{STARTS_FILE}", folder_name(store))
+}
+
+fn folder_name(store: StoreId) -> String {
+    format!("store-{:03}", store.0)
+}
+
 /// Adds a start to the list of a store, durably. If the disk has no room for it, the list stays as it was, and other
 /// nodes are not told of this start: they still remember the one before.
 ///
@@ -89,7 +98,7 @@ pub(crate) fn begin(
     id: u64,
     found: Lsn,
 ) -> Result<(StartHistory, Start), String> {
-    let folder = data_directory.join(format!("store-{:03}", store.0));
+    let folder = data_directory.join(folder_name(store));
     let path = folder.join(STARTS_FILE);
     let mut starts = match fs::read(&path) {
         Ok(bytes) => parse_starts(&bytes).map_err(|what| {

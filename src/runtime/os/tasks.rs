@@ -145,7 +145,7 @@ pub fn adopt_listener(listener: std::net::TcpListener) -> TcpListener {
     unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) }
 }
 
-/// Hands an open file to the executor. It may have `O_DIRECT`: reads of at least 64 KiB go into buffers that are aligned
+/// Hands an open file to the executor. It may have `O_DIRECT`: reads of more than 64 KiB go into buffers that are aligned
 /// to 4 KiB.
 #[must_use]
 pub fn adopt_file(file: std::fs::File) -> BufferedFile {

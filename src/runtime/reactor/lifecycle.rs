@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::cluster::state::ClusterState;
-use crate::runtime::os::tasks;
+use crate::runtime::os::tasks::{self, ReplyTo};
 use crate::runtime::reactor::mailbox::Mailbox;
 pub use crate::runtime::reactor::phase::Phase;
 use crate::types::ids::{FormatLevel, NodeId, StoreId};
@@ -34,6 +34,8 @@ pub enum ServerEvent {
     NodeRemoved(String),
     /// The node file must keep programs from starting that do not know this format level.
     RaiseLevel(FormatLevel),
+    /// The scrubber found a small file damaged, which has this path in the data directory. It waits until that is written.
+    RewriteFile(String, ReplyTo<()>),
     /// The process received a signal that asks it to end.
     Signal(i32),
 }

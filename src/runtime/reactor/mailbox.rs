@@ -23,6 +23,7 @@ use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
 use crate::store::output::Broadcast;
 use crate::store::part::{PartReply, PartRequest};
+use crate::store::scrub::{ScrubReport, ScrubTarget};
 use crate::types::ids::StoreId;
 use crate::types::limits::ADMIN_CONNECTIONS_MAX;
 
@@ -42,6 +43,24 @@ pub enum MeshMessage {
     Control(ControlMessage),
     /// A client that speaks the Redis protocol, and what it has sent so far. The receiving store serves it.
     RedisClient(TcpStream, Vec<u8>),
+}
+
+/// What the scrubber has to read of a store.
+#[derive(Debug)]
+pub struct ScrubList {
+    /// The files.
+    pub targets: Vec<ScrubTarget>,
+    /// Whether their file system has direct I/O.
+    pub direct_io: bool,
+}
+
+/// A message from the scrubber. It reports only after the store has listed its files, so these are bounded.
+#[derive(Debug)]
+pub enum ScrubMessage {
+    /// A pass begins.
+    List(ReplyTo<ScrubList>),
+    /// What it has found.
+    Report(ScrubReport),
 }
 
 /// The mailbox of one store.
@@ -70,6 +89,8 @@ pub struct Mail {
     pub messages: VecDeque<(StoreId, MeshMessage)>,
     /// Tasks that wait for the store's status.
     pub status_requests: Vec<ReplyTo<StoreReport>>,
+    /// Messages from the scrubber.
+    pub scrub: Vec<ScrubMessage>,
     /// The phase that the server has entered last.
     pub phase: Option<Phase>,
 }
@@ -78,7 +99,7 @@ impl Mail {
     /// Whether there is nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.status_requests.is_empty() && self.phase.is_none()
+        self.messages.is_empty() && self.status_requests.is_empty() && self.scrub.is_empty() && self.phase.is_none()
     }
 }
 
@@ -132,6 +153,19 @@ impl Mailbox {
         });
     }
 
+    /// Asks for the files to scrub. An earlier request that still waits is dropped.
+    pub fn request_scrub_list(&self, reply_to: ReplyTo<ScrubList>) {
+        self.change(|state| {
+            state.mail.scrub.retain(|message| matches!(message, ScrubMessage::Report(_)));
+            state.mail.scrub.push(ScrubMessage::List(reply_to));
+        });
+    }
+
+    /// Tells the store what the scrubber has found.
+    pub fn report_scrub(&self, report: ScrubReport) {
+        self.change(|state| state.mail.scrub.push(ScrubMessage::Report(report)));
+    }
+
     /// The server has entered a phase.
     pub(crate) fn enter(&self, phase: Phase) {
         self.change(|state| state.mail.phase = Some(phase));
@@ -150,6 +184,9 @@ impl Mailbox {
         state.is_asleep = false;
         mail.phase = state.mail.phase.take().or(mail.phase);
         mail.status_requests.append(&mut state.mail.status_requests);
+        if !state.mail.scrub.is_empty() {
+            mail.scrub.append(&mut state.mail.scrub);
+        }
         if mail.messages.is_empty() && !state.mail.messages.is_empty() {
             std::mem::swap(&mut mail.messages, &mut state.mail.messages);
             state.requests.fill(0);

@@ -7,6 +7,7 @@ use hdrhistogram::Histogram;
 
 use crate::gateway::{ConnectionId, ReplyFrame};
 use crate::store::output::ReplicaEvent;
+use crate::store::scrub::ScrubStatus;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeId, NodeNumber, ShardId};
 use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
@@ -87,6 +88,8 @@ pub struct StoreReport {
     pub node_numbers: BTreeMap<NodeId, NodeNumber>,
     /// How far the node's clock is ahead of the cluster's. `None` while the store does not know the cluster's time.
     pub clock_offset_micros: Option<i64>,
+    /// What scrubbing has done.
+    pub scrub: ScrubStatus,
 }
 
 /// What a store has counted since the server was started.

@@ -19,6 +19,7 @@
 //! | `old_disks` | nodes that are started from wiped disks or old images |
 //! | `lost_disks` | a node that is lost for ever during other faults |
 //! | `drills` | when the disks of some nodes are salvaged, as if the other nodes were lost |
+//! | `scrubbing` | bits that flip in the files of running stores, and their repair |
 //! | `at_rest` | what must hold at the end: equal lists of nodes, no leftover sessions or replicas |
 //! | `fast_forward` | long steps of time, for a healed world that waits |
 //! | `applications` | clients with the library's own logic: deadlines, retries, sessions, crashes |
@@ -50,6 +51,7 @@ mod operators;
 mod peers;
 mod raw_clients;
 mod resizing;
+mod scrubbing;
 mod users;
 mod windows;
 
@@ -538,6 +540,9 @@ impl World {
     /// At the end of a run: the states of all replicas must be what the log makes, and every answer must agree with the
     /// log.
     fn check_at_end(&mut self) -> Result<(), String> {
+        if self.is_scrubbed() {
+            self.repair_all_damage()?;
+        }
         self.come_to_rest()?;
         if !self.is_cluster() {
             return self.crash(0, true);
@@ -589,7 +594,12 @@ impl World {
                     self.complete_disk_op(site);
                 }
             }
-            78..=81 => self.nodes[site / self.stores].disks[site % self.stores].background_event(),
+            78..=81 => {
+                self.nodes[site / self.stores].disks[site % self.stores].background_event();
+                if self.is_scrubbed() {
+                    self.scrub_event(site);
+                }
+            }
             82..=87 => self.time_passes()?,
             88..=99 => self.application_step()?,
             100..=101 if self.levels.is_upgrading() => self.continue_upgrade()?,

@@ -20,6 +20,7 @@ use crate::store::input::Input;
 use crate::store::output::Broadcast;
 use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::{ForwardedParts, PeerMessage};
+use crate::store::scrub::ScrubTarget;
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
 use crate::types::ids::{Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
@@ -85,6 +86,8 @@ pub(super) struct Core {
     pub(super) store: Store,
     pub(super) gateway: Gateway,
     pub(super) inbox: VecDeque<Event>,
+    /// The files that its scrubber has listed and not read yet.
+    pub(super) to_scrub: Vec<ScrubTarget>,
     /// Whether it has opened a segment of its own.
     has_segment: bool,
 }
@@ -270,6 +273,7 @@ impl World {
             }
             self.note(&format!("store {site}: {notice:?}"));
         }
+        output.scrub.iter().try_for_each(|notice| self.check_scrub_notice(site, notice))?;
         for event in output.events {
             self.handle_store_event(site, event)?;
             event.broadcast().into_iter().for_each(|broadcast| self.broadcast(site, broadcast));
@@ -491,7 +495,7 @@ impl World {
         Ok(())
     }
 
-    fn store_config(&self, node: usize, store: usize) -> StoreConfig {
+    pub(super) fn store_config(&self, node: usize, store: usize) -> StoreConfig {
         let one = &self.nodes[node];
         StoreConfig {
             node: one.id,
@@ -581,7 +585,7 @@ impl World {
             self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);
             let mut gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
             gateway.cluster_changed(&saved_cluster);
-            stores.push(Core { store, gateway, inbox: VecDeque::new(), has_segment: false });
+            stores.push(Core { store, gateway, inbox: VecDeque::new(), to_scrub: Vec::new(), has_segment: false });
         }
         // The log of a single voter is the reference. Of other replicas only what they apply is known to be committed.
         if is_alone {

@@ -13,6 +13,7 @@
 //! | `check` | checks the checkpoints that a log refers to, for recovery and for the offline checks |
 //! | `files` | operations on files, and the directory as seen at a start |
 //! | `transfers`, `decoder` | snapshot transfer: sending checkpoints to other stores, and receiving them |
+//! | `scrub` | checks a file for damage while the store runs |
 //! | `inspection` | reads a file for tools |
 //!
 //! ```text
@@ -108,6 +109,7 @@ pub mod inspection;
 pub mod loader;
 pub mod rate_limit;
 pub mod scheduler;
+pub mod scrub;
 mod transfers;
 
 pub use files::{CheckpointDir, FileAction, FileDone, FileOp, FileOpId, OpenProgress, RESERVE_FILE_NAME, StoreDir};

@@ -95,6 +95,8 @@ pub struct CheckpointScheduler {
     urgent: BTreeSet<ShardId>,
     /// Whether the last checkpoint that was begun was for such a shard.
     last_was_urgent: bool,
+    /// For a repair, these shards get checkpoints until both contain this entry.
+    repairs: BTreeMap<ShardId, Index>,
     /// Files of an earlier process that a late log record might still name.
     leftovers: Vec<CheckpointFile>,
     reserve: Reserve,
@@ -235,6 +237,7 @@ impl CheckpointScheduler {
             awaiting_fsync: VecDeque::new(),
             urgent: BTreeSet::new(),
             last_was_urgent: false,
+            repairs: BTreeMap::new(),
             leftovers,
             reserve: Reserve::default(),
             rate_limit: RateLimit::new(config.bytes_per_second, now),
@@ -319,7 +322,8 @@ impl CheckpointScheduler {
             let is_single = own.is_log_cut && own.kept.older.is_none();
             let between = self.log_growth_between(last, all) / if is_single { CHECKPOINT_SINGLE_DIVISOR } else { 1 };
             let due_at = own.newest_at.saturating_add(between);
-            if due_at > total_disk_bytes && own.unreadable.is_empty() && !disk_is_full {
+            let repairs = self.repairs.get(&shard).is_some_and(|last| own.kept.released() < *last && *last <= applied);
+            if due_at > total_disk_bytes && own.unreadable.is_empty() && !disk_is_full && !repairs {
                 look_again_at = look_again_at.min(due_at);
             } else if own.kept.released() < applied {
                 longest = Some(longest.map_or(rank, |before| before.min(rank)));
@@ -407,6 +411,18 @@ impl CheckpointScheduler {
         }
     }
 
+    /// Whether a checkpoint is no longer valid, but a start would still find its name in the log.
+    #[must_use]
+    pub fn awaits_replacement(&self, file: CheckpointFile) -> bool {
+        self.shards.get(&file.shard).is_some_and(|own| own.unreadable.contains(&file))
+            || self.awaiting_fsync.iter().any(|(_, then)| matches!(then, Cleanup::Remove(one, _) if *one == file))
+    }
+
+    /// From now on, each of these shards is due until both of its checkpoints contain this entry.
+    pub fn set_repairs(&mut self, repairs: BTreeMap<ShardId, Index>) {
+        self.repairs = repairs;
+    }
+
     /// A follower of this shard needs a checkpoint: begin one as soon as possible.
     pub fn request_now(&mut self, shard: ShardId) {
         self.urgent.insert(shard);
@@ -467,7 +483,8 @@ impl CheckpointScheduler {
         let for_log = total_disk_bytes.saturating_sub(log_bytes_before) / CHECKPOINT_LOG_BYTES_PER_PAGE;
         let for_time = now.0.saturating_sub(before.0) / CHECKPOINT_MICROS_PER_PAGE;
         self.turn_pages = for_log.max(for_time).min(CHECKPOINT_TURN_PAGES_MAX);
-        self.rate_limit.refill(now, total_disk_bytes, disk_is_full || !self.urgent.is_empty());
+        let is_awaited = disk_is_full || !self.urgent.is_empty() || !self.repairs.is_empty();
+        self.rate_limit.refill(now, total_disk_bytes, is_awaited);
         let running = self.running.as_ref()?;
         (self.can_write() && self.rate_limit.has_tokens()).then_some(running.file.shard)
     }

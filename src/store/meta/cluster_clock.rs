@@ -239,7 +239,7 @@ impl Store {
         self.config.level.max(self.cluster.state.level())
     }
 
-    fn is_single_server(&self) -> bool {
+    pub(in crate::store) fn is_single_server(&self) -> bool {
         let stores = self.cluster.stores();
         [stores.first(), stores.last()].into_iter().flatten().all(|store| store.node == self.here.node)
     }

@@ -6,5 +6,6 @@ mod follower;
 mod install;
 mod moved_node;
 mod scan;
+mod scrub;
 mod session;
 mod store;

@@ -1,3 +1,4 @@
 //! Backups, and ways back from damaged or lost disks.
 
 mod backups;
+mod scrubbing;

@@ -1,0 +1,274 @@
+//! The scrubber: a task of the background executor that reads all files of the node once per `--scrub-every`, and tells
+//! the stores what is damaged. They decide what that means, and repair it (`store/scrub.rs`).
+//!
+//! It reads past the page cache, one chunk at a time, at a limited rate. The first pass comes soon after the start and
+//! begins at a random file, so that frequent restarts hide no file.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+
+use glommio::io::BufferedFile;
+use rustix::fs::{Advice, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::runtime::data_dir::checksummed_file::strip_checksum;
+use crate::runtime::data_dir::node::log_path;
+use crate::runtime::disk::checkpoint_dir::path_beside;
+use crate::runtime::os::clock::Clock;
+use crate::runtime::os::tasks::{self, Replies};
+use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
+use crate::runtime::reactor::mailbox::{Mailbox, ScrubList};
+use crate::store::scrub::{FileCheck, ScrubFile, ScrubReport, ScrubTarget};
+use crate::types::ids::StoreId;
+
+/// Maximum rate at which a node's files are read.
+const BYTES_PER_SECOND: u64 = 32 << 20;
+/// Size of one read.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The first pass begins this long after the start, at the latest.
+const FIRST_PASS_MICROS_MAX: u64 = 600_000_000;
+/// How long the scrubber waits for a store or the main thread.
+const REPLY_MICROS_MAX: u64 = 60_000_000;
+/// A small file that is longer than this is damaged.
+const SMALL_FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// A text file with a checksum, which the main thread can write again.
+#[derive(Clone, Debug)]
+pub struct SmallFile {
+    /// Its path in the data directory.
+    pub name: String,
+    /// Whether it is damage if the file is missing.
+    pub must_exist: bool,
+}
+
+/// Why a file did not pass.
+#[derive(Debug, PartialEq, Eq)]
+enum Failure {
+    /// The file is not as it was written, or the disk cannot read it.
+    Damaged(String),
+    /// The cause is not in the file, such as a lack of descriptors.
+    Unchecked(String),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        match Errno::from_io_error(&error) {
+            Some(Errno::NOENT) => Failure::Damaged("it is missing".into()),
+            // File systems report their own failed checksums as `EBADMSG` or `EUCLEAN`.
+            Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN | Errno::NODATA) => {
+                Failure::Damaged(format!("it cannot be read: {error}"))
+            }
+            _ => Failure::Unchecked(error.to_string()),
+        }
+    }
+}
+
+/// What the scrubber needs to know.
+#[derive(Debug)]
+pub struct Scrubber {
+    /// The interval of its passes; not 0.
+    pub every_micros: u64,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// The small files in it. Store 0 keeps the record of them.
+    pub small_files: Vec<SmallFile>,
+    /// Shows the time since the start.
+    pub clock: Clock,
+    /// The phase of the server.
+    pub lifecycle: Arc<Lifecycle>,
+    /// The mailbox of each store.
+    pub stores: Vec<Arc<Mailbox>>,
+    /// To the main thread.
+    pub events: Sender<ServerEvent>,
+}
+
+impl Scrubber {
+    /// Scrubs until the server stops.
+    pub async fn run(self, replies: Replies) {
+        self.lifecycle.await_serving().await;
+        tasks::sleep(self.every_micros.min(FIRST_PASS_MICROS_MAX)).await;
+        while self.lifecycle.phase() == Phase::Serving {
+            let next_pass = self.clock.now().plus(self.every_micros);
+            for store in from_random_start((0..self.stores.len() as u16).collect()) {
+                self.scrub_store(StoreId(store), &replies).await;
+            }
+            tasks::sleep(next_pass.0.saturating_sub(self.clock.now().0)).await;
+        }
+    }
+
+    async fn scrub_store(&self, store: StoreId, replies: &Replies) {
+        let mailbox = &self.stores[usize::from(store.0)];
+        let (reply_to, reply) = replies.channel();
+        mailbox.request_scrub_list(reply_to);
+        let Some(ScrubList { targets, direct_io }) = tasks::timeout(REPLY_MICROS_MAX, reply).await else { return };
+        let mut is_complete = true;
+        let mut report = |file: ScrubFile, failure| match failure {
+            Failure::Damaged(what) => mailbox.report_scrub(ScrubReport::Damaged(file, what)),
+            Failure::Unchecked(error) => {
+                if std::mem::take(&mut is_complete) {
+                    tracing::warn!(store = store.0, %file, error, "scrubbing cannot read a file; the next pass tries again");
+                }
+            }
+        };
+        for target in from_random_start(targets) {
+            let directory = match target {
+                ScrubTarget::Segment { .. } => log_path(&self.data_dir, store),
+                ScrubTarget::Checkpoint(..) => path_beside(&log_path(&self.data_dir, store)),
+            };
+            if let Err(failure) = check_target(directory.join(target.file().to_string()), &target, direct_io).await {
+                report(target.file(), failure);
+            }
+        }
+        for small in self.small_files.iter().filter(|_| store == StoreId(0)) {
+            let (file, path, must_exist) =
+                (ScrubFile::Other(small.name.clone()), self.data_dir.join(&small.name), small.must_exist);
+            if let Err(failure) = tasks::blocking(move || check_small_file(&path, must_exist)).await {
+                let is_damaged = matches!(failure, Failure::Damaged(_));
+                report(file.clone(), failure);
+                if !is_damaged || !self.rewrite(small, replies).await {
+                    continue;
+                }
+            }
+            mailbox.report_scrub(ScrubReport::Intact(file));
+        }
+        if is_complete {
+            mailbox.report_scrub(ScrubReport::PassEnded);
+        }
+    }
+
+    /// Lets the main thread write a small file again. Returns whether it is intact then.
+    async fn rewrite(&self, small: &SmallFile, replies: &Replies) -> bool {
+        let (reply_to, reply) = replies.channel();
+        // The receiver is gone only when the main thread has ended, and the process with it.
+        let _ = self.events.send(ServerEvent::RewriteFile(small.name.clone(), reply_to));
+        tasks::timeout(REPLY_MICROS_MAX, reply).await;
+        let path = self.data_dir.join(&small.name);
+        tasks::blocking(move || check_small_file(&path, true)).await.is_ok()
+    }
+}
+
+fn from_random_start<T>(mut items: Vec<T>) -> Vec<T> {
+    let start = getrandom::u32().unwrap_or_default() as usize % items.len().max(1);
+    items.rotate_left(start);
+    items
+}
+
+async fn check_target(path: PathBuf, target: &ScrubTarget, direct_io: bool) -> Result<(), Failure> {
+    let (file, bytes) = tasks::blocking(move || open_uncached(&path, direct_io)).await?;
+    let file = tasks::adopt_file(file);
+    let result = match target.begin_check(bytes) {
+        Ok(check) => read_into(&file, check).await,
+        Err(what) => Err(Failure::Damaged(what)),
+    };
+    // The file was only read, so a failure to close it loses nothing.
+    let _ = file.close().await;
+    result
+}
+
+async fn read_into(file: &BufferedFile, mut check: FileCheck) -> Result<(), Failure> {
+    let mut offset = 0;
+    loop {
+        let chunk = file.read_at(offset, CHUNK_BYTES).await.map_err(os_error)?;
+        offset += chunk.len() as u64;
+        let checked = check.feed(&chunk);
+        tasks::sleep(chunk.len() as u64 * 1_000_000 / BYTES_PER_SECOND).await;
+        if checked.map_err(Failure::Damaged)? {
+            return Ok(());
+        }
+    }
+}
+
+/// The error with its number, which glommio's own conversion drops.
+fn os_error(error: glommio::GlommioError<()>) -> io::Error {
+    error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
+}
+
+/// Opens a file so that reads come from the disk, and returns its length. Without direct I/O the kernel is asked to drop
+/// the cached pages, which works on most file systems.
+fn open_uncached(path: &Path, direct_io: bool) -> io::Result<(File, u64)> {
+    let direct = if direct_io { OFlags::DIRECT } else { OFlags::empty() };
+    let file = File::from(rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC | direct, Mode::empty())?);
+    if !direct_io {
+        // If this is refused, the cached bytes are checked, as a restart would read them.
+        let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+    }
+    let bytes = file.metadata()?.len();
+    Ok((file, bytes))
+}
+
+/// Such a file is replaced by a rename, so it is never seen half written.
+fn check_small_file(path: &Path, must_exist: bool) -> Result<(), Failure> {
+    let file = match open_uncached(path, false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !must_exist => return Ok(()),
+        opened => opened?.0,
+    };
+    let mut bytes = Vec::new();
+    file.take(SMALL_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    strip_checksum(&bytes).map(drop).map_err(|what| Failure::Damaged(what.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use crate::runtime::disk::scrubber::*;
+    use crate::runtime::disk::segment_dir::LogDirectory;
+    use crate::sim::host::MemoryDir;
+    use crate::types::ids::{ClusterId, Index, Micros, NodeId, ReplicaId, ShardId, Term};
+    use crate::wal::{Record, Wal, WalConfig, WalIdentity, recover};
+
+    /// A segment of several chunks, and the offset at which its last write begins.
+    fn segment() -> (ScrubTarget, Vec<u8>, usize) {
+        let identity = WalIdentity { cluster: ClusterId(1), node: NodeId(1), store: StoreId(0) };
+        let config = WalConfig { segment_bytes: 2 * CHUNK_BYTES as u64, write_bytes_max: 8 << 10, keeps_all: false };
+        let mut dir = MemoryDir::default();
+        let empty = recover(&mut dir, identity, config, false, &mut |_| Ok(())).expect("there is no log");
+        let mut wal = Wal::new(identity, config, &empty);
+        for term in 1..100 {
+            wal.append(Record::HardState { shard: ShardId(1), term: Term(term), vote: ReplicaId(1), commit: Index(0) });
+            dir.drive(&mut wal, Micros(0));
+        }
+        let (epoch, end) = wal.durable_segments().next().expect("one segment");
+        let target = ScrubTarget::Segment { store: identity.store, epoch, end, bytes: config.segment_bytes };
+        (target, dir.files[&target.file().to_string()].clone(), dir.writes.last().expect("there are writes").offset)
+    }
+
+    #[test]
+    fn damage_is_found_with_and_without_direct_io() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let has_direct_io = LogDirectory::open(folder.path(), StoreId(0)).expect("a directory").direct_io();
+        let (target, intact, last_write) = segment();
+        let mut flipped = intact.clone();
+        flipped[last_write + 60] ^= 1;
+        for (name, content) in [("intact", &intact[..]), ("flipped", &flipped), ("cut", &intact[..intact.len() - 1])] {
+            std::fs::write(folder.path().join(name), content).expect("written");
+        }
+        let (directory, (sender, results)) = (folder.path().to_owned(), mpsc::channel());
+        let task = async move || {
+            for direct_io in [has_direct_io, false] {
+                for name in ["intact", "flipped", "cut", "missing"] {
+                    let result = check_target(directory.join(name), &target, direct_io).await;
+                    sender.send((name, result)).expect("the test listens");
+                }
+            }
+        };
+        tasks::start_executor(move |_| tasks::spawn(async move { task().await })).expect("it starts");
+        for _ in 0..8 {
+            let (name, result) = results.recv().expect("the task runs");
+            assert!(
+                matches!((name == "intact", &result), (true, Ok(())) | (false, Err(Failure::Damaged(_)))),
+                "{name}: {result:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_lack_of_descriptors_is_no_damage() {
+        let failure = |errno: Errno| Failure::from(io::Error::from(errno));
+        assert!(matches!(failure(Errno::MFILE), Failure::Unchecked(_)));
+        assert!(matches!(failure(Errno::IO), Failure::Damaged(_)));
+    }
+}

@@ -1,0 +1,62 @@
+//! Bits that flip in the files of a running store.
+//!
+//! A store that stops before it has repaired such a file may be lost for good, which is the subject of other
+//! simulations. So a flipped bit is restored when the process ends, unless the store has reported its repair.
+
+use std::rc::Rc;
+
+use super::SimDisk;
+use super::names::FileId;
+use crate::store::scrub::ScrubFile;
+
+/// A flipped bit that the store has not repaired.
+#[derive(Clone, Debug)]
+pub(super) struct RottenBit {
+    file: ScrubFile,
+    byte: usize,
+    mask: u8,
+}
+
+impl SimDisk {
+    fn file_id(&self, file: &ScrubFile) -> Option<FileId> {
+        let directory = if matches!(file, ScrubFile::Segment(_)) { &self.log } else { &self.checkpoints };
+        directory.file(&file.to_string())
+    }
+
+    /// What a read of a whole file returns.
+    pub(in crate::sim) fn content(&self, file: &ScrubFile) -> Option<&[u8]> {
+        Some(&self.files.get(&self.file_id(file)?)?.live)
+    }
+
+    /// Flips a bit in the part of a file that is not written any more.
+    pub(in crate::sim) fn rot(&mut self, file: ScrubFile, byte: usize, mask: u8) {
+        let bit = RottenBit { file, byte, mask };
+        self.flip(&bit);
+        self.rotten.push(bit);
+    }
+
+    /// Whether a file has a flipped bit that was not repaired.
+    pub(in crate::sim) fn is_rotten(&self, file: &ScrubFile) -> bool {
+        self.rotten.iter().any(|bit| bit.file == *file)
+    }
+
+    /// The store has repaired a file, so its flipped bit stays for good.
+    pub(in crate::sim) fn keep_rot(&mut self, file: &ScrubFile) {
+        self.rotten.retain(|bit| bit.file != *file);
+    }
+
+    pub(super) fn undo_rot(&mut self) {
+        std::mem::take(&mut self.rotten).iter().for_each(|bit| self.flip(bit));
+    }
+
+    /// Does nothing if the file was recycled or removed.
+    fn flip(&mut self, bit: &RottenBit) {
+        let Some(file) = self.file_id(&bit.file).and_then(|id| self.files.get_mut(&id)).map(Rc::make_mut) else {
+            return;
+        };
+        [&mut file.live, &mut file.durable]
+            .into_iter()
+            .filter_map(|bytes| bytes.get_mut(bit.byte))
+            .for_each(|byte| *byte ^= bit.mask);
+    }
+}

@@ -1,0 +1,322 @@
+//! Scrubbing: the store's share in finding damaged files while it runs, and their repair from memory.
+//!
+//! ```text
+//! Store::scrub_targets ──► the runtime reads each file into a FileCheck ──► Input::Scrub ──► repair ──► ScrubNotice
+//! ```
+//!
+//! The store goes on while its files are read, and recycles those that it no longer needs. So a finding counts only if
+//! the file is still needed when the finding arrives. Names are never used twice, so such a file was needed, and
+//! unchanged, all the time.
+//!
+//! | damaged | repair | complete when |
+//! |---|---|---|
+//! | a checkpoint | new checkpoints of its shard | the log names two valid ones again |
+//! | a log segment | two checkpoints of every shard with entries in it or before it (`wal/writer/abandon.rs`) | it has left the log |
+//! | another file | the runtime writes it again | the runtime says so |
+//!
+//! Nothing about a repair is durable. A store that stops before it is complete finds the damage at its next start.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::Store;
+use crate::mutant::mutant;
+use crate::store::checkpoint::scrub::CheckpointCheck;
+use crate::types::ids::{Index, Lsn, SegmentEpoch, StoreId};
+use crate::types::limits::WAL_BLOCK_BYTES;
+use crate::types::warning::{Warning, WarningKind};
+use crate::wal::scrub::SegmentCheck;
+use crate::wal::{CheckpointFile, CheckpointRef, segment_file_name};
+
+/// How many files a warning names.
+const NAMED_FILES_MAX: usize = 3;
+
+/// A file that is scrubbed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ScrubFile {
+    /// A segment of the store's log.
+    Segment(SegmentEpoch),
+    /// One of its checkpoints.
+    Checkpoint(CheckpointFile),
+    /// A file of the node, by its path in the data directory. The store only keeps the record.
+    Other(String),
+}
+
+/// The file's name.
+impl fmt::Display for ScrubFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ScrubFile::Segment(epoch) => f.write_str(&segment_file_name(*epoch)),
+            ScrubFile::Checkpoint(file) => f.write_str(&file.name()),
+            ScrubFile::Other(name) => f.write_str(name),
+        }
+    }
+}
+
+/// A file that a start of the store would read, and what it must contain.
+#[derive(Clone, Copy, Debug)]
+pub enum ScrubTarget {
+    /// A log segment.
+    Segment {
+        /// The store.
+        store: StoreId,
+        /// The segment.
+        epoch: SegmentEpoch,
+        /// Up to where it is durable.
+        end: Lsn,
+        /// The length of its file.
+        bytes: u64,
+    },
+    /// A checkpoint, and the log's reference to it.
+    Checkpoint(CheckpointFile, CheckpointRef),
+}
+
+impl ScrubTarget {
+    /// The file.
+    #[must_use]
+    pub fn file(&self) -> ScrubFile {
+        match *self {
+            ScrubTarget::Segment { epoch, .. } => ScrubFile::Segment(epoch),
+            ScrubTarget::Checkpoint(file, _) => ScrubFile::Checkpoint(file),
+        }
+    }
+
+    /// Begins to check the file, which has this length.
+    ///
+    /// # Errors
+    /// The length is wrong.
+    pub fn begin_check(&self, file_bytes: u64) -> Result<FileCheck, String> {
+        match *self {
+            ScrubTarget::Segment { store, epoch, end, bytes } if file_bytes == bytes => {
+                Ok(FileCheck::Segment(SegmentCheck::new(store, epoch, end)))
+            }
+            ScrubTarget::Checkpoint(_, reference)
+                if file_bytes >= reference.bytes.next_multiple_of(WAL_BLOCK_BYTES as u64) =>
+            {
+                Ok(FileCheck::Checkpoint(CheckpointCheck::new(reference)))
+            }
+            _ => Err(format!("it has the wrong length, {file_bytes} bytes")),
+        }
+    }
+}
+
+/// The check of one file.
+#[derive(Debug)]
+pub enum FileCheck {
+    /// Of a log segment.
+    Segment(SegmentCheck),
+    /// Of a checkpoint.
+    Checkpoint(CheckpointCheck),
+}
+
+impl FileCheck {
+    /// Checks the next whole blocks of the file; none means that it has ended. Returns whether the check is complete.
+    ///
+    /// # Errors
+    /// What is damaged, and where.
+    pub fn feed(&mut self, chunk: &[u8]) -> Result<bool, String> {
+        let result = match self {
+            _ if chunk.is_empty() => Err("the file ends too early"),
+            FileCheck::Segment(check) => check.feed(chunk),
+            FileCheck::Checkpoint(check) => check.feed(chunk),
+        };
+        result.map_err(|what| format!("{what}, near byte {}", self.offset()))
+    }
+
+    /// How many bytes of the file were checked.
+    #[must_use]
+    pub fn offset(&self) -> u64 {
+        match self {
+            FileCheck::Segment(check) => check.offset(),
+            FileCheck::Checkpoint(check) => check.offset(),
+        }
+    }
+}
+
+/// What the scrubber tells a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScrubReport {
+    /// A file does not contain what it should; the text says how.
+    Damaged(ScrubFile, String),
+    /// A [`ScrubFile::Other`] is intact, perhaps because it was written again.
+    Intact(ScrubFile),
+    /// All files were read.
+    PassEnded,
+}
+
+/// What the runtime logs about damage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScrubNotice {
+    /// A file that is needed is damaged, and its repair has begun.
+    Damaged {
+        /// The file.
+        file: ScrubFile,
+        /// What is wrong with it.
+        what: String,
+        /// What an operator should do.
+        advice: String,
+    },
+    /// A start no longer depends on the damaged bytes.
+    Repaired {
+        /// The file.
+        file: ScrubFile,
+        /// What an operator should do.
+        advice: &'static str,
+    },
+}
+
+/// Counters for metrics, since the start of the process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubStatus {
+    /// Complete passes over the store's files.
+    pub passes: u64,
+    /// Damaged files that were found.
+    pub damaged_files: u64,
+    /// How many of them are not repaired yet.
+    pub unrepaired_files: u64,
+}
+
+/// What scrubbing has found in a store.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    passes: u64,
+    damaged_files: u64,
+    unrepaired: Vec<ScrubFile>,
+    /// Files that were repaired since the last pass without damage.
+    repaired: Vec<ScrubFile>,
+    /// Whether the current pass has found damage.
+    is_pass_damaged: bool,
+}
+
+impl Store {
+    /// The files that a start would read: the log up to its durable end, and all valid checkpoints.
+    #[must_use]
+    pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
+        let (store, bytes) = (self.config.store, self.wal.segment_bytes());
+        let segments =
+            self.wal.durable_segments().map(|(epoch, end)| ScrubTarget::Segment { store, epoch, end, bytes });
+        let checkpoints = self.replicas.iter().map(|replica| replica.shard).flat_map(|shard| {
+            let kept = self.checkpoints.scheduler.kept(shard);
+            let target =
+                move |one: CheckpointRef| ScrubTarget::Checkpoint(CheckpointFile { shard, number: one.number }, one);
+            [kept.newest, kept.older].into_iter().flatten().map(target)
+        });
+        segments.chain(checkpoints).collect()
+    }
+
+    /// The counters of scrubbing.
+    #[must_use]
+    pub fn scrub_status(&self) -> ScrubStatus {
+        let Findings { passes, damaged_files, ref unrepaired, .. } = self.findings;
+        ScrubStatus { passes, damaged_files, unrepaired_files: unrepaired.len() as u64 }
+    }
+
+    pub(super) fn take_scrub_report(&mut self, report: ScrubReport) {
+        match report {
+            ScrubReport::Damaged(file, what) => self.begin_repair(file, what),
+            ScrubReport::Intact(file) => self.end_repair(&file),
+            ScrubReport::PassEnded => {
+                self.findings.passes += 1;
+                if !std::mem::take(&mut self.findings.is_pass_damaged) && self.findings.unrepaired.is_empty() {
+                    self.findings.repaired.clear();
+                }
+            }
+        }
+    }
+
+    fn begin_repair(&mut self, file: ScrubFile, what: String) {
+        let is_needed =
+            matches!(file, ScrubFile::Other(_)) || self.scrub_targets().iter().any(|target| target.file() == file);
+        if !(is_needed || mutant!("stale-findings-believed")) || self.findings.unrepaired.contains(&file) {
+            return;
+        }
+        match file {
+            ScrubFile::Segment(epoch) => self.wal.abandon(epoch),
+            ScrubFile::Checkpoint(CheckpointFile { shard, number }) => {
+                self.checkpoints.mark_corrupt(&mut self.wal, shard, number);
+            }
+            ScrubFile::Other(_) => {}
+        }
+        self.findings.damaged_files += 1;
+        self.findings.is_pass_damaged = true;
+        self.findings.unrepaired.push(file.clone());
+        self.output.scrub.push(ScrubNotice::Damaged { file, what, advice: self.advice_during_repair() });
+    }
+
+    fn end_repair(&mut self, file: &ScrubFile) {
+        let Some(position) = self.findings.unrepaired.iter().position(|one| one == file) else { return };
+        self.findings.unrepaired.remove(position);
+        self.findings.repaired.retain(|one| one != file);
+        self.findings.repaired.insert(0, file.clone());
+        // One more than is named shows that there are more.
+        self.findings.repaired.truncate(NAMED_FILES_MAX + 1);
+        self.output.scrub.push(ScrubNotice::Repaired { file: file.clone(), advice: self.advice_after_repair() });
+    }
+
+    /// Ends the repairs that are complete, and requests the checkpoints that the others need.
+    pub(super) fn continue_repairs(&mut self) {
+        if self.findings.unrepaired.is_empty() {
+            return;
+        }
+        let repaired = self.findings.unrepaired.iter().filter(|file| self.is_repaired(file));
+        for file in repaired.cloned().collect::<Vec<_>>() {
+            self.end_repair(&file);
+        }
+        let mut to_release = BTreeMap::new();
+        for file in &self.findings.unrepaired {
+            if let ScrubFile::Checkpoint(file) = file {
+                // The first entry counts as released once there are two checkpoints.
+                to_release.insert(file.shard, Index(1));
+            }
+        }
+        if !self.findings.unrepaired.is_empty() {
+            to_release.extend(self.wal.entries_to_release().map(|last| (last.shard, last.index)));
+        }
+        self.checkpoints.request_repairs(to_release);
+    }
+
+    fn is_repaired(&self, file: &ScrubFile) -> bool {
+        let scheduler = &self.checkpoints.scheduler;
+        match *file {
+            ScrubFile::Segment(epoch) if mutant!("rotation-taken-for-repair") => epoch < self.wal.segment(),
+            ScrubFile::Segment(epoch) => !self.wal.has_file(epoch),
+            ScrubFile::Checkpoint(file) => {
+                let lacks_one = self.position_of(file.shard).is_some() && scheduler.kept(file.shard).older.is_none();
+                !lacks_one && !scheduler.awaits_replacement(file)
+            }
+            ScrubFile::Other(_) => false,
+        }
+    }
+
+    /// A warning while files are damaged. It stays after their repair until a whole pass has found no damage, because
+    /// the disk may be failing.
+    pub(super) fn damage_warning(&self) -> Option<Warning> {
+        let names = |files: &[ScrubFile]| {
+            let named: Vec<String> = files.iter().take(NAMED_FILES_MAX).map(ToString::to_string).collect();
+            named.join(", ") + if files.len() > NAMED_FILES_MAX { " and more" } else { "" }
+        };
+        let text = match (&self.findings.unrepaired[..], &self.findings.repaired[..]) {
+            ([], []) => return None,
+            ([], files) => format!("damage in {} was repaired: {}", names(files), self.advice_after_repair()),
+            (files, _) => format!("damage in {} is not repaired yet: {}", names(files), self.advice_during_repair()),
+        };
+        Some(Warning { kind: WarningKind::DamagedFile, text })
+    }
+
+    fn advice_during_repair(&self) -> String {
+        let remedy = match self.is_single_server() {
+            true => "run `dkc backup` now. If the server stops and does not start, run `dkc-server salvage`",
+            false => "stop the node and run `dkc-server rebuild`",
+        };
+        format!(
+            "keep the server running while it repairs this from memory. If that does not end, free disk space, or {remedy}"
+        )
+    }
+
+    fn advice_after_repair(&self) -> &'static str {
+        match self.is_single_server() {
+            true => "nothing was lost, but check the disk, and run `dkc backup`",
+            false => "nothing was lost, but check the disk; `dkc node decommission` moves the replicas off it",
+        }
+    }
+}
