@@ -110,7 +110,7 @@ impl Gateway {
     ) -> (ReplyBuilder, usize) {
         let keys = &request.keys;
         let (update, bounds_from) = self.update_of(request, bounds);
-        self.split.keys(&self.config.founding_map, scope.namespace, keys);
+        self.split.keys(self.routes.map(), scope.namespace, keys);
         let parts = self.split.parts.len();
         let (want_values, order) = (request.want_values, self.split.order());
         let stamp = request.stamp.as_ref().map(part_stamp);
@@ -148,7 +148,7 @@ impl Gateway {
 
     fn split_gets(&mut self, ticket: Ticket, request: &GetRequest<'_>, scope: PartScope) -> (ReplyBuilder, usize) {
         let (keys, reading) = (&request.keys, request.reading);
-        self.split.keys(&self.config.founding_map, scope.namespace, keys);
+        self.split.keys(self.routes.map(), scope.namespace, keys);
         let parts = self.split.parts.len();
         let mut packed: Vec<PackedKeys> = vec![PackedKeys::default(); parts];
         for (position, key) in keys.iter().enumerate() {
@@ -175,7 +175,7 @@ impl Gateway {
         let (PartBody::TopK { k, .. } | PartBody::TopRecent { k, .. }) = &mut first else {
             unreachable!("only these ask for a TopK");
         };
-        let tops = TopKMerge::new(*k as usize, self.config.founding_map.shards.len(), self.config.top_margin);
+        let tops = TopKMerge::new(*k as usize, self.routes.map().shards.len(), self.config.top_margin);
         *k = tops.asked() as u32;
         let parts = self.ask_all(ticket, &first.within(scope));
         (ReplyBuilder::TopK { tops, question: question.within(scope), refused: Refusals::default() }, parts)
@@ -205,7 +205,7 @@ impl Gateway {
         let parts = match keys.filter(|_| !self.namespaces.were_used()) {
             None => self.ask_all(ticket, &body),
             Some(keys) => {
-                self.split.keys(&self.config.founding_map, NamespaceId::DEFAULT, keys);
+                self.split.keys(self.routes.map(), NamespaceId::DEFAULT, keys);
                 let parts = self.split.parts.len();
                 (0..parts).for_each(|part| self.send_part(ticket, part, body.clone()));
                 parts
@@ -245,7 +245,7 @@ impl Gateway {
 
     /// Sends a request to every shard. Returns how many there are.
     pub(super) fn ask_all(&mut self, ticket: Ticket, body: &PartBody) -> usize {
-        let map = Arc::clone(&self.config.founding_map);
+        let map = Arc::clone(self.routes.map());
         for (part, range) in map.shards.iter().enumerate() {
             let ticket = Ticket { part: part as u16, ..ticket };
             self.route(PartRequest { ticket, shard: range.shard, body: body.clone() });
@@ -279,7 +279,7 @@ impl Gateway {
     }
 
     fn send_part(&mut self, ticket: Ticket, part: usize, body: PartBody) {
-        let shard = self.config.founding_map.shards[self.split.parts[part].0].shard;
+        let shard = self.routes.map().shards[self.split.parts[part].0].shard;
         let ticket = Ticket { part: part as u16, ..ticket };
         self.route(PartRequest { ticket, shard, body });
     }
@@ -299,7 +299,7 @@ impl Gateway {
 
     fn reply_parts(&self) -> Vec<Part> {
         let part = |&(position, keys): &(usize, u32)| Part {
-            shard: self.config.founding_map.shards[position].shard,
+            shard: self.routes.map().shards[position].shard,
             keys,
             applied_index: Index(0),
             first_position: 0,

@@ -122,7 +122,7 @@ impl Gateway {
                     cluster_id: self.config.cluster,
                     node: self.config.node,
                     uptime_micros: self.now.0 - self.started.0,
-                    map_epoch: self.config.founding_map.epoch,
+                    map_epoch: self.routes.map().epoch,
                     level_newest: FormatLevel::NEWEST,
                     stores,
                 };

@@ -118,8 +118,8 @@ pub struct ConnectionId(pub u64);
 /// The gateway of one store.
 pub struct Gateway {
     config: GatewayConfig,
-    /// The nodes of the cluster. Empty below format level 1.
-    nodes: Arc<ClusterState>,
+    /// The cluster state. Empty below format level 1.
+    cluster: Arc<ClusterState>,
     namespaces: KnownNamespaces,
     started: Micros,
     now: Micros,
@@ -229,7 +229,7 @@ impl Gateway {
             origins: BTreeMap::new(),
             audit_trail: AuditTrail::default(),
             config,
-            nodes: Arc::default(),
+            cluster: Arc::default(),
             namespaces: KnownNamespaces::default(),
             started: now,
             now,
@@ -309,7 +309,7 @@ impl Gateway {
             return (self.output.bytes.len() - before, false);
         }
         let spec = request.spec();
-        let shard_bytes = spec.shard_bytes * self.config.founding_map.shards.len();
+        let shard_bytes = spec.shard_bytes * self.routes.map().shards.len();
         let bytes = arrival.bytes + spec.reply_bytes + shard_bytes;
         let (this_turn, is_long) = (shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes }, spec.is_long);
         if !self.admits(now, arrival, (&request, &spec), bytes) {
@@ -692,15 +692,15 @@ impl Gateway {
             cluster_id: self.config.cluster,
             node: self.config.node,
             routing_seed: 0,
-            map_epoch: self.config.founding_map.epoch,
+            map_epoch: self.routes.map().epoch,
             stores: Vec::new(),
             shards: Vec::new(),
         };
         // A new node has no login, and needs no map.
         if !self.config.requires_login || self.is_logged_in(connection) {
-            welcome.routing_seed = self.config.founding_map.routing_seed;
+            welcome.routing_seed = self.routes.map().routing_seed;
             welcome.stores.clone_from(&self.config.addresses);
-            welcome.shards = self.routes.ranges(&self.config.founding_map);
+            welcome.shards = self.routes.ranges();
         }
         self.reply(connection, false, |encoder, out| encoder.welcome(out, id, &welcome));
     }

@@ -26,17 +26,17 @@ impl Gateway {
 
     /// The nodes of the cluster have changed. Clients learn it with their next answer. An empty state changes nothing:
     /// then only the configured nodes are known.
-    pub fn cluster_changed(&mut self, nodes: &Arc<ClusterState>) {
-        if nodes.nodes_revision() <= self.nodes.nodes_revision() {
+    pub fn cluster_changed(&mut self, state: &Arc<ClusterState>) {
+        if state.nodes_revision() <= self.cluster.nodes_revision() {
             return;
         }
-        let before = std::mem::replace(&mut self.nodes, Arc::clone(nodes));
-        if before.is_empty() || before.users().list().last_drop != nodes.users().list().last_drop {
+        let before = std::mem::replace(&mut self.cluster, Arc::clone(state));
+        if before.is_empty() || before.users().list().last_drop != state.users().list().last_drop {
             self.review_logins();
         }
-        self.namespaces.learn(nodes.namespaces());
-        let addresses = addresses(&self.config, nodes);
-        self.routes.all_stores = nodes.stores();
+        self.namespaces.learn(state.namespaces());
+        let addresses = addresses(&self.config, state);
+        self.routes.all_stores = state.stores();
         if addresses != self.config.addresses {
             self.routes.changes += 1;
             self.config.addresses = addresses;
@@ -45,8 +45,8 @@ impl Gateway {
 
     /// All nodes that were not removed, by number. Below format level 1 these are the configured ones.
     pub(super) fn present_nodes(&self) -> Vec<NodeId> {
-        if !self.nodes.is_empty() {
-            return present(&self.nodes).map(|node| node.description.node).collect();
+        if !self.cluster.is_empty() {
+            return present(&self.cluster).map(|node| node.description.node).collect();
         }
         let listed = self.config.addresses.iter().map(|address| address.node);
         let mut nodes: Vec<NodeId> = Vec::new();
@@ -59,16 +59,16 @@ impl Gateway {
     }
 }
 
-fn present(nodes: &ClusterState) -> impl Iterator<Item = &NodeRecord> {
-    nodes.nodes().map(|(_, node)| node).filter(|node| node.state != NodeState::Removed)
+fn present(state: &ClusterState) -> impl Iterator<Item = &NodeRecord> {
+    state.nodes().map(|(_, node)| node).filter(|node| node.state != NodeState::Removed)
 }
 
 /// Where clients reach all stores. The addresses of this node are as configured, because the state may have older ones.
-fn addresses(config: &GatewayConfig, nodes: &ClusterState) -> Vec<StoreAddress> {
+fn addresses(config: &GatewayConfig, state: &ClusterState) -> Vec<StoreAddress> {
     let own = config.addresses.iter().filter(|address| address.node == config.node);
-    let others = present(nodes).filter(|node| node.description.node != config.node);
+    let others = present(state).filter(|node| node.description.node != config.node);
     let mut addresses: Vec<StoreAddress> = own.cloned().collect();
     addresses.extend(others.flat_map(|node| node.description.client_addresses()));
-    addresses.sort_by_cached_key(|address| (nodes.find(address.node).map(|(number, _)| number), address.store));
+    addresses.sort_by_cached_key(|address| (state.find(address.node).map(|(number, _)| number), address.store));
     addresses
 }

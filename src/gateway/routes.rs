@@ -6,6 +6,7 @@
 //! cache may be wrong or old; that costs an extra hop, never a wrong answer.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::cluster::ClusterMap;
 use crate::types::ids::{Micros, NodeId, ShardId};
@@ -14,6 +15,7 @@ use crate::types::location::{ShardRange, StoreLocation};
 
 pub(super) struct Routes {
     here: StoreLocation,
+    map: Arc<ClusterMap>,
     /// Every store of the cluster.
     pub(super) all_stores: Vec<StoreLocation>,
     shards: BTreeMap<ShardId, ShardRoute>,
@@ -34,8 +36,8 @@ struct ShardRoute {
 }
 
 impl Routes {
-    /// Routes from the cluster map with which the cluster was formatted.
-    pub(super) fn new(map: &ClusterMap, all_stores: Vec<StoreLocation>, here: StoreLocation) -> Routes {
+    /// Routes from the founding map.
+    pub(super) fn new(map: &Arc<ClusterMap>, all_stores: Vec<StoreLocation>, here: StoreLocation) -> Routes {
         let shards = map.shards.iter().map(|home| home.shard).chain([ShardId::META]);
         let route = |shard| {
             let members = map.locations_of(shard).to_vec();
@@ -50,7 +52,13 @@ impl Routes {
                 },
             )
         };
-        Routes { here, all_stores, shards: shards.map(route).collect(), changes: 0 }
+        Routes { here, map: Arc::clone(map), all_stores, shards: shards.map(route).collect(), changes: 0 }
+    }
+
+    /// The present map: which shards exist, and which hashes they own. As long as shards cannot be split, it is the
+    /// founding map.
+    pub(super) fn map(&self) -> &Arc<ClusterMap> {
+        &self.map
     }
 
     /// The probable leader of a shard. For a shard that does not exist it is this store, which refuses the request like
@@ -137,12 +145,12 @@ impl Routes {
     }
 
     /// The map of shards and their leaders, for clients.
-    pub(super) fn ranges(&self, map: &ClusterMap) -> Vec<ShardRange> {
+    pub(super) fn ranges(&self) -> Vec<ShardRange> {
         let range = |home: &crate::cluster::ShardPlacement| {
             let StoreLocation { node, store } = self.leader(home.shard);
             ShardRange { start: home.start, shard: home.shard, node, store }
         };
-        map.shards.iter().map(range).collect()
+        self.map.shards.iter().map(range).collect()
     }
 }
 

@@ -14,7 +14,7 @@ impl Gateway {
     /// The cluster's format level, as far as this node knows.
     #[must_use]
     pub fn level(&self) -> FormatLevel {
-        self.config.level.max(self.nodes.level())
+        self.config.level.max(self.cluster.level())
     }
 
     /// Handles a request about namespaces. Its reply lists none, which would be slow with many: the caller finds them

@@ -117,7 +117,7 @@ impl Gateway {
     /// # Errors
     /// The token is wrong, or this node cannot tell yet.
     pub fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {
-        authenticate(&self.config.operator_secrets, &self.nodes, self.config.adopted_level, token)
+        authenticate(&self.config.operator_secrets, &self.cluster, self.config.adopted_level, token)
     }
 
     /// Logs in a client of the Redis protocol, which has sent `Hello` before. `name` is the user that it claims to be, if
@@ -183,7 +183,7 @@ impl Gateway {
         let mut revoked = Vec::new();
         for (connection, state) in &mut self.connections {
             let Login::User(user) = &state.login else { continue };
-            if self.nodes.users().revision_of(&user.name) != Some(user.revision)
+            if self.cluster.users().revision_of(&user.name) != Some(user.revision)
                 && !mutant!("dropped-users-stay-connected")
             {
                 state.login = Login::Revoked(user.name.clone());

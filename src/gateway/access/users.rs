@@ -81,7 +81,7 @@ impl Gateway {
     }
 
     fn request_confirmations(&mut self, ticket: Ticket) {
-        let (now, state) = (self.now, Arc::clone(&self.nodes));
+        let (now, state) = (self.now, Arc::clone(&self.cluster));
         let Some(confirming) = self.users_change(ticket).and_then(|change| change.confirming.as_mut()) else { return };
         if confirming.until <= now {
             return self.finish(ticket.slot);
@@ -128,9 +128,9 @@ impl Gateway {
             return self.reply_error(connection, id, code, text, close);
         };
         let stores =
-            if stores.is_empty() { self.nodes.stores().into_iter().map(|at| (at, false)).collect() } else { stores };
+            if stores.is_empty() { self.cluster.stores().into_iter().map(|at| (at, false)).collect() } else { stores };
         let open = stores.iter().filter(|(_, has_confirmed)| !has_confirmed);
-        let unconfirmed: BTreeSet<_> = open.filter_map(|(at, _)| Some(self.nodes.find(at.node)?.0)).collect();
+        let unconfirmed: BTreeSet<_> = open.filter_map(|(at, _)| Some(self.cluster.find(at.node)?.0)).collect();
         let reply = UsersChanged { unconfirmed: unconfirmed.into_iter().collect(), ..changed }.encode();
         self.reply(connection, close, |encoder, out| encoder.call_reply(out, id, &reply));
     }
