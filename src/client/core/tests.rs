@@ -101,7 +101,7 @@ impl Script {
         let mut said = Vec::new();
         while let Some(frame) = decoder.next_frame().expect("frames") {
             let what = match decode_request(frame.kind, frame.payload).expect("valid") {
-                WireRequest::Hello(_) => Said::Hello,
+                WireRequest::Hello(_) | WireRequest::Login(..) => Said::Hello,
                 WireRequest::OpenSession { .. } => Said::Open,
                 WireRequest::Increment(request) => Said::Increment(request.stamp, request.keys.key(0).to_vec()),
                 WireRequest::CloseSession { credentials, progress, .. } => Said::Close(credentials.session, progress),

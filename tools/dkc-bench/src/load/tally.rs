@@ -111,6 +111,8 @@ fn name_of(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::NoKey => "NoKey",
         ErrorCode::NoNamespace => "NoNamespace",
         ErrorCode::NoPeriod => "NoPeriod",
+        ErrorCode::Forbidden => "Forbidden",
+        ErrorCode::Unauthenticated => "Unauthenticated",
         _ => return None,
     })
 }
