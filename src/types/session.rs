@@ -5,12 +5,17 @@ use crate::types::ids::{NamespaceId, Sequence, SessionEpoch, SessionId, SessionT
 /// A session name that ends with these words and a number belongs to the namespace with that number. Rights depend on it.
 pub const SESSION_NAMESPACE_MARK: &str = " in namespace ";
 
+/// `dkc` adds this to the name of a session that continues the job of an older version.
+pub const SESSION_SUCCESSOR_MARK: &str = "\0v2";
+
 /// The namespace that a session name belongs to: the default one, unless it ends with [`SESSION_NAMESPACE_MARK`] and a
-/// number.
+/// number. [`SESSION_SUCCESSOR_MARK`] may follow.
 #[must_use]
 pub fn namespace_of_session(name: &[u8]) -> NamespaceId {
+    let name = name.strip_suffix(SESSION_SUCCESSOR_MARK.as_bytes()).unwrap_or(name);
     let (text, digits) = name.split_at(name.iter().rposition(|byte| !byte.is_ascii_digit()).map_or(0, |at| at + 1));
-    let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+    let number =
+        str::from_utf8(digits).ok().filter(|digits| !digits.starts_with('0')).and_then(|digits| digits.parse().ok());
     number.filter(|_| text.ends_with(SESSION_NAMESPACE_MARK.as_bytes())).map_or(NamespaceId::DEFAULT, NamespaceId)
 }
 
@@ -121,5 +126,25 @@ impl NamedState {
     pub fn from_u8(number: u8) -> NamedState {
         let all = [NamedState::Open, NamedState::Closed, NamedState::Complete, NamedState::Expired];
         all.get(usize::from(number)).copied().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::types::session::*;
+
+    #[test]
+    fn the_end_of_a_session_name_says_its_namespace() {
+        for (name, id) in [
+            ("job in namespace 12", 12),
+            ("job in namespace 12\0v2", 12),
+            ("job in namespace 1 in namespace 2", 2),
+            ("job in namespace 1 again", 0),
+            ("job in namespace 02", 0),
+            ("job in namespace 4294967296", 0),
+            ("12", 0),
+        ] {
+            assert_eq!(namespace_of_session(name.as_bytes()), NamespaceId(id), "{name}");
+        }
     }
 }

@@ -4,11 +4,13 @@ mod backups;
 mod columns;
 mod nodes;
 mod scope;
+mod users;
 
 pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use scope::{At, NamespaceCommand, ScopeArgs};
+pub use users::UserCommand;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use dkc::client::request_id::{RequestId, RequestIdError};
@@ -304,6 +306,9 @@ pub enum Command {
     /// Manage namespaces: separate sets of counters, which can reset every hour or day and have a retention
     #[command(subcommand)]
     Namespace(NamespaceCommand),
+    /// Create, list and drop users, who log in with a token
+    #[command(subcommand)]
+    User(UserCommand),
     /// List or forget the names of sessions
     #[command(subcommand)]
     Session(SessionCommand),

@@ -19,7 +19,7 @@ pub(crate) fn options(args: &Args, matches: &ArgMatches) -> anyhow::Result<Optio
     let options = Options::new(&args.endpoints).timeout(args.timeout);
     let Some(path) = &args.credentials else {
         // Users are read and restored only after a login, also on an open port.
-        let is_about_users = matches!(args.command, Some(Command::Backup(_) | Command::Restore(_)));
+        let is_about_users = matches!(args.command, Some(Command::Backup(_) | Command::Restore(_) | Command::User(_)));
         return if is_about_users { with_operator_login(options, matches) } else { Ok(options) };
     };
     let credentials = Credentials::read(path)?;

@@ -25,7 +25,7 @@ use args::{Args, Command, Format, SessionCommand, UsageError};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use commands::{change, cluster, namespace, operator, resolve, session, status};
+use commands::{change, cluster, namespace, operator, resolve, session, status, user};
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, survey_with};
 use dkc::types::totals::Totals;
@@ -201,6 +201,11 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
         Command::Count(input) => return count::run(client, input),
         Command::Cluster(command) => {
             let code = cluster::run(client, &mut out, format, command)?;
+            out.flush()?;
+            return Ok(code);
+        }
+        Command::User(command) => {
+            let code = user::run(client, &mut out, format, command)?;
             out.flush()?;
             return Ok(code);
         }

@@ -70,7 +70,9 @@ impl Server {
             is_closed: false,
         };
         server.host.store.set_wall_clock(WallClock::showing(Micros(0), 1 << 50));
-        (0..100).for_each(|_| server.turn(&mut Vec::new()));
+        // Long enough for the controller to write the first cluster state.
+        server.host.now = Micros(1_000_000);
+        (0..10).for_each(|_| server.turn(&mut Vec::new()));
         let user = User { name: "web".into(), hash: WEB.hash(), rights, revision: Revision(0) };
         server.change_users(CreateUser { user, last_drop: Revision(0) }.into());
         let commands = format!("AUTH {},INCR k,ZINCRBY own 1 m,ZINCRBY foreign 1 m", SECRET.operator_key());

@@ -7,3 +7,4 @@ pub(crate) mod operator;
 pub(crate) mod resolve;
 pub(crate) mod session;
 pub(crate) mod status;
+pub(crate) mod user;

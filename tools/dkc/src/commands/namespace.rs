@@ -9,6 +9,7 @@ use anyhow::bail;
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, NamespaceChange, Periods, Scope};
 use dkc::types::error::ErrorCode;
+use dkc::types::session::SESSION_NAMESPACE_MARK;
 use dkc::types::update::Bounds;
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -84,7 +85,7 @@ fn find(client: &mut Client, name: &str) -> anyhow::Result<Namespace> {
 pub(crate) fn session_name(client: &Client, name: &str) -> String {
     match client.scope() {
         Scope { namespace, .. } if namespace == Scope::default().namespace => name.to_owned(),
-        Scope { namespace, .. } => format!("{name} in namespace {namespace}"),
+        Scope { namespace, .. } => format!("{name}{SESSION_NAMESPACE_MARK}{namespace}"),
     }
 }
 

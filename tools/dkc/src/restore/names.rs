@@ -16,12 +16,12 @@ use dkc::backup::Summary;
 use dkc::client::Namespace;
 use dkc::types::ids::NamespaceId;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
-use dkc::types::session::{RESTORE_NAME_PREFIX, SESSION_NAMESPACE_MARK, SavedName};
+use dkc::types::session::{RESTORE_NAME_PREFIX, SESSION_NAMESPACE_MARK, SESSION_SUCCESSOR_MARK, SavedName};
 use xxhash_rust::xxh3::Xxh3;
 
 const AFTER: &str = " after ";
 /// Ends the names that `count::named::successor` makes.
-const SUCCESSOR: &[u8] = b"\0v2";
+const SUCCESSOR: &[u8] = SESSION_SUCCESSOR_MARK.as_bytes();
 /// How the names begin that `dkc` makes, and how many hexadecimal digits follow.
 const GENERATED: [(&str, usize); 2] = [("import-", 32), (RESTORE_NAME_PREFIX, 16)];
 

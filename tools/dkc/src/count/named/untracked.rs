@@ -13,12 +13,13 @@ use dkc::client::blocking::Client;
 use dkc::client::core::{Delivery, Named};
 use dkc::types::ids::Sequence;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
+use dkc::types::session::SESSION_SUCCESSOR_MARK;
 use std::os::fd::BorrowedFd;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The name of the session for keys that versions before 0.1 do not find.
 pub(crate) fn successor(name: &str) -> Vec<u8> {
-    const END: &str = "\0v2";
+    const END: &str = SESSION_SUCCESSOR_MARK;
     if name.len() + END.len() <= SESSION_NAME_BYTES_MAX {
         return format!("{name}{END}").into_bytes();
     }
