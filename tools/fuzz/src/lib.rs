@@ -10,6 +10,7 @@
 //! | [`checkpoint`] | the loader of checkpoints |
 //! | [`recovery`] | recovery; the bytes damage a log that was written correctly |
 //! | [`damaged_log`] | the tolerant reader of salvage, with the same damage |
+//! | [`backup`] | the reader of backup files, and the choice among their ranges |
 //!
 //! What must hold:
 //!
@@ -25,6 +26,7 @@
 //! - [`recovery`]: the log is refused with an error that names the damage, or it yields records that were written, in
 //!   order. Only zeros and missing files may lose records.
 //! - [`damaged_log`]: every intact write is found, nothing else is, and each loss is reported as a gap.
+//! - [`backup`]: a file is refused, or has content that writing and reading does not change. Memory is limited.
 //!
 //! A new format needs a function here, a row in [`Target::ALL`], seeds in [`seeds`], and a file of a few lines in
 //! `libfuzzer/targets`. The tests check the rest.
@@ -37,6 +39,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool that is told by a variable whether to plant a fault")]
 
 mod allocator;
+mod backup;
 mod checkpoint;
 mod client_frame;
 mod damaged_log;
@@ -48,6 +51,7 @@ mod script;
 pub mod seeds;
 mod wal_record;
 
+pub use backup::backup;
 pub use checkpoint::checkpoint;
 pub use client_frame::client_frame;
 pub use damaged_log::damaged_log;
@@ -95,7 +99,8 @@ pub struct Target {
 
 impl Target {
     /// All targets.
-    pub const ALL: [Target; 8] = [
+    pub const ALL: [Target; 9] = [
+        Target { name: "backup", run: backup },
         Target { name: "checkpoint", run: checkpoint },
         Target { name: "client_frame", run: client_frame },
         Target { name: "damaged_log", run: damaged_log },

@@ -47,6 +47,7 @@ use crate::wal_record::{ENTRY, MAP, RECORDS, SEALED, SEGMENT_HEADER};
 #[must_use]
 pub fn of(target: &str) -> Vec<(String, Vec<u8>)> {
     match target {
+        "backup" => crate::backup::seeds(),
         "checkpoint" => crate::checkpoint::seeds(),
         "client_frame" => client_frame(),
         "gateway" => gateway(),

@@ -85,7 +85,7 @@ fn finished_jobs_count_nothing_after_a_restore_and_open_ones_are_refused() {
         to.assert_says(0, &job, "nothing was counted");
         to.assert_says(0, &format!("-n shop {job}"), "nothing was counted");
     }
-    to.assert_says(4, &format!("count --session running {lines}"), "expired");
+    to.assert_says(5, &format!("count --session running {lines}"), "expired");
     to.assert_says(0, &format!("restore {backup}"), "nothing was added");
     assert_eq!(to.counts(), from.counts());
     assert_eq!([to.printed("top --last 5m"), to.printed("-n shop top --last 5m")], ["", ""]);

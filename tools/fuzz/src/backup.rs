@@ -1,0 +1,151 @@
+//! Target `backup`: the reader of backup files, and the choice among their ranges.
+//!
+//! ```text
+//! u8 what │ 0  a file as it is
+//!         │ 1  envelopes, each as u8 kind │ u16 length │ content; they get the right checksums
+//! ```
+
+use dkc::backup::{
+    Catalog, EnvelopeWriter, Header, Item, Range, ReadError, Reader, Selection, SourceId, Summary, Table, Writer,
+};
+use dkc::cluster::codec::Encode;
+use dkc::types::ids::{KeyHash, NamespaceId, SessionId};
+use dkc::types::namespace::Namespace;
+use dkc::types::session::SavedName;
+
+use crate::allocator::peak_of;
+use crate::script::Script;
+use crate::{Fault, INPUT_BYTES_MAX};
+
+const AS_IT_IS: u8 = 0;
+const SEALED: u8 = 1;
+
+/// Memory for checking a file, whatever lengths it claims: a few envelopes.
+const MEMORY_BYTES_MAX: usize = 24 << 20;
+
+type Row = (Table, Vec<u8>, i64);
+
+/// All that a file holds. The keys of each range are sorted.
+#[derive(Debug, PartialEq, Eq)]
+struct Content {
+    header: Header,
+    ranges: Vec<(Range, Vec<Row>)>,
+    catalog: Option<Box<Catalog>>,
+}
+
+/// Runs the target; the module documentation describes the input.
+pub fn backup(input: &[u8], fault: Fault) {
+    if input.len() > INPUT_BYTES_MAX {
+        return;
+    }
+    let mut script = Script::new(input);
+    let file = if script.byte() == SEALED { sealed(script) } else { script.rest().to_vec() };
+    let (summary, peak) = peak_of(|| Summary::read(&file[..]));
+    assert!(peak <= MEMORY_BYTES_MAX, "checking a file took {peak} bytes");
+    let Ok(summary) = summary else { return };
+    check_selection(&file, summary);
+    let content = read(&file).expect("the file has passed all checks");
+    assert_eq!(read(&write(&content, fault)).expect("a file that was just written"), content);
+}
+
+fn sealed(mut script: Script<'_>) -> Vec<u8> {
+    let mut file = Vec::new();
+    let mut envelopes = EnvelopeWriter::new(&mut file).expect("memory does not fail");
+    while !script.is_empty() {
+        let (kind, length) = (script.byte(), script.short());
+        envelopes.write(kind, script.take(length)).expect("it is short");
+    }
+    file
+}
+
+/// The spans cover all hashes, and a key that is selected is in a span of its own range.
+fn check_selection(file: &[u8], summary: Summary) {
+    let (seed, files) = (summary.header.routing_seed, [summary]);
+    let selection = Selection::of(&files).expect("one file has one cluster");
+    let spans = &selection.spans;
+    assert_eq!((spans[0].first, spans[spans.len() - 1].last), (KeyHash(0), KeyHash(u64::MAX)));
+    assert!(spans.windows(2).all(|pair| pair[0].last.0 + 1 == pair[1].first.0));
+    let (mut reader, mut ranges) = (Reader::new(file).expect("checked"), 0);
+    loop {
+        match reader.next_item().expect("checked") {
+            Item::Range(_) => ranges += 1,
+            Item::Block(mut block) => {
+                let source = SourceId { file: 0, range: ranges - 1 };
+                selection.filter(source, &mut block);
+                for hash in
+                    block.keys.iter().map(|key| KeyHash::of(block.table.scope.namespace.routing_seed(seed), key))
+                {
+                    assert!(
+                        spans
+                            .iter()
+                            .any(|span| span.source == Some(source) && (span.first..=span.last).contains(&hash))
+                    );
+                }
+            }
+            Item::End(..) => return,
+        }
+    }
+}
+
+fn read(file: &[u8]) -> Result<Content, ReadError> {
+    let mut reader = Reader::new(file)?;
+    let mut ranges: Vec<(Range, Vec<Row>)> = Vec::new();
+    loop {
+        match reader.next_item()? {
+            Item::Range(range) => ranges.push((range, Vec::new())),
+            Item::Block(block) => {
+                let rows = block.keys.iter().zip(&block.counts).map(|(key, count)| (block.table, key.to_vec(), *count));
+                ranges.last_mut().expect("a block has a range").1.extend(rows);
+            }
+            Item::End(catalog, _) => {
+                ranges.iter_mut().for_each(|(_, rows)| rows.sort());
+                return Ok(Content { header: reader.header(), ranges, catalog });
+            }
+        }
+    }
+}
+
+/// The planted fault loses the signs of counts.
+fn write(content: &Content, fault: Fault) -> Vec<u8> {
+    let mut file = Vec::new();
+    let mut write = || {
+        let mut writer = Writer::new(&mut file, &content.header)?;
+        for (range, rows) in &content.ranges {
+            writer.begin_range(range)?;
+            for (table, key, count) in rows {
+                writer.add(*table, key, if fault.is_planted() { count.wrapping_abs() } else { *count })?;
+            }
+        }
+        writer.finish(content.catalog.as_deref())
+    };
+    write().expect("memory does not fail");
+    file
+}
+
+/// The seeds: a small file, and the same content as envelopes to be sealed.
+pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
+    let header = Header { routing_seed: 7, ..Header::default() };
+    let range = Range { last: KeyHash(u64::MAX), ..Range::default() };
+    let views = Namespace { id: NamespaceId(1), name: "views".to_owned(), ..Namespace::default() };
+    let names = vec![SavedName { name: b"job".to_vec(), session: SessionId(3), closed: None }];
+    let catalog = Catalog { last_namespace: views.id, namespaces: vec![views], names, ..Catalog::default() };
+    // The default table, and two keys: "ab" with 1, and "ac" with -2.
+    let block = [&[0; 28][..], &[2, 0, 0, 0], &[0, 1, 0, 0], &[2, 1, 0, 0], &[2, 3], &[0; 14], b"abc"].concat();
+    let envelopes = [
+        (1, header.encode()),
+        (2, range.encode()),
+        (3, block),
+        (2, Range { first: KeyHash(1 << 63), ..range }.encode()),
+        (4, catalog.encode()),
+        (5, catalog.names.encode()),
+        (7, vec![1, 2]),
+    ];
+    let framed =
+        |(kind, content): &(u8, Vec<u8>)| [&[*kind], &(content.len() as u16).to_le_bytes()[..], content].concat();
+    let script: Vec<u8> = envelopes.iter().flat_map(framed).collect();
+    let file = sealed(Script::new(&script));
+    vec![
+        ("file".to_owned(), [&[AS_IT_IS], &file[..]].concat()),
+        ("envelopes".to_owned(), [&[SEALED], &script[..]].concat()),
+    ]
+}
