@@ -570,6 +570,10 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "sessions-expired-at-any-step",
         what: "one wrong message expires or ends all sessions that will ever be opened (S5)",
     },
+    Mutant { name: "secure-port-takes-plain-text", what: "a secure port serves a connection without TLS" },
+    Mutant { name: "tls-request-ignored", what: "an open node goes on dialing a secure node in plain text" },
+    Mutant { name: "tls-never-given-up", what: "an open node goes on dialing with TLS after a downgrade of its peer" },
+    Mutant { name: "relay-drops-tls", what: "an open relay dials a secure destination in plain text" },
     Mutant { name: "links-not-counted", what: "another store can open any number of connections to this one" },
     Mutant { name: "new-starts-not-probed", what: "a copy of a running store is accepted while that is quiet" },
     Mutant {

@@ -11,6 +11,7 @@ use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::PeerMessage;
+use crate::store::peer::admission::RefusalKind;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -89,6 +90,21 @@ impl Encoder {
         };
         let root = fb::PeerWelcome::create(&mut self.builder, &args);
         self.finish(out, FrameKind::PeerWelcome, root);
+    }
+
+    /// Refuses a connection.
+    pub fn refusal(&mut self, out: &mut Vec<u8>, kind: RefusalKind, text: &str) {
+        let (code, kind) = match kind {
+            RefusalKind::Permanent => (ErrorCode::Unsupported, fb::RefusalKind::ByCode),
+            RefusalKind::Temporary => (ErrorCode::Unavailable, fb::RefusalKind::ByCode),
+            RefusalKind::Removed => (ErrorCode::NodeRemoved, fb::RefusalKind::ByCode),
+            RefusalKind::Duplicate => (ErrorCode::Unavailable, fb::RefusalKind::Duplicate),
+            RefusalKind::TlsRequired => (ErrorCode::Unsupported, fb::RefusalKind::TlsRequired),
+        };
+        let text = Some(self.builder.create_string(truncate_text(text)));
+        let args = fb::PeerRefusalArgs { code: fb::ErrorCode(code as u8), text, kind };
+        let root = fb::PeerRefusal::create(&mut self.builder, &args);
+        self.finish(out, FrameKind::Error, root);
     }
 
     /// A message to a store.

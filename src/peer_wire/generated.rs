@@ -228,6 +228,102 @@ impl<'a> ::flatbuffers::Verifiable for ErrorCode {
 
 impl ::flatbuffers::SimpleToVerifyInSlice for ErrorCode {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_REFUSAL_KIND: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_REFUSAL_KIND: u8 = 3;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_REFUSAL_KIND: [RefusalKind; 4] = [
+  RefusalKind::Unstated,
+  RefusalKind::ByCode,
+  RefusalKind::Duplicate,
+  RefusalKind::TlsRequired,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct RefusalKind(pub u8);
+#[allow(non_upper_case_globals)]
+impl RefusalKind {
+  /// From a version without this field.
+  pub const Unstated: Self = Self(0);
+  /// The code says all: Unsupported is permanent, NodeRemoved stops the node, and others are temporary.
+  pub const ByCode: Self = Self(1);
+  /// Another process runs as the connecting store.
+  pub const Duplicate: Self = Self(2);
+  /// The port accepts only TLS.
+  pub const TlsRequired: Self = Self(3);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Unstated,
+    Self::ByCode,
+    Self::Duplicate,
+    Self::TlsRequired,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Unstated => Some("Unstated"),
+      Self::ByCode => Some("ByCode"),
+      Self::Duplicate => Some("Duplicate"),
+      Self::TlsRequired => Some("TlsRequired"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for RefusalKind {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for RefusalKind {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for RefusalKind {
+    type Output = RefusalKind;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for RefusalKind {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for RefusalKind {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for RefusalKind {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_RAFT_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MAX_RAFT_KIND: u8 = 12;
@@ -2732,8 +2828,7 @@ impl ::core::fmt::Debug for PeerHello<'_> {
 pub enum PeerWelcomeOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The answer to PeerHello. Kind 192. If the connection is refused, an ErrorReply (kind 255) comes instead, as for
-/// clients, and the connection closes.
+/// The answer to PeerHello. Kind 192. If the connection is refused, a PeerRefusal comes instead.
 pub struct PeerWelcome<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -2895,6 +2990,137 @@ impl ::core::fmt::Debug for PeerWelcome<'_> {
       ds.field("level", &self.level());
       ds.field("start", &self.start());
       ds.field("remembered", &self.remembered());
+      ds.finish()
+  }
+}
+pub enum PeerRefusalOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Refuses a connection, which then closes. Kind 255. Older versions read it as the ErrorReply of client.fbs.
+pub struct PeerRefusal<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for PeerRefusal<'a> {
+  type Inner = PeerRefusal<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> PeerRefusal<'a> {
+  pub const VT_CODE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_TEXT: ::flatbuffers::VOffsetT = 6;
+  pub const VT_KIND: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    PeerRefusal { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args PeerRefusalArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<PeerRefusal<'bldr>> {
+    let mut builder = PeerRefusalBuilder::new(_fbb);
+    if let Some(x) = args.text { builder.add_text(x); }
+    builder.add_kind(args.kind);
+    builder.add_code(args.code);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn code(&self) -> ErrorCode {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<ErrorCode>(PeerRefusal::VT_CODE, Some(ErrorCode::Ok)).unwrap()}
+  }
+  #[inline]
+  pub fn text(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(PeerRefusal::VT_TEXT, None)}
+  }
+  #[inline]
+  pub fn kind(&self) -> RefusalKind {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<RefusalKind>(PeerRefusal::VT_KIND, Some(RefusalKind::Unstated)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for PeerRefusal<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<ErrorCode>("code", Self::VT_CODE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
+     .visit_field::<RefusalKind>("kind", Self::VT_KIND, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct PeerRefusalArgs<'a> {
+    pub code: ErrorCode,
+    pub text: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub kind: RefusalKind,
+}
+impl<'a> Default for PeerRefusalArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    PeerRefusalArgs {
+      code: ErrorCode::Ok,
+      text: None,
+      kind: RefusalKind::Unstated,
+    }
+  }
+}
+
+pub struct PeerRefusalBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PeerRefusalBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_code(&mut self, code: ErrorCode) {
+    self.fbb_.push_slot::<ErrorCode>(PeerRefusal::VT_CODE, code, ErrorCode::Ok);
+  }
+  #[inline]
+  pub fn add_text(&mut self, text: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PeerRefusal::VT_TEXT, text);
+  }
+  #[inline]
+  pub fn add_kind(&mut self, kind: RefusalKind) {
+    self.fbb_.push_slot::<RefusalKind>(PeerRefusal::VT_KIND, kind, RefusalKind::Unstated);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PeerRefusalBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    PeerRefusalBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<PeerRefusal<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for PeerRefusal<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("PeerRefusal");
+      ds.field("code", &self.code());
+      ds.field("text", &self.text());
+      ds.field("kind", &self.kind());
       ds.finish()
   }
 }

@@ -30,13 +30,13 @@ use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::is_increment_part;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::PeerMessage;
+use crate::store::peer::admission::RefusalKind;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    AppendNumber, CheckpointNumber, ClusterId, EntryId, FormatLevel, Index, Lsn, NameVersion, NamespaceId, NodeId,
-    NodeNumber, OpeningId, ReadNumber, ReplicaId, Round, Sequence, SessionEpoch, SessionId, ShardId, StoreId, Term,
-    UnixSeconds,
+    AppendNumber, CheckpointNumber, EntryId, FormatLevel, Index, Lsn, NameVersion, NamespaceId, NodeId, NodeNumber,
+    OpeningId, ReadNumber, ReplicaId, Round, Sequence, SessionEpoch, SessionId, ShardId, StoreId, Term, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -49,55 +49,16 @@ use crate::types::namespace::{Limit, PartScope, Periods};
 use crate::types::session::{InputProgress, NamedSession, NamedState, RequestSeq};
 use crate::types::totals::{TopWindow, Totals};
 use crate::wire::calls::{AnyCall, Payload as _};
-use crate::wire::client::{Reply, ScanReply, ScanRequest, SessionList, decode_reply};
+use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{PayloadError, cluster_id, elements, expect_length, integers, number, owned_keys, root};
 use flatbuffers::Vector;
 
+pub use crate::store::peer::admission::{PEER_VERSION, PeerHello, PeerWelcome};
 pub use encode::Encoder;
 
-/// The protocol version that this program speaks.
-pub const PEER_VERSION: u16 = 1;
-
-/// The first message of a store that connects to another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerHello {
-    /// Lowest protocol version it speaks.
-    pub protocol_min: u16,
-    /// Highest protocol version it speaks.
-    pub protocol_max: u16,
-    /// Its cluster.
-    pub cluster: ClusterId,
-    /// The store that connects.
-    pub from: StoreLocation,
-    /// The store that it wants to reach.
-    pub to: StoreLocation,
-    /// Incarnation of the connecting node: a random number, drawn when the node was formatted.
-    pub incarnation: u64,
-    /// Digest of the cluster map with which the node was formatted.
-    pub map_digest: u64,
-    /// The highest format level that its program knows.
-    pub level: FormatLevel,
-    /// This start of the connecting store.
-    pub start: Start,
-    /// The last start that it remembers of the store that it wants to reach.
-    pub remembered: Start,
-    /// The incarnation that it remembers of that store's node; 0 if it has not met the node.
-    pub remembered_incarnation: u64,
-}
-
-/// The answer to [`PeerHello`] of a store that accepts the connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerWelcome {
-    /// Incarnation of the answering node.
-    pub incarnation: u64,
-    /// The highest level that its program knows.
-    pub level: FormatLevel,
-    /// This start of the answering store.
-    pub start: Start,
-    /// The last start that it remembers of the store that has connected.
-    pub remembered: Start,
-}
+/// How versions without `PeerRefusal.kind` end the text of [`RefusalKind::Duplicate`].
+const RELEASED_DUPLICATE_ENDING: &str = "stop the copy";
 
 /// A frame between stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +74,7 @@ pub enum PeerFrame {
     /// The connection is accepted.
     Welcome(PeerWelcome),
     /// The connection is refused. The text says why, in one line.
-    Refused(ErrorCode, String),
+    Refused(RefusalKind, String),
     /// The heartbeats of many groups, and the position up to which the sender's log is durable.
     Beats(PeerMessage, Lsn),
     /// Any other message to the store.
@@ -146,13 +107,7 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
                 remembered: start(table.remembered())?,
             }))
         }
-        Some(FrameKind::Error) => {
-            // Both protocols have the same table for errors.
-            let Reply::Error { code, text } = decode_reply(kind, payload)? else {
-                return Err(PayloadError::malformed("an error frame has no error"));
-            };
-            Ok(PeerFrame::Refused(code, text.replace(char::is_control, " ")))
-        }
+        Some(FrameKind::Error) => refusal(root(payload, 1)?),
         Some(FrameKind::Raft) => Ok(PeerFrame::Message(PeerMessage::Raft(raft(root(payload, 2)?)?))),
         Some(FrameKind::Beats) => {
             let table: fb::Beats<'_> = root(payload, 1)?;
@@ -216,6 +171,22 @@ fn hello(table: fb::PeerHello<'_>) -> Result<PeerHello, PayloadError> {
         remembered: start(table.remembered())?,
         remembered_incarnation: table.remembered_incarnation(),
     })
+}
+
+fn refusal(table: fb::PeerRefusal<'_>) -> Result<PeerFrame, PayloadError> {
+    let text = table.text().unwrap_or_default();
+    if text.len() > ERROR_TEXT_BYTES_MAX {
+        return Err(PayloadError::too_large("bytes of a refusal's text", text.len(), ERROR_TEXT_BYTES_MAX));
+    }
+    let kind = match (table.kind(), ErrorCode::from_u8(table.code().0)) {
+        (fb::RefusalKind::Duplicate, _) => RefusalKind::Duplicate,
+        (fb::RefusalKind::TlsRequired, _) => RefusalKind::TlsRequired,
+        (_, Some(ErrorCode::Unsupported)) => RefusalKind::Permanent,
+        (_, Some(ErrorCode::NodeRemoved)) => RefusalKind::Removed,
+        (fb::RefusalKind::Unstated, _) if text.ends_with(RELEASED_DUPLICATE_ENDING) => RefusalKind::Duplicate,
+        _ => RefusalKind::Temporary,
+    };
+    Ok(PeerFrame::Refused(kind, text.replace(char::is_control, " ")))
 }
 
 fn start(start: Option<&fb::Start>) -> Result<Start, PayloadError> {

@@ -3,6 +3,7 @@
 use crate::peer_wire::*;
 use crate::store::command::{Original, begin_part, push_increment};
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeStatus};
+use crate::types::ids::ClusterId;
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::update::Update;
 use crate::wire::frame::Frame;
@@ -322,5 +323,28 @@ fn invalid_increment_parts_are_refused() {
         assert!(refused(&mut encoder, body(count, [&encoded[..], &[0]].concat(), own)));
         let other = RequestSeq { sequence: Sequence(8), ..stamp() };
         assert!(refused(&mut encoder, body(count, encoded, Some(other))));
+    }
+}
+
+#[test]
+fn refusals_are_understood_between_this_version_and_released_ones() {
+    use crate::store::peer::admission::Refusal;
+    use crate::wire::client::{self, Reply, decode_reply};
+    let payload = |bytes: &[u8]| bytes[crate::types::limits::FRAME_HEADER_BYTES..].to_vec();
+    let (error, duplicate) = (FrameKind::Error as u8, Refusal::Duplicate(HERE).to_string());
+    for (kind, code, text) in [
+        (RefusalKind::Permanent, ErrorCode::Unsupported, "another cluster"),
+        (RefusalKind::Temporary, ErrorCode::Unavailable, "not known yet"),
+        (RefusalKind::Removed, ErrorCode::NodeRemoved, "removed"),
+        (RefusalKind::Duplicate, ErrorCode::Unavailable, &duplicate),
+        (RefusalKind::TlsRequired, ErrorCode::Unsupported, "only TLS"),
+    ] {
+        let (mut new, mut released) = (Vec::new(), Vec::new());
+        Encoder::default().refusal(&mut new, kind, text);
+        client::Encoder::new().error(&mut released, 0, code, text);
+        let refused = Ok(PeerFrame::Refused(kind, text.to_owned()));
+        assert_eq!(decode(error, &payload(&new), HERE), refused);
+        assert!(kind == RefusalKind::TlsRequired || decode(error, &payload(&released), HERE) == refused);
+        assert_eq!(decode_reply(error, &payload(&new)), Ok(Reply::Error { code, text: text.to_owned() }));
     }
 }

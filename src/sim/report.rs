@@ -140,6 +140,8 @@ report! {
     nodes_replaced: "nodes replaced that were lost during other faults",
     wiped_disks_refused: "starts from wiped disks refused",
     images_refused: "starts from old images refused",
+    duplicates_refused: "copies of running stores refused",
+    unknown_nodes_refused: "nodes refused until they are known",
     nodes_upgraded: "nodes restarted with a newer program",
     nodes_downgraded: "nodes restarted with an older program",
     finalized_too_early: "requests to finalize refused because of an older program",

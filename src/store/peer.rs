@@ -1,5 +1,6 @@
 //! Messages between stores of different nodes. Parts of requests use the same links, but are no messages of this kind.
 
+pub mod admission;
 pub mod detours;
 pub(super) mod leaders;
 pub(super) mod outbox;

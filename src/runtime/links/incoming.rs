@@ -2,17 +2,17 @@
 
 use std::io;
 
-use super::handshake::{Handshake, Refusal};
+use super::handshake::{Greeter, LinkError};
 use super::transport::{FrameReceiver, LinkEvent};
 use crate::cluster::control::ControlMessage;
 use crate::peer_wire::{Encoder, PeerFrame, PeerHello, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
+use crate::store::peer::admission::{KnownPeers, Refusal};
 use crate::store::peer::starts::Start;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
-use crate::wire::client;
 
 /// Maximum queue of answers to another store's parts, bytes. When it is full, the connection is closed, and the other
 /// store asks again.
@@ -34,7 +34,7 @@ pub(super) struct Incoming {
     /// Which store connected, and which start of it, once it has introduced itself.
     from: Option<(StoreLocation, Start)>,
     /// The highest format level that its program knows, once it has introduced itself.
-    level: Option<FormatLevel>,
+    level: FormatLevel,
     /// The store that has connected, if it was refused because this one does not know its node yet.
     stranger: Option<StoreLocation>,
     /// Whether it has sent anything since it was welcomed.
@@ -52,7 +52,7 @@ impl Incoming {
             socket,
             frames: FrameReceiver::default(),
             from: None,
-            level: None,
+            level: FormatLevel::FIRST,
             stranger: None,
             start_confirmed: false,
             is_held: false,
@@ -65,9 +65,9 @@ impl Incoming {
         self.from
     }
 
-    /// Whether it has introduced itself with a program that does not know this format level.
-    pub(super) fn is_below(&self, level: FormatLevel) -> bool {
-        self.level.is_some_and(|known| known < level)
+    /// Whether it may stay open, after a change of the cluster state.
+    pub(super) fn is_kept(&self, known: &KnownPeers) -> bool {
+        self.from.is_none_or(|(from, _)| known.keeps_link(from.node, self.level))
     }
 
     pub(super) fn is_held(&self) -> bool {
@@ -105,11 +105,11 @@ impl Incoming {
     pub(super) fn visit(
         &mut self,
         now: Micros,
-        handshake: &Handshake,
+        greeter: &Greeter,
         allowance: &mut TurnBudget,
         encoder: &mut Encoder,
         arrived: &mut Vec<LinkEvent>,
-    ) -> Result<Visited, String> {
+    ) -> Result<Visited, LinkError> {
         while allowance.is_left() {
             if self.is_held {
                 return Ok(Visited::Done);
@@ -118,8 +118,8 @@ impl Incoming {
                 match self.frames.receive(&mut self.socket) {
                     Received::Some => continue,
                     Received::Nothing => return Ok(Visited::Done),
-                    Received::End => return Err("closed by the other side".into()),
-                    Received::Broken => return Err("connection lost".into()),
+                    Received::End => return Err("closed by the other side".to_owned().into()),
+                    Received::Broken => return Err("connection lost".to_owned().into()),
                 }
             };
             allowance.spend(frame.payload.len());
@@ -129,48 +129,64 @@ impl Incoming {
             if let Some((from, start)) = self.from
                 && !std::mem::replace(&mut self.start_confirmed, true)
             {
-                handshake.start_confirmed(from, start);
+                greeter.identities.with(|known| known.start_confirmed(from, start));
             }
             match (self.from, frame) {
                 (None, PeerFrame::Message(message @ PeerMessage::Control(ControlMessage::Cluster(_))))
                     if let Some(stranger) = self.stranger =>
                 {
                     arrived.push(LinkEvent::Message(stranger, message));
-                    return Err("it was not known yet; it can connect again".into());
+                    return Err("it was not known yet; it can connect again".to_owned().into());
                 }
-                (None, PeerFrame::Hello(hello)) => match handshake.admit(now, &hello) {
-                    Ok(welcome) => {
-                        self.from = Some((hello.from, hello.start));
-                        self.level = Some(hello.level);
-                        self.is_held = handshake.needs_probe(hello.from, hello.start);
-                        encoder.welcome(self.socket.queue(), &welcome);
-                    }
-                    Err(refusal) => {
-                        // It may say which nodes there are, so this waits until it closes the connection.
-                        self.stranger = matches!(refusal, Refusal::Unknown(_)).then_some(hello.from);
-                        let (code, why) = refusal.parts();
-                        client::Encoder::new().error(self.socket.queue(), 0, code, &why);
-                        let _ = self.socket.send(CONNECTION_SEND_BYTES_MAX);
-                        if self.stranger.is_none() {
-                            return Err(why);
-                        }
-                    }
-                },
+                (None, PeerFrame::Hello(hello)) => self.greet(now, greeter, &hello, encoder)?,
                 (None, PeerFrame::Relay(hello)) => {
-                    return handshake.admit_to_relay(&hello).map(|()| Visited::Relay(hello));
+                    greeter.check(|handshake, known| handshake.admit_to_relay(known, &hello))?;
+                    return Ok(Visited::Relay(hello));
                 }
                 (Some(_), PeerFrame::Ping) => encoder.pong(self.socket.queue()),
                 (Some((from, start)), PeerFrame::Beats(beats, durable)) => {
-                    handshake.peer_identities.note_durable(from, start, durable);
+                    greeter.identities.with(|known| known.note_durable(from, start, durable));
                     arrived.push(LinkEvent::Message(from, beats));
                 }
                 (Some((from, _)), PeerFrame::Message(message)) => arrived.push(LinkEvent::Message(from, message)),
                 (Some(_), PeerFrame::Part(part)) => arrived.push(LinkEvent::Part(part)),
-                (None, _) => return Err("its first message was no hello".into()),
-                (Some(_), _) => return Err("it sent a message that only the accepting side may send".into()),
+                (None, _) => return Err("its first message was no hello".to_owned().into()),
+                (Some(_), _) => {
+                    return Err("it sent a message that only the accepting side may send".to_owned().into());
+                }
             }
         }
         Ok(Visited::More)
+    }
+
+    /// Welcomes or refuses the store that has connected.
+    fn greet(
+        &mut self,
+        now: Micros,
+        greeter: &Greeter,
+        hello: &PeerHello,
+        encoder: &mut Encoder,
+    ) -> Result<(), Refusal> {
+        match greeter.check(|handshake, known| handshake.admit(now, known, hello)) {
+            Ok(welcome) => {
+                (self.from, self.level) = (Some((hello.from, hello.start)), hello.level);
+                self.is_held = greeter.identities.with(|known| known.needs_probe(hello.from, hello.start));
+                encoder.welcome(self.socket.queue(), &welcome);
+                Ok(())
+            }
+            Err(refusal) => {
+                self.refuse(refusal, encoder);
+                // An unknown node may send its cluster state, so its connection stays open for that.
+                self.stranger = matches!(refusal, Refusal::UnknownNode(_)).then_some(hello.from);
+                if self.stranger.is_some() { Ok(()) } else { Err(refusal) }
+            }
+        }
+    }
+
+    fn refuse(&mut self, refusal: Refusal, encoder: &mut Encoder) {
+        encoder.refusal(self.socket.queue(), refusal.kind(), &refusal.to_string());
+        // The connection is about to be closed anyway.
+        let _ = self.socket.send(CONNECTION_SEND_BYTES_MAX);
     }
 
     /// Sends as much as the kernel takes. The link becomes ready again when it takes more.

@@ -23,9 +23,9 @@
 //! - **Format levels.** Both sides say which format level their program knows. A message of a higher level is not sent,
 //!   and counts as lost.
 //! - **Identity.** Both sides name their node's incarnation. A node that was formatted again after it lost its disk has
-//!   forgotten its votes and what it acknowledged, so it is refused for ever (`peer_identities.rs`). Both also say what
-//!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process ends
-//!   (`handshake.rs`). A copy that runs beside the original is refused (`probes.rs`).
+//!   forgotten its votes and what it acknowledged, so it is refused for ever. Both also say what
+//!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process ends.
+//!   A copy that runs beside the original is refused (`probes.rs`). The engine has these rules (`store/peer/admission/`).
 //! - **Nodes come, move and go.** The cluster state says who belongs to the cluster, and where. Every connection begins
 //!   with the address of this node, which may be newer than the other side's state, and with the state that this node
 //!   knows, because the other one may have been off while a third one moved. A node that has joined may be unknown to one
@@ -45,7 +45,7 @@ pub(crate) mod starts_file;
 mod transport;
 
 pub use peer_addresses::PeerAddresses;
-pub use peer_identities::{IdentityCheck, PeerIdentities};
+pub use peer_identities::PeerIdentities;
 pub use transport::LinkEvent;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -65,15 +65,16 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
 use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
+use crate::store::peer::admission::{Handshake, RefusalKind};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::starts::StartHistory;
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
-use crate::types::cluster::{NodeDescription, NodeState};
-use crate::types::ids::{Lsn, Micros, NodeId, ShardId};
+use crate::types::cluster::NodeDescription;
+use crate::types::ids::{Lsn, Micros, ShardId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
-use handshake::{Handshake, LinkError, RecentStarts};
+use handshake::{Greeter, LinkError};
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
 use relay::{TUNNELS_MAX, Tunnel};
@@ -102,7 +103,7 @@ struct Superseded {
 pub struct Links {
     /// Whether this store may talk to others yet.
     is_started: bool,
-    handshake: Handshake,
+    greeter: Greeter,
     /// Up to where this store's log is durable.
     durable: Lsn,
     /// Of this node.
@@ -153,18 +154,12 @@ impl Links {
             is_started: false,
             durable: hello.start.position,
             description,
-            nodes: peer_identities.nodes(),
+            nodes: peer_identities.cluster(),
             detours: Detours::new(hello.from),
             draining: BTreeMap::new(),
             tunnels: BTreeMap::new(),
             tunnel_buffer: Decoder::new(0),
-            handshake: Handshake {
-                here: hello,
-                starts,
-                peer_identities,
-                events,
-                recent_starts: RecentStarts::default(),
-            },
+            greeter: Greeter { handshake: Handshake::new(hello, starts), identities: peer_identities, events },
             addresses,
             inbox,
             encoder: Encoder::default(),
@@ -194,18 +189,16 @@ impl Links {
         self.nodes = Arc::clone(nodes);
         self.addresses.learn_cluster(nodes);
         // Before the links are closed: a removed node connects again at once, and must be told.
-        self.handshake.peer_identities.learn_cluster(nodes);
-        let removed = nodes.nodes().filter(|(_, record)| record.state == NodeState::Removed);
-        let removed: BTreeSet<NodeId> = removed.map(|(_, record)| record.description.node).collect();
-        let is_removed = |link: &Incoming| link.from().is_some_and(|(from, _)| removed.contains(&from.node));
-        let links = self.incoming.iter().filter(|(_, link)| is_removed(link) || link.is_below(nodes.level()));
-        let links: Vec<LinkId> = links.map(|(id, _)| *id).collect();
-        links.into_iter().for_each(|id| self.end(id));
-        let outdated = self.outgoing.iter().filter(|(_, link)| link.is_open() && link.level() < nodes.level());
-        let outdated: BTreeSet<StoreLocation> = outdated.map(|(route, _)| route.to).collect();
-        let is_closed = |location: StoreLocation| removed.contains(&location.node) || outdated.contains(&location);
-        self.outgoing.retain(|route, _| !is_closed(route.to));
-        self.lose_parts(is_closed);
+        self.greeter.identities.learn_cluster(nodes);
+        let (incoming, outgoing): (Vec<LinkId>, BTreeSet<StoreLocation>) = self.greeter.identities.with(|known| {
+            let incoming = self.incoming.iter().filter(|(_, link)| !link.is_kept(known));
+            let outgoing =
+                self.outgoing.iter().filter(|(route, link)| !known.keeps_link(route.to.node, link.open_level()));
+            (incoming.map(|(id, _)| *id).collect(), outgoing.map(|(route, _)| route.to).collect())
+        });
+        incoming.into_iter().for_each(|id| self.end(id));
+        self.outgoing.retain(|route, _| !outgoing.contains(&route.to));
+        self.lose_parts(|location| outgoing.contains(&location));
     }
 
     /// The parts that were sent to these stores will never be answered. Tells their gateway.
@@ -300,8 +293,8 @@ impl Links {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         match result {
             Ok(socket) => {
-                let hello = self.handshake.hello(route.to);
-                let nodes = link.may_be_unknown().then(|| self.handshake.peer_identities.nodes());
+                let hello = self.greeter.identities.with(|known| self.greeter.handshake.hello(known, route.to));
+                let nodes = link.may_be_unknown().then(|| self.greeter.identities.cluster());
                 let nodes = nodes.filter(|nodes| !nodes.is_empty());
                 let (encoder, path) = (&mut self.encoder, link.path());
                 let greet = |queue: &mut Vec<u8>| {
@@ -353,38 +346,10 @@ impl Links {
                 arrived.push(LinkEvent::Reply(reply));
             }
         };
-        match link.visit(now, &self.handshake, route, allowance, &mut take) {
+        match link.visit(now, &self.greeter, route, allowance, &mut take) {
             Ok(true) => self.inbox.wake(Source::LinkTo(route)),
             Ok(false) => {}
-            Err(error) => {
-                let (node, store) = (route.to.node.0, route.to.store.0);
-                let is_final = matches!(error, LinkError::Refused(_));
-                // A store that is reached and refuses is no reason for a detour, unless it is the wrong store.
-                let was_reached = matches!(error, LinkError::RefusedForNow(_) | LinkError::Removed(_));
-                match error {
-                    LinkError::Refused(why) if link.note_refusal(&why) => {
-                        tracing::warn!(node, store, why, "another store refuses connections from this one");
-                        // The receiver is gone only when the main thread has ended, and the process with it.
-                        let _ = self.handshake.events.send(ServerEvent::PeerRefuses);
-                    }
-                    LinkError::Removed(why) => {
-                        // The receiver is gone only when the main thread has ended, and the process with it.
-                        let _ = self.handshake.events.send(ServerEvent::NodeRemoved(why));
-                    }
-                    LinkError::RefusedForNow(why) => {
-                        tracing::debug!(node, store, why, "another store refuses a connection for now");
-                        link.note_doubt();
-                        self.warn_of_copy(now, &why);
-                    }
-                    LinkError::Refused(why) | LinkError::Broken(why) => {
-                        tracing::debug!(node, store, why, "connection to another store closed");
-                    }
-                }
-                self.redial(now, route, was_reached);
-                if is_final {
-                    self.end_probe(now, route, None);
-                }
-            }
+            Err(error) => self.outgoing_failed(now, route, error),
         }
         if !was_open && self.outgoing.get(&route).is_some_and(Outgoing::is_open) {
             self.path_opened(now, route);
@@ -395,10 +360,39 @@ impl Links {
         self.dirty_outgoing.insert(route);
     }
 
+    /// A connection to another store has ended with an error.
+    fn outgoing_failed(&mut self, now: Micros, route: Route, error: LinkError) {
+        let Some(link) = self.outgoing.get_mut(&route) else { return };
+        let (node, store) = (route.to.node.0, route.to.store.0);
+        let (kind, why) = match error {
+            LinkError::Refused(kind, why) => (kind, why),
+            LinkError::Broken(why) => {
+                tracing::debug!(node, store, why, "connection to another store closed");
+                return self.reconnect(now, route);
+            }
+        };
+        tracing::debug!(node, store, why, "a handshake with another store has failed");
+        match kind {
+            RefusalKind::Permanent | RefusalKind::TlsRequired => {
+                if link.note_refusal(&why) {
+                    tracing::warn!(node, store, why, "another store refuses connections from this one");
+                    self.greeter.notify(ServerEvent::PeerRefuses);
+                }
+                // The wrong store may have answered, so a detour may help.
+                self.reconnect(now, route);
+                return self.end_probe(now, route, None);
+            }
+            RefusalKind::Temporary => link.note_doubt(),
+            RefusalKind::Duplicate => self.warn_of_copy(now, &why),
+            RefusalKind::Removed => self.greeter.notify(ServerEvent::NodeRemoved(why)),
+        }
+        self.redial(now, route, true);
+    }
+
     /// A connection has opened: tells the other store where this node is, and which others there are. Otherwise two nodes
     /// that have moved could not find each other.
     fn introduce(&mut self, route: Route) {
-        let nodes = self.handshake.peer_identities.nodes();
+        let nodes = self.greeter.identities.cluster();
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         let here = Some(&self.description).filter(|here| !here.peers.is_empty());
         let here = here.map(|here| ControlMessage::Describe(here.clone()));
@@ -474,7 +468,7 @@ impl Links {
     pub fn visit_incoming(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
         let Some(link) = self.incoming.get_mut(&id) else { return self.visit_tunnel(now, id, allowance) };
         let (arrived, was_known) = (self.arrived.len(), link.from().is_some());
-        let visited = link.visit(now, &self.handshake, allowance, &mut self.encoder, &mut self.arrived);
+        let visited = link.visit(now, &self.greeter, allowance, &mut self.encoder, &mut self.arrived);
         for event in &self.arrived[arrived..] {
             if let LinkEvent::Message(from, PeerMessage::Control(ControlMessage::Describe(description))) = event
                 && description.node == from.node
@@ -486,11 +480,13 @@ impl Links {
             Ok(Visited::More) => self.inbox.wake(Source::LinkFrom(id)),
             Ok(Visited::Done) => {}
             Ok(Visited::Relay(hello)) => return self.begin_tunnel(now, id, &hello),
-            Err(why) => {
-                tracing::debug!(link = id.0, why, "connection from another store closed");
+            Err(LinkError::Refused(RefusalKind::Duplicate, why)) => {
                 self.warn_of_copy(now, &why);
-                self.end(id);
-                return;
+                return self.end(id);
+            }
+            Err(LinkError::Refused(_, why) | LinkError::Broken(why)) => {
+                tracing::debug!(link = id.0, why, "connection from another store closed");
+                return self.end(id);
             }
         }
         let (from, is_held) = (link.from(), link.is_held());
@@ -505,7 +501,7 @@ impl Links {
             if is_held {
                 self.begin_probe(now, from);
             } else {
-                self.handshake.recent_starts.note(now, from, start);
+                self.greeter.handshake.note_seen(now, from, start);
             }
         }
         if self.arrived[arrived..].iter().any(|arrived| matches!(arrived, LinkEvent::Part(_))) {
@@ -561,7 +557,7 @@ impl Links {
             self.end(silent);
         }
         // The address of its node may not be known here yet: it is about to tell.
-        match self.handshake.peer_identities.nodes().find(from.node) {
+        match self.greeter.identities.cluster().find(from.node) {
             Some((_, node)) => from.store.0 < node.description.stores,
             None => self.addresses.address(from).is_some(),
         }
@@ -603,7 +599,7 @@ impl Links {
     /// A connection from another store has ended.
     fn end(&mut self, id: LinkId) {
         if let Some((from, start)) = self.incoming.remove(&id).and_then(|link| link.from()) {
-            self.handshake.recent_starts.forget(from, start);
+            self.greeter.handshake.note_closed(from, start);
         }
     }
 

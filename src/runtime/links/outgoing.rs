@@ -12,17 +12,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::dialler::Dialler;
-use super::handshake::{Handshake, LinkError};
+use super::handshake::{Greeter, LinkError};
 use super::peer_addresses::PeerAddresses;
 use super::transport::{FrameReceiver, set_options};
 use crate::peer_wire::{PeerFrame, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, Route, Source};
 use crate::store::part::PartReply;
+use crate::store::peer::admission::{PeerWelcome, RefusalKind};
 use crate::store::peer::detours::{Path, RELAY_LEVEL};
 use crate::store::peer::starts::Start;
-use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX,
@@ -127,6 +128,11 @@ impl Outgoing {
     /// The highest format level that the program at the other end knows, as of the last open connection.
     pub(super) fn level(&self) -> FormatLevel {
         self.level
+    }
+
+    /// As [`Outgoing::level`] while the link is open. Otherwise any program may come to answer.
+    pub(super) fn open_level(&self) -> FormatLevel {
+        if self.is_open() { self.level } else { FormatLevel::NEWEST }
     }
 
     pub(super) fn heard_at(&self) -> Micros {
@@ -312,7 +318,7 @@ impl Outgoing {
     pub(super) fn visit(
         &mut self,
         now: Micros,
-        handshake: &Handshake,
+        greeter: &Greeter,
         route: Route,
         allowance: &mut TurnBudget,
         take: &mut dyn FnMut(PartReply),
@@ -332,23 +338,36 @@ impl Outgoing {
             };
             allowance.spend(frame.payload.len());
             self.heard_at = now;
-            match decode(frame.kind, frame.payload, handshake.here.from).map_err(|error| error.text)? {
+            match decode(frame.kind, frame.payload, greeter.handshake.here.from).map_err(|error| error.text)? {
                 PeerFrame::Reply(reply) => take(reply),
-                PeerFrame::Welcome(welcome) if !self.is_open() => {
-                    handshake.welcomed(now, route.to, &welcome)?;
-                    // Failures to reach an earlier process say nothing about this one.
-                    if std::mem::replace(&mut self.start, welcome.start).id != welcome.start.id {
-                        self.failures = 0;
-                    }
-                    self.open(now, route.lane, welcome.level);
-                }
+                PeerFrame::Welcome(welcome) if !self.is_open() => self.welcomed(now, greeter, route, &welcome)?,
                 PeerFrame::Pong => self.pings_unanswered = 0,
-                PeerFrame::Refused(ErrorCode::Unsupported, why) => return Err(LinkError::Refused(why)),
-                PeerFrame::Refused(ErrorCode::NodeRemoved, why) => return Err(LinkError::Removed(why)),
-                PeerFrame::Refused(_, why) => return Err(LinkError::RefusedForNow(why)),
+                PeerFrame::Refused(kind, why) => return Err(LinkError::Refused(kind, why)),
                 _ => return Err("it sent a message that only the connecting side may send".to_owned().into()),
             }
         }
+    }
+
+    /// Checks the welcome, and opens the link.
+    fn welcomed(
+        &mut self,
+        now: Micros,
+        greeter: &Greeter,
+        route: Route,
+        welcome: &PeerWelcome,
+    ) -> Result<(), LinkError> {
+        match greeter.check(|handshake, known| handshake.welcomed(now, known, route.to, welcome)) {
+            Ok(()) => greeter.notify(ServerEvent::PeerWelcomes),
+            Err(refusal) if refusal.kind() == RefusalKind::Permanent => return Err(refusal.into()),
+            // The other kinds say what a refused dialer does, but here the dialer refuses.
+            Err(refusal) => return Err(LinkError::Broken(refusal.to_string())),
+        }
+        // Failures to reach an earlier process say nothing about this one.
+        if std::mem::replace(&mut self.start, welcome.start).id != welcome.start.id {
+            self.failures = 0;
+        }
+        self.open(now, route.lane, welcome.level);
+        Ok(())
     }
 
     /// The start of the other store, if the link is open.

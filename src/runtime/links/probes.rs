@@ -1,20 +1,8 @@
-//! Tells a store that was restarted from a copy that runs beside it.
+//! Probes: connections that show who runs at the known address of a store (`store/peer/admission/` says why).
 //!
-//! Both connect with a start that is not remembered yet. If that of a copy were remembered, the original would be
-//! refused as an old copy from then on. Silence does not show that the original has ended: two stores may have nothing
-//! to say to each other. So such a connection is *held*: nothing after its hello is read until a *probe*, a new
-//! connection to the store's known address, has shown who runs there.
-//!
-//! | at that address | the held connection |
-//! |---|---|
-//! | the same start | goes on |
-//! | another start of the store | is closed |
-//! | nobody, another node, or no answer in time | goes on: the node has moved |
-//!
-//! A held connection is welcomed, so two stores can probe each other at the same time. Probes use the lane of
-//! checkpoints, so that no request is disturbed.
+//! Nothing after the hello of a held connection is read. But it is welcomed, so two stores can probe each other at the
+//! same time. Probes use the lane of checkpoints, so that no request is disturbed.
 
-use super::handshake::{STOP_THE_COPY, runs_twice};
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
 use crate::runtime::reactor::source::{Lane, Route, Source};
@@ -59,24 +47,23 @@ impl Links {
         let mut copies = Vec::new();
         for (&id, link) in self.incoming.iter_mut().filter(|(_, link)| link.is_held()) {
             let Some((from, start)) = link.from().filter(|(from, _)| *from == route.to) else { continue };
-            if let Some(original) = found.filter(|found| found.id != start.id) {
-                // So the next hello of the copy is refused with the reason.
-                self.handshake.recent_starts.note(now, from, original);
-                copies.push(id);
-            } else {
-                link.release();
-                self.inbox.wake(Source::LinkFrom(id));
+            match self.greeter.handshake.probed(now, from, start, found) {
+                Ok(()) => {
+                    link.release();
+                    self.inbox.wake(Source::LinkFrom(id));
+                }
+                Err(refusal) => copies.push((id, refusal)),
             }
         }
-        for id in copies {
+        for (id, refusal) in copies {
             self.end(id);
-            self.warn_of_copy(now, &runs_twice(route.to));
+            self.warn_of_copy(now, &refusal.to_string());
         }
     }
 
-    /// Logs why a connection was refused, here or by the other side, if the reason is a copy.
+    /// Logs that a copy was refused, here or by the other side.
     pub(super) fn warn_of_copy(&mut self, now: Micros, why: &str) {
-        if why.ends_with(STOP_THE_COPY) && self.next_copy_warning <= now {
+        if self.next_copy_warning <= now {
             self.next_copy_warning = now.plus(COPY_WARNING_MICROS);
             tracing::warn!(why, "two processes run as the same node; the later one is refused");
         }

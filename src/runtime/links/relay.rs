@@ -14,10 +14,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use super::dialler::Dialler;
-use super::handshake::Handshake;
-use super::peer_identities::IdentityCheck;
 use super::transport::set_options;
-use crate::peer_wire::PeerHello;
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::source::Source;
@@ -103,20 +100,4 @@ fn copy(from: &mut BufferedSocket, to: &mut BufferedSocket, buffer: &mut Decoder
     }
     while !to.send(CONNECTION_SEND_BYTES_MAX)? {}
     Ok(Some(buffer.pending().len()))
-}
-
-impl Handshake {
-    /// Checks that a store which asks to be relayed belongs to the cluster. The destination checks everything else.
-    pub(super) fn admit_to_relay(&self, hello: &PeerHello) -> Result<(), String> {
-        if hello.cluster != self.here.cluster {
-            return Err("it asks for a relay, and belongs to another cluster".into());
-        }
-        if [self.here.from.node, hello.from.node].contains(&hello.to.node) {
-            return Err("it asks for a relay to a store that needs none".into());
-        }
-        match self.peer_identities.check_identity(hello.from.node, hello.incarnation, &self.events) {
-            IdentityCheck::Known => Ok(()),
-            other => Err(format!("it asks for a relay, and its identity is {other:?}")),
-        }
-    }
 }

@@ -9,15 +9,14 @@ use std::time::Duration;
 
 use crate::cluster::state::ClusterCommand;
 use crate::mutant;
-use crate::peer_wire::PEER_VERSION;
 use crate::runtime::links::*;
 use crate::runtime::net::Listener;
 use crate::runtime::os::clock::Clock;
 use crate::store::part::PartAnswer;
-use crate::store::peer::starts::{KnownStarts, Start};
+use crate::store::peer::starts::KnownStarts;
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, StoreId};
+use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, StoreId};
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN};
 
 /// A node with one store.
@@ -34,19 +33,7 @@ impl Peer {
     /// A node whose incarnation is its id, and which knows these nodes.
     fn new(node: u64, listener: TcpListener, nodes: &Arc<ClusterState>) -> Peer {
         let at = StoreLocation { node: NodeId(node), store: StoreId(0) };
-        let hello = PeerHello {
-            protocol_min: PEER_VERSION,
-            protocol_max: PEER_VERSION,
-            cluster: ClusterId(1),
-            from: at,
-            to: StoreLocation::default(),
-            incarnation: node,
-            map_digest: 0,
-            level: FormatLevel::NEWEST,
-            start: Start::default(),
-            remembered: Start::default(),
-            remembered_incarnation: 0,
-        };
+        let hello = PeerHello::new(ClusterId(1), at, node, 0);
         let description = describe(node, &listener);
         let (save_requests, _) = std::sync::mpsc::sync_channel(1);
         let identities = PeerIdentities::new([(at.node, Some(node))], KnownStarts::default(), save_requests);
@@ -199,7 +186,7 @@ fn links_with_an_older_program_are_closed_when_the_level_rises() {
         nodes.apply(&ClusterCommand::Found(founders, 1)).expect("the first nodes");
         let before = Arc::new(nodes.clone());
         let (mut new, mut other) = (Peer::new(1, first, &before), Peer::new(2, second, &before));
-        other.links.handshake.here.level = level;
+        other.links.greeter.handshake.here.level = level;
         new.links.start();
         other.links.start();
         let clock = Clock::start();
@@ -214,7 +201,7 @@ fn links_with_an_older_program_are_closed_when_the_level_rises() {
 #[test]
 fn an_older_program_is_reported_only_while_it_responds() {
     let [mut new, mut old, _] = witness_original_and_copy();
-    old.links.handshake.here.level = FormatLevel::TIMES;
+    old.links.greeter.handshake.here.level = FormatLevel::TIMES;
     let ticket = Ticket { origin: new.at, slot: 0, generation: 0, part: 0 };
     let part = PartRequest { ticket, shard: ShardId::META, body: PartBody::AskLevel(FormatLevel::NEWEST) };
     let refused = |code| Err(PartAnswer::Refused { code });
@@ -250,7 +237,7 @@ fn first_of_two() -> (Peer, SocketAddr) {
 /// Another node connects as one of its stores. Returns once that is welcome, or the connection is closed.
 fn connect(now: Micros, to: &mut Peer, address: SocketAddr, from: StoreLocation) -> TcpStream {
     let mut socket = TcpStream::connect(address).expect("it listens");
-    let hello = PeerHello { from, to: to.at, incarnation: from.node.0, ..to.links.handshake.here };
+    let hello = PeerHello { from, to: to.at, incarnation: from.node.0, ..to.links.greeter.handshake.here };
     let mut bytes = Vec::new();
     Encoder::default().hello(&mut bytes, &hello);
     socket.write_all(&bytes).expect("there is room");
@@ -287,7 +274,7 @@ fn connected_as_a_store_that_does_not_exist() {
 
 /// Lets a node talk to others. It has had starts with these ids.
 fn started(mut peer: Peer, ids: &[u64]) -> Peer {
-    let handshake = &mut peer.links.handshake;
+    let handshake = &mut peer.links.greeter.handshake;
     for id in ids {
         handshake.here.start = handshake.starts.begin(*id, Lsn(0));
     }
@@ -322,7 +309,7 @@ fn a_copy_is_refused_and_told_so_however_quiet_the_original_is() {
             original.turn(now);
             assert!(witness.arrived.is_empty(), "{:?}", witness.arrived);
         }
-        assert_eq!(witness.links.handshake.peer_identities.last_start(original.at).id, 21);
+        assert_eq!(witness.links.greeter.identities.memory().last_start(original.at).id, 21);
     }
 }
 
@@ -337,7 +324,7 @@ fn a_node_that_has_moved_is_accepted_whether_its_old_address_refuses_or_is_silen
         let [mut witness, original, mut moved] = witness_original_and_copy();
         let _never_answers = is_silent.then_some(original);
         next_arrival(&Clock::start(), &mut moved, &mut witness);
-        assert_eq!(witness.links.handshake.peer_identities.last_start(moved.at).id, 22);
+        assert_eq!(witness.links.greeter.identities.memory().last_start(moved.at).id, 22);
     }
 }
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::clocks::ProcessClocks;
+use super::handshakes::{PeerMemory, StartFiles};
 use super::levels::NodeLevels;
-use super::old_disks::{PeerMemory, StartFiles};
 use super::operators::OPERATOR_SLOT;
 use super::users::SECRET;
 use super::{CLUSTER, World};
@@ -72,13 +72,11 @@ pub(super) struct Process {
     pub(super) reusing_connections: BTreeSet<ConnectionId>,
     /// Parts that were sent to other nodes.
     pub(super) forwarded: ForwardedParts,
-    /// The nodes of the cluster, as its links know them.
-    pub(super) nodes: Arc<ClusterState>,
     /// The addresses of nodes that have connected since.
     pub(super) addresses: BTreeMap<NodeId, String>,
     /// Its connections to stores of other nodes: from which store to which.
     pub(super) connected: BTreeSet<(StoreId, StoreLocation)>,
-    /// What it remembers of the starts of other nodes.
+    /// What its links know of other nodes.
     pub(super) peers: PeerMemory,
 }
 
@@ -329,9 +327,7 @@ impl World {
             Broadcast::SessionsExpired(_) if sabotage == Sabotage::ExpiryNotShared => return,
             Broadcast::Cluster(state) => {
                 is_shared = sabotage != Sabotage::NodesNotShared;
-                if state.nodes_revision() > process.nodes.nodes_revision() {
-                    process.nodes = Arc::clone(state);
-                }
+                process.peers.known.learn_cluster(state);
             }
             _ => {}
         }
@@ -606,10 +602,9 @@ impl World {
             numbers: BTreeMap::new(),
             reusing_connections: BTreeSet::new(),
             forwarded: ForwardedParts::default(),
-            nodes: saved_cluster,
             addresses: BTreeMap::new(),
             connected: BTreeSet::new(),
-            peers: self.nodes[node].starts.peers.clone(),
+            peers: self.load_peers(node),
         }))
     }
 }

@@ -158,23 +158,12 @@ impl World {
         }
     }
 
-    /// Whether a node refuses connections from another one, because that was removed. The other one learns it by that.
-    pub(super) fn refuses(&mut self, by: NodeId, from: NodeId) -> bool {
-        let position = |id| self.nodes.iter().position(|node| node.id == id).expect("a node of this world");
-        let (by, from) = (position(by), position(from));
-        let is_refused = is_removed(&self.nodes[by].saved_cluster, self.nodes[from].id);
-        if is_refused {
-            self.remove_node(from);
-        }
-        is_refused
-    }
-
     /// Whether the cluster has removed a node, which may not know it yet.
     pub(super) fn was_removed(&self, node: usize) -> bool {
         is_removed(&self.roster, self.nodes[node].id)
     }
 
-    fn remove_node(&mut self, node: usize) {
+    pub(super) fn remove_node(&mut self, node: usize) {
         if !std::mem::replace(&mut self.nodes[node].is_removed, true) {
             self.report.nodes_removed += 1;
             self.note(&format!("node {node} was removed, and ends"));
@@ -218,6 +207,6 @@ impl World {
     }
 }
 
-fn is_removed(nodes: &ClusterState, node: NodeId) -> bool {
+pub(super) fn is_removed(nodes: &ClusterState, node: NodeId) -> bool {
     nodes.find(node).is_some_and(|(_, record)| record.state == NodeState::Removed)
 }

@@ -194,7 +194,12 @@ impl World {
         let detours = self.peers.detours.entry(from).or_insert_with(|| Detours::new(from));
         match is_direct_back {
             true => detours.note_direct(to),
-            false => detours.note_failure(self.now, to, if works { Path::Direct } else { path }, &process.nodes),
+            false => detours.note_failure(
+                self.now,
+                to,
+                if works { Path::Direct } else { path },
+                process.peers.known.cluster(),
+            ),
         }
         let next = detours.path(to);
         if works {
@@ -213,41 +218,35 @@ impl World {
         self.old_disks.is_some() && [one, other].into_iter().any(|at| self.has_old_disks(self.site(at) / self.stores))
     }
 
-    /// Two stores tell each other which starts they remember.
-    fn shake_hands(&mut self, from: StoreLocation, to: StoreLocation) -> Result<(), String> {
-        let (from, to) = (self.site(from), self.site(to));
-        self.introduce(to, from)?;
-        self.introduce(from, to)
-    }
-
     /// Whether a node knows the present address of another one.
     fn has_address(&mut self, site: usize, to: StoreLocation) -> bool {
         let present = self.description(self.site(to) / self.stores).peers;
         let Some(process) = self.process_of(site) else { return false };
         // If nobody is reached at the address that the node has told, the noted one is tried.
         process.addresses.get(&to.node) == Some(&present)
-            || process.nodes.find(to.node).is_none_or(|(_, record)| record.description.peers == present)
+            || process.peers.known.cluster().find(to.node).is_none_or(|(_, record)| record.description.peers == present)
     }
 
-    /// Opens the connection from one store to another, unless it is open. Every connection begins with the address of the
-    /// connecting node, and with the nodes that it knows.
-    fn connect_to_peer(&mut self, from: StoreLocation, to: StoreLocation) -> bool {
+    /// Opens the connection from one store to another, unless it is open. Returns whether it was not. Every connection
+    /// begins with the address of the connecting node, and with the cluster state that it knows.
+    fn connect_to_peer(&mut self, from: StoreLocation, to: StoreLocation) -> Result<bool, String> {
         let (from_site, to_site) = (self.site(from), self.site(to));
         if self.process_of(to_site).is_none() {
-            return true;
+            return Ok(true);
         }
-        let address = self.description(from_site / self.stores).peers;
-        let Some(process) = self.process_of(from_site) else { return false };
-        if !process.connected.insert((from.store, to)) {
-            return false;
+        if self.process_of(from_site).is_none_or(|process| process.connected.contains(&(from.store, to))) {
+            return Ok(false);
         }
-        let nodes = ControlMessage::Cluster(Arc::clone(&process.nodes));
+        let (opens, address) = (self.shake_hands(from, to)?, self.description(from_site / self.stores).peers);
+        let Some(process) = self.process_of(from_site).filter(|_| opens) else { return Ok(true) };
+        process.connected.insert((from.store, to));
+        let cluster = ControlMessage::Cluster(Arc::clone(process.peers.known.cluster()));
         if let Some(process) = self.process_of(to_site) {
             process.addresses.insert(from.node, address);
             let store = &mut process.stores[usize::from(to.store.0)];
-            store.inbox.push_back(Event::Input(Input::Peer(from, PeerMessage::Control(nodes))));
+            store.inbox.push_back(Event::Input(Input::Peer(from, PeerMessage::Control(cluster))));
         }
-        true
+        Ok(true)
     }
 
     /// A gateway sends a part of a request to a store.
@@ -305,14 +304,14 @@ impl World {
         let is_reply = matches!(self.peers.packets[place].content, Content::Reply(_));
         let is_cut =
             self.is_cut(from, to, if is_reply { self.peers.path(to, from) } else { self.peers.path(from, to) });
-        if !is_cut && self.refuses(to.node, from.node) {
+        if !is_cut && self.closes_links(to, from) {
             self.connection_breaks(from.node, to.node);
             self.peers.packets.retain(|packet| (packet.from.node, packet.to.node) != (from.node, to.node));
-            return Ok(());
+            return self.shake_hands(from, to).map(drop);
         }
         if matches!(self.peers.packets[place].content, Content::Hello) || self.is_kept_apart(from, to) {
             self.peers.packets.remove(place);
-            return if is_cut { Ok(()) } else { self.shake_hands(from, to) };
+            return if is_cut { Ok(()) } else { self.shake_hands(from, to).map(drop) };
         }
         let is_message = matches!(self.peers.packets[place].content, Content::Peer(..));
         if is_cut && !is_message {
@@ -333,10 +332,10 @@ impl World {
             self.report.messages_lost += 1;
             return Ok(());
         }
-        if is_message && self.connect_to_peer(from, to) {
+        if is_message && self.connect_to_peer(from, to)? {
             // What a store sends before the connection is open is lost.
             self.report.messages_lost += 1;
-            return self.shake_hands(from, to);
+            return Ok(());
         }
         self.receive(Packet { from, to, content })
     }

@@ -39,8 +39,7 @@ pub fn peer_frame(input: &[u8], fault: Fault) {
         PeerFrame::Ping => encoder.ping(&mut bytes),
         PeerFrame::Pong => encoder.pong(&mut bytes),
         PeerFrame::Welcome(welcome) => encoder.welcome(&mut bytes, welcome),
-        // It is encoded like the refusal of a client.
-        PeerFrame::Refused(..) => return,
+        PeerFrame::Refused(kind, text) => encoder.refusal(&mut bytes, *kind, text),
         PeerFrame::Beats(beats, durable) => encoder.message_with_durable(&mut bytes, beats, *durable),
         PeerFrame::Message(message) => encoder.message(&mut bytes, message),
         PeerFrame::Part(part) => encoder.part(&mut bytes, &broken(part, fault)),

@@ -3,6 +3,7 @@
 use super::*;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::peer::detours::RELAY_LEVEL;
+use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;
@@ -139,20 +140,8 @@ fn a_relay_that_hangs_is_replaced_and_its_parts_are_unknown() {
 fn an_old_data_directory_is_noticed_through_a_relay() {
     let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
     let later_start = Start { number: 2, id: 99, position: Lsn(0) };
-    cluster.peers[1].links.handshake.peer_identities.start_confirmed(cluster.peers[0].at, later_start);
+    cluster.peers[1].links.greeter.identities.with(|known| known.start_confirmed(cluster.peers[0].at, later_start));
     cluster
         .run_until(|cluster| cluster.peers[0].events.try_iter().find(|event| matches!(event, ServerEvent::Failed(..))));
     assert!(cluster.peers[1].arrived.is_empty());
-}
-
-#[test]
-fn nothing_is_relayed_for_another_cluster_or_an_unknown_node() {
-    let (cluster, _black_hole) = Cluster::with_a_broken_link(3);
-    let hello = cluster.peers[0].links.handshake.hello(cluster.peers[1].at);
-    let admits = |hello| cluster.peers[2].links.handshake.admit_to_relay(&hello).is_ok();
-    assert!(admits(hello));
-    assert!(!admits(PeerHello { cluster: ClusterId(2), ..hello }));
-    assert!(!admits(PeerHello { incarnation: 7, ..hello }));
-    assert!(!admits(PeerHello { from: StoreLocation { node: NodeId(9), store: StoreId(0) }, ..hello }));
-    assert!(!admits(PeerHello { to: cluster.peers[2].at, ..hello }));
 }
