@@ -9,6 +9,7 @@ pub mod audit;
 pub mod commands;
 mod layers;
 pub mod logs;
+mod security;
 mod values;
 
 use std::ffi::OsString;
@@ -27,6 +28,7 @@ use crate::types::limits::{
     CLIENT_PORT_DEFAULT, CONNECTION_TIMEOUT_MICROS_MAX, CONNECTION_TIMEOUT_MICROS_MIN, SESSION_AGE_MICROS_MAX,
     SESSION_AGE_MICROS_MIN, SHARDS_MAX, STORE_CONNECTIONS_MAX, STORES_MAX, WAL_SEGMENT_BYTES_DEFAULT,
 };
+pub use security::{SecuritySettings, TlsMode};
 pub(super) use values::resolve;
 pub use values::{Advertise, Listen};
 
@@ -57,8 +59,10 @@ pub struct Config {
     pub admin_listen: Option<Listen>,
     /// How long a starting server waits for its name to resolve, and for its address to be assigned.
     pub network_wait_micros: u64,
-    /// Whether to accept addresses that other machines can reach, although connections are not encrypted.
-    pub insecure: bool,
+    /// Whether this is a node of a cluster, whatever the other settings say.
+    pub member: bool,
+    /// Which ports are secure, and their certificate.
+    pub security: SecuritySettings,
     /// What clients are told to connect to. `None`: the addresses listened on.
     pub advertise: Option<Advertise>,
     /// Failure domain of the node: replicas of a shard are placed in different zones if possible. Empty: none.
@@ -190,11 +194,18 @@ struct Flags {
     #[arg(long, conflicts_with = "print_config")]
     verify: bool,
 
-    /// Data directory. If it is missing or empty it is formatted, except with --peer-listen, or --insecure without
-    /// --listen: these mean that this is a node of a cluster, whose directory `dkc-server format` or `dkc-server join`
+    /// Data directory. If it is missing or empty it is formatted, except with --member, --peer-listen, or --insecure
+    /// without --listen: these mean that this is a node of a cluster, whose directory `dkc-server format` or `dkc-server join`
     /// makes
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     data_dir: PathBuf,
+
+    /// This is a node of a cluster: refuse an empty data directory, because its disk may not be mounted
+    #[arg(
+        long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
+        require_equals = true, action = clap::ArgAction::Set
+    )]
+    member: bool,
 
     /// Address of store 0 for clients; the other stores listen on the ports that follow. Port 0 picks free ports
     /// [default: 127.0.0.1:7400, or this node's address in cluster.toml]
@@ -207,8 +218,8 @@ struct Flags {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     peer_listen: Option<Listen>,
 
-    /// HTTP address of /metrics, /livez, /readyz and /status. It shows no keys and changes nothing, so it needs no
-    /// --insecure [default: loopback, 2000 ports above the first port for clients]
+    /// HTTP address of /metrics, /livez, /readyz and /status. It shows no keys and changes nothing
+    /// [default: loopback, 2000 ports above the first port for clients]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     admin_listen: Option<Listen>,
 
@@ -322,12 +333,8 @@ struct Flags {
     #[arg(long, value_name = "FILTER", default_value = "info", value_parser = parse_filter)]
     log_level: String,
 
-    /// Allow addresses that other machines can reach, although connections are neither encrypted nor authenticated
-    #[arg(
-        long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
-        require_equals = true, action = clap::ArgAction::Set
-    )]
-    insecure: bool,
+    #[command(flatten)]
+    security: SecuritySettings,
 }
 
 fn parse_timeout(text: &str) -> Result<u64, String> {
@@ -377,7 +384,7 @@ impl Config {
     /// start, except by `join`.
     #[must_use]
     pub fn is_for_member(&self) -> bool {
-        self.peer_listen.is_some() || (self.insecure && self.listen.is_none())
+        self.member || self.peer_listen.is_some() || (self.security.insecure && self.listen.is_none())
     }
 
     /// The address listened on, if it means all addresses of this machine and clients are told no other. A node of a
@@ -450,7 +457,7 @@ impl Config {
         let layers = Layers::read(&definition, file.as_deref(), environment).map_err(refused)?;
         let matches = layers.under(Flags::command()).try_get_matches_from(&arguments)?;
         let flags = Flags::from_arg_matches(&matches)?;
-        flags.check().map_err(refused)?;
+        flags.security.check().map_err(refused)?;
         let (print, verify) = (flags.print_config, flags.verify);
         let config = Config::from(flags);
         Ok(match (print, verify) {
@@ -491,6 +498,9 @@ impl Config {
             ("admin_listen", String::new(), "default: loopback, 2,000 ports above the first for clients"),
             ("advertise", String::new(), "default: the address listened on, or the one in cluster.toml"),
             ("zone", String::new(), "default: none"),
+            ("tls_name", String::new(), "default: none"),
+            ("tls_certificate", String::new(), "default: none"),
+            ("tls_key", String::new(), "default: none"),
             ("stores", shape.stores.to_string(), SHAPE),
             ("shards", shape.shards.to_string(), SHAPE),
             (
@@ -511,7 +521,8 @@ impl From<Flags> for Config {
             peer_listen: flags.peer_listen,
             admin_listen: flags.admin_listen,
             network_wait_micros: flags.network_wait,
-            insecure: flags.insecure,
+            member: flags.member,
+            security: flags.security,
             advertise: flags.advertise,
             zone: flags.zone.unwrap_or_default(),
             join: None,
@@ -534,28 +545,6 @@ impl From<Flags> for Config {
             log_level: flags.log_level,
         }
     }
-}
-
-impl Flags {
-    /// Checks that concern several settings.
-    fn check(&self) -> Result<(), String> {
-        let check = |option, listen: Option<&Listen>| {
-            listen.and_then(Listen::address).map_or(Ok(()), |address| check_exposure(address, option, self.insecure))
-        };
-        check("--listen", self.listen.as_ref()).and_then(|()| check("--peer-listen", self.peer_listen.as_ref()))
-    }
-}
-
-/// Refuses an address that other machines can reach, unless `insecure` allows it. `option` is the one that sets it.
-pub(super) fn check_exposure(listen: SocketAddr, option: &str, insecure: bool) -> Result<(), String> {
-    if listen.ip().is_loopback() || insecure {
-        return Ok(());
-    }
-    Err(format!(
-        "{listen} can be reached from other machines, and there is no TLS yet: anybody who reaches it can read and change every count. Listen on \
-         127.0.0.1 with `{option} 127.0.0.1:{}`, or add --insecure if the network is trusted",
-        listen.port()
-    ))
 }
 
 #[cfg(test)]
@@ -616,7 +605,7 @@ mod tests {
             panic!("it is a server")
         };
         let join = JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None };
-        assert_eq!((config.join, config.shape.stores, config.insecure), (Some(join), Some(8), true));
+        assert_eq!((config.join, config.shape.stores, config.security.insecure), (Some(join), Some(8), true));
         assert_eq!((config.memory_bytes_max, &config.zone[..]), (Some(8 << 30), "set"));
         assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone == "b"));
         assert!(matches!(joined(&["--", "--print-config"]), Ok(Invocation::Print(_))));
@@ -722,19 +711,6 @@ mod tests {
     #[test]
     fn shards_follow_the_stores_that_were_asked_for() {
         assert_eq!(parse(&["--stores=5"]).expect("valid").shape.or_default().shards, 20);
-    }
-
-    #[test]
-    fn other_machines_need_a_deliberate_word() {
-        let text = refusal(&["--listen=192.0.2.7:7400"]);
-        assert!(text.contains("--insecure") && text.contains("no TLS"), "{text}");
-        for said in ["--insecure", "--insecure=true"] {
-            assert!(parse(&["--listen=192.0.2.7:7400", said]).is_ok());
-        }
-        refusal(&["--listen=192.0.2.7:7400", "--insecure=false"]);
-        for local in ["127.0.0.1:1", "127.8.9.1:1", "[::1]:1"] {
-            assert!(parse(&["--listen", local]).is_ok(), "{local}");
-        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
 use crate::runtime::links::{LinkEvent, Links};
-use crate::runtime::net::{Clients, Listener, TurnBudget};
+use crate::runtime::net::{Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::fair_scheduler::FairScheduler;
@@ -75,6 +75,8 @@ pub struct Driver {
     pub clients: Clients,
     /// Sources that are ready.
     pub inbox: Rc<Inbox>,
+    /// The node's certificates, and which of its ports are secure.
+    pub security: Arc<Security>,
     /// The format level in the node file.
     pub adopted: Arc<AdoptedLevel>,
     /// For clients. It listens already, but is accepted from only in the phase `Serving`.
@@ -215,6 +217,7 @@ impl Driver {
                 break;
             }
         }
+        self.clients.advance_handshake(now, &mut self.gateway);
         if state.store_deadline.is_some_and(|deadline| deadline <= now) {
             self.store.step(now, Input::Tick);
         }
@@ -330,7 +333,7 @@ impl Driver {
                 self.store.step(now, Input::Peer(from, PeerMessage::Control(message)));
             }
             MeshMessage::RedisClient(client, received) => {
-                self.clients.admit_redis(now, client, received, &mut self.gateway);
+                self.clients.admit_redis(now, *client, received, &mut self.gateway);
             }
         }
     }
@@ -604,6 +607,7 @@ impl Driver {
     /// Adds what only the runtime knows.
     fn add_runtime_status(&self, status: &mut StoreStatus) {
         status.connections = self.clients.count() as u32;
+        status.ports = self.security.status();
         status.direct_io = self.disk.direct_io();
         status.log_in_memory = self.disk.is_in_memory();
     }
@@ -627,6 +631,9 @@ impl Driver {
         report.metrics.sends = calls.sends.get();
         report.metrics.submissions = self.disk.submissions();
         report.metrics.detours = self.links.detours() as u64;
+        report.metrics.anonymous_connections = self.clients.anonymous(&self.gateway) as u64;
+        report.metrics.anonymous_connections_closed = self.security.anonymous_connections();
+        report.metrics.certificate_seconds_left = self.security.certificate_seconds_left();
         report.metrics.wakeups = self.mailbox.wakeups();
         report.metrics.refused_commands = self.clients.refused_commands();
         askers.iter().for_each(|reply_to| reply_to.send(report.clone()));

@@ -18,6 +18,7 @@ mod join;
 mod network_wait;
 mod ports;
 mod save_attempts;
+mod security;
 pub(crate) mod serve_error;
 mod small_files;
 pub(crate) mod startup_message;
@@ -33,7 +34,6 @@ use std::time::Duration;
 use crate::cluster::state::ClusterState;
 use crate::counters::HashSecret;
 use crate::gateway::{Gateway, GatewayConfig};
-use crate::peer_wire::{PEER_VERSION, PeerHello};
 use crate::runtime::admin::Admin;
 use crate::runtime::config::{ClientLimits, Config, LogFormat, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
@@ -47,8 +47,8 @@ use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::driver::Driver;
 use crate::runtime::links::starts_file::{self, PeersFile};
-use crate::runtime::links::{Links, PeerAddresses, PeerIdentities};
-use crate::runtime::net::{Clients, RedisStatistics};
+use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
+use crate::runtime::net::{Clients, RedisStatistics, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
@@ -59,7 +59,8 @@ use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::runtime::reactor::mesh::Mesh;
 use crate::sessions::token::SessionSecret;
 use crate::store::output::Broadcast;
-use crate::store::peer::starts::{Start, StartHistory};
+use crate::store::peer::admission::{Handshake, PeerHello, PortSecurity};
+use crate::store::peer::starts::StartHistory;
 use crate::store::{Store, StoreConfig};
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
@@ -97,7 +98,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     check_node_file(&config.data_dir);
     let (node, is_new) = open_node(config)?;
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
-    let Prepared { node, nodes, limits, ports, admin_listener, bound, told, description } = prepared;
+    let Prepared { node, nodes, limits, ports, admin_listener, bound, told, description, security } = prepared;
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let has_peer_port = ports.peers.iter().any(Option::is_some);
     let (peer_identities, peers_file) = peer_identities(config, &node, &nodes, has_peer_port)?;
@@ -110,6 +111,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         lifecycle: Arc::new(Lifecycle::new(phase, mailboxes.clone())),
         event_receiver,
         threads: Vec::with_capacity(ports.clients.len()),
+        security,
         peer_identities,
         peers_file,
         small_files: SmallFiles::new(&config.data_dir, node.shape.stores),
@@ -158,6 +160,7 @@ struct Prepared {
     /// The addresses that clients are told.
     told: Vec<StoreAddress>,
     description: NodeDescription,
+    security: Arc<Security>,
 }
 
 impl Prepared {
@@ -202,7 +205,19 @@ impl Prepared {
             }
         }
         let Some(admin_listener) = network.retry(|| bind_admin(config, bound[0]))? else { return Ok(None) };
-        Ok(Some(Prepared { node, nodes: Arc::new(nodes), limits, ports, admin_listener, bound, told, description }))
+        let advertised = told.iter().find(|store| store.node == node.node).map_or("", |store| &store.address);
+        let security = security::set_up(config, &node, &ports, (advertised, bound[0]))?;
+        Ok(Some(Prepared {
+            node,
+            nodes: Arc::new(nodes),
+            limits,
+            ports,
+            admin_listener,
+            bound,
+            told,
+            description,
+            security,
+        }))
     }
 }
 
@@ -268,6 +283,7 @@ struct Server {
     lifecycle: Arc<Lifecycle>,
     event_receiver: Receiver<ServerEvent>,
     threads: Vec<JoinHandle<()>>,
+    security: Arc<Security>,
     peer_identities: Arc<PeerIdentities>,
     peers_file: Option<Arc<PeersFile>>,
     small_files: SmallFiles,
@@ -299,6 +315,7 @@ impl Server {
             map_epoch: self.node.cluster_map().epoch,
             clock: self.clock,
             lifecycle: self.lifecycle.clone(),
+            security: self.security.clone(),
             stores: self.mailboxes.clone(),
         };
         let scrubber = (config.scrub_every_micros > 0).then(|| Scrubber {
@@ -342,19 +359,7 @@ impl Server {
         for (number, (listener, peer_listener)) in listeners.enumerate() {
             let id = StoreId(number as u16);
             let here = StoreLocation { node: node.node, store: id };
-            let hello = PeerHello {
-                protocol_min: PEER_VERSION,
-                protocol_max: PEER_VERSION,
-                cluster: node.cluster,
-                from: here,
-                to: StoreLocation::default(),
-                incarnation: node.incarnation,
-                map_digest,
-                level: FormatLevel::NEWEST,
-                start: Start::default(),
-                remembered: Start::default(),
-                remembered_incarnation: 0,
-            };
+            let hello = PeerHello::new(node.cluster, here, node.incarnation, map_digest);
             let setup = StoreSetup {
                 store: StoreConfig {
                     founders: founders.clone(),
@@ -379,6 +384,7 @@ impl Server {
                 listener,
                 peer_listener,
                 hello,
+                security: self.security.clone(),
                 peer_addresses: peer_addresses.clone(),
                 peer_identities: self.peer_identities.clone(),
                 adopted: self.adopted.clone(),
@@ -648,6 +654,7 @@ struct StoreSetup {
     listener: TcpListener,
     peer_listener: Option<TcpListener>,
     hello: PeerHello,
+    security: Arc<Security>,
     peer_addresses: Arc<PeerAddresses>,
     peer_identities: Arc<PeerIdentities>,
     adopted: Arc<AdoptedLevel>,
@@ -666,7 +673,7 @@ impl StoreSetup {
             founding_map: self.store.founding_map.clone(),
             addresses: self.addresses,
             operator_secrets: vec![self.session_secret.clone()],
-            requires_login: false,
+            requires_login: self.security.client_port == PortSecurity::Secure,
             adopted_level: self.store.adopted_level,
             session_secret: self.session_secret,
             session_age_micros: self.store.session_age_micros,
@@ -699,15 +706,13 @@ impl StoreSetup {
         drop(directory);
         let no_epoll = |error| format!("cannot set up epoll: {error}");
         let inbox = Rc::new(Inbox::new().map_err(no_epoll)?);
-        let links = Links::new(
-            hello,
-            self.store.description.clone(),
-            starts,
-            self.peer_addresses,
-            self.peer_identities,
-            self.events.clone(),
-            inbox.clone(),
-        );
+        let greeter = Greeter {
+            handshake: Handshake::new(hello, starts),
+            identities: self.peer_identities,
+            security: self.security.clone(),
+            events: self.events.clone(),
+        };
+        let links = Links::new(greeter, self.store.description.clone(), self.peer_addresses, inbox.clone());
         let mut gateway = Gateway::new(gateway, self.clock.now());
         gateway.cluster_changed(&self.store.nodes);
         let driver = Driver {
@@ -723,8 +728,9 @@ impl StoreSetup {
             mailbox: self.mailboxes[usize::from(id.0)].clone(),
             mesh: Mesh::new(id, self.mailboxes),
             links,
-            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_statistics),
+            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_statistics, self.security.clone()),
             inbox,
+            security: self.security,
             adopted: self.adopted,
             listener: Some(self.listener),
             peer_listener: self.peer_listener,

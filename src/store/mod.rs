@@ -84,7 +84,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NamespaceId, NodeId, ShardId, StoreId};
 use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
-use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
+use crate::types::status::{NamespaceSize, PortsStatus, ShardStatus, StoreStatus};
 use crate::wal::{DiskDone, DiskError, DiskOp};
 use crate::wal::{RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
@@ -468,6 +468,8 @@ impl Store {
             disk_full: self.is_disk_full(),
             direct_io: false,
             log_in_memory: false,
+            ports: PortsStatus::default(),
+            has_users: !self.known_cluster().users().is_empty(),
             connections: 0,
             memory_bytes: self.memory.used_bytes(),
             memory_bytes_max: self.config.memory_bytes_max,

@@ -93,6 +93,8 @@ pub const PARTIAL_FRAME_BYTES_COPIED: usize = 4 << 10;
 /// Memory of a store for partial frames, bytes. When it is used up, the connections with the oldest partial frames get
 /// `Overloaded` and are closed.
 pub const STORE_PARTIAL_FRAME_BYTES_MAX: usize = 128 << 20;
+/// Maximum size of a request that a secure port buffers before the client has logged in, bytes.
+pub const BEFORE_LOGIN_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of bytes that one system call receives from a connection.
 pub const CONNECTION_RECEIVE_BYTES: usize = 64 << 10;
 /// How many bytes of replies are sent to a connection before others get their turn.

@@ -30,6 +30,10 @@ pub struct StoreStatus {
     pub direct_io: bool,
     /// Whether the log is on a file system in memory (tmpfs, ramfs): a reboot loses it.
     pub log_in_memory: bool,
+    /// What the ports of its node accept.
+    pub ports: PortsStatus,
+    /// Whether the cluster has users, as far as the store knows.
+    pub has_users: bool,
     /// Open client connections.
     pub connections: u32,
     /// Memory that the counters use, bytes.
@@ -42,6 +46,19 @@ pub struct StoreStatus {
     pub shards: Vec<ShardStatus>,
     /// What needs an operator. The controller's store also has the warnings about the whole cluster.
     pub warnings: Vec<Warning>,
+}
+
+/// What the ports of a node accept from clients and other nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "lowercase"))]
+pub enum PortsStatus {
+    /// A port accepts plain text, because it is on loopback, or because the node runs a version without TLS.
+    #[default]
+    Open,
+    /// The ports accept plain text because of `--insecure`.
+    Insecure,
+    /// All need TLS.
+    Secure,
 }
 
 /// How much of a namespace is in a store, with all its periods.

@@ -612,6 +612,98 @@ impl<'a> ::flatbuffers::Verifiable for NamespacesVerb {
 
 impl ::flatbuffers::SimpleToVerifyInSlice for NamespacesVerb {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_PORTS_STATUS: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_PORTS_STATUS: u8 = 2;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_PORTS_STATUS: [PortsStatus; 3] = [
+  PortsStatus::Open,
+  PortsStatus::Insecure,
+  PortsStatus::Secure,
+];
+
+/// What the ports of a node accept from clients and other nodes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct PortsStatus(pub u8);
+#[allow(non_upper_case_globals)]
+impl PortsStatus {
+  /// A port accepts plain text, because it is on loopback, or because the node runs a version without TLS.
+  pub const Open: Self = Self(0);
+  /// The ports accept plain text because of --insecure.
+  pub const Insecure: Self = Self(1);
+  /// All need TLS.
+  pub const Secure: Self = Self(2);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 2;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Open,
+    Self::Insecure,
+    Self::Secure,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Open => Some("Open"),
+      Self::Insecure => Some("Insecure"),
+      Self::Secure => Some("Secure"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for PortsStatus {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for PortsStatus {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for PortsStatus {
+    type Output = PortsStatus;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for PortsStatus {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for PortsStatus {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for PortsStatus {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_READINESS: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MAX_READINESS: u8 = 3;
@@ -8809,6 +8901,8 @@ impl<'a> StoreStatus<'a> {
   pub const VT_LOG_WAITS_MICROS: ::flatbuffers::VOffsetT = 42;
   pub const VT_LOG_IN_MEMORY: ::flatbuffers::VOffsetT = 44;
   pub const VT_WARNINGS: ::flatbuffers::VOffsetT = 46;
+  pub const VT_PORTS: ::flatbuffers::VOffsetT = 48;
+  pub const VT_HAS_USERS: ::flatbuffers::VOffsetT = 50;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -8838,6 +8932,8 @@ impl<'a> StoreStatus<'a> {
     builder.add_connections(args.connections);
     builder.add_segments(args.segments);
     builder.add_store(args.store);
+    builder.add_has_users(args.has_users);
+    builder.add_ports(args.ports);
     builder.add_log_in_memory(args.log_in_memory);
     builder.add_checkpoint_running(args.checkpoint_running);
     builder.add_direct_io(args.direct_io);
@@ -9012,6 +9108,21 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Warning>>>>(StoreStatus::VT_WARNINGS, None)}
   }
+  #[inline]
+  pub fn ports(&self) -> PortsStatus {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<PortsStatus>(StoreStatus::VT_PORTS, Some(PortsStatus::Open)).unwrap()}
+  }
+  /// Whether the cluster has users, as far as the store knows.
+  #[inline]
+  pub fn has_users(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(StoreStatus::VT_HAS_USERS, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for StoreStatus<'_> {
@@ -9042,6 +9153,8 @@ impl ::flatbuffers::Verifiable for StoreStatus<'_> {
      .visit_field::<u64>("log_waits_micros", Self::VT_LOG_WAITS_MICROS, false)?
      .visit_field::<bool>("log_in_memory", Self::VT_LOG_IN_MEMORY, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Warning>>>>("warnings", Self::VT_WARNINGS, false)?
+     .visit_field::<PortsStatus>("ports", Self::VT_PORTS, false)?
+     .visit_field::<bool>("has_users", Self::VT_HAS_USERS, false)?
      .finish();
     Ok(())
   }
@@ -9069,6 +9182,8 @@ pub struct StoreStatusArgs<'a> {
     pub log_waits_micros: u64,
     pub log_in_memory: bool,
     pub warnings: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Warning<'a>>>>>,
+    pub ports: PortsStatus,
+    pub has_users: bool,
 }
 impl<'a> Default for StoreStatusArgs<'a> {
   #[inline]
@@ -9096,6 +9211,8 @@ impl<'a> Default for StoreStatusArgs<'a> {
       log_waits_micros: 0,
       log_in_memory: false,
       warnings: None,
+      ports: PortsStatus::Open,
+      has_users: false,
     }
   }
 }
@@ -9194,6 +9311,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StoreStatusBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StoreStatus::VT_WARNINGS, warnings);
   }
   #[inline]
+  pub fn add_ports(&mut self, ports: PortsStatus) {
+    self.fbb_.push_slot::<PortsStatus>(StoreStatus::VT_PORTS, ports, PortsStatus::Open);
+  }
+  #[inline]
+  pub fn add_has_users(&mut self, has_users: bool) {
+    self.fbb_.push_slot::<bool>(StoreStatus::VT_HAS_USERS, has_users, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StoreStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     StoreStatusBuilder {
@@ -9233,6 +9358,8 @@ impl ::core::fmt::Debug for StoreStatus<'_> {
       ds.field("log_waits_micros", &self.log_waits_micros());
       ds.field("log_in_memory", &self.log_in_memory());
       ds.field("warnings", &self.warnings());
+      ds.field("ports", &self.ports());
+      ds.field("has_users", &self.has_users());
       ds.finish()
   }
 }

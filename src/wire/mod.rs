@@ -16,6 +16,7 @@ pub mod calls;
 pub mod client;
 pub mod frame;
 pub(crate) mod payload;
+pub mod plain_text;
 pub mod resp;
 pub mod spec;
 

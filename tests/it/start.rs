@@ -54,21 +54,16 @@ fn a_start_right_after_a_kill_gets_the_data_directory() {
     DirectoryLock::acquire(folder.path()).expect("the end of the process is waited for");
 }
 
-#[test]
-fn other_machines_are_not_let_in_without_tls() {
-    let folder = tempfile::tempdir().unwrap();
-    let text = refusal(folder.path(), &["--listen", "0.0.0.0:0"]);
-    assert!(text.contains("--insecure"), "{text}");
-}
-
 /// If it created a new node, that would serve without any counts, at the address of a node that has lost its disk.
 #[test]
 fn a_node_of_a_cluster_is_not_made_by_starting_it() {
     let folder = tempfile::tempdir().unwrap();
-    let text = refusal(folder.path(), &["--peer-listen", "127.0.0.1:0"]);
-    assert!(text.contains("no node") && text.contains("dkc-server format"), "{text}");
-    assert!(text.contains("invite --replaces"), "{text}");
-    assert!(!folder.path().join("node.toml").exists());
+    for flag in ["--member", "--peer-listen=127.0.0.1:0"] {
+        let text = refusal(folder.path(), &[flag]);
+        assert!(text.contains("no node") && text.contains("dkc-server format"), "{text}");
+        assert!(text.contains("invite --replaces"), "{text}");
+        assert!(!folder.path().join("node.toml").exists());
+    }
 }
 
 #[test]

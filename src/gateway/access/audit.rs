@@ -7,7 +7,7 @@ use super::login::Login;
 use crate::gateway::{ConnectionId, Gateway};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NamespaceId};
-use crate::types::user::Right;
+use crate::types::user::{Right, Token};
 use crate::wire::calls::AnyCall;
 use crate::wire::client::{NamespacesRequest, Request};
 use crate::wire::spec::{Access, Spec};
@@ -22,6 +22,8 @@ pub enum AuditKind {
     FailedLogin,
     /// A request was refused.
     Refusal,
+    /// A valid token has come to a secure port in plain text.
+    LeakedToken,
     /// Users, nodes, settings or namespaces were changed, or may have been.
     Change,
 }
@@ -54,6 +56,7 @@ impl AuditEvent {
 pub struct AuditTrail {
     failed_logins: RateLimit,
     refusals: RateLimit,
+    leaked_tokens: RateLimit,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +71,7 @@ impl AuditTrail {
         let limit = match event.kind {
             AuditKind::FailedLogin => &mut self.failed_logins,
             AuditKind::Refusal => &mut self.refusals,
+            AuditKind::LeakedToken => &mut self.leaked_tokens,
             AuditKind::Change => return Some(event),
         };
         if now < limit.next_at {
@@ -98,6 +102,16 @@ pub(in crate::gateway) fn is_audited(spec: &Spec<'_>) -> bool {
 impl Gateway {
     pub(super) fn audit(&mut self, event: AuditEvent) {
         self.output.audit.extend(self.audit_trail.admit(self.now, event));
+    }
+
+    /// A secure port has refused a request in plain text, which had this token in it.
+    pub fn audit_plain_text(&mut self, now: Micros, connection: ConnectionId, token: Option<Token>) {
+        let address = self.address_of(connection);
+        let event = match token.and_then(|token| self.authenticate(token).ok()) {
+            Some(user) => AuditEvent::new(AuditKind::LeakedToken, Some(&user.name), address, "drop this user".into()),
+            None => AuditEvent::new(AuditKind::Refusal, None, address, "plain text on a secure port".into()),
+        };
+        self.output.audit.extend(self.audit_trail.admit(now, event));
     }
 
     /// The event for a request of a connection, without the outcome.

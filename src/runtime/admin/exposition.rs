@@ -63,6 +63,9 @@ const NAMESPACES: &[Number<NamespaceSize>] = &[
 
 /// Metrics that a store's driver counts.
 const DRIVER_METRICS: &[Number<StoreReport>] = &[
+    ("dkc_connections_anonymous", "Open client connections without a login over TLS.", |report| {
+        report.metrics.anonymous_connections as f64
+    }),
     ("dkc_event_loop_iterations_total", "Iterations of the store's event loop.", |report| report.metrics.turns as f64),
     ("dkc_event_loop_waits_total", "Times that the store's event loop asked the kernel for events.", |report| {
         report.metrics.waits as f64
@@ -251,6 +254,17 @@ impl Exposition {
         }
     }
 
+    /// Adds the metrics about TLS. Each store reports those of the whole node.
+    fn security(&mut self, reports: &[StoreReport]) {
+        let Some(report) = reports.first() else { return };
+        self.metric("dkc_connections_anonymous_total", "Closed connections that had no login over TLS.");
+        self.sample(format_args!(" {}", report.metrics.anonymous_connections_closed));
+        if let Some(seconds) = report.metrics.certificate_seconds_left {
+            self.metric("dkc_certificate_expires_seconds", "Time until the certificate of --tls-certificate expires.");
+            self.sample(format_args!(" {seconds}"));
+        }
+    }
+
     fn durations(&mut self, labels: &str, durations: &DurationHistogram) {
         let bounds = bounds_micros();
         for (bound, count) in bounds.iter().zip(durations.cumulative_counts(&bounds)) {
@@ -310,6 +324,7 @@ pub(super) fn write(
     metrics.sample(format_args!(" {}", stores - reports.len()));
     metrics.warnings(reports);
     metrics.refused_commands(reports);
+    metrics.security(reports);
 
     let label = |report: &StoreReport| format!("store=\"{}\"", report.status.store);
     let statuses: Vec<_> = reports.iter().map(|report| (label(report), &report.status)).collect();

@@ -12,6 +12,7 @@ use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::runtime::net::Security;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::tasks::{self, Replies};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
@@ -40,6 +41,8 @@ pub struct Admin {
     pub clock: Clock,
     /// The phase of the server.
     pub lifecycle: Arc<Lifecycle>,
+    /// The node's certificates, and which of its ports are secure.
+    pub security: Arc<Security>,
     /// How to ask each store.
     pub stores: Vec<Arc<Mailbox>>,
 }

@@ -30,8 +30,7 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
     let Some(own) = node.member() else {
         let what = format!(
             "other nodes cannot connect to the single server in {}. If you meant another node, set --data-dir. Otherwise \
-             restart it with --listen HOST:PORT --peer-listen HOST:PORT, from then on always (and with --insecure, if the \
-             network is trusted: there is no TLS yet); then invite",
+             restart it with --listen HOST:PORT --peer-listen HOST:PORT, from then on always; then invite",
             wanted.data_dir.display()
         );
         return Err(NodeError::Impossible(what).into());

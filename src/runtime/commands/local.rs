@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
-use crate::runtime::config::RequestedShape;
 use crate::runtime::config::commands::{Format, Local, NewCluster, shards_for};
+use crate::runtime::config::{Config, Invocation, RequestedShape, TlsMode};
 use crate::runtime::data_dir::cluster_file::ClusterFile;
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::members::peers_above;
@@ -28,7 +28,8 @@ use crate::runtime::os::memory;
 use crate::runtime::os::sd_notify::{SOCKET_VARIABLE, ServiceManager};
 use crate::runtime::os::signals::handle_signals;
 use crate::runtime::server::serve_error::ServeError;
-use crate::runtime::server::startup_message::{first_command, print_to_stdout};
+use crate::runtime::server::startup_message::{first_commands, print_to_stdout};
+use crate::store::peer::admission::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::limits::{
     ADMIN_PORTS_ABOVE, CLIENT_PORT_DEFAULT, MEMORY_BYTES_MIN, PEER_PORTS_ABOVE, SHUTDOWN_MICROS_MAX,
@@ -87,7 +88,7 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     }
     print_to_stdout(&format!(
         "{path}: a cluster of {count} nodes, {shards} shards, {copies} replicas of each\n\
-         on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server  (with --insecure, if the network is trusted: there is no TLS yet)\n"
+         on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server --member\n"
     ));
     Ok(())
 }
@@ -127,7 +128,13 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     let share = memory::default_for_counters(memory::process_limit() / count as u64, cluster.nodes[0].stores)
         .max(MEMORY_BYTES_MIN);
     let memory_bytes = std::env::var_os(MEMORY_VARIABLE).is_none_or(|said| said.is_empty()).then_some(share);
-    let mut nodes = Nodes { folder: wanted.data_dir.clone(), memory_bytes, events, pids: BTreeMap::new() };
+    let mut nodes = Nodes {
+        folder: wanted.data_dir.clone(),
+        memory_bytes,
+        flags: tls_flags(wanted),
+        events,
+        pids: BTreeMap::new(),
+    };
     let is_there = |number: &usize| !nodes.is_removed(*number) && !nodes.is_lost(*number);
     let present: Vec<usize> = (1..=count).filter(is_there).collect();
     for number in &present {
@@ -243,6 +250,11 @@ fn free_ports(ip: IpAddr, count: usize, stores: u16) -> io::Result<Vec<u16>> {
     Ok(ports)
 }
 
+fn tls_flags(wanted: &Local) -> Vec<String> {
+    let mode = wanted.tls.map(|mode| if mode == TlsMode::Always { "--tls=always" } else { "--tls=auto" }.to_owned());
+    mode.into_iter().chain(wanted.tls_name.iter().map(|name| format!("--tls-name={name}"))).collect()
+}
+
 fn greeting(cluster: &ClusterFile, nodes: &Nodes) -> String {
     let mut text = format!("a cluster of {} nodes in {}\n", cluster.nodes.len(), nodes.folder.display());
     let mut endpoints: Vec<SocketAddr> = Vec::new();
@@ -251,8 +263,8 @@ fn greeting(cluster: &ClusterFile, nodes: &Nodes) -> String {
         text.push_str(&format!("  node {number}  {clients}  pid {}\n", pid.as_raw_nonzero()));
         endpoints.extend(clients.parse::<SocketAddr>().ok());
     }
-    text.push_str(&format!("  try     {}\n", first_command(&endpoints)));
-    if let Some(first) = endpoints.first() {
+    if let Some((first, number)) = endpoints.first().zip(nodes.pids.keys().next()) {
+        text.push_str(&first_commands(&endpoints, nodes.port_security(*first), &node_folder(&nodes.folder, *number)));
         text.push_str(&format!("ready {first}\n"));
     }
     text
@@ -263,6 +275,8 @@ struct Nodes {
     folder: PathBuf,
     /// Memory for the counters of each node, unless the environment sets it.
     memory_bytes: Option<u64>,
+    /// Flags for every node.
+    flags: Vec<String>,
     events: Sender<NodeEvent>,
     pids: BTreeMap<usize, Pid>,
 }
@@ -274,7 +288,7 @@ impl Nodes {
         let log = OpenOptions::new().append(true).create(true).open(log).map_err(failed("open a node's log"))?;
         let program = std::env::current_exe().map_err(failed("find this program"))?;
         let mut command = Command::new(program);
-        command.arg("--data-dir").arg(node_folder(&self.folder, number));
+        command.arg("--data-dir").arg(node_folder(&self.folder, number)).args(&self.flags);
         command.env(PARENT_VARIABLE, std::process::id().to_string());
         for variable in NODE_VARIABLES.into_iter().chain([SOCKET_VARIABLE]) {
             command.env_remove(variable);
@@ -291,6 +305,15 @@ impl Nodes {
         let listening = std::thread::Builder::new().name(format!("node-{number}"));
         listening.spawn(move || listen(number, child, &events)).map_err(failed("start a thread"))?;
         Ok(())
+    }
+
+    /// What the port of a running node accepts. That follows from the flags and the environment that it got.
+    fn port_security(&self, address: SocketAddr) -> PortSecurity {
+        let inherited = |variable: &str| std::env::var_os(variable).filter(|_| !NODE_VARIABLES.contains(&variable));
+        match Config::parse(["dkc-server"].into_iter().chain(self.flags.iter().map(String::as_str)), inherited) {
+            Ok(Invocation::Serve(config)) => config.security.of_port(address),
+            _ => PortSecurity::Secure,
+        }
     }
 
     /// Whether a node was removed from the cluster, and so can never be started again.
@@ -452,7 +475,7 @@ mod tests {
         let (events, _events) = mpsc::channel();
         // The log of a node cannot be opened in a folder that does not exist.
         let folder = tempfile::tempdir().expect("a temporary directory").path().join("missing");
-        let mut nodes = Nodes { folder, memory_bytes: None, events, pids: BTreeMap::new() };
+        let mut nodes = Nodes { folder, memory_bytes: None, flags: Vec::new(), events, pids: BTreeMap::new() };
         let mut dead = vec![(Micros(5), 2), (Micros(9), 1)];
         nodes.restart_due(Micros(7), &mut dead);
         assert_eq!(dead, [(Micros(9), 1), (Micros(7 + LOCAL_RESTART_MICROS), 2)]);
@@ -465,7 +488,7 @@ mod tests {
         assert!(!is_lost(&folder, 2), "it was never started");
         fs::write(node_log(&folder, 2), "").expect("written");
         let (events, _events) = mpsc::channel();
-        let mut nodes = Nodes { folder, memory_bytes: None, events, pids: BTreeMap::new() };
+        let mut nodes = Nodes { folder, memory_bytes: None, flags: Vec::new(), events, pids: BTreeMap::new() };
         let mut dead = vec![(Micros(5), 2)];
         nodes.restart_due(Micros(7), &mut dead);
         assert!(dead.is_empty() && nodes.pids.is_empty());
@@ -477,6 +500,8 @@ mod tests {
         let addresses = addresses(port(7_400), 3, 2).expect("enough ports");
         let cluster = ClusterFile::new(&addresses, 2, 24, 3).expect("possible");
         let asked = Local {
+            tls: None,
+            tls_name: Vec::new(),
             nodes: 3,
             data_dir: PathBuf::new(),
             listen: None,

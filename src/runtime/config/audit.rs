@@ -9,6 +9,9 @@ pub fn log(event: &AuditEvent) {
     match kind {
         AuditKind::FailedLogin => tracing::warn!(target: "audit", address, detail, suppressed, "login failed"),
         AuditKind::Refusal => tracing::warn!(target: "audit", user, address, detail, suppressed, "request refused"),
+        AuditKind::LeakedToken => {
+            tracing::warn!(target: "audit", user, address, detail, suppressed, "a client has sent its token in plain text");
+        }
         AuditKind::Change => tracing::info!(target: "audit", user, address, detail, "change"),
     }
 }

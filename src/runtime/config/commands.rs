@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::security::{TlsMode, parse_tls_name};
 use super::values::{parse_address, parse_segment_size, parse_socket_address, parse_zone};
 use crate::types::limits::{GROUP_VOTERS_MAX, LOCAL_NODES_MAX, SHARDS_MAX, STORES_MAX};
 
@@ -105,6 +106,14 @@ pub struct Local {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
+    /// As for `dkc-server`. With `always`, clients need TLS and a login on loopback, too
+    #[arg(long, value_name = "WHERE", value_enum)]
+    pub tls: Option<TlsMode>,
+
+    /// As for `dkc-server`
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_tls_name)]
+    pub tls_name: Vec<String>,
+
     /// Size of a log segment file. Cannot be changed later
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_segment_size)]
     pub wal_segment: u64,
@@ -151,7 +160,7 @@ pub struct Join {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// Other settings, as for `dkc-server`, such as `-- --insecure --memory-max 8GiB`
+    /// Other settings, as for `dkc-server`, such as `-- --memory-max 8GiB`
     #[arg(value_name = "SETTINGS", last = true)]
     pub settings: Vec<OsString>,
 }

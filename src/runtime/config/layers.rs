@@ -82,8 +82,9 @@ impl Layers {
             writeln!(text, "{line:<40} # {source}").expect("text takes everything");
         };
         for setting in settings(command) {
-            let value = matches.get_raw(&setting).and_then(|mut values| values.next());
-            let Some(value) = value.map(|value| toml_of(&value.to_string_lossy())) else {
+            let values =
+                matches.get_raw(&setting).map(|values| values.map(|one| one.to_string_lossy()).collect::<Vec<_>>());
+            let Some(value) = values.map(|values| toml_of(&values.join(","))) else {
                 for (_, value, reason) in chosen.iter().filter(|(chosen, ..)| *chosen == setting) {
                     print(&format!("# {setting} = {}", toml_of(value)), reason);
                 }
@@ -237,9 +238,9 @@ mod tests {
     #[test]
     fn a_flag_may_take_back_what_the_file_allows() {
         let file = "insecure = true\nlisten = '192.0.2.7:1'\n";
-        configured(file, &[], &[]).config();
-        assert!(configured(file, &[], &["--insecure=false"]).refusal().contains("--insecure"));
-        assert!(configured(file, &[("DKC_INSECURE", "false")], &[]).refusal().contains("--insecure"));
+        assert!(configured(file, &[], &[]).config().security.insecure);
+        assert!(!configured(file, &[], &["--insecure=false"]).config().security.insecure);
+        assert!(!configured(file, &[("DKC_INSECURE", "false")], &[]).config().security.insecure);
     }
 
     #[test]
@@ -309,6 +310,8 @@ mod tests {
             "--memory-max=8GiB",
             "--idle-timeout=0",
             "--insecure",
+            "--tls-name=a",
+            "--tls-name=b",
         ];
         let first = configured("", &[], &flags);
         let printed = first.printed();

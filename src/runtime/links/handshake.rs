@@ -4,14 +4,21 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use super::peer_identities::PeerIdentities;
+use crate::runtime::net::Security;
 use crate::runtime::reactor::lifecycle::ServerEvent;
-use crate::store::peer::admission::{Handshake, KnownPeers, Refusal, RefusalKind};
+use crate::store::peer::admission::{Handshake, KnownPeers, Refusal, RefusalKind, TlsChoice};
+use crate::tls::Connector;
 
 /// What this store needs for handshakes with other stores.
-pub(super) struct Greeter {
-    pub(super) handshake: Handshake,
-    pub(super) identities: Arc<PeerIdentities>,
-    pub(super) events: Sender<ServerEvent>,
+pub struct Greeter {
+    /// This store's side of the rules.
+    pub handshake: Handshake,
+    /// What the node knows of other nodes.
+    pub identities: Arc<PeerIdentities>,
+    /// The node's certificate, and what its peer ports accept.
+    pub security: Arc<Security>,
+    /// To the main thread.
+    pub events: Sender<ServerEvent>,
 }
 
 impl Greeter {
@@ -27,6 +34,11 @@ impl Greeter {
             }
             _ => {}
         })
+    }
+
+    /// The connector for a new connection, if that has to use TLS.
+    pub(super) fn connector(&self, choice: TlsChoice) -> Option<&Connector> {
+        choice.uses_tls(self.security.peer_port).then(|| self.security.tls.peer_connector())
     }
 
     pub(super) fn notify(&self, event: ServerEvent) {

@@ -10,6 +10,7 @@ use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
 use crate::store::peer::admission::{KnownPeers, Refusal};
 use crate::store::peer::starts::Start;
+use crate::tls::is_tls;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
@@ -17,6 +18,9 @@ use crate::types::location::StoreLocation;
 /// Maximum queue of answers to another store's parts, bytes. When it is full, the connection is closed, and the other
 /// store asks again.
 const LINK_ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// What a TLS handshake takes of a turn's budget, so that a turn has few of them.
+const TLS_HANDSHAKE_BUDGET_BYTES: usize = 256 << 10;
 
 /// How far a visit has come.
 pub(super) enum Visited {
@@ -31,6 +35,8 @@ pub(super) enum Visited {
 pub(super) struct Incoming {
     socket: BufferedSocket,
     frames: FrameReceiver,
+    /// Whether its first bytes have shown if it uses TLS.
+    is_detected: bool,
     /// Which store connected, and which start of it, once it has introduced itself.
     from: Option<(StoreLocation, Start)>,
     /// The highest format level that its program knows, once it has introduced itself.
@@ -51,6 +57,7 @@ impl Incoming {
         Incoming {
             socket,
             frames: FrameReceiver::default(),
+            is_detected: false,
             from: None,
             level: FormatLevel::FIRST,
             stranger: None,
@@ -114,12 +121,17 @@ impl Incoming {
             if self.is_held {
                 return Ok(Visited::Done);
             }
+            if !self.is_detected
+                && let Some(is_tls) = is_tls(self.frames.decoder.pending())
+            {
+                self.begin(is_tls, greeter, encoder, allowance)?;
+            }
             let Some(frame) = self.frames.decoder.next_frame().map_err(|error| error.to_string())? else {
                 match self.frames.receive(&mut self.socket) {
                     Received::Some => continue,
                     Received::Nothing => return Ok(Visited::Done),
                     Received::End => return Err("closed by the other side".to_owned().into()),
-                    Received::Broken => return Err("connection lost".to_owned().into()),
+                    Received::Broken => return Err(self.breakage()),
                 }
             };
             allowance.spend(frame.payload.len());
@@ -157,6 +169,39 @@ impl Incoming {
             }
         }
         Ok(Visited::More)
+    }
+
+    /// The first bytes have arrived.
+    fn begin(
+        &mut self,
+        is_tls: bool,
+        greeter: &Greeter,
+        encoder: &mut Encoder,
+        allowance: &mut TurnBudget,
+    ) -> Result<(), LinkError> {
+        self.is_detected = true;
+        if !greeter.security.peer_port.accepts(is_tls) {
+            self.refuse(Refusal::TlsRequired, encoder);
+            return Err(Refusal::TlsRequired.into());
+        }
+        if is_tls {
+            allowance.spend(TLS_HANDSHAKE_BUDGET_BYTES);
+            if self.socket.accept_tls(greeter.security.tls.peer_acceptor(), &mut self.frames.decoder)
+                == Received::Broken
+            {
+                return Err(self.breakage());
+            }
+        }
+        Ok(())
+    }
+
+    fn breakage(&self) -> LinkError {
+        LinkError::Broken(self.socket.tls_error().map_or_else(|| "connection lost".into(), ToString::to_string))
+    }
+
+    /// The address of the other side, for the log.
+    pub(super) fn address(&self) -> Option<String> {
+        self.socket.stream().peer_addr().ok().map(|address| address.to_string())
     }
 
     /// Welcomes or refuses the store that has connected.

@@ -26,6 +26,8 @@
 //!   forgotten its votes and what it acknowledged, so it is refused for ever. Both also say what
 //!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process ends.
 //!   A copy that runs beside the original is refused (`probes.rs`). The engine has these rules (`store/peer/admission/`).
+//! - **TLS.** A secure peer port takes only mutual TLS, and its node dials only TLS. An open one takes both
+//!   (`store/peer/admission/encryption.rs`).
 //! - **Nodes come, move and go.** The cluster state says who belongs to the cluster, and where. Every connection begins
 //!   with the address of this node, which may be newer than the other side's state, and with the state that this node
 //!   knows, because the other one may have been off while a third one moved. A node that has joined may be unknown to one
@@ -44,6 +46,7 @@ mod relay;
 pub(crate) mod starts_file;
 mod transport;
 
+pub use handshake::Greeter;
 pub use peer_addresses::PeerAddresses;
 pub use peer_identities::PeerIdentities;
 pub use transport::LinkEvent;
@@ -53,7 +56,6 @@ use std::io;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
@@ -65,19 +67,18 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
 use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
-use crate::store::peer::admission::{Handshake, RefusalKind};
+use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
-use crate::store::peer::starts::StartHistory;
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{Lsn, Micros, ShardId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
-use handshake::{Greeter, LinkError};
+use handshake::LinkError;
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
-use relay::{TUNNELS_MAX, Tunnel};
+use relay::{RELAYED_MAX, RelayedLink};
 use transport::set_options;
 
 /// Maximum number of incoming connections from other stores that have not sent `PeerHello` yet. When there are more,
@@ -120,8 +121,8 @@ pub struct Links {
     /// The stores whose detours are no longer needed, and until when at most these wait for replies.
     draining: BTreeMap<StoreLocation, Micros>,
     /// The connections that this store relays for others, and the buffer that all of them read into.
-    tunnels: BTreeMap<LinkId, Tunnel>,
-    tunnel_buffer: Decoder,
+    relayed: BTreeMap<LinkId, RelayedLink>,
+    relay_buffer: Decoder,
     /// The stores whose connections are held, and until when at most.
     probes: BTreeMap<StoreLocation, Micros>,
     /// No warning about a copy of a store is logged before this time.
@@ -142,24 +143,22 @@ impl Links {
     /// No connections yet, and none are made before [`Links::start`].
     #[must_use]
     pub fn new(
-        hello: PeerHello,
+        greeter: Greeter,
         description: NodeDescription,
-        starts: StartHistory,
         addresses: Arc<PeerAddresses>,
-        peer_identities: Arc<PeerIdentities>,
-        events: Sender<ServerEvent>,
         inbox: Rc<Inbox>,
     ) -> Links {
+        let hello = greeter.handshake.here;
         Links {
             is_started: false,
             durable: hello.start.position,
             description,
-            nodes: peer_identities.cluster(),
+            nodes: greeter.identities.cluster(),
             detours: Detours::new(hello.from),
             draining: BTreeMap::new(),
-            tunnels: BTreeMap::new(),
-            tunnel_buffer: Decoder::new(0),
-            greeter: Greeter { handshake: Handshake::new(hello, starts), identities: peer_identities, events },
+            relayed: BTreeMap::new(),
+            relay_buffer: Decoder::new(0),
+            greeter,
             addresses,
             inbox,
             encoder: Encoder::default(),
@@ -306,7 +305,7 @@ impl Links {
                         encoder.message(queue, &PeerMessage::Control(ControlMessage::Cluster(nodes)));
                     }
                 };
-                if let Err(error) = link.send_hello(now, socket, greet) {
+                if let Err(error) = link.send_hello(now, &self.greeter, socket, greet) {
                     tracing::debug!(node = route.to.node.0, store = route.to.store.0, %error, "cannot set up a connection to another store");
                     link.back_off(now);
                 }
@@ -373,6 +372,10 @@ impl Links {
         };
         tracing::debug!(node, store, why, "a handshake with another store has failed");
         match kind {
+            RefusalKind::TlsRequired if link.note_tls_required() => {
+                self.dial(now, route);
+                return self.watch(route);
+            }
             RefusalKind::Permanent | RefusalKind::TlsRequired => {
                 if link.note_refusal(&why) {
                     tracing::warn!(node, store, why, "another store refuses connections from this one");
@@ -416,6 +419,9 @@ impl Links {
             self.lose_parts(|location| location == route.to);
         }
         let Some(link) = self.outgoing.get_mut(&route) else { return };
+        if !was_reached {
+            link.note_not_reached();
+        }
         let at_once = link.should_reconnect(now);
         if !was_reached && (!at_once || link.path() != Path::Direct) {
             self.path_failed(now, route);
@@ -466,7 +472,7 @@ impl Links {
 
     /// Handles a connection from another store that is ready.
     pub fn visit_incoming(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
-        let Some(link) = self.incoming.get_mut(&id) else { return self.visit_tunnel(now, id, allowance) };
+        let Some(link) = self.incoming.get_mut(&id) else { return self.visit_relayed(now, id, allowance) };
         let (arrived, was_known) = (self.arrived.len(), link.from().is_some());
         let visited = link.visit(now, &self.greeter, allowance, &mut self.encoder, &mut self.arrived);
         for event in &self.arrived[arrived..] {
@@ -479,13 +485,13 @@ impl Links {
         match visited {
             Ok(Visited::More) => self.inbox.wake(Source::LinkFrom(id)),
             Ok(Visited::Done) => {}
-            Ok(Visited::Relay(hello)) => return self.begin_tunnel(now, id, &hello),
+            Ok(Visited::Relay(hello)) => return self.begin_relay(now, id, &hello),
             Err(LinkError::Refused(RefusalKind::Duplicate, why)) => {
                 self.warn_of_copy(now, &why);
                 return self.end(id);
             }
             Err(LinkError::Refused(_, why) | LinkError::Broken(why)) => {
-                tracing::debug!(link = id.0, why, "connection from another store closed");
+                tracing::debug!(link = id.0, address = link.address(), why, "connection from another store closed");
                 return self.end(id);
             }
         }
@@ -513,30 +519,31 @@ impl Links {
         self.dirty_incoming.insert(id);
     }
 
-    /// An incoming connection has asked to be relayed: it becomes a tunnel with the same id.
-    fn begin_tunnel(&mut self, now: Micros, id: LinkId, hello: &PeerHello) {
+    /// An incoming connection has asked to be relayed: it keeps its id.
+    fn begin_relay(&mut self, now: Micros, id: LinkId, hello: &PeerHello) {
         let Some((origin, received)) = self.incoming.remove(&id).map(Incoming::into_parts) else { return };
-        if self.tunnels.len() >= TUNNELS_MAX {
-            return tracing::debug!(link = id.0, limit = TUNNELS_MAX, "cannot relay more connections");
+        if self.relayed.len() >= RELAYED_MAX {
+            return tracing::debug!(link = id.0, limit = RELAYED_MAX, "cannot relay more connections");
         }
         let Some(found) = self.addresses.find(now, hello.to, false) else { return };
         let mut greeting = Vec::new();
         self.encoder.hello(&mut greeting, hello);
         greeting.extend(received);
-        self.tunnels.insert(id, Tunnel::new(origin, found, greeting));
+        let tls = self.greeter.connector(TlsChoice::of_relay(origin.is_encrypted())).cloned();
+        self.relayed.insert(id, RelayedLink::new(origin, found, greeting, tls));
         self.inbox.wake(Source::LinkFrom(id));
     }
 
-    /// Handles a tunnel of which a socket is ready, or whose deadline has passed.
-    fn visit_tunnel(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
-        let Some(tunnel) = self.tunnels.get_mut(&id) else { return };
+    /// Handles a relayed connection of which a socket is ready, or whose deadline has passed.
+    fn visit_relayed(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
+        let Some(link) = self.relayed.get_mut(&id) else { return };
         let source = Source::LinkFrom(id);
-        match tunnel.visit(now, (&self.inbox, source), &mut self.tunnel_buffer, allowance) {
+        match link.visit(now, (&self.inbox, source), &mut self.relay_buffer, allowance) {
             Ok(true) => self.inbox.wake(source),
-            Ok(false) => tunnel.deadline().into_iter().for_each(|until| self.schedule_tick(until)),
+            Ok(false) => link.deadline().into_iter().for_each(|until| self.schedule_tick(until)),
             Err(error) => {
                 tracing::debug!(link = id.0, %error, "relayed connection closed");
-                self.tunnels.remove(&id);
+                self.relayed.remove(&id);
             }
         }
     }
@@ -633,13 +640,13 @@ impl Links {
                 _ => self.reconnect(now, route),
             }
         }
-        let late = self.tunnels.iter().filter(|(_, tunnel)| is_late(tunnel.deadline()));
+        let late = self.relayed.iter().filter(|(_, link)| is_late(link.deadline()));
         late.for_each(|(id, _)| self.inbox.wake(Source::LinkFrom(*id)));
         let outgoing = self.outgoing.values().filter_map(Outgoing::deadline);
         let incoming = self.incoming.values().filter_map(Incoming::deadline);
-        let tunnels = self.tunnels.values().filter_map(Tunnel::deadline);
+        let relayed = self.relayed.values().filter_map(RelayedLink::deadline);
         let waits = self.superseded.front().map(|one| one.until).into_iter().chain(self.draining.values().copied());
-        self.deadline = outgoing.chain(incoming).chain(tunnels).chain(waits).min();
+        self.deadline = outgoing.chain(incoming).chain(relayed).chain(waits).min();
     }
 }
 

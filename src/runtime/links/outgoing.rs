@@ -21,9 +21,10 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, Route, Source};
 use crate::store::part::PartReply;
-use crate::store::peer::admission::{PeerWelcome, RefusalKind};
+use crate::store::peer::admission::{PeerWelcome, PortSecurity, RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Path, RELAY_LEVEL};
 use crate::store::peer::starts::Start;
+use crate::tls::TlsError;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX,
@@ -39,6 +40,8 @@ const IMMEDIATE_RETRIES_MAX: u8 = 2;
 const UNPROMPTED_FAILURES_MAX: u32 = 5;
 /// How long after the start of a first attempt to connect parts wait for the link, instead of trying other replicas.
 const FIRST_ATTEMPT_MICROS: u64 = 100_000;
+/// After this number of failures, a connection that is closed during the TLS handshake is logged as a refusal.
+const HANG_UPS_UNLOGGED_MAX: u32 = 3;
 /// Interval of pings through a relay.
 const PING_MICROS: u64 = 1_000_000;
 /// The number of pings in a row without a reply that ends a relayed connection. They are counted, not timed, so that
@@ -71,6 +74,7 @@ pub(super) struct Outgoing {
     refused: Option<String>,
     /// Whether the other store may not know this node yet, so that it has to be told which nodes there are.
     may_be_unknown: bool,
+    tls: TlsChoice,
     /// The path of the last attempt to connect, and when it began.
     path: Path,
     dialled_at: Micros,
@@ -253,6 +257,18 @@ impl Outgoing {
         self.may_be_unknown = true;
     }
 
+    /// The other side has refused plain text. Returns whether to connect again at once.
+    pub(super) fn note_tls_required(&mut self) -> bool {
+        self.tls.note_required()
+    }
+
+    /// The connection has ended, and not with a reply that says that the other store was reached.
+    pub(super) fn note_not_reached(&mut self) {
+        if !self.is_open() {
+            self.tls.note_no_reply();
+        }
+    }
+
     /// Whether the other store has to be told which nodes there are.
     pub(super) fn may_be_unknown(&self) -> bool {
         self.may_be_unknown
@@ -283,6 +299,7 @@ impl Outgoing {
     pub(super) fn send_hello(
         &mut self,
         now: Micros,
+        greeter: &Greeter,
         mut socket: BufferedSocket,
         hello: impl FnOnce(&mut Vec<u8>),
     ) -> io::Result<()> {
@@ -290,6 +307,9 @@ impl Outgoing {
             self.reached = socket.stream().peer_addr().ok();
         }
         set_options(&socket)?;
+        if let Some(connector) = greeter.connector(self.tls) {
+            socket.connect_tls(connector)?;
+        }
         hello(socket.queue());
         let stream = Box::new(FrameStream { socket, frames: FrameReceiver::default() });
         self.state = State::Greeting { stream, until: now.plus(LINK_HANDSHAKE_MICROS_MAX) };
@@ -332,8 +352,7 @@ impl Outgoing {
                 match stream.frames.receive(&mut stream.socket) {
                     Received::Some => continue,
                     Received::Nothing => return Ok(false),
-                    Received::End => return Err("closed by the other side".to_owned().into()),
-                    Received::Broken => return Err("connection lost".to_owned().into()),
+                    end => return Err(why_ended(&stream.socket, end, self.failures, greeter.security.peer_port)),
                 }
             };
             allowance.spend(frame.payload.len());
@@ -396,6 +415,26 @@ impl Outgoing {
             while !stream.socket.send(CONNECTION_SEND_BYTES_MAX)? {}
         }
         Ok(())
+    }
+}
+
+/// Why a socket has ended. Failures of TLS that only an operator can repair count as refusals.
+fn why_ended(socket: &BufferedSocket, end: Received, failures: u32, own_port: PortSecurity) -> LinkError {
+    let refused = |why| LinkError::Refused(RefusalKind::Permanent, why);
+    match socket.tls_error() {
+        Some(error @ (TlsError::UntrustedCertificate(_) | TlsError::CertificateRefused)) => refused(format!(
+            "{error}; check its address, and that both nodes accept the secret that the other one uses"
+        )),
+        Some(error @ TlsError::NotTls) => refused(format!("{error}; check its address")),
+        Some(error) => LinkError::Broken(error.to_string()),
+        None if socket.is_handshaking() && own_port == PortSecurity::Secure && failures > HANG_UPS_UNLOGGED_MAX => {
+            refused(
+                "it closes the connection during the TLS handshake; if it runs a version without TLS, upgrade it"
+                    .into(),
+            )
+        }
+        None if end == Received::End => LinkError::Broken("closed by the other side".into()),
+        None => LinkError::Broken("connection lost".into()),
     }
 }
 

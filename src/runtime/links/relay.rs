@@ -6,9 +6,9 @@
 //! ```
 //!
 //! The two stores shake hands with each other, so identities and old data directories are checked as on a direct
-//! connection. If either half of a tunnel ends, the other one is closed, so both see an ordinary broken connection. The
+//! connection. If either half ends, the other one is closed, so both see an ordinary broken connection. The
 //! relay never replies by itself: the origin would take that for the destination's reply. It always connects directly,
-//! so there are no loops.
+//! so there are no loops. With TLS each hop is encrypted by itself, so the relay sees the plaintext, like any node.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,37 +18,46 @@ use super::transport::set_options;
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::source::Source;
+use crate::tls::Connector;
 use crate::types::ids::Micros;
 use crate::types::limits::CONNECTION_SEND_BYTES_MAX;
 use crate::wire::frame::Decoder;
 
 /// Maximum number of connections that a store relays. Further ones are closed, and try another relay.
-pub(super) const TUNNELS_MAX: usize = 512;
-/// How many bytes a tunnel reads at once. It reads no more until the other side has taken them (backpressure).
-const TUNNEL_READ_BYTES: usize = 64 << 10;
+pub(super) const RELAYED_MAX: usize = 512;
+/// How many bytes a relay reads at once. It reads no more until the other side has taken them (backpressure).
+const RELAY_READ_BYTES: usize = 64 << 10;
 
 /// A relayed connection. Both of its sockets belong to one source.
-pub(super) struct Tunnel {
+pub(super) struct RelayedLink {
     origin: BufferedSocket,
     destination: Destination,
 }
 
 enum Destination {
-    /// With the bytes to send first.
-    Dialling(Box<Dialler>, Vec<u8>),
+    /// With the bytes to send first, and the connector if the hop uses TLS.
+    Dialling(Box<Dialler>, Vec<u8>, Option<Connector>),
     Connected(Box<BufferedSocket>),
 }
 
-impl Tunnel {
+impl RelayedLink {
     /// Begins to connect to the destination, which first gets `greeting`.
-    pub(super) fn new(origin: BufferedSocket, addresses: io::Result<Vec<SocketAddr>>, greeting: Vec<u8>) -> Tunnel {
-        Tunnel { origin, destination: Destination::Dialling(Box::new(Dialler::new(addresses, None, false)), greeting) }
+    pub(super) fn new(
+        origin: BufferedSocket,
+        addresses: io::Result<Vec<SocketAddr>>,
+        greeting: Vec<u8>,
+        tls: Option<Connector>,
+    ) -> RelayedLink {
+        RelayedLink {
+            origin,
+            destination: Destination::Dialling(Box::new(Dialler::new(addresses, None, false)), greeting, tls),
+        }
     }
 
     /// When connecting to the destination times out.
     pub(super) fn deadline(&self) -> Option<Micros> {
         match &self.destination {
-            Destination::Dialling(dialler, _) => dialler.deadline(),
+            Destination::Dialling(dialler, ..) => dialler.deadline(),
             Destination::Connected(_) => None,
         }
     }
@@ -61,10 +70,13 @@ impl Tunnel {
         buffer: &mut Decoder,
         allowance: &mut TurnBudget,
     ) -> io::Result<bool> {
-        if let Destination::Dialling(dialler, greeting) = &mut self.destination
+        if let Destination::Dialling(dialler, greeting, tls) = &mut self.destination
             && let Some(mut socket) = dialler.poll(now, inbox, source).transpose()?
         {
             set_options(&socket)?;
+            if let Some(connector) = tls {
+                socket.connect_tls(connector)?;
+            }
             socket.queue().append(greeting);
             self.destination = Destination::Connected(Box::new(socket));
         }
@@ -88,11 +100,12 @@ impl Tunnel {
 /// to become ready first.
 fn copy(from: &mut BufferedSocket, to: &mut BufferedSocket, buffer: &mut Decoder) -> io::Result<Option<usize>> {
     while !to.send(CONNECTION_SEND_BYTES_MAX)? {}
-    if to.waiting_bytes() > 0 {
+    // During a handshake TLS would take any amount.
+    if to.waiting_bytes() > 0 || to.is_handshaking() {
         return Ok(None);
     }
     buffer.clear();
-    match from.receive_some(buffer, TUNNEL_READ_BYTES) {
+    match from.receive_some(buffer, RELAY_READ_BYTES) {
         Received::Some => to.queue().extend_from_slice(buffer.pending()),
         Received::Nothing => return Ok(None),
         Received::End => return Err(io::ErrorKind::UnexpectedEof.into()),

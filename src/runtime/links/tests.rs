@@ -1,6 +1,7 @@
 //! Tests of the links between stores, on real sockets.
 
 mod detours;
+mod encryption;
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -10,10 +11,11 @@ use std::time::Duration;
 use crate::cluster::state::ClusterCommand;
 use crate::mutant;
 use crate::runtime::links::*;
-use crate::runtime::net::Listener;
+use crate::runtime::net::{Listener, Security};
 use crate::runtime::os::clock::Clock;
 use crate::store::part::PartAnswer;
-use crate::store::peer::starts::KnownStarts;
+use crate::store::peer::admission::{Handshake, PortSecurity};
+use crate::store::peer::starts::{KnownStarts, StartHistory};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, StoreId};
@@ -40,15 +42,10 @@ impl Peer {
         let (tell, events) = std::sync::mpsc::channel();
         let inbox = Rc::new(Inbox::new().expect("a descriptor"));
         let addresses = Arc::new(PeerAddresses::new(BTreeMap::new()));
-        let mut links = Links::new(
-            hello,
-            description,
-            StartHistory::default(),
-            addresses,
-            Arc::new(identities),
-            tell,
-            Rc::clone(&inbox),
-        );
+        let (handshake, security) =
+            (Handshake::new(hello, StartHistory::default()), Security::for_tests(PortSecurity::Open));
+        let greeter = Greeter { handshake, identities: Arc::new(identities), security, events: tell };
+        let mut links = Links::new(greeter, description, addresses, Rc::clone(&inbox));
         links.cluster_changed(nodes);
         let listener = Listener::new(listener, &inbox, Source::PeerListener).expect("room");
         Peer { at, links, inbox, events, arrived: VecDeque::new(), listener }
@@ -297,7 +294,10 @@ fn witness_original_and_copy() -> [Peer; 3] {
 
 #[test]
 fn a_copy_is_refused_and_told_so_however_quiet_the_original_is() {
-    let [mut witness, mut original, mut copy] = witness_original_and_copy();
+    refuses_the_copy(witness_original_and_copy());
+}
+
+fn refuses_the_copy([mut witness, mut original, mut copy]: [Peer; 3]) {
     let clock = Clock::start();
     // The node that checks the copy gets a fixed time in each round, so its probe cannot time out.
     for now in [Micros(1), Micros(60_000_000)] {

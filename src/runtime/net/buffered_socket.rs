@@ -1,14 +1,18 @@
 //! A non-blocking socket with a queue of bytes to send.
 
+mod tls;
+
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use crate::runtime::reactor::epoll::EpollRegistration;
 use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::source::Source;
 use crate::types::limits::CONNECTION_RECEIVE_BYTES;
 use crate::wire::frame::Decoder;
+use tls::Encryption;
 
 /// Capacity that a connection's send queue keeps while it is empty, bytes.
 const SEND_QUEUE_BYTES_KEPT: usize = 4 << 10;
@@ -29,6 +33,7 @@ pub(in crate::runtime) struct BufferedSocket {
     ahead_bytes: [u8; AHEAD_BYTES],
     /// Whether the last bytes that came would have fit there.
     gets_little: bool,
+    tls: Option<Box<Encryption>>,
 }
 
 /// The result of receiving.
@@ -52,10 +57,19 @@ impl BufferedSocket {
     pub(in crate::runtime) fn new(stream: TcpStream, inbox: &Inbox, source: Source) -> io::Result<BufferedSocket> {
         let registration = inbox.epoll().add_socket(stream.as_fd(), source)?;
         let (ahead, ahead_bytes) = (None, [0; AHEAD_BYTES]);
-        Ok(BufferedSocket { registration, stream, queue: Vec::new(), sent: 0, ahead, ahead_bytes, gets_little: false })
+        Ok(BufferedSocket {
+            registration,
+            stream,
+            queue: Vec::new(),
+            sent: 0,
+            ahead,
+            ahead_bytes,
+            gets_little: false,
+            tls: None,
+        })
     }
 
-    /// Bytes that are queued.
+    /// Bytes that are queued. With TLS, [`BufferedSocket::send`] may add some.
     pub(in crate::runtime) fn waiting_bytes(&self) -> usize {
         self.queue.len() - self.sent
     }
@@ -72,6 +86,9 @@ impl BufferedSocket {
 
     /// Receives once, into a buffer of at least this many bytes.
     pub(in crate::runtime) fn receive_some(&mut self, decoder: &mut Decoder, bytes: usize) -> Received {
+        if self.tls.is_some() {
+            return self.receive_encrypted(decoder);
+        }
         let (received, count) = match self.ahead.take() {
             Some((received, count)) => {
                 decoder.space(count)[..count].copy_from_slice(&self.ahead_bytes[..count]);
@@ -113,6 +130,11 @@ impl BufferedSocket {
     /// # Errors
     /// The socket has failed.
     pub(in crate::runtime) fn send(&mut self, bytes_max: usize) -> io::Result<bool> {
+        if self.tls.is_some() { self.send_encrypted(bytes_max) } else { self.send_queue(bytes_max) }
+    }
+
+    #[inline]
+    fn send_queue(&mut self, bytes_max: usize) -> io::Result<bool> {
         let mut left = self.waiting_bytes().min(bytes_max);
         while left > 0 {
             self.registration.calls().sends.update(|calls| calls + 1);
@@ -134,6 +156,9 @@ impl BufferedSocket {
     pub(in crate::runtime) fn drop_queue(&mut self) {
         self.sent = self.queue.len();
         self.forget_sent();
+        if let Some(tls) = &mut self.tls {
+            tls.sealed = 0;
+        }
     }
 
     /// Drops bytes that were sent, and frees memory once the queue is empty. Moves each byte about once.
@@ -161,10 +186,21 @@ impl BufferedSocket {
         self.registration.set_source(source);
     }
 
-    /// The socket alone, which is not watched any more. Nothing may be queued.
-    pub(in crate::runtime) fn into_stream(self) -> TcpStream {
+    /// Stops watching the socket, so that another store can take it. Nothing may have been received ahead.
+    pub(in crate::runtime) fn release(mut self) -> io::Result<MovedSocket> {
+        self.seal()?;
         self.registration.release(self.stream.as_fd());
-        self.stream
+        let unsent = self.queue.split_off(self.sent);
+        Ok(MovedSocket { stream: self.stream, tunnel: self.tls.map(|tls| tls.tunnel), unsent })
+    }
+
+    /// Goes on with a socket that another store has released. Errors as for [`BufferedSocket::new`].
+    pub(in crate::runtime) fn adopt(moved: MovedSocket, inbox: &Inbox, source: Source) -> io::Result<BufferedSocket> {
+        let mut socket = BufferedSocket { queue: moved.unsent, ..BufferedSocket::new(moved.stream, inbox, source)? };
+        if let Some(tunnel) = moved.tunnel {
+            socket.encrypt_with(tunnel);
+        }
+        Ok(socket)
     }
 
     /// The socket, for its options and addresses.

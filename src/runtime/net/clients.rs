@@ -1,6 +1,8 @@
 //! All client connections of a store.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod before_login;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::net::{Shutdown, TcpStream};
 use std::ops::ControlFlow;
@@ -11,15 +13,20 @@ use super::buffered_socket::{BufferedSocket, Received};
 use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
 use super::redis_front::{RedisFront, RedisStatistics};
+use super::security::Security;
 use crate::gateway::{Admission, ConnectionId, Gateway, GatewayOutput};
 use crate::redis;
 use crate::runtime::config::ClientLimits;
 use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::source::{LingeringId, Source};
+use crate::store::peer::admission::PortSecurity;
+use crate::tls::is_tls;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use crate::wire::frame::{Decoder, FrameError};
+use before_login::{is_at_login_limit, refuse_plain_text};
 
 /// When a connection has timed out, it is checked once more after this time before it is closed.
 const TIMEOUT_GRACE_MICROS: u64 = 20_000;
@@ -124,8 +131,11 @@ pub struct Clients {
     reply_bytes: usize,
     receiving: bool,
     redis: RedisFront,
-    /// Connections that have sent nothing yet, the oldest first.
-    silent: BTreeSet<(Micros, ConnectionId)>,
+    security: Arc<Security>,
+    /// Connections whose TLS handshake waits for its turn.
+    handshakes: VecDeque<ConnectionId>,
+    /// Connections that have sent nothing yet, or have not logged in to a secure port; the oldest first.
+    evictable: BTreeSet<(Micros, ConnectionId)>,
     /// Closed connections whose clients may still read the last reply, and until when. The oldest has the lowest id.
     lingering: BTreeMap<LingeringId, (Micros, BufferedSocket)>,
     last_lingering: u64,
@@ -150,7 +160,13 @@ fn slot_index(id: ConnectionId) -> usize {
 impl Clients {
     /// No connections yet. Those that are ready will be queued in `inbox`.
     #[must_use]
-    pub fn new(inbox: Rc<Inbox>, limits: ClientLimits, store: StoreId, statistics: Arc<RedisStatistics>) -> Clients {
+    pub fn new(
+        inbox: Rc<Inbox>,
+        limits: ClientLimits,
+        store: StoreId,
+        statistics: Arc<RedisStatistics>,
+        security: Arc<Security>,
+    ) -> Clients {
         Clients {
             inbox,
             limits,
@@ -163,7 +179,9 @@ impl Clients {
             reply_bytes: 0,
             receiving: true,
             redis: RedisFront::new(limits.redis_protocol, store, statistics),
-            silent: BTreeSet::new(),
+            security,
+            handshakes: VecDeque::new(),
+            evictable: BTreeSet::new(),
             lingering: BTreeMap::new(),
             last_lingering: 0,
         }
@@ -200,34 +218,38 @@ impl Clients {
         self.receiving = false;
     }
 
-    /// Accepts a new connection. If there are too many, it takes the place of the one that has been silent since it began,
-    /// for the longest time, or else it is refused.
+    /// Accepts a new connection. If there are too many, it takes the place of the oldest one that has sent nothing or
+    /// still has to log in, or else it is refused.
     pub fn admit(&mut self, now: Micros, stream: TcpStream, gateway: &mut Gateway) {
         self.redis.count_connection();
-        self.add(now, stream, gateway);
+        self.add(now, MovedSocket { stream, tunnel: None, unsent: Vec::new() }, gateway);
     }
 
     /// Accepts a connection that another store has accepted, with what the client has sent.
-    pub fn admit_redis(&mut self, now: Micros, stream: TcpStream, received: Vec<u8>, gateway: &mut Gateway) {
-        let Some(id) = self.add(now, stream, gateway) else { return };
+    pub fn admit_redis(&mut self, now: Micros, socket: MovedSocket, received: Vec<u8>, gateway: &mut Gateway) {
+        let Some(id) = self.add(now, socket, gateway) else { return };
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
         connection.begin(id, true);
         connection.unfinished = PartialFrame::Small(received.into());
-        self.silent.remove(&(now, id));
+        if !connection.awaits_login {
+            self.evictable.remove(&(now, id));
+        }
         mark_dirty(&mut self.dirty, id, connection, false);
         self.inbox.wake(Source::Connection(id));
     }
 
     /// Gives up a connection that another store will serve. Returns the socket, and what the client has sent.
-    pub fn release(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(TcpStream, Vec<u8>)> {
+    pub fn release(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(MovedSocket, Vec<u8>)> {
         let connection = self.free_slot(id, gateway)?;
         let received = connection.unfinished.bytes().to_vec();
-        Some((connection.into_socket().into_stream(), received))
+        Some((connection.into_socket().release().ok()?, received))
     }
 
-    fn add(&mut self, now: Micros, stream: TcpStream, gateway: &mut Gateway) -> Option<ConnectionId> {
+    fn add(&mut self, now: Micros, socket: MovedSocket, gateway: &mut Gateway) -> Option<ConnectionId> {
+        // It fails if the client has reset the connection already.
+        let address = socket.stream.peer_addr().unwrap_or(([0; 4], 0).into());
         if self.count() >= self.limits.connections
-            && let Some((_, oldest)) = self.silent.pop_first()
+            && let Some((_, oldest)) = self.evictable.pop_first()
         {
             self.end(now, oldest, gateway);
         }
@@ -241,18 +263,24 @@ impl Clients {
         });
         let slot = &mut self.slots[index as usize];
         let id = slot.id(index);
-        let socket = match BufferedSocket::new(stream, &self.inbox, Source::Connection(id)) {
+        let socket = match BufferedSocket::adopt(socket, &self.inbox, Source::Connection(id)) {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::warn!(%error, "cannot watch the connection of a client, so it is closed");
+                tracing::warn!(%address, %error, "cannot watch the connection of a client, so it is closed");
                 self.free.push(index);
                 return None;
             }
         };
-        let connection = slot.connection.insert(Connection::new(now, socket));
+        let connection = slot.connection.insert(Connection::new(
+            now,
+            socket,
+            address,
+            self.security.client_port == PortSecurity::Secure,
+        ));
+        gateway.connect(id, connection.origin());
         connection.is_refused = is_refused;
         if !is_refused {
-            self.silent.insert((now, id));
+            self.evictable.insert((now, id));
         }
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         Some(id)
@@ -272,8 +300,8 @@ impl Clients {
             let mut decoder = self.decoders.resume(mem::take(&mut connection.unfinished));
             let taken =
                 take_requests(now, id, connection, &mut decoder, self.receiving, gateway, &mut self.redis, &mut intake);
-            if connection.has_received(&decoder) {
-                self.silent.remove(&(connection.accepted_at, id));
+            if connection.has_received(&decoder) && !connection.awaits_login {
+                self.evictable.remove(&(connection.accepted_at, id));
             }
             match taken {
                 Ok(()) if connection.state == ConnectionPhase::Open => {
@@ -282,7 +310,7 @@ impl Clients {
                 Ok(()) => drop(decoder),
                 // A decoder that has failed cannot be used for other connections.
                 Err(error) => {
-                    tracing::debug!(connection = id.0, %error, "protocol error from a client; closing its connection");
+                    tracing::debug!(address = %connection.address, %error, "protocol error from a client; closing its connection");
                     connection.state = ConnectionPhase::Closing;
                     gateway.frame_error(id, error.request_id(), error.code(), &error.to_string());
                 }
@@ -292,6 +320,11 @@ impl Clients {
         allowance.settle(share, left);
         if visit.may_move {
             wake_deferred(&self.inbox, id, connection);
+        }
+        if let Protocol::Handshake { is_queued } = &mut connection.protocol
+            && !mem::replace(is_queued, true)
+        {
+            self.handshakes.push_back(id);
         }
         let may_ask_more = connection.state == ConnectionPhase::Open && !connection.throttled && !left.is_left();
         if may_ask_more || !all_sent {
@@ -305,6 +338,9 @@ impl Clients {
         self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
+        if connection.awaits_login {
+            self.check_login(id, gateway);
+        }
         while let Some(oldest) = self.partial_frames.oldest_over_limit() {
             let text = "too many partial frames are buffered, and yours is the oldest; try again later";
             self.close(oldest, ErrorCode::Overloaded, text, gateway);
@@ -369,9 +405,13 @@ impl Clients {
                 self.timeout_checks.insert((again, id));
                 continue;
             }
-            tracing::debug!(connection = id.0, ?what, "client timed out");
+            tracing::debug!(address = %connection.address, ?what, "client timed out");
             match what {
                 Timeout::Hello => self.close(id, ErrorCode::Malformed, "timed out waiting for Hello", gateway),
+                Timeout::Login if matches!(connection.protocol, Protocol::Frames) => {
+                    let text = "timed out waiting for a login; --hello-timeout sets this limit";
+                    self.close(id, ErrorCode::Unauthenticated, text, gateway);
+                }
                 Timeout::Frame => {
                     let text = "timed out waiting for the rest of a frame or command; --frame-timeout sets this limit";
                     self.close(id, ErrorCode::Malformed, text, gateway);
@@ -379,7 +419,7 @@ impl Clients {
                 // A client that does not read its replies would not read this one either.
                 Timeout::Reply => connection.state = ConnectionPhase::Broken,
                 // No request is under way that an error could answer. The end of the stream tells the client.
-                Timeout::Idle | Timeout::Dismissal => connection.state = ConnectionPhase::Closing,
+                Timeout::Idle | Timeout::Dismissal | Timeout::Login => connection.state = ConnectionPhase::Closing,
                 Timeout::Answer => {
                     let before = connection.reply_bytes();
                     connection.tell_session(|session, out| session.time_out(now, out));
@@ -434,7 +474,7 @@ impl Clients {
             // the limit.
             if self.reply_bytes > STORE_REPLY_BYTES_MAX && connection.reply_bytes() > REQUEST_BYTES_MAX {
                 tracing::warn!(
-                    connection = frame.connection.0,
+                    address = %connection.address,
                     "client disconnected: too many bytes of unread replies"
                 );
                 connection.state = ConnectionPhase::Broken;
@@ -455,7 +495,7 @@ impl Clients {
             if waits || !connection.send(now) {
                 wake_deferred(&self.inbox, id, connection);
             }
-            self.reply_bytes -= before - connection.reply_bytes();
+            self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
             if connection.is_over() {
                 self.end(now, id, gateway);
                 continue;
@@ -471,10 +511,13 @@ impl Clients {
 
     /// Ends a closed connection.
     fn end(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway) {
-        if let Some(connection) = self.free_slot(id, gateway)
-            && connection.state == ConnectionPhase::Closing
-        {
-            self.linger(now, connection.into_socket());
+        let Some(connection) = self.free_slot(id, gateway) else { return };
+        let (state, mut socket) = (connection.state, connection.into_socket());
+        if matches!(state, ConnectionPhase::Closing | ConnectionPhase::Finishing) {
+            socket.close_tls();
+        }
+        if state == ConnectionPhase::Closing {
+            self.linger(now, socket);
         }
     }
 
@@ -486,9 +529,12 @@ impl Clients {
         self.free.push(slot_index(id) as u32);
         self.reply_bytes -= connection.reply_bytes();
         self.partial_frames.forget(id);
-        self.silent.remove(&(connection.accepted_at, id));
+        self.evictable.remove(&(connection.accepted_at, id));
         if let Some(check_at) = connection.check_at {
             self.timeout_checks.remove(&(check_at, id));
+        }
+        if self.is_anonymous(id, &connection, gateway) {
+            self.security.count_anonymous();
         }
         gateway.disconnect(id);
         Some(connection)
@@ -542,28 +588,55 @@ fn take_requests(
                 }
                 None => true,
             },
-            Protocol::Unknown => match redis::Session::detect(decoder.pending()) {
-                Some(is_redis) => {
-                    connection.begin(id, is_redis && redis.is_enabled);
-                    if is_redis && redis.is_enabled && connection.state == ConnectionPhase::Open {
-                        intake.visit.may_move = true;
-                        break;
-                    }
-                    false
-                }
-                None => true,
+            Protocol::Unknown => match detect_protocol(now, (id, connection), decoder.pending(), redis, intake) {
+                ControlFlow::Continue(lacks_bytes) => lacks_bytes,
+                ControlFlow::Break(()) => break,
             },
+            Protocol::Handshake { .. } => break,
+            &mut Protocol::Refused { is_redis } => {
+                refuse_plain_text(now, (id, connection), is_redis, decoder, gateway, intake)
+            }
             Protocol::Redis(_) => match take_commands(now, id, connection, decoder, gateway, redis, intake) {
                 ControlFlow::Continue(lacks_bytes) => lacks_bytes,
                 ControlFlow::Break(()) => break,
             },
         };
-        if lacks_bytes && (!receiving || !connection.receive(decoder)) {
+        if lacks_bytes
+            && (!receiving || is_at_login_limit(id, connection, decoder, gateway) || !connection.receive(decoder))
+        {
             connection.no_frame_left(now, !decoder.is_empty());
             break;
         }
     }
     Ok(())
+}
+
+/// Looks at the first bytes, on the socket or inside TLS. Breaks if the connection has to wait for its turn or may move;
+/// otherwise says whether it lacks bytes.
+#[cold]
+fn detect_protocol(
+    now: Micros,
+    (id, connection): (ConnectionId, &mut Connection),
+    first: &[u8],
+    redis: &RedisFront,
+    intake: &mut Intake,
+) -> ControlFlow<(), bool> {
+    let begins_tls = if connection.is_encrypted() { Some(false) } else { is_tls(first) };
+    let Some((begins_tls, is_redis)) = begins_tls.zip(redis::Session::detect(first)) else {
+        return ControlFlow::Continue(true);
+    };
+    let is_redis = is_redis && redis.is_enabled;
+    let port = if connection.awaits_login { PortSecurity::Secure } else { PortSecurity::Open };
+    if begins_tls {
+        connection.protocol = Protocol::Handshake { is_queued: false };
+        connection.no_frame_left(now, true);
+    } else if port.accepts(connection.is_encrypted()) {
+        connection.begin(id, is_redis);
+        intake.visit.may_move = is_redis && connection.state == ConnectionPhase::Open;
+    } else {
+        connection.protocol = Protocol::Refused { is_redis };
+    }
+    if intake.visit.may_move { ControlFlow::Break(()) } else { ControlFlow::Continue(false) }
 }
 
 /// Lets the session of a Redis client take one step. Breaks if it waits for answers; otherwise says whether it lacks bytes.

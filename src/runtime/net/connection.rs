@@ -1,10 +1,13 @@
 //! One client connection: the replies it still has to send, its timeouts, and whether it may be read.
 
+use std::net::SocketAddr;
+
 use super::buffered_socket::{BufferedSocket, Received};
 use super::partial_frames::PartialFrame;
-use crate::gateway::ConnectionId;
+use crate::gateway::{ClientOrigin, ConnectionId};
 use crate::redis;
 use crate::runtime::config::ClientLimits;
+use crate::tls::Acceptor;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::{
@@ -38,6 +41,8 @@ pub(super) enum ConnectionPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timeout {
     Hello,
+    /// The client of a secure port has not logged in.
+    Login,
     Frame,
     Reply,
     Idle,
@@ -68,7 +73,11 @@ pub(super) struct Connection {
     /// Whether the last check found a timeout. The next one closes the connection.
     pub(super) was_late: bool,
     /// Whether any frame was taken. The first must be a hello, or the gateway closes the connection.
-    has_spoken: bool,
+    pub(super) has_spoken: bool,
+    /// Whether the port is secure, and the client has not logged in yet.
+    pub(super) awaits_login: bool,
+    /// The client's address.
+    pub(super) address: SocketAddr,
     pub(super) accepted_at: Micros,
     /// When it was accepted, the last frame was taken, or the last reply was sent.
     active_at: Micros,
@@ -89,13 +98,22 @@ pub(super) struct Connection {
 pub(super) enum Protocol {
     /// It has not said enough to tell.
     Unknown,
+    /// A TLS handshake is under way. After it, the protocol is unknown again.
+    Handshake {
+        /// Whether the connection waits for its turn.
+        is_queued: bool,
+    },
+    /// Plain text on a secure port. Every request is refused.
+    Refused {
+        is_redis: bool,
+    },
     /// Frames, as `schema/README.md` describes them.
     Frames,
     Redis(Box<redis::Session>),
 }
 
 impl Connection {
-    pub(super) fn new(now: Micros, socket: BufferedSocket) -> Connection {
+    pub(super) fn new(now: Micros, socket: BufferedSocket, address: SocketAddr, awaits_login: bool) -> Connection {
         Connection {
             state: ConnectionPhase::Open,
             waiting: 0,
@@ -108,6 +126,8 @@ impl Connection {
             check_at: None,
             was_late: false,
             has_spoken: false,
+            awaits_login,
+            address,
             accepted_at: now,
             active_at: now,
             frame_since: None,
@@ -154,6 +174,7 @@ impl Connection {
         let frame = self.frame_since.filter(|_| is_open);
         let owes_nothing = self.waiting == 0 && frame.is_none() && self.reply_since.is_none();
         let silence = match (is_open, self.has_spoken) {
+            (true, _) if self.awaits_login => Some((self.accepted_at.plus(limits.hello_micros), Timeout::Login)),
             // Pools of connections are silent at first. When places run short, the oldest silent connection goes.
             (true, false) => frame.map(|since| (since.plus(limits.hello_micros), Timeout::Hello)),
             // Pools of Redis clients are silent for hours.
@@ -176,6 +197,11 @@ impl Connection {
     /// the last frame was taken.
     pub(super) fn unfinished_since(&self) -> Micros {
         self.frame_since.unwrap_or(self.active_at)
+    }
+
+    /// The size of the incomplete request at which reading has stopped.
+    pub(super) fn partial_bytes(&self) -> usize {
+        self.frame_since.map_or(0, |_| self.unfinished.bytes().len())
     }
 
     /// A frame was taken. It holds this many bytes until it is answered.
@@ -222,6 +248,34 @@ impl Connection {
                 }
             }
         }
+    }
+
+    /// Whether the connection uses TLS.
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.socket.is_encrypted()
+    }
+
+    /// What the gateway has to know of the connection.
+    pub(super) fn origin(&self) -> ClientOrigin {
+        ClientOrigin { address: self.address.to_string(), is_encrypted: self.is_encrypted() }
+    }
+
+    /// One step of the TLS handshake. The first one takes the bytes in `decoder`; the last one may leave plaintext there.
+    /// False if nothing has arrived.
+    pub(super) fn shake_hands(&mut self, acceptor: &Acceptor, decoder: &mut Decoder) -> bool {
+        let received =
+            if self.is_encrypted() { self.socket.receive(decoder) } else { self.socket.accept_tls(acceptor, decoder) };
+        match received {
+            Received::Nothing => return false,
+            Received::Some if self.socket.is_handshaking() => {}
+            Received::Some => self.protocol = Protocol::Unknown,
+            Received::End | Received::Broken => {
+                let error = self.socket.tls_error().map(ToString::to_string);
+                tracing::debug!(address = %self.address, error, "the TLS handshake of a client has failed");
+                self.state = ConnectionPhase::Broken;
+            }
+        }
+        true
     }
 
     /// Whether the client has sent anything yet.

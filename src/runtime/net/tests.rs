@@ -1,6 +1,7 @@
 //! Client connections over real sockets, with a gateway whose parts the test answers.
 
 mod redis;
+mod security;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -9,15 +10,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{Clients, Listener, RedisStatistics, TurnBudget, bind};
+use super::{Clients, Listener, RedisStatistics, Security, TurnBudget, bind};
 use crate::cluster::ClusterMap;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::source::Source;
 use crate::sessions::token::SessionSecret;
 use crate::store::part::{PartAnswer, PartReply, PartRequest};
+use crate::store::peer::admission::PortSecurity;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, StoreId};
@@ -61,8 +64,17 @@ fn serve(
     server.join().expect("the server ends");
 }
 
+fn open_port(inbox: &Rc<Inbox>, limits: ClientLimits) -> Clients {
+    let (statistics, security) = (Arc::new(RedisStatistics::new(1)), Security::for_tests(PortSecurity::Open));
+    Clients::new(inbox.clone(), limits, StoreId(0), statistics, security)
+}
+
 fn gateway(now: Micros) -> Gateway {
-    let config = GatewayConfig {
+    Gateway::new(gateway_config(), now)
+}
+
+fn gateway_config() -> GatewayConfig {
+    GatewayConfig {
         cluster: ClusterId(1),
         node: NodeId(1),
         store: StoreId(0),
@@ -76,8 +88,7 @@ fn gateway(now: Micros) -> Gateway {
         top_margin: 0,
         level: FormatLevel::NEWEST,
         first_generation: 0,
-    };
-    Gateway::new(config, now)
+    }
 }
 
 /// Serves until the test is over.
@@ -89,7 +100,7 @@ fn drive(
 ) {
     let (clock, inbox) = (Clock::start(), Rc::new(Inbox::new().expect("a descriptor")));
     let mut listener = Listener::new(listener, &inbox, Source::ClientListener).expect("room");
-    let mut clients = Clients::new(inbox.clone(), limits, StoreId(0), Arc::new(RedisStatistics::new(1)));
+    let mut clients = open_port(&inbox, limits);
     let (mut gateway, mut waiting) = (gateway(clock.now()), Vec::new());
     while !is_over.load(Ordering::Relaxed) {
         inbox.wait(if inbox.is_empty() { SLEEP } else { Duration::ZERO });

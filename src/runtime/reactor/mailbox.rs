@@ -24,6 +24,7 @@ use crate::runtime::reactor::phase::Phase;
 use crate::store::output::Broadcast;
 use crate::store::part::{PartReply, PartRequest};
 use crate::store::scrub::{ScrubReport, ScrubTarget};
+use crate::tls::Tunnel;
 use crate::types::ids::StoreId;
 use crate::types::limits::ADMIN_CONNECTIONS_MAX;
 
@@ -42,7 +43,7 @@ pub enum MeshMessage {
     /// A message from or to the cluster's controller.
     Control(ControlMessage),
     /// A client that speaks the Redis protocol, and what it has sent so far. The receiving store serves it.
-    RedisClient(TcpStream, Vec<u8>),
+    RedisClient(Box<MovedSocket>, Vec<u8>),
 }
 
 /// What the scrubber has to read of a store.
@@ -61,6 +62,17 @@ pub enum ScrubMessage {
     List(ReplyTo<ScrubList>),
     /// What it has found.
     Report(ScrubReport),
+}
+
+/// A client's socket on its way to another store.
+#[derive(Debug)]
+pub struct MovedSocket {
+    /// The socket.
+    pub stream: TcpStream,
+    /// Its TLS state, if it has one.
+    pub tunnel: Option<Tunnel>,
+    /// Bytes that have to be sent first, as they are.
+    pub unsent: Vec<u8>,
 }
 
 /// The mailbox of one store.

@@ -1,11 +1,10 @@
 //! The mesh: messages between the stores of one node, for parts of requests and their answers. They go through the
 //! [`mailbox`](super::mailbox) of the receiving store.
 
-use std::net::TcpStream;
 use std::sync::Arc;
 
 use crate::cluster::control::ControlMessage;
-use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
+use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage, MovedSocket};
 use crate::store::output::Broadcast;
 use crate::store::part::{PartReply, PartRequest};
 use crate::types::ids::StoreId;
@@ -44,9 +43,9 @@ impl Mesh {
     }
 
     /// Gives a connection to another store.
-    pub fn hand_over(&self, to: StoreId, client: TcpStream, received: Vec<u8>) {
+    pub fn hand_over(&self, to: StoreId, client: MovedSocket, received: Vec<u8>) {
         if let Some(mailbox) = self.mailbox(to) {
-            mailbox.send(self.here, MeshMessage::RedisClient(client, received));
+            mailbox.send(self.here, MeshMessage::RedisClient(Box::new(client), received));
         }
     }
 

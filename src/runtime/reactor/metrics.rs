@@ -103,6 +103,12 @@ pub struct Metrics {
     requests: [DurationHistogram; 3],
     /// Times of writes to the log, until they were durable.
     pub log_writes: DurationHistogram,
+    /// Open connections that a secure port would refuse.
+    pub anonymous_connections: u64,
+    /// Closed ones, of the whole node.
+    pub anonymous_connections_closed: u64,
+    /// The time until the node's own certificate expires, if it has one.
+    pub certificate_seconds_left: Option<i64>,
     /// Iterations of the store's event loop.
     pub turns: u64,
     /// Time that they took.

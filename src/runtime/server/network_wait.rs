@@ -89,7 +89,7 @@ mod tests {
             NetworkWait { micros_max, events: &events, manager: &manager }.retry(|| Err::<(), _>(error()))
         };
         assert!(matches!(retry(1, unresolved), Err(ServeError::Address(..))));
-        assert!(matches!(retry(u64::MAX, || ServeError::Exposed(String::new())), Err(ServeError::Exposed(_))));
+        assert!(matches!(retry(u64::MAX, || ServeError::Certificate(String::new())), Err(ServeError::Certificate(_))));
         signals.send(ServerEvent::Signal(15)).expect("it listens");
         assert!(matches!(retry(u64::MAX, unresolved), Ok(None)));
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
-use crate::runtime::config::{Advertise, Config, Listen, check_exposure, resolve};
+use crate::runtime::config::{Advertise, Config, Listen, resolve};
 use crate::runtime::data_dir::members::ClusterMember;
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::net::{self, ListenError};
@@ -33,15 +33,15 @@ impl Ports {
         let stores = node.shape.stores;
         let own = node.member();
         let listen = match (&config.listen, own.filter(|_| !node.nodes.is_empty())) {
-            (Some(listen), _) => configured_address(listen, "--listen", config)?,
-            (None, Some(member)) => named_address(&member.clients, "--listen", node, config)?,
+            (Some(listen), _) => resolve_setting(listen)?,
+            (None, Some(member)) => named_address(&member.clients, node)?,
             (None, None) => SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)),
         };
         let setting = if config.join.is_some() && config.listen.is_none() { "--at" } else { "--listen" };
         let clients = net::bind(setting, listen, stores, LISTEN_WAIT_MICROS_MAX)?;
         let peer_listen = match (&config.peer_listen, own) {
-            (Some(listen), _) => Some(configured_address(listen, "--peer-listen", config)?),
-            (None, Some(member)) => Some(named_address(&member.peers, "--peer-listen", node, config)?),
+            (Some(listen), _) => Some(resolve_setting(listen)?),
+            (None, Some(member)) => Some(named_address(&member.peers, node)?),
             (None, None) => None,
         };
         let peers = match peer_listen {
@@ -65,15 +65,8 @@ fn resolve_setting(listen: &Listen) -> Result<SocketAddr, ServeError> {
     }
 }
 
-/// The address that `option` sets. One that has only now resolved was not checked with the other settings.
-fn configured_address(listen: &Listen, option: &str, config: &Config) -> Result<SocketAddr, ServeError> {
-    let address = resolve_setting(listen)?;
-    check_exposure(address, option, config.insecure).map_err(ServeError::Exposed)?;
-    Ok(address)
-}
-
-/// The address that this node's file gives it. It may have been made on another machine. `option` would replace it.
-fn named_address(named: &str, option: &str, node: &Node, config: &Config) -> Result<SocketAddr, ServeError> {
+/// The address that this node's file gives it. It may have been made on another machine.
+fn named_address(named: &str, node: &Node) -> Result<SocketAddr, ServeError> {
     let mut address = resolve_name(named)?;
     if address.ip().is_loopback() && is_name_among_others(named, &node.nodes) {
         // Debian maps the host name to loopback in /etc/hosts. Other nodes resolve it to an address that this machine
@@ -81,7 +74,6 @@ fn named_address(named: &str, option: &str, node: &Node, config: &Config) -> Res
         tracing::info!(named, here = %address.ip(), "this machine's host name resolves to loopback here; listening on all addresses");
         address.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }
-    check_exposure(address, option, config.insecure).map_err(ServeError::Exposed)?;
     Ok(address)
 }
 
@@ -205,7 +197,7 @@ pub(crate) fn own_addresses(
 
 #[cfg(test)]
 mod tests {
-    use crate::runtime::config::{Invocation, Shape};
+    use crate::runtime::config::Shape;
     use crate::runtime::server::ports::*;
     use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 
@@ -227,14 +219,6 @@ mod tests {
         for host in ["localhost", "127.0.0.1", "[::1]"] {
             assert!(!is_name_among_others(&format!("{host}:8400"), &nodes([host, "db2"])), "{host}");
         }
-    }
-
-    #[test]
-    fn a_name_that_resolves_late_still_needs_insecure() {
-        let Ok(Invocation::Serve(config)) = Config::parse(["dkc-server"], |_| None) else { panic!("valid flags") };
-        let late = |name: &str| configured_address(&Listen::Name(name.into()), "--listen", &config);
-        assert!(late("127.0.0.1:1").is_ok());
-        assert!(matches!(late("0.0.0.0:1"), Err(ServeError::Exposed(_))));
     }
 
     #[test]

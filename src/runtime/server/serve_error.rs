@@ -25,7 +25,7 @@ pub enum ServeError {
     #[error(transparent)]
     Listen(#[from] ListenError),
     #[error("{0}")]
-    Exposed(String),
+    Certificate(String),
     #[error("{0}")]
     Salvage(String),
     #[error(
@@ -35,7 +35,7 @@ pub enum ServeError {
     #[error("{directory} has no node.toml; is its disk mounted? If this node has lost its data, do not format it again: run \
         `dkc-server invite --replaces NODE` on another node, and `dkc-server join` here. A further node joins without \
         --replaces. `dkc-server format` is only for the nodes of a new cluster. \
-        To start a single server instead, leave out --peer-listen, and use --insecure only \
+        To start a single server instead, leave out --member and --peer-listen, and use --insecure only \
         together with --listen; it can get other nodes later", directory = .0.display())]
     NoMember(PathBuf),
     #[error("{directory} has no node.toml; is its disk mounted? To join as a new node, an invitation is needed: {1}; make one \

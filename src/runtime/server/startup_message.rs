@@ -11,6 +11,7 @@ use std::path::Path;
 use crate::cluster::state::ClusterState;
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::Node;
+use crate::store::peer::admission::PortSecurity;
 use crate::types::cluster::NodeState;
 use crate::types::limits::CLIENT_PORT_DEFAULT;
 
@@ -43,13 +44,13 @@ pub(crate) fn print_startup_message(
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     print_to_stdout(&format!(
         "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  stores   {stores}, shards {shards}\n{member}  \
-         admin    {admin}\n  try      {try_it}\nready {first}\n",
+         admin    {admin}\n{try_it}ready {first}\n",
         version = env!("CARGO_PKG_VERSION"),
         data = Path::display(&data_dir),
         state = if is_new { "new" } else { "opened" },
         stores = node.shape.stores,
         shards = node.shape.shards,
-        try_it = first_command(&[first]),
+        try_it = first_commands(&[first], config.security.of_port(first), &config.data_dir),
     ));
     tracing::info!(address = %first, stores = node.shape.stores, shards = node.shape.shards, "serving");
 }
@@ -70,12 +71,19 @@ pub(crate) fn print_to_stdout(text: &str) {
     let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
 }
 
-/// A `dkc` command that increments a counter on the server with these addresses.
-pub(crate) fn first_command(addresses: &[SocketAddr]) -> String {
+/// Lines with the commands that increment a counter on the server with these addresses and this data directory.
+pub(crate) fn first_commands(addresses: &[SocketAddr], port: PortSecurity, data_dir: &Path) -> String {
     let server = std::env::current_exe().unwrap_or_default();
     let here = std::env::current_dir().unwrap_or_default();
     let tool = tool(&server, &here, &std::env::var_os("PATH").unwrap_or_default());
-    format!("{tool}{} incr hello", endpoints(addresses))
+    match port {
+        PortSecurity::Open => format!("  try      {tool}{} incr hello\n", endpoints(addresses)),
+        PortSecurity::Secure => format!(
+            "  login    {} credentials --data-dir {} > admin.pem\n  try      {tool} --credentials admin.pem incr hello\n",
+            quoted(&server),
+            quoted(data_dir)
+        ),
+    }
 }
 
 /// How to call `dkc` from the folder `here`, if `server` is the server's executable.

@@ -10,7 +10,7 @@ use crate::types::ids::{ClusterId, NameVersion, NodeId, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::Scope;
-use crate::types::status::{PeerStatus, ShardStatus, StoreStatus};
+use crate::types::status::{PeerStatus, PortsStatus, ShardStatus, StoreStatus};
 use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
 use crate::types::user::Token;
@@ -459,6 +459,12 @@ impl Encoder {
             checkpoint_reserve_bytes: checkpoints.reserve_bytes,
             log_waits_micros: store.log_waits_micros,
             log_in_memory: store.log_in_memory,
+            ports: match store.ports {
+                PortsStatus::Open => fb::PortsStatus::Open,
+                PortsStatus::Insecure => fb::PortsStatus::Insecure,
+                PortsStatus::Secure => fb::PortsStatus::Secure,
+            },
+            has_users: store.has_users,
             warnings: (!warnings.is_empty()).then(|| self.builder.create_vector(&warnings)),
         };
         fb::StoreStatus::create(&mut self.builder, &args)

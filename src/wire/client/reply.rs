@@ -17,7 +17,7 @@ use crate::types::limits::{
 use crate::types::location::{ShardRange, StoreAddress, StoreLocation};
 use crate::types::namespace::{Limit, Namespace};
 use crate::types::operator::ClusterPlan;
-use crate::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
+use crate::types::status::{CheckpointStatus, PeerStatus, PortsStatus, ShardStatus, StoreStatus};
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::update::Bounds;
 use crate::types::warning::{Warning, WarningKind};
@@ -576,6 +576,12 @@ fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
         disk_full: table.disk_full(),
         direct_io: table.direct_io(),
         log_in_memory: table.log_in_memory(),
+        ports: match table.ports() {
+            fb::PortsStatus::Secure => PortsStatus::Secure,
+            fb::PortsStatus::Insecure => PortsStatus::Insecure,
+            _ => PortsStatus::Open,
+        },
+        has_users: table.has_users(),
         warnings: table.warnings().unwrap_or_default().iter().map(warning).collect(),
         connections: table.connections(),
         memory_bytes: table.memory_bytes(),

@@ -265,6 +265,8 @@ fn every_field_of_a_status_round_trips() {
         disk_full: true,
         direct_io: true,
         log_in_memory: true,
+        ports: crate::types::status::PortsStatus::Insecure,
+        has_users: true,
         warnings: WarningKind::ALL.map(|kind| Warning { kind, text: "add a node".into() }).into(),
         connections: 16,
         memory_bytes: 17,

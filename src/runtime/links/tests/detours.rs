@@ -13,8 +13,8 @@ const ROUND_MICROS: u64 = 10_000;
 /// Rounds within which everything that a test waits for must happen.
 const ROUNDS_MAX: usize = 100_000;
 
-struct Cluster {
-    peers: Vec<Peer>,
+pub(super) struct Cluster {
+    pub(super) peers: Vec<Peer>,
     /// A node that gets no turns, as if its process hung.
     hung: Option<NodeId>,
     now: Micros,
@@ -22,7 +22,7 @@ struct Cluster {
 
 impl Cluster {
     /// Node 1 has a wrong address of node 2, at which connections are accepted and never answered.
-    fn with_a_broken_link(nodes: u64) -> (Cluster, TcpListener) {
+    pub(super) fn with_a_broken_link(nodes: u64) -> (Cluster, TcpListener) {
         let listeners: Vec<TcpListener> = (0..nodes).map(|_| listener()).collect();
         let founders = (1..).zip(&listeners).map(|(node, listener)| describe(node, listener)).collect();
         let mut state = ClusterState::default();
@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     /// Node 1 sends heartbeats to node 2 until `find` returns something.
-    fn run_until<T>(&mut self, mut find: impl FnMut(&mut Cluster) -> Option<T>) -> T {
+    pub(super) fn run_until<T>(&mut self, mut find: impl FnMut(&mut Cluster) -> Option<T>) -> T {
         for _ in 0..ROUNDS_MAX {
             if let Some(found) = find(self) {
                 return found;
@@ -123,7 +123,7 @@ fn the_way_back_to_the_direct_path_loses_no_part() {
     cluster.reply(&part);
     assert_eq!(cluster.next_reply(), PartAnswer::NamespacesLearned);
     cluster.run_until(|cluster| cluster.path().filter(|path| *path == Path::Direct));
-    cluster.run_until(|cluster| cluster.peers[2].links.tunnels.is_empty().then_some(()));
+    cluster.run_until(|cluster| cluster.peers[2].links.relayed.is_empty().then_some(()));
 }
 
 #[test]

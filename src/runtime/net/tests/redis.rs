@@ -10,7 +10,7 @@ use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
 /// The client's and the server's end of a connection.
-fn sockets() -> (TcpStream, TcpStream) {
+pub(super) fn sockets() -> (TcpStream, TcpStream) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connects");
     let (server, _) = listener.accept().expect("it has connected");
@@ -18,12 +18,16 @@ fn sockets() -> (TcpStream, TcpStream) {
     (client, server)
 }
 
+pub(super) fn moved(stream: TcpStream) -> MovedSocket {
+    MovedSocket { stream, tunnel: None, unsent: Vec::new() }
+}
+
 #[test]
 fn a_session_that_waits_is_woken_by_its_answer_and_not_by_sending() {
     let (now, inbox) = (Micros(0), Rc::new(Inbox::new().expect("a descriptor")));
-    let mut clients = Clients::new(inbox.clone(), PATIENT, StoreId(0), Arc::new(RedisStatistics::new(1)));
+    let mut clients = open_port(&inbox, PATIENT);
     let (mut gateway, (_client, server)) = (gateway(now), sockets());
-    clients.admit_redis(now, server, b"ping\nget a\nquit\n".to_vec(), &mut gateway);
+    clients.admit_redis(now, moved(server), b"ping\nget a\nquit\n".to_vec(), &mut gateway);
     let Some(Source::Connection(id)) = inbox.next() else { panic!("it has commands") };
     clients.visit(now, id, &mut gateway, &mut TurnBudget::of_a_turn());
     let mut output = gateway.take_output();
@@ -95,7 +99,7 @@ fn a_node_that_is_cut_off_closes_no_client_that_still_sends_or_has_replies_to_re
     const INTERVAL_MICROS: u64 = 50_000;
     let (id, inbox, (_client, server)) = (ConnectionId(1), Inbox::new().expect("a descriptor"), sockets());
     let socket = BufferedSocket::new(server, &inbox, Source::Connection(id)).expect("room");
-    let mut connection = Connection::new(Micros(0), socket);
+    let mut connection = Connection::new(Micros(0), socket, ([127, 0, 0, 1], 0).into(), false);
     connection.begin(id, true);
     for now in (0..100).map(|round| Micros(round * INTERVAL_MICROS)) {
         refuse_command(now, &mut connection);

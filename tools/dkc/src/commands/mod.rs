@@ -3,6 +3,7 @@
 pub(crate) mod change;
 pub(crate) mod cluster;
 pub(crate) mod namespace;
+mod open_nodes;
 pub(crate) mod operator;
 pub(crate) mod resolve;
 pub(crate) mod session;

@@ -1,5 +1,6 @@
 //! Prints the status of all nodes of a cluster.
 
+use super::open_nodes::OpenNodes;
 use crate::args::Format;
 use crate::output::csv_field;
 use dkc::client::blocking::{NodeReport, Survey};
@@ -36,6 +37,7 @@ fn is_healthy(cluster: &Survey) -> bool {
     let is_there = |peer: &PeerStatus| !peer.is_lost && peer.silent_micros <= LATE_MICROS;
     let mut stores = statuses(&cluster.nodes).flat_map(|status| &status.stores);
     cluster.nodes.iter().all(|node| node.status.is_ok())
+        && !OpenNodes::of(&cluster.nodes).is_problem()
         && cluster.shards.iter().all(|shard| leaders.contains_key(shard))
         && leaders.values().all(|(_, shard)| shard.peers.iter().all(is_there))
         && leaders
@@ -69,6 +71,7 @@ fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Resu
     if let Some(status) = statuses(nodes).next() {
         writeln!(out, "cluster    {:032x}, map epoch {}", status.cluster_id.0, status.map_epoch)?;
     }
+    OpenNodes::of(nodes).write(out)?;
     write_level(out, nodes)?;
     write_sessions(out, nodes)?;
     write_warnings(out, nodes)?;
@@ -359,6 +362,24 @@ mod tests {
         let status = Status { node: NodeId(node), stores: vec![store], server_version: version, ..Status::default() };
         let number = NodeNumber(node as u32);
         NodeReport { number, node: NodeId(node), address: format!("db{node}:7400"), status: Ok(status) }
+    }
+
+    #[test]
+    fn open_nodes_fail_beside_secure_ones_and_with_users_behind_insecure() {
+        use dkc::types::status::PortsStatus::{Insecure, Open, Secure};
+        for (ports, has_users, is_problem, line) in [
+            ([Open, Open], true, false, ""),
+            ([Insecure, Insecure], false, false, "security   open, without a login: node"),
+            ([Insecure, Insecure], true, true, "OPEN:"),
+            ([Secure, Open], false, true, "OPEN:"),
+            ([Secure, Secure], true, false, "security   TLS"),
+        ] {
+            let nodes = ports.map(|ports| report_of(0, StoreStatus { ports, has_users, ..StoreStatus::default() }));
+            let (open, mut text) = (OpenNodes::of(&nodes), Vec::new());
+            open.write(&mut text).expect("written");
+            assert_eq!((open.is_problem(), text.is_empty()), (is_problem, line.is_empty()), "{ports:?}");
+            assert!(text.starts_with(line.as_bytes()), "{ports:?}");
+        }
     }
 
     #[test]
