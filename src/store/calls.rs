@@ -64,7 +64,6 @@ type InStore<'a, T> = Box<dyn FnOnce(&mut Store, usize) -> Result<T, CallError> 
 type InShard<'a> = Box<dyn FnOnce(&mut CountingShard, Index, Option<UnixSeconds>) -> CallResult + 'a>;
 
 /// A handler, together with its call.
-#[allow(dead_code, reason = "no call uses some kinds yet")]
 enum Handler<'a> {
     /// The call never leaves the gateway.
     Gateway,

@@ -192,3 +192,40 @@ impl World {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::mutant;
+    use crate::sim::world::users::*;
+    use crate::sim::{Sabotage, run};
+
+    /// Clusters that have users from their beginning.
+    fn seeds() -> impl Iterator<Item = u64> {
+        (0..).filter(|seed| {
+            let world = World::new(*seed, Sabotage::None, None);
+            world.admins.is_active && world.is_cluster() && !world.mistakes_disks && !world.levels.is_upgrading()
+        })
+    }
+
+    #[test]
+    fn users_are_dropped_during_faults() {
+        let drops = |seed| run(seed).unwrap_or_else(|violation| panic!("{violation}")).users_dropped;
+        assert!(seeds().take(4).map(drops).sum::<u64>() > 0);
+    }
+
+    #[test]
+    fn bugs_of_revocation_are_caught() {
+        for name in [
+            "only-own-node-confirms-users",
+            "unsaved-users-confirmed",
+            "dropped-users-stay-connected",
+            "new-tokens-called-wrong",
+            "late-creates-revive-users",
+        ] {
+            let search = mutant::search(mutant::caught_here(name), seeds().take(200), |seed| {
+                (0, run(seed).err().map(|violation| violation.what))
+            });
+            assert!(search.found.is_some() || !cfg!(feature = "mutants"), "{name}");
+        }
+    }
+}
