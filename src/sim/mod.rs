@@ -10,6 +10,7 @@
 //! | `model` | checks every answer against the replayed log |
 //! | `recent` | checks answers about windows of time |
 //! | `disasters` | salvages damaged copies of some nodes' disks, and checks counts and reports |
+//! | `ranges` | checks replies to range reads |
 //! | `audit` | the same checks for clients of real processes |
 //! | `consensus` | a second simulator, for the Raft core alone: several replicas of several groups |
 //! | `sabotage` | faults of the simulated runtime that can be switched on, to test the checks |
@@ -28,6 +29,7 @@ pub mod host;
 mod ledger;
 mod model;
 mod namespace_changes;
+mod ranges;
 mod recent;
 mod replay;
 mod report;

@@ -15,11 +15,13 @@
 //! 8. an answer about a window of time has the right bounds for each key (`recent`);
 //! 9. a local read is not older than it says: it has everything that was answered before its age, counted from when it
 //!    was sent;
-//! 10. changes of namespaces take effect in all shards (`namespace_changes`).
+//! 10. changes of namespaces take effect in all shards (`namespace_changes`);
+//! 11. a range read has exactly the keys of its range, as of the log index that it named (`ranges`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::namespace_changes::NamespaceChanges;
+use super::ranges::RangeAnswer;
 use super::recent::{History, ShardWindow};
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::tables::{DEFAULT_TABLE, TableKey};
@@ -82,6 +84,8 @@ pub(super) struct Model {
     has_times: bool,
     /// What shards have answered about windows of time, by the entry that they had applied.
     windows: BTreeMap<(ShardId, Index), Vec<ShardWindow>>,
+    /// The range reads that were not checked yet, by the entry that their shard had applied.
+    ranges: BTreeMap<(ShardId, Index), Vec<RangeAnswer>>,
 }
 
 /// One shard's part of an answer: its position in the log, and for each increment its position in the request, its
@@ -160,6 +164,16 @@ impl Model {
     /// A shard has answered a gateway about a window of time.
     pub(super) fn shard_answered(&mut self, shard: ShardId, index: Index, answer: ShardWindow) {
         self.windows.entry((shard, index)).or_default().push(answer);
+    }
+
+    /// The last entry of each shard that a client has seen.
+    pub(super) fn last_seen(&self) -> BTreeMap<ShardId, Index> {
+        self.acked_up_to.iter().map(|(shard, (index, _))| (*shard, *index)).collect()
+    }
+
+    /// A client has got the reply to a range read.
+    pub(super) fn range_answered(&mut self, answer: RangeAnswer) {
+        self.ranges.entry((answer.reply.shard, answer.reply.applied.index)).or_default().push(answer);
     }
 
     /// A local read must have everything that any client had seen before the age that the read reports.
@@ -282,7 +296,7 @@ impl Model {
     /// How often all keys of a namespace or of a period were deleted in a shard.
     pub(super) fn tables_emptied(&self) -> u64 {
         let changes = self.found.values().flat_map(|replay| &replay.entries).flat_map(|(_, changes)| changes);
-        changes.filter(|change| change.applied().is_none()).count() as u64
+        changes.filter(|change| matches!(change, LoggedChange::Emptied(_))).count() as u64
     }
 
     /// Checks every answer so far against the records that recovery found in all stores.
@@ -304,6 +318,11 @@ impl Model {
         self.has_times = found.values().all(Replay::has_times);
         for (shard, replay) in &found {
             self.check_shard(*shard, replay)?;
+        }
+        for (shard, index) in std::mem::take(&mut self.ranges).into_keys() {
+            if found.get(&shard).is_none_or(|replay| replay.entries.iter().all(|(entry, _)| *entry != index)) {
+                return Err(format!("shard {shard}: a range read has seen entry {index}, which is lost"));
+            }
         }
         for op in &mut self.requests {
             let parts = match &op.reply {
@@ -395,6 +414,10 @@ impl Model {
                         tables.remove(table);
                         continue;
                     }
+                    LoggedChange::WindowsReset(table) => {
+                        tables.entry(*table).and_modify(|table| table.history.reset(&table.counts));
+                        continue;
+                    }
                 };
                 let ModelTable { counts, history } = tables.entry(item.table).or_default();
                 history.begin_entry(time, counts);
@@ -412,6 +435,15 @@ impl Model {
             for answer in windows.iter().filter(|answer| !answer.checked) {
                 let ModelTable { counts, history } = tables.get(&answer.asked.table).unwrap_or(&nothing);
                 history.check_shard(answer, counts).map_err(located)?;
+            }
+            for answer in self.ranges.get(&(shard, *index)).into_iter().flatten() {
+                let table = answer.request.table;
+                let cleared = replay.namespaces.range(..=index).last().and_then(|(_, list)| list.cleared(table.0));
+                let next =
+                    tables.iter().find(|(other, one)| **other > table && !one.counts.is_empty()).map(|(next, _)| *next);
+                answer
+                    .check(&tables.get(&table).unwrap_or(&nothing).counts, cleared.unwrap_or_default(), next)
+                    .map_err(located)?;
             }
             for op in reads.remove(index).unwrap_or_default() {
                 let table = (op.counters.namespace, op.counters.period.unwrap_or(0));

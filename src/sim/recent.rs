@@ -87,6 +87,14 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Windows begin again, at the time of the last entry.
+    pub(super) fn reset(&mut self, state: &Counts<'_>) {
+        if !self.slices.is_empty() {
+            (self.slices, self.has_past) = (Vec::new(), false);
+            self.begin_entry(Some(UnixSeconds(self.second)), state);
+        }
+    }
+
     pub(super) fn changed(&mut self, key: &'a [u8], old: i64, new: i64) {
         self.changes.push(Change { key, old, new });
     }

@@ -13,9 +13,11 @@ use crate::sessions::registry::name_version;
 use crate::store::command::{self, Batch, BoundsFrom, Command, CommandPart, MetaPart};
 use crate::types::ids::{Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixSeconds};
 use crate::types::namespace::NamespaceList;
-use crate::types::session::RequestSeq;
+use crate::types::session::{RequestSeq, SavedName};
 use crate::types::update::{Bounds, Update};
 use crate::wal::Record;
+use crate::wire::calls::backups::RestoreNames;
+use crate::wire::calls::{AnyCall, Payload};
 
 /// A request of a session: its idempotency key.
 pub(super) type RequestKey = (SessionId, Sequence);
@@ -55,6 +57,8 @@ pub(super) enum LoggedChange {
     Applied(AppliedIncrement),
     /// All keys are gone: the namespace was dropped or cleared, or the period is too old.
     Emptied(TableKey),
+    /// The time windows of a table have forgotten all increases.
+    WindowsReset(TableKey),
 }
 
 impl LoggedChange {
@@ -62,7 +66,7 @@ impl LoggedChange {
     pub(super) fn applied(&self) -> Option<&AppliedIncrement> {
         match self {
             LoggedChange::Applied(applied) => Some(applied),
-            LoggedChange::Emptied(_) => None,
+            LoggedChange::Emptied(_) | LoggedChange::WindowsReset(_) => None,
         }
     }
 }
@@ -174,7 +178,11 @@ impl Replay {
                         position += 1;
                     }
                 }
-                CommandPart::Call(_) => {}
+                CommandPart::Call(encoded) => {
+                    if let AnyCall::ResetWindows(call) = decode_call(encoded)? {
+                        items.extend(call.namespaces.iter().map(|id| LoggedChange::WindowsReset((*id, 0))));
+                    }
+                }
                 CommandPart::Namespaces(encoded) => {
                     let list = NamespaceList::decode(encoded).map_err(|error| error.to_string())?;
                     items.extend(self.tables.learn(list.clone(), batch.time).into_iter().map(LoggedChange::Emptied));
@@ -248,6 +256,10 @@ fn replay_entries(records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, Repl
     Ok((found, meta))
 }
 
+fn decode_call(encoded: &[u8]) -> Result<AnyCall, String> {
+    Payload::decode(encoded).map_err(|error| error.to_string())
+}
+
 /// How many openings a name remembers.
 const NAME_OPENINGS: usize = 4;
 
@@ -319,7 +331,12 @@ impl ReplayMeta {
                     }
                 }
                 MetaPart::Level(_) => self.ends_when_closed = true,
-                MetaPart::Cluster(_) | MetaPart::Call(_) => {}
+                MetaPart::Cluster(_) => {}
+                MetaPart::Call(encoded) => {
+                    if let AnyCall::RestoreNames(call) = decode_call(encoded)? {
+                        self.restore_names(call);
+                    }
+                }
                 MetaPart::Expire(expired_up_to) => {
                     if expired_up_to < self.expired_up_to {
                         return Err(format!(
@@ -348,6 +365,19 @@ impl ReplayMeta {
             self.open.remove(&session);
             if is_free {
                 self.remove_name(&text);
+            }
+        }
+    }
+
+    /// Each new name gets a session that has ended.
+    fn restore_names(&mut self, call: RestoreNames) {
+        for SavedName { name, closed, .. } in call.names {
+            if self.open.contains(&call.session) && !self.names.contains_key(&name) {
+                self.last += 1;
+                let (session, progress) = (SessionId(self.last), closed.map_or(Sequence(0), |closed| closed.progress));
+                let restored =
+                    ReplayName { session, epoch: 1, closed: closed.is_some(), progress, ..ReplayName::default() };
+                self.names.insert(name, restored);
             }
         }
     }

@@ -164,6 +164,7 @@ fn counts_of(replay: &Replay) -> BTreeMap<(TableKey, &[u8]), i64> {
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
         match change {
             LoggedChange::Emptied(emptied) => counts.retain(|(table, _), _| table != emptied),
+            LoggedChange::WindowsReset(_) => {}
             LoggedChange::Applied(item) => {
                 let key = (item.table, &item.key[..]);
                 let before = counts.remove(&key);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::World;
+use super::backups::BackupCall;
 use crate::client::ClientError;
 use crate::client::core::{Answer, Client, Config, Delivery, Event, Named, Op, OpId, SubmitError};
 use crate::client::request_id::RequestId;
@@ -25,6 +26,7 @@ enum OpPurpose {
     Open,
     Close,
     Resolve(RequestId, usize),
+    Backup(BackupCall),
 }
 
 /// An application and its client.
@@ -35,6 +37,8 @@ pub(super) struct Application {
     waiting: BTreeMap<OpId, OpPurpose>,
     /// The name of its session, if it has one. Several applications may use the same name.
     name: Option<Vec<u8>>,
+    /// A restored name that it takes when it opens its next session.
+    next_name: Option<Vec<u8>>,
     opening: bool,
     opened: Option<Named>,
     /// Requests whose outcome is unknown.
@@ -51,6 +55,7 @@ impl Application {
             life: 0,
             waiting: BTreeMap::new(),
             name,
+            next_name: None,
             opening: false,
             opened: None,
             unknown: Vec::new(),
@@ -104,10 +109,18 @@ impl World {
         if self.is_healed {
             return self.application_ticks(position);
         }
+        let is_reading =
+            application.waiting.values().any(|asked| matches!(asked, OpPurpose::Backup(BackupCall::Range)));
+        let session = application.opened.map(|named| named.session);
+        if let Some((op, call)) = self.choose_backup_call(position, session, is_reading) {
+            return self.submit(position, op, OpPurpose::Backup(call));
+        }
+        let application = &self.applications[position];
         match (&application.name, application.opened) {
             (Some(_), None) if application.opening => Ok(()),
             (Some(name), None) => {
-                let name = name.clone();
+                let name = application.next_name.clone().unwrap_or_else(|| name.clone());
+                (self.applications[position].name, self.applications[position].next_name) = (Some(name.clone()), None);
                 *self.openings.entry(name.clone()).or_default() += 1;
                 self.applications[position].opening = true;
                 self.submit(position, Op::Open { name }, OpPurpose::Open)
@@ -175,7 +188,7 @@ impl World {
         let patience = DEADLINES_MICROS[self.prng.below(DEADLINES_MICROS.len() as u64) as usize];
         let counters = match asked {
             OpPurpose::Op(op) | OpPurpose::Numbered(op) | OpPurpose::Resolve(_, op) => self.model.requests[op].counters,
-            OpPurpose::Open | OpPurpose::Close => CountersAsked::default(),
+            OpPurpose::Open | OpPurpose::Close | OpPurpose::Backup(_) => CountersAsked::default(),
         };
         let application = &mut self.applications[position];
         let Some(client) = &mut application.client else { return Ok(()) };
@@ -187,7 +200,7 @@ impl World {
             Err(SubmitError::Full(_) | SubmitError::Refused(_)) => match asked {
                 // Nothing was sent.
                 OpPurpose::Op(op) => self.model.answer(op, refusal(ErrorCode::Overloaded))?,
-                OpPurpose::Numbered(_) | OpPurpose::Close => {}
+                OpPurpose::Numbered(_) | OpPurpose::Close | OpPurpose::Backup(_) => {}
                 OpPurpose::Open => application.opening = false,
                 OpPurpose::Resolve(id, op) => application.unknown.push((id, op)),
             },
@@ -265,6 +278,7 @@ impl World {
             (OpPurpose::Numbered(_), Ok(Answer::Settled)) => {}
             (OpPurpose::Numbered(_), Err(_)) => self.application_restarts(position),
             (OpPurpose::Open, Ok(Answer::Opened(named))) => {
+                self.check_opening(self.applications[position].name.as_deref().unwrap_or_default(), &named)?;
                 self.report.named += 1;
                 self.report.taken_over += u64::from(named.resumed);
                 let application = &mut self.applications[position];
@@ -287,6 +301,11 @@ impl World {
             }
             // Whether it was closed or not: opening it again shows that.
             (OpPurpose::Close, _) => self.applications[position].opened = None,
+            (OpPurpose::Backup(call), result) => {
+                if let Some(name) = self.backup_call_ended(position, call, result)? {
+                    self.applications[position].next_name = Some(name);
+                }
+            }
             (OpPurpose::Resolve(id, _), Ok(Answer::Resolved(resolved))) => {
                 let number = (id.credentials.session, id.sequence);
                 let any = |resolution| resolved.parts.iter().any(|part| part.resolution == resolution);

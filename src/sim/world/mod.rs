@@ -14,6 +14,7 @@
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
 //! | `users` | an admin creates and drops users; which nodes accept their tokens |
 //! | `windows` | what shards answer about windows of time; a phase that fills their sketches |
+//! | `backups` | applications read by hash range, restore session names, and reset time windows |
 //! | `clocks` | the true time, wrong clocks, and checks of the time that each store uses |
 //! | `levels` | format levels: older programs, and upgrades node by node |
 //! | `old_disks` | nodes that are started from wiped disks or old images |
@@ -36,6 +37,7 @@
 
 mod applications;
 mod at_rest;
+mod backups;
 mod broken_links;
 mod clocks;
 mod drills;
@@ -86,6 +88,7 @@ use crate::types::prng::{Prng, mix};
 use crate::wal::WalConfig;
 use crate::wire::client::Encoder;
 use applications::Application;
+use backups::Backups;
 use clocks::Clocks;
 use handshakes::StartFiles;
 use levels::{Levels, NodeLevels};
@@ -138,6 +141,7 @@ pub struct World {
     settings_changed: u64,
     /// Whether most requests are about one namespace, which is changed often.
     is_about_namespaces: bool,
+    backups: Backups,
     model: Model,
     ledger: Ledger,
     encoder: Encoder,
@@ -262,6 +266,7 @@ impl World {
             namespaces: Vec::new(),
             settings_changed: 0,
             is_about_namespaces: false,
+            backups: Backups::default(),
             model: Model::default(),
             ledger: Ledger::default(),
             encoder: Encoder::new(),

@@ -36,14 +36,21 @@ pub(crate) fn run(client: &mut Client, args: &BackupArgs) -> anyhow::Result<u8> 
         warn("a backup has all namespaces and periods; --namespace and --at have no effect");
     }
     let started = Instant::now();
-    // Without the type of an I/O error, so that a closed pipe is a failure like any other.
-    let totals = write_file(client, args).map_err(|error| match error.is::<io::Error>() {
-        true => anyhow!("{}: {error:#}", shown(&args.file)),
-        false => error,
-    });
+    let totals = write_file(client, args).map_err(|error| explain(error, args));
     let Totals { keys, bytes, .. } = totals.context("the backup has failed")?;
     warn(&format!("{} backed up in {}: {}", counted(keys, "key"), HumanDuration(started.elapsed()), HumanBytes(bytes)));
     Ok(0)
+}
+
+fn explain(error: anyhow::Error, args: &BackupArgs) -> anyhow::Error {
+    if error.is::<io::Error>() {
+        // Without the type of the error, so that a closed pipe is a failure like any other.
+        anyhow!("{}: {error:#}", shown(&args.file))
+    } else if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::Unsupported) {
+        error.context("upgrade the cluster first; until then, use `dkc export --all`")
+    } else {
+        error
+    }
 }
 
 fn write_file(client: &mut Client, args: &BackupArgs) -> anyhow::Result<Totals> {

@@ -1,0 +1,52 @@
+//! Checks the replies to range reads against the log.
+
+use std::collections::BTreeMap;
+
+use super::tables::TableKey;
+use crate::types::ids::{Index, KeyHash, Revision};
+use crate::wire::calls::backups::{RangeReply, ReadRange};
+
+/// A range read that was answered.
+#[derive(Debug)]
+pub(super) struct RangeAnswer {
+    pub(super) request: ReadRange,
+    pub(super) reply: RangeReply,
+    pub(super) routing_seed: u64,
+    /// The last entry of the shard that any client had seen when the request was sent.
+    pub(super) seen_before: Index,
+}
+
+impl RangeAnswer {
+    /// Compares the reply with the state after its entry: the table's counts, the last clear of its namespace, and the next
+    /// table that has keys.
+    pub(super) fn check(
+        &self,
+        counts: &BTreeMap<&[u8], i64>,
+        cleared: Revision,
+        next_table: Option<TableKey>,
+    ) -> Result<(), String> {
+        let RangeAnswer { request, reply, .. } = self;
+        let seed = request.table.0.routing_seed(self.routing_seed);
+        let is_asked = |key: &[u8]| {
+            let position = (KeyHash::of(seed, key), key);
+            position >= (request.from.hash, &request.from.key[..])
+                && reply.next.as_ref().is_none_or(|next| position < (next.hash, &next.key[..]))
+        };
+        let expected: Vec<_> =
+            counts.iter().map(|(key, count)| (*key, *count)).filter(|(key, _)| is_asked(key)).collect();
+        let mut shown: Vec<_> = reply.keys.iter().zip(reply.counts.iter().copied()).collect();
+        shown.sort_unstable();
+        let wrong = if reply.applied.index < self.seen_before {
+            format!("lacks entry {}, which was acknowledged before it", self.seen_before)
+        } else if shown != expected {
+            format!("should have {expected:?}")
+        } else if reply.cleared != cleared {
+            format!("comes after clear {cleared}")
+        } else if next_table.is_some_and(|table| reply.next_table.is_none_or(|next| next > table)) {
+            format!("skips table {next_table:?}")
+        } else {
+            return Ok(());
+        };
+        Err(format!("a range read {wrong}: {self:?}"))
+    }
+}

@@ -1,0 +1,117 @@
+//! The calls of backup and restore, which applications send among their other requests.
+//!
+//! Each application walks over all keys again and again. The model checks every reply. Some applications restore session
+//! names, and then take one of them for their own job. Resets of time windows are checked by the answers about windows.
+
+use std::collections::BTreeMap;
+
+use super::World;
+use crate::backup::Walk;
+use crate::client::ClientError;
+use crate::client::core::{Answer, Named, Op};
+use crate::sim::ranges::RangeAnswer;
+use crate::types::ids::{FormatLevel, Index, NamespaceId, Sequence, SessionId, ShardId};
+use crate::types::session::{ClosedSession, SavedName};
+use crate::wire::calls::Payload;
+use crate::wire::calls::backups::{RangeReply, ResetWindows, RestoreNames};
+
+/// Which call an application has sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum BackupCall {
+    Range,
+    /// The number of the name.
+    Name(usize),
+    Reset,
+}
+
+/// What all applications know of their backups and restores.
+#[derive(Default)]
+pub(super) struct Backups {
+    /// The walk of each application, and what had been acknowledged when it sent its last read.
+    walks: BTreeMap<usize, (Walk, BTreeMap<ShardId, Index>)>,
+    /// The names that were sent to be restored, and whether that was acknowledged.
+    names: Vec<(SavedName, bool)>,
+}
+
+impl World {
+    /// Sometimes chooses a call for an application. `session` is its named session. `is_reading` says whether it waits for
+    /// a range read.
+    pub(super) fn choose_backup_call(
+        &mut self,
+        position: usize,
+        session: Option<SessionId>,
+        is_reading: bool,
+    ) -> Option<(Op, BackupCall)> {
+        if self.levels.last < FormatLevel::CALLS || !self.prng.chance(1, 4) {
+            return None;
+        }
+        match (self.prng.below(12), session) {
+            (0, _) => {
+                let known = self.namespaces.iter().map(|namespace| namespace.id);
+                let mut namespaces: Vec<_> = known.chain([NamespaceId::DEFAULT]).collect();
+                namespaces.retain(|_| self.prng.chance(1, 2));
+                Some((Op::Call(ResetWindows { namespaces }.into()), BackupCall::Reset))
+            }
+            (1..=4, Some(session)) => {
+                let number = self.backups.names.len();
+                let closed = ClosedSession { progress: Sequence(self.prng.below(4)), input: None };
+                let name = format!("restored {number}").into_bytes();
+                let saved = SavedName { name, session, closed: self.prng.chance(2, 3).then_some(closed) };
+                // The second name may exist already.
+                let earlier = self.backups.names.last().map(|(earlier, _)| earlier.clone());
+                let names = [saved.clone()].into_iter().chain(earlier).collect();
+                self.backups.names.push((saved, false));
+                Some((Op::Call(RestoreNames { session, names }.into()), BackupCall::Name(number)))
+            }
+            _ if is_reading => None,
+            _ => {
+                let walk = self.backups.walks.remove(&position).map(|(walk, _)| walk);
+                let walk = walk.filter(|walk| walk.request().is_some()).unwrap_or_else(Walk::everything);
+                let request = walk.request()?.clone();
+                self.backups.walks.insert(position, (walk, self.model.last_seen()));
+                Some((Op::Call(request.into()), BackupCall::Range))
+            }
+        }
+    }
+
+    /// A call has ended. Returns a name that was restored.
+    pub(super) fn backup_call_ended(
+        &mut self,
+        position: usize,
+        call: BackupCall,
+        result: Result<Answer, ClientError>,
+    ) -> Result<Option<Vec<u8>>, String> {
+        let Ok(Answer::Called(reply)) = result else { return Ok(None) };
+        match call {
+            BackupCall::Range => {
+                let reply = RangeReply::decode(&reply).map_err(|error| error.to_string())?;
+                let (walk, seen) = self.backups.walks.get_mut(&position).ok_or("a reply without a walk")?;
+                let request = walk.request().ok_or("a reply after the end of a walk")?.clone();
+                walk.advance(reply.clone()).map_err(|error| format!("{error}: {request:?}, {reply:?}"))?;
+                let seen_before = seen.get(&reply.shard).copied().unwrap_or_default();
+                let routing_seed = self.config.founding_map.routing_seed;
+                self.model.range_answered(RangeAnswer { request, reply, routing_seed, seen_before });
+                self.report.range_reads += 1;
+            }
+            BackupCall::Name(number) => {
+                self.backups.names[number].1 = true;
+                self.report.names_restored += 1;
+                return Ok(Some(self.backups.names[number].0.name.clone()));
+            }
+            BackupCall::Reset => self.report.windows_reset += 1,
+        }
+        Ok(None)
+    }
+
+    /// A restored name continues after its progress, and one in doubt is refused.
+    pub(super) fn check_opening(&self, name: &[u8], named: &Named) -> Result<(), String> {
+        let restored = self.backups.names.iter().find(|(saved, is_restored)| *is_restored && saved.name == name);
+        match restored.map(|(saved, _)| saved.closed) {
+            Some(None) => Err(format!("a name that is in doubt was opened: {named:?}")),
+            Some(Some(closed)) if named.settled < closed.progress => {
+                Err(format!("a name that was restored as {closed:?} was opened as {named:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
