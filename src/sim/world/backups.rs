@@ -42,7 +42,8 @@ impl World {
         session: Option<SessionId>,
         is_reading: bool,
     ) -> Option<(Op, BackupCall)> {
-        if self.levels.last < FormatLevel::CALLS || !self.prng.chance(1, 4) {
+        // During faults, named sessions are rarely open.
+        if self.levels.last < FormatLevel::CALLS || !self.prng.chance(1, if session.is_some() { 2 } else { 4 }) {
             return None;
         }
         match (self.prng.below(12), session) {
@@ -52,7 +53,7 @@ impl World {
                 namespaces.retain(|_| self.prng.chance(1, 2));
                 Some((Op::Call(ResetWindows { namespaces }.into()), BackupCall::Reset))
             }
-            (1..=4, Some(session)) => {
+            (1..=9, Some(session)) => {
                 let number = self.backups.names.len();
                 let closed = ClosedSession { progress: Sequence(self.prng.below(4)), input: None };
                 let name = format!("restored {number}").into_bytes();

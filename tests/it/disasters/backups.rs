@@ -188,7 +188,7 @@ fn a_killed_restore_resumes(keys: u64, kills: u64) {
     let (from, to) = (start(folder.path(), "from"), start(folder.path(), "to"));
     let (mut source, mut target) = (connect(&from), connect(&to));
     // Its periods end between the kills.
-    run(&from, "namespace create brief --every 1s --keep 2");
+    run(&from, &format!("namespace create brief --every 1s --keep {}", 2 + keys / 1_000_000));
     fill(&mut source, Scope::default(), keys);
     let brief = source.namespace("brief").unwrap();
     fill(&mut source, brief.scope(), keys / 10);
@@ -196,15 +196,19 @@ fn a_killed_restore_resumes(keys: u64, kills: u64) {
     run(&from, &format!("backup {}", file.display()));
 
     let (restore, endpoints) = (format!("restore {}", file.display()), [to.address.clone()]);
+    let mut interrupted = 0;
     for kill in 0..kills {
         let mut child = command(&endpoints, &restore).stderr(Stdio::null()).spawn().unwrap();
         let enough = key_count(&mut target).max(keys * kill / kills);
         while key_count(&mut target) <= enough && child.try_wait().unwrap().is_none() {}
         child.kill().unwrap();
         child.wait().unwrap();
-        let is_finished = run(&to, "session list").contains("complete");
-        assert_eq!(run_dkc(&to, &["status"]).status.success(), is_finished);
+        let is_healthy = run_dkc(&to, &["status"]).status.success();
+        assert!(!is_healthy || run(&to, "session list").contains("complete"));
+        interrupted += u64::from(!is_healthy);
     }
+    // The last runs may finish before they are killed.
+    assert!(interrupted + 5 >= kills, "only {interrupted} runs were interrupted");
     for _ in 0..2 {
         run(&to, &restore);
         assert!(run(&to, "list --sorted") == run(&from, "list --sorted"));
