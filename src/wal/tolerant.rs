@@ -46,6 +46,9 @@ pub enum Found {
     Groups(Vec<(ShardId, GroupState)>),
     /// Records may be missing here.
     Gap,
+    /// Also a gap, but the header is lost that fixed the end of the previous segment. So the last records before it may be
+    /// from a late write, in place of lost ones.
+    LostHeader,
 }
 
 /// What is missing in a log.
@@ -55,6 +58,8 @@ pub struct LogDamage {
     pub gaps: u64,
     /// Bytes of the records that are missing in these gaps.
     pub gap_bytes: u64,
+    /// Number of places where [`Found::LostHeader`] was reported.
+    pub lost_headers: u64,
     /// The oldest segment is missing, or its header is damaged.
     pub is_start_damaged: bool,
     /// Any number of records may be missing after the last intact one.
@@ -67,7 +72,7 @@ impl LogDamage {
     /// Whether any record may be missing.
     #[must_use]
     pub fn may_lack_records(&self) -> bool {
-        self.gaps > 0 || self.is_start_damaged || self.is_end_damaged
+        self.gaps > 0 || self.lost_headers > 0 || self.is_start_damaged || self.is_end_damaged
     }
 }
 
@@ -76,10 +81,22 @@ impl LogDamage {
 pub struct TolerantLog {
     identity: WalIdentity,
     config: WalConfig,
-    /// Segments that have intact content, oldest first, each with the LSN at which that begins.
-    segments: Vec<(SegmentEpoch, Lsn)>,
+    /// Segments that have intact content, oldest first.
+    segments: Vec<Segment>,
     /// What the files alone show.
     damage: LogDamage,
+}
+
+/// A segment with intact content.
+#[derive(Clone, Copy, Debug)]
+struct Segment {
+    epoch: SegmentEpoch,
+    /// Where its intact content begins.
+    start: Lsn,
+    /// The segment that ends at `start`, if that is known.
+    previous: Option<SegmentEpoch>,
+    /// The oldest segment that was still needed, if the header is intact.
+    oldest: Option<SegmentEpoch>,
 }
 
 impl TolerantLog {
@@ -101,11 +118,14 @@ impl TolerantLog {
                 let is_next = above.replace(epoch).is_none_or(|above| epoch.next() == above);
                 log.damage.is_end_damaged |= !is_next || matches!(beginning, Beginning::Unreadable);
             }
-            let Beginning::At(start, needed_from) = beginning else { continue };
-            if log.segments.last().is_none_or(|&(_, next_start)| start <= next_start) {
-                oldest = oldest.or(needed_from);
-                log.damage.is_start_damaged = start > Lsn(0) && (needed_from.is_none() || Some(epoch) > oldest);
-                log.segments.push((epoch, start));
+            let Beginning::Used(segment) = beginning else { continue };
+            let precedes =
+                |next: &Segment| segment.start <= next.start && next.previous.is_none_or(|named| epoch <= named);
+            if log.segments.last().is_none_or(precedes) {
+                oldest = oldest.or(segment.oldest);
+                log.damage.is_start_damaged =
+                    segment.start > Lsn(0) && (segment.oldest.is_none() || Some(epoch) > oldest);
+                log.segments.push(segment);
             }
         }
         log.segments.reverse();
@@ -117,12 +137,13 @@ impl TolerantLog {
     pub fn read(&self, dir: &mut dyn SegmentDir, visit: &mut dyn FnMut(Lsn, Found)) -> LogDamage {
         let mut damage = self.damage.clone();
         let mut scanner = Scanner::new(dir, self.identity, self.config);
-        let mut lsn = self.segments.first().map_or(Lsn(0), |&(_, start)| start);
+        let mut lsn = self.segments.first().map_or(Lsn(0), |oldest| oldest.start);
         if damage.is_start_damaged {
             visit(lsn, Found::Gap);
         }
-        for (position, &(epoch, _)) in self.segments.iter().enumerate() {
-            let limit = self.segments.get(position + 1).map(|&(_, start)| start);
+        for (position, &Segment { epoch, .. }) in self.segments.iter().enumerate() {
+            let next = self.segments.get(position + 1);
+            let limit = next.map(|next| next.start);
             damage.unreadable_bytes += scanner.load(epoch);
             let ends_cleanly = scanner.scan(epoch, limit.is_none(), &mut |item| {
                 let (start, end, found) = match item {
@@ -141,6 +162,10 @@ impl TolerantLog {
                 visit(end, found);
             });
             damage.is_end_damaged |= limit.is_none() && !ends_cleanly;
+            if next.is_some_and(|next| next.previous != Some(epoch)) {
+                damage.lost_headers += 1;
+                visit(lsn, Found::LostHeader);
+            }
         }
         if damage.is_end_damaged {
             visit(lsn, Found::Gap);
@@ -155,8 +180,7 @@ enum Beginning {
     Unused,
     /// Nothing in it is intact, or it belongs to another log.
     Unreadable,
-    /// Its intact content begins at this LSN. If the header is intact: the oldest segment that was needed then.
-    At(Lsn, Option<SegmentEpoch>),
+    Used(Segment),
 }
 
 /// Intact content of a segment.
@@ -205,9 +229,16 @@ impl<'d> Scanner<'d> {
         let WalIdentity { cluster, node, .. } = self.reader.identity;
         match first {
             Some(Item::Header(header)) if (header.cluster, header.node) == (cluster, node) => {
-                Beginning::At(header.start, Some(header.oldest))
+                let (previous, oldest) = (Some(header.previous.epoch), Some(header.oldest));
+                Beginning::Used(Segment { epoch, start: header.start, previous, oldest })
             }
-            Some(Item::Record(start, ..)) => Beginning::At(start, None),
+            Some(Item::Record(start, ..)) => {
+                // Both records of the header's write have the LSN of the segment's start. One of them may be left.
+                gather(&self.reader.buffer[..WAL_SECTOR_BYTES], &mut self.stream);
+                let is_first = [0, WRITE_START_BYTES].iter().any(|&record| lsn_of(&self.stream[record..]) == start);
+                let previous = is_first.then_some(SegmentEpoch(epoch.0.saturating_sub(1)));
+                Beginning::Used(Segment { epoch, start, previous, oldest: None })
+            }
             Some(Item::Header(_)) | None => Beginning::Unreadable,
         }
     }
@@ -268,7 +299,7 @@ impl<'d> Scanner<'d> {
 fn scan_write(stream: &[u8], is_stamped: bool, chain: &mut Chain, visit: &mut dyn FnMut(Item)) -> Option<usize> {
     let (start, records) = stream.split_at(WRITE_START_BYTES);
     let declared = u64_at(start, RECORD_HEADER_BYTES);
-    let mut lsn = Lsn(u64_at(start, 8));
+    let mut lsn = lsn_of(start);
     if chain.open(start).is_err() {
         // Without the stamp and the chain nothing shows that these bytes belong here.
         if !is_stamped {
@@ -281,7 +312,7 @@ fn scan_write(stream: &[u8], is_stamped: bool, chain: &mut Chain, visit: &mut dy
         let Ok((header, payload, after)) = chain.open(rest) else {
             // The length of a record also follows from its LSN.
             let by_length = RECORD_HEADER_BYTES + u32_at(rest, 4) as usize;
-            let by_lsn = u64_at(rest, 8).wrapping_sub(lsn.0) as usize;
+            let by_lsn = lsn_of(rest).0.wrapping_sub(lsn.0) as usize;
             rest = &rest[step_over(chain, rest, &[by_length, by_lsn])?..];
             damaged += 1;
             continue;
@@ -294,6 +325,11 @@ fn scan_write(stream: &[u8], is_stamped: bool, chain: &mut Chain, visit: &mut dy
         }
     }
     None
+}
+
+/// The LSN in the header of a record that may be damaged.
+fn lsn_of(record: &[u8]) -> Lsn {
+    Lsn(u64_at(record, 8))
 }
 
 /// Moves the chain past the damaged record that begins `stream`, and returns the record's length. Of the possible

@@ -156,6 +156,7 @@ fn both_programs_report_where_a_log_is_damaged() {
             let output = inspect(args, path);
             let printed = text(&output);
             assert_eq!(output.status.code(), Some(1), "byte {position}: {printed}");
+            assert!(printed.contains("`dkc-server salvage`") && printed.contains("`dkc-server rebuild`"), "{printed}");
             assert!(printed.contains("cannot be trusted") && printed.contains("0000000000000001.wal"), "{printed}");
         }
     }

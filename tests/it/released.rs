@@ -13,13 +13,13 @@ use serde_json::Value;
 
 use crate::harness::server::{Server, await_that, bare_command, run_dkc, stdout};
 
-const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
-const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");
+pub(crate) const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
+pub(crate) const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
 
-fn unpack(archive: &str) -> tempfile::TempDir {
+pub(crate) fn unpack(archive: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(folder.path()).status();
     assert!(status.expect("tar runs").success());
@@ -33,7 +33,7 @@ fn sorted_lines(text: &str) -> Vec<String> {
 }
 
 /// All counts of the default namespace, sorted.
-fn exported(server: &Server) -> Vec<String> {
+pub(crate) fn exported(server: &Server) -> Vec<String> {
     sorted_lines(&stdout(&run_dkc(server, &["export", "-o", "csv"])))
 }
 
@@ -80,7 +80,7 @@ fn rows_by_period(folder: &Path) -> BTreeMap<String, Vec<[String; 2]>> {
 }
 
 /// Checks that a cluster has the counts that the second release exported, except those that have expired since 2020.
-fn assert_counts_of_second_release(server: &Server) {
+pub(crate) fn assert_counts_of_second_release(server: &Server) {
     let mut expected = rows_by_period(&Path::new(SECOND).join("export"));
     expected.retain(|period, _| !period.starts_with("\"hourly\""));
     assert_eq!(expected.len(), 7);
@@ -104,7 +104,7 @@ fn start_nodes(folder: &Path) -> [Server; 3] {
 }
 
 /// Repeats the counts and imports that the second release has completed under named sessions. None may count again.
-fn repeat_sessions(server: &Server) {
+pub(crate) fn repeat_sessions(server: &Server) {
     let (lines, counts) = (format!("{SECOND}/lines.txt"), format!("{SECOND}/counts.csv"));
     for command in [
         &["count", "--session", "nightly", &lines][..],

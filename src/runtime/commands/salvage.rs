@@ -145,6 +145,10 @@ fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
             log.gaps > 0,
             format!("{} bytes are missing in the log, in {}", log.gap_bytes, counted(log.gaps, "gap", "gaps")),
         ),
+        (
+            log.lost_headers > 0,
+            format!("the log lacks {}", counted(log.lost_headers, "segment header", "segment headers")),
+        ),
         (log.is_end_damaged, "the end of the log is damaged or missing".to_owned()),
     ];
     let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
@@ -180,11 +184,16 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
     shards.dedup();
     let (keys, found, all) = (counted(totals.keys, "key", "keys"), shards.len(), node.shape.shards);
     let mut text = format!("salvaged {keys} from {found} of {all} shards\n");
-    if replicas.iter().any(|one| one.freshness.entries_lost > 0 || one.freshness.may_lack_more) {
-        text += "A lost entry held the requests of one moment: increments, but perhaps also a delete or a clear.\n";
-    } else {
-        text += "These replicas have lost no entry to damage.\n";
+    let has_lost = replicas.iter().any(|one| one.freshness.entries_lost > 0);
+    let may_lack_more = replicas.iter().any(|one| one.freshness.may_lack_more);
+    if may_lack_more {
+        text += "Where no intact entry follows the damage, the number of lost entries is unknown.\n";
     }
+    text += if has_lost || may_lack_more {
+        "An entry holds the requests of one moment: increments, but perhaps also a delete or a clear.\n"
+    } else {
+        "These replicas have lost no entry to damage.\n"
+    };
     text += "Requests that were never answered may be included.\n";
     let file = if file == Path::new("-") { Path::new("FILE") } else { file }.display();
     if node.member().is_some() {

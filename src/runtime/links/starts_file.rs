@@ -19,6 +19,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::data_dir::checksummed_file::{FileError, hex, replace, strip_checksum};
+use crate::runtime::disk::advice::remedy;
 use crate::runtime::links::PeerIdentities;
 use crate::store::peer::starts::{KnownStarts, Start, StartHistory};
 use crate::types::ids::{Lsn, NodeId, StoreId};
@@ -102,11 +103,8 @@ pub(crate) fn begin(
     let path = folder.join(STARTS_FILE);
     let mut starts = match fs::read(&path) {
         Ok(bytes) => parse_starts(&bytes).map_err(|what| {
-            format!(
-                "{} is damaged ({what}); restore its latest version. Without it, other nodes refuse this one as an old copy, until peers.toml is removed from their data \
-                 directories",
-                path.display()
-            )
+            // Without the file, other nodes would refuse this one as an old copy.
+            format!("{} is damaged ({what}). What to do: {}", path.display(), remedy(data_directory, true))
         })?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => StartHistory::default(),
         Err(error) => return Err(format!("cannot read {}: {error}", path.display())),

@@ -1,11 +1,11 @@
-//! Damage to the files of a stopped store. It never writes zeros, and never removes the newest file of the log: no reader
+//! Damage to the files of a stopped store. It never writes zeros, and never removes the newest segment: no reader
 //! can tell those from writes that did not happen.
 
 use crate::sim::host::MemoryDir;
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::types::prng::Prng;
 use crate::wal::segment::SegmentEnd;
-use crate::wal::segment_file_name;
+use crate::wal::{parse_segment_file_name, segment_file_name};
 
 /// Damages up to three places. The log ends at `end`.
 pub(super) fn inflict(dir: &mut MemoryDir, end: SegmentEnd, prng: &mut Prng) {
@@ -16,7 +16,7 @@ pub(super) fn inflict(dir: &mut MemoryDir, end: SegmentEnd, prng: &mut Prng) {
     for _ in 0..=prng.below(3) {
         let is_log = dir.checkpoints.is_empty() || prng.chance(3, 4);
         let files = if is_log { &mut dir.files } else { &mut dir.checkpoints };
-        let newest = files.keys().next_back().cloned();
+        let newest = files.keys().rfind(|name| parse_segment_file_name(name).is_some()).cloned();
         let used: Vec<String> =
             files.iter().filter(|(_, file)| has_content(file)).map(|(name, _)| name.clone()).collect();
         let Some(name) = used.get(prng.below(used.len().max(1) as u64) as usize) else { continue };

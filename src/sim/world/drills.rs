@@ -4,13 +4,14 @@
 use super::World;
 use crate::sim::disasters::{Drill, Survivor};
 use crate::sim::sabotage::Sabotage;
-use crate::types::ids::{EntryId, ShardId};
+use crate::types::ids::ShardId;
 use crate::types::prng::{Prng, mix};
+use crate::wal::Record;
 
 /// A drill may begin after this many events.
-const DRILL_INTERVAL_EVENTS: u64 = 64;
+const DRILL_INTERVAL_EVENTS: u64 = 16;
 /// Drills in one world, at most.
-const DRILLS_MAX: u64 = 2;
+const DRILLS_MAX: u64 = 3;
 
 impl World {
     /// Sometimes runs a drill.
@@ -21,29 +22,44 @@ impl World {
             return Ok(());
         }
         let mut prng = Prng::new(mix(self.seed ^ mix(self.report.events)));
-        let has_stale_log = self.has_longer_log_of_lower_term();
-        if !has_stale_log && !prng.chance(1, if self.is_cluster() { 128 } else { 8 }) {
-            return Ok(());
-        }
-        let all_survive = !self.is_cluster() || prng.chance(1, if has_stale_log { 2 } else { 8 });
-        let mut survivors = Vec::new();
-        for node in &self.nodes {
-            if all_survive || prng.chance(2, 5) {
-                let stores = node.disks.iter().map(|disk| disk.image(prng.chance(1, 2))).collect();
-                survivors.push(Survivor { id: node.id, opened: node.opened, stores });
-            }
-        }
-        let (is_single, damages_files) = (!self.is_cluster(), prng.chance(if has_stale_log { 1 } else { 3 }, 4));
+        let odds = match (self.is_cluster(), self.is_healed) {
+            (false, _) => 32,
+            (true, false) => 512,
+            (true, true) => 8_192,
+        };
+        let everyone = 0..self.nodes.len();
+        let (nodes, damages_files): (Vec<usize>, bool) = match self.deposed_leader_and_successor() {
+            Some(nodes) if prng.chance(1, 2) => (nodes.into(), prng.chance(1, 4)),
+            _ if !prng.chance(1, odds) => return Ok(()),
+            _ if !self.is_cluster() || prng.chance(1, 8) => (everyone.collect(), prng.chance(3, 4)),
+            _ => (everyone.filter(|_| prng.chance(2, 5)).collect(), prng.chance(3, 4)),
+        };
+        let (is_single, all_survive) = (!self.is_cluster(), nodes.len() == self.nodes.len());
+        let survivors = nodes.into_iter().map(|node| &self.nodes[node]).map(|node| {
+            let stores = node.disks.iter().map(|disk| disk.image(prng.chance(1, 2))).collect();
+            Survivor { id: node.id, opened: node.opened, stores }
+        });
+        let survivors = survivors.collect();
         let (config, ledger, report) = (&self.config, &self.ledger, &mut self.report);
         Drill { config, ledger, is_single, all_survive, damages_files, prng, report }.run(survivors)
     }
 
-    /// Whether a running replica has more entries than another one, but of a lower term, as a deposed leader may have.
-    fn has_longer_log_of_lower_term(&self) -> bool {
-        (1..=self.shards as u32).map(ShardId).any(|shard| {
-            let stores = self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.stores);
-            let ends: Vec<EntryId> = stores.filter_map(|core| Some(core.store.group(shard)?.last_entry_id())).collect();
-            ends.iter().any(|one| ends.iter().any(|other| one.term < other.term && one.index > other.index))
+    /// Two nodes whose choice is hard: the first has at least as many entries of a shard, but only the second has the
+    /// last committed one. The first may be down.
+    fn deposed_leader_and_successor(&mut self) -> Option<[usize; 2]> {
+        for (node, process) in self.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.process.as_ref()?)))
+        {
+            let groups = |shard| process.stores.iter().filter_map(move |core| core.store.group(ShardId(shard)));
+            let ends =
+                (1..=self.shards as u32).flat_map(groups).map(|group| ((group.shard(), node), group.last_entry_id()));
+            self.log_ends.extend(ends);
+        }
+        self.log_ends.iter().find_map(|(&(shard, deposed), stale)| {
+            let Some(&Record::Entry { term, index, .. }) = self.ledger.entries(shard).last() else { return None };
+            let mut others = self.log_ends.range((shard, 0)..=(shard, usize::MAX)).filter(|_| stale.term < term);
+            let ((_, successor), _) =
+                others.find(|(_, end)| end.term >= term && (index..=stale.index).contains(&end.index))?;
+            Some([deposed, *successor])
         })
     }
 }

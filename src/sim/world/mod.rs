@@ -78,7 +78,7 @@ use crate::store::checkpoint::CheckpointConfig;
 use crate::store::part::Ticket;
 use crate::store::{SessionLimits, StoreConfig};
 use crate::types::cluster::{ClusterChange, NodeDescription};
-use crate::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
+use crate::types::ids::{ClusterId, EntryId, FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::{
     GROUP_VOTERS_MAX, PAGE_KEYS_MAX, REQUEST_WAIT_MICROS_MAX, SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX,
 };
@@ -168,6 +168,8 @@ pub struct World {
     old_disks: Option<OldDisks>,
     /// The node that was lost for ever during the faults.
     lost: Option<usize>,
+    /// The last entry of each shard on each node, when that node was last seen running.
+    log_ends: BTreeMap<(ShardId, usize), EntryId>,
     /// What the run has done so far.
     pub report: Report,
     trace_to: Option<Tracer>,
@@ -285,6 +287,7 @@ impl World {
             mistakes_disks: false,
             old_disks: None,
             lost: None,
+            log_ends: BTreeMap::new(),
             report: Report::default(),
             trace_to,
         };

@@ -118,6 +118,7 @@ impl<W: Write> Salvage<W> {
                 groups.iter().for_each(|(shard, group)| _ = replays.get_mut(shard).map(|one| one.header(lsn, group)));
             }
             Found::Gap => replays.values_mut().for_each(|replay| replay.gap(lsn)),
+            Found::LostHeader => replays.values_mut().for_each(|replay| replay.lost_header(lsn)),
         });
         for (shard, replay) in replays {
             let Replayed { machine, checkpoint, range, freshness, meta_before_loss } = replay.finish();
@@ -210,7 +211,7 @@ fn find_replicas(log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId,
                 replica.was_added = group.replica != ReplicaId::NONE;
             }
         }
-        Found::Gap => {}
+        Found::Gap | Found::LostHeader => {}
     });
     if damage.may_lack_records() {
         // A complete checkpoint holds only committed entries, so it is safe to use whether it was named or not.

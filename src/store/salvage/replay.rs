@@ -30,8 +30,8 @@ pub(super) struct Replay {
     routing_seed: u64,
     /// Earlier records belong to earlier replicas of the shard.
     since: Lsn,
-    /// Whether the group has had other members. Only then can entries be replaced.
-    has_peers: bool,
+    /// Whether an entry in the log can have been replaced by another one. An undamaged single server never does that.
+    may_replace_entries: bool,
     checkpoint: Option<CheckpointRef>,
     /// The last entry that the state has, or has lost.
     applied: EntryId,
@@ -70,7 +70,7 @@ impl Replay {
             range,
             routing_seed,
             since,
-            has_peers,
+            may_replace_entries: has_peers,
             checkpoint,
             applied: checkpoint.map(|checkpoint| checkpoint.from).unwrap_or_default(),
             pending: VecDeque::new(),
@@ -84,6 +84,12 @@ impl Replay {
     /// Records may be missing before this position.
     pub(super) fn gap(&mut self, lsn: Lsn) {
         self.is_after_gap |= lsn >= self.since;
+    }
+
+    /// As [`Replay::gap`], and the entries before it may be from a write that recovery had dropped.
+    pub(super) fn lost_header(&mut self, lsn: Lsn) {
+        self.may_replace_entries = true;
+        self.gap(lsn);
     }
 
     /// A segment's header has this state of the shard.
@@ -101,7 +107,7 @@ impl Replay {
         }
         match record {
             Record::Entry { term, index, commit, payload, .. } => {
-                self.has_peers |= matches!(command::decode(&payload), Ok(Command::Configuration));
+                self.may_replace_entries |= matches!(command::decode(&payload), Ok(Command::Configuration));
                 self.continue_after(Index(index.0.saturating_sub(1)), term);
                 self.freshness.last = EntryId { index, term };
                 self.pending.push_back(Entry { term, index, payload });
@@ -161,7 +167,7 @@ impl Replay {
     fn continue_after(&mut self, index: Index, term: Term) {
         while self.pending.pop_back_if(|entry| entry.index > index).is_some() {}
         // By the log matching property, entries of one term have the same entries before them.
-        let may_be_replaced = self.pending.back().is_some_and(|entry| entry.term != term) && self.has_peers;
+        let may_be_replaced = self.pending.back().is_some_and(|entry| entry.term != term) && self.may_replace_entries;
         if std::mem::take(&mut self.is_after_gap) && may_be_replaced {
             let applied = self.applied.index;
             self.pending.retain(|entry| entry.index > applied);

@@ -184,6 +184,22 @@ fn a_single_server_replaces_no_entries() {
 }
 
 #[test]
+fn a_late_write_does_not_hide_a_lost_entry() {
+    let mut log = Log::new(1);
+    log.write(Record::HardState { shard: SHARD, term: Term(2), vote: ReplicaId(1), commit: Index(0) });
+    log.count((1, 1), 0, "a").count((1, 2), 1, "x");
+    let late = *log.dir.writes.last().unwrap();
+    let with_late_write = log.dir.file(late.epoch).clone();
+    log.dir.file(late.epoch)[late.offset..].fill(0);
+    log.wal = Wal::new(STORE, WAL, &recover(&mut log.dir, STORE, WAL, true, &mut |_| Ok(())).unwrap());
+    log.count((2, 2), 1, "b").count((2, 3), 2, "c");
+    *log.dir.file(late.epoch) = with_late_write;
+    // The header of the second segment, and entry 2, which is as long as the late one.
+    log.dir.file(late.epoch.next())[..8_192].fill(0x5a);
+    assert_eq!(log.salvage().losses(), (0, true, Some(100)));
+}
+
+#[test]
 fn only_the_last_replica_of_a_shard_is_salvaged() {
     let mut log = Log::new(3);
     log.count((1, 1), 0, "a")

@@ -13,9 +13,10 @@ fn read(dir: &mut dyn SegmentDir) -> (Vec<Option<Record>>, LogDamage) {
     let mut all = Vec::new();
     let damage = TolerantLog::open(dir, IDENTITY, CONFIG, true).read(dir, &mut |_, found| match found {
         Found::Record(record) => all.push(Some(record)),
-        Found::Gap => all.push(None),
+        Found::Gap | Found::LostHeader => all.push(None),
         Found::Groups(_) => {}
     });
+    all.dedup();
     (all, damage)
 }
 
@@ -110,7 +111,9 @@ fn a_destroyed_header_loses_no_record() {
     for epoch in 1..=3 {
         let mut damaged = dir.clone();
         damaged.file(SegmentEpoch(epoch))[..WAL_BLOCK_BYTES].fill(0x5a);
-        assert_eq!(read(&mut damaged).0, without(&records, 0..0), "segment {epoch}");
+        let (all, damage) = read(&mut damaged);
+        assert_eq!(all.into_iter().flatten().collect::<Vec<_>>(), records, "segment {epoch}");
+        assert_eq!((damage.gaps, damage.lost_headers), (0, u64::from(epoch > 1)), "segment {epoch}");
     }
 }
 

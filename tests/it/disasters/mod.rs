@@ -1,4 +1,5 @@
 //! Backups, and ways back from damaged or lost disks.
 
 mod backups;
+mod salvage;
 mod scrubbing;

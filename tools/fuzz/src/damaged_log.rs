@@ -30,7 +30,7 @@ fn read(log: &Log, files: &Files, fault: Fault) -> Vec<Option<Record>> {
     let (mut dir, mut all) = (dir_of(files), Vec::new());
     let damage = TolerantLog::open(&mut dir, log.identity, CONFIG, true).read(&mut dir, &mut |_, found| match found {
         Found::Record(record) => all.push(Some(record)),
-        Found::Gap => all.push(None),
+        Found::Gap | Found::LostHeader => all.push(None),
         Found::Groups(_) => {}
     });
     assert_eq!(damage.may_lack_records(), all.contains(&None), "{damage:?}");

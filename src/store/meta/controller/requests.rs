@@ -93,8 +93,8 @@ impl Controller {
                 _ => format!("shard {shard} has no majority without it; first start the unreachable nodes"),
             };
             Some(format!(
-                "node {number} cannot be replaced, because {why}. If that is impossible, the counts of this shard are lost: \
-                 import an export into a new cluster"
+                "node {number} cannot be replaced, because {why}. If that is impossible, run `dkc-server salvage` \
+                 on each node that is left, and `dkc restore` the files into a new cluster"
             ))
         })
     }
