@@ -120,10 +120,10 @@ impl FileCheck {
             FileCheck::Segment(check) => check.feed(chunk),
             FileCheck::Checkpoint(check) => check.feed(chunk),
         };
-        result.map_err(|what| format!("{what}, near byte {}", self.offset()))
+        result.map_err(|what| format!("{what}, at byte {} or soon after", self.offset()))
     }
 
-    /// How many bytes of the file were checked.
+    /// How many bytes of the file are known to be intact.
     #[must_use]
     pub fn offset(&self) -> u64 {
         match self {
@@ -291,8 +291,12 @@ impl Store {
     /// A warning while files are damaged. It stays after their repair until a whole pass has found no damage, because
     /// the disk may be failing.
     pub(super) fn damage_warning(&self) -> Option<Warning> {
+        let name = |file: &ScrubFile| match file {
+            ScrubFile::Other(name) => name.clone(),
+            own => format!("{own} of store {}", self.config.store),
+        };
         let names = |files: &[ScrubFile]| {
-            let named: Vec<String> = files.iter().take(NAMED_FILES_MAX).map(ToString::to_string).collect();
+            let named: Vec<String> = files.iter().take(NAMED_FILES_MAX).map(name).collect();
             named.join(", ") + if files.len() > NAMED_FILES_MAX { " and more" } else { "" }
         };
         let text = match (&self.findings.unrepaired[..], &self.findings.repaired[..]) {
@@ -305,7 +309,7 @@ impl Store {
 
     fn advice_during_repair(&self) -> String {
         let remedy = match self.is_single_server() {
-            true => "run `dkc backup` now. If the server stops and does not start, run `dkc-server salvage`",
+            true => "run `dkc backup` now; if the server does not start again, run `dkc-server salvage`",
             false => "stop the node and run `dkc-server rebuild`",
         };
         format!(

@@ -15,7 +15,7 @@ pub struct SegmentCheck {
     chain: Chain,
     /// The LSN at which the durable part of the segment ends.
     end: Lsn,
-    /// Bytes of the file that were checked.
+    /// Where the write that is being read begins in the file.
     offset: u64,
     /// The stream bytes of the write that is being read.
     stream: Vec<u8>,
@@ -30,7 +30,7 @@ impl SegmentCheck {
         SegmentCheck { chain: Chain { store, epoch, crc: 0 }, end, offset: 0, stream: Vec::new(), records_bytes: 0 }
     }
 
-    /// How many bytes of the file were checked.
+    /// How many bytes of the file are known to be intact: all before the write that is being read.
     #[must_use]
     pub fn offset(&self) -> u64 {
         self.offset
@@ -52,7 +52,8 @@ impl SegmentCheck {
     /// Returns whether the sector is the last one of its write.
     fn add_sector(&mut self, sector: &[u8]) -> Result<bool, &'static str> {
         let expected = if self.stream.is_empty() { Sector::Start } else { Sector::Within };
-        if inspect(sector, self.chain.store, self.chain.epoch, self.offset / WAL_SECTOR_BYTES as u64) != expected {
+        let number = self.offset / WAL_SECTOR_BYTES as u64 + (self.stream.len() / SECTOR_DATA_BYTES) as u64;
+        if inspect(sector, self.chain.store, self.chain.epoch, number) != expected {
             return Err("a sector does not contain what was written there");
         }
         self.stream.extend_from_slice(&sector[WAL_SECTOR_BYTES - SECTOR_DATA_BYTES..]);
@@ -64,7 +65,6 @@ impl SegmentCheck {
             let bytes = usize::try_from(u64_at(payload, 0)).ok().filter(|bytes| *bytes <= WAL_WRITE_BYTES_MAX);
             self.records_bytes = bytes.ok_or("a write is longer than the maximum")?;
         }
-        self.offset += WAL_SECTOR_BYTES as u64;
         Ok(self.stream.len() == stream_capacity(disk_bytes(WRITE_START_BYTES + self.records_bytes)))
     }
 
@@ -79,6 +79,7 @@ impl SegmentCheck {
             let (header, _, rest) = self.chain.open(records)?;
             (records, is_last) = (rest, header.lsn == self.end);
         }
+        self.offset += disk_bytes(self.stream.len()) as u64;
         self.stream.clear();
         Ok(is_last)
     }
