@@ -218,8 +218,8 @@ struct Flags {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     peer_listen: Option<Listen>,
 
-    /// HTTP address of /metrics, /livez, /readyz and /status. It shows no keys and changes nothing
-    /// [default: loopback, 2000 ports above the first port for clients]
+    /// HTTP address of /metrics, /livez, /readyz and /status. Off loopback and beside a secure client port, all but /livez
+    /// and /readyz need HTTPS and a token [default: loopback, 2000 ports above the first port for clients]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     admin_listen: Option<Listen>,
 

@@ -35,6 +35,7 @@ use crate::cluster::state::ClusterState;
 use crate::counters::HashSecret;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::admin::Admin;
+use crate::runtime::admin::access::Logins;
 use crate::runtime::config::{ClientLimits, Config, LogFormat, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::members::ClusterMember;
@@ -105,6 +106,8 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     let mailboxes = (0..node.shape.stores).map(|_| Ok(Arc::new(Mailbox::new()?))).collect::<std::io::Result<Vec<_>>>();
     let mailboxes = mailboxes.map_err(|error| ServeError::Process("open an eventfd", error))?;
     let phase = if node.opened { Phase::Starting } else { Phase::CreatingLogs };
+    let adopted = Arc::new(AdoptedLevel::new(node.level));
+    let logins = Arc::new(Logins::new(node.secrets()?.accepted().cloned().collect(), adopted.clone(), nodes.clone()));
     let mut server = Server {
         manager,
         clock: Clock::start(),
@@ -118,7 +121,8 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         data_dir: config.data_dir.clone(),
         redis_statistics: Arc::new(RedisStatistics::new(mailboxes.len())),
         mailboxes,
-        adopted: Arc::new(AdoptedLevel::new(node.level)),
+        adopted,
+        logins,
         node,
         nodes,
         has_unsaved_nodes: false,
@@ -292,6 +296,8 @@ struct Server {
     mailboxes: Vec<Arc<Mailbox>>,
     redis_statistics: Arc<RedisStatistics>,
     adopted: Arc<AdoptedLevel>,
+    /// The users, for the admin port.
+    logins: Arc<Logins>,
     node: Node,
     /// The latest nodes of the cluster, and whether they still have to be saved.
     nodes: Arc<ClusterState>,
@@ -316,6 +322,7 @@ impl Server {
             clock: self.clock,
             lifecycle: self.lifecycle.clone(),
             security: self.security.clone(),
+            logins: self.logins.clone(),
             stores: self.mailboxes.clone(),
         };
         let scrubber = (config.scrub_every_micros > 0).then(|| Scrubber {
@@ -537,6 +544,7 @@ impl Server {
         if nodes.nodes_revision() <= self.nodes.nodes_revision() {
             return None;
         }
+        self.logins.set_cluster(nodes.clone());
         // The upgrade may have been finalized while this node was away.
         if self.node.level < nodes.level() {
             self.raise_level(nodes.level());

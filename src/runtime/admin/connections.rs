@@ -1,6 +1,6 @@
 //! The connections of the admin port: a task for each, and at most [`ADMIN_CONNECTIONS_MAX`] of them.
 //!
-//! A connection carries one request. If all places are taken, a new connection replaces the oldest one that waits for
+//! A connection carries one request, in plain text or in TLS; its first bytes tell which. If all places are taken, a new connection replaces the oldest one that waits for
 //! its client. So idle connections cannot make a health check fail.
 
 use std::cell::Cell;
@@ -13,9 +13,10 @@ use glommio::net::{TcpListener, TcpStream};
 
 use super::http::{self, HttpRequest, REQUEST_BYTES_MAX, Response};
 use crate::runtime::os::tasks::{sleep, timeout};
+use crate::tls::{Acceptor, Tunnel, is_tls};
 use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_CONNECTIONS_MAX};
 
-/// Timeout for receiving a request.
+/// Timeout for receiving a request, with the handshake of TLS.
 const HEAD_MICROS_MAX: u64 = 2_000_000;
 /// Timeout of a whole connection.
 const CONNECTION_MICROS_MAX: u64 = 10_000_000;
@@ -24,6 +25,15 @@ const CONNECTION_MICROS_MAX: u64 = 10_000_000;
 const ACCEPT_PAUSE_MICROS: u64 = 250;
 /// Size of one read.
 const READ_BYTES: usize = 4 << 10;
+/// How much a connection may send in all. A fast sender would otherwise keep the other tasks from running.
+const RECEIVED_BYTES_MAX: usize = 64 << 10;
+
+/// Where a request comes from.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) address: String,
+    pub(super) is_encrypted: bool,
+}
 
 /// What a connection is doing. A new connection replaces one of the lowest stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +49,11 @@ enum Stage {
 }
 
 /// Serves connections for ever.
-pub(super) async fn serve(listener: TcpListener, answer: impl AsyncFn(&HttpRequest) -> Response + 'static) {
+pub(super) async fn serve(
+    listener: TcpListener,
+    acceptor: Acceptor,
+    answer: impl AsyncFn(&HttpRequest, &Client) -> Response + 'static,
+) {
     let answer = Rc::new(answer);
     // Oldest first. Dropping a task closes its connection.
     let mut open: Vec<(Rc<Cell<Stage>>, Task<()>)> = Vec::new();
@@ -57,8 +71,9 @@ pub(super) async fn serve(listener: TcpListener, answer: impl AsyncFn(&HttpReque
         if open.len() < ADMIN_CONNECTIONS_MAX {
             let stage = Rc::new(Cell::new(Stage::Idle));
             let (shared, answer) = (Rc::clone(&stage), Rc::clone(&answer));
+            let connection = Connection { stream, acceptor: acceptor.clone(), tunnel: None, received_bytes: 0 };
             let task = glommio::spawn_local(async move {
-                timeout(CONNECTION_MICROS_MAX, Connection { stream }.serve(&shared, &*answer)).await;
+                timeout(CONNECTION_MICROS_MAX, connection.serve(&shared, &*answer)).await;
                 shared.set(Stage::Closed);
             });
             open.push((stage, task));
@@ -73,19 +88,32 @@ fn to_replace(stages: impl Iterator<Item = Stage>) -> Option<usize> {
     replaceable.min_by_key(|(_, stage)| *stage).map(|(position, _)| position)
 }
 
-/// One connection. Its methods return `None` if the client is gone.
+/// One connection. Its methods return `None` if the client is gone, or its TLS has failed.
 struct Connection {
     stream: TcpStream,
+    acceptor: Acceptor,
+    tunnel: Option<Tunnel>,
+    received_bytes: usize,
 }
 
 impl Connection {
-    async fn serve(mut self, stage: &Cell<Stage>, answer: &impl AsyncFn(&HttpRequest) -> Response) -> Option<()> {
+    async fn serve(
+        mut self,
+        stage: &Cell<Stage>,
+        answer: &impl AsyncFn(&HttpRequest, &Client) -> Response,
+    ) -> Option<()> {
+        let address = self.stream.peer_addr().ok()?.to_string();
         let request = timeout(HEAD_MICROS_MAX, self.receive_request()).await?;
         stage.set(Stage::Answering);
-        let response = match request {
-            Ok(request) => answer(&request).await.encode(request.is_head),
+        let client = Client { address, is_encrypted: self.tunnel.is_some() };
+        let mut response = match request {
+            Ok(request) => answer(&request, &client).await.encode(request.is_head),
             Err(code) => Response::text(code, "expected a GET or HEAD request\n".into()).encode(false),
         };
+        if let Some(tunnel) = &mut self.tunnel {
+            tunnel.seal_in_place(&mut response, 0).ok()?;
+            tunnel.close(&mut response);
+        }
         stage.set(Stage::Sending);
         self.stream.write_all(&response).await.ok()?;
         stage.set(Stage::Idle);
@@ -94,32 +122,49 @@ impl Connection {
 
     /// Reads a request. The error is the status code to answer with.
     async fn receive_request(&mut self) -> Option<Result<HttpRequest, u16>> {
-        let mut bytes = Vec::new();
-        while bytes.len() < REQUEST_BYTES_MAX {
-            self.read(&mut bytes).await?;
-            bytes.truncate(REQUEST_BYTES_MAX);
-            if let Some(request) = http::parse(&bytes).transpose() {
-                return Some(request);
+        let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
+        while is_tls(&wire).is_none() {
+            self.read(&mut wire).await?;
+        }
+        if is_tls(&wire) == Some(true) {
+            self.tunnel = Some(self.acceptor.accept().ok()?);
+        }
+        loop {
+            self.decode(&std::mem::take(&mut wire), &mut plaintext).await?;
+            plaintext.truncate(REQUEST_BYTES_MAX);
+            match http::parse(&plaintext).transpose() {
+                None if plaintext.len() < REQUEST_BYTES_MAX => self.read(&mut wire).await?,
+                None => return Some(Err(431)),
+                request => return request,
             }
         }
-        Some(Err(431))
+    }
+
+    /// Appends the plaintext of received bytes, and sends what TLS replies to them.
+    async fn decode(&mut self, wire: &[u8], plaintext: &mut Vec<u8>) -> Option<()> {
+        let Some(tunnel) = &mut self.tunnel else {
+            plaintext.extend_from_slice(wire);
+            return Some(());
+        };
+        let mut reply = Vec::new();
+        let opened = tunnel.open(wire, plaintext, &mut reply);
+        self.stream.write_all(&reply).await.ok()?;
+        opened.ok()
     }
 
     /// Appends at least one byte.
-    async fn read(&mut self, bytes: &mut Vec<u8>) -> Option<()> {
+    async fn read(&mut self, wire: &mut Vec<u8>) -> Option<()> {
         let mut chunk = [0; READ_BYTES];
         let count = self.stream.read(&mut chunk).await.ok().filter(|count| *count > 0)?;
-        bytes.extend_from_slice(&chunk[..count]);
-        Some(())
+        wire.extend_from_slice(&chunk[..count]);
+        self.received_bytes += count;
+        (self.received_bytes <= RECEIVED_BYTES_MAX).then_some(())
     }
 
     /// Waits for the client to close. With unread bytes, the kernel would reset the connection and discard the response.
     async fn close(mut self) -> Option<()> {
         self.stream.shutdown(Shutdown::Write).await.ok()?;
-        let mut unread = Vec::new();
-        while unread.len() < REQUEST_BYTES_MAX {
-            self.read(&mut unread).await?;
-        }
+        while self.read(&mut Vec::new()).await.is_some() {}
         Some(())
     }
 }

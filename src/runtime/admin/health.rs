@@ -22,9 +22,13 @@ impl HealthChecks {
         Some(wrong.collect::<Vec<_>>().join("; ")).filter(|wrong| !wrong.is_empty())
     }
 
+    /// The status of [`HealthChecks::response`], without any check.
+    pub(super) fn bare_response(&self) -> Response {
+        self.verdict(String::new())
+    }
+
     /// Status 200 if all checks have passed, else 503. Lists the checks that have passed only if `is_verbose`.
     pub(super) fn response(&self, is_verbose: bool) -> Response {
-        let is_well = self.0.iter().all(|(_, result)| result.is_ok());
         let mut text = String::new();
         for (what, result) in &self.0 {
             match result {
@@ -33,6 +37,11 @@ impl HealthChecks {
                 Err(wrong) => text.push_str(&format!("[-] {what}: {wrong}\n")),
             }
         }
+        self.verdict(text)
+    }
+
+    fn verdict(&self, mut text: String) -> Response {
+        let is_well = self.0.iter().all(|(_, result)| result.is_ok());
         text.push_str(if is_well { "ok\n" } else { "failed\n" });
         Response::text(if is_well { 200 } else { 503 }, text)
     }

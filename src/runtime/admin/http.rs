@@ -2,6 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::types::user::Token;
+
 /// Maximum size of a request on the admin port, bytes.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of headers of a request on the admin port.
@@ -14,6 +16,33 @@ pub(super) struct HttpRequest {
     pub(super) is_verbose: bool,
     /// Whether only the headers of the answer are wanted.
     pub(super) is_head: bool,
+    pub(super) bearer: Bearer,
+}
+
+/// The content of the header `Authorization: Bearer` (RFC 6750).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Bearer {
+    /// There is no such header.
+    Absent,
+    /// A token with our prefix.
+    Token(Token),
+    /// Any other text. If it has the form of the operator's key, it may be that key.
+    Foreign(Option<Token>),
+}
+
+impl Bearer {
+    fn of(headers: &[httparse::Header<'_>]) -> Bearer {
+        let header = headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"));
+        let value = header.and_then(|header| str::from_utf8(header.value).ok()?.split_once(' '));
+        let Some((_, text)) = value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
+            return Bearer::Absent;
+        };
+        let text = text.trim();
+        match text.parse() {
+            Ok(token) if text.starts_with(Token::PREFIX) => Bearer::Token(token),
+            parsed => Bearer::Foreign(parsed.ok()),
+        }
+    }
 }
 
 /// An answer.
@@ -34,15 +63,21 @@ impl Response {
         let reason = match self.code {
             200 => "OK",
             400 => "Bad Request",
+            401 => "Unauthorized",
+            403 => "Forbidden",
             404 => "Not Found",
             405 => "Method Not Allowed",
             431 => "Request Header Fields Too Large",
             _ => "Service Unavailable",
         };
         let Response { code, kind, body } = self;
-        let allow = if *code == 405 { "Allow: GET, HEAD\r\n" } else { "" };
+        let required = match code {
+            401 => "WWW-Authenticate: Bearer\r\n",
+            405 => "Allow: GET, HEAD\r\n",
+            _ => "",
+        };
         let head = format!(
-            "HTTP/1.1 {code} {reason}\r\nDate: {}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\n{allow}Connection: close\r\n\r\n",
+            "HTTP/1.1 {code} {reason}\r\nDate: {}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\n{required}Connection: close\r\n\r\n",
             date(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()),
             body.len()
         );
@@ -122,7 +157,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<HttpRequest>, u16> {
     };
     let (path, query) = request.path.map(|path| path.split_once('?').unwrap_or((path, ""))).unwrap_or_default();
     let is_verbose = query.split('&').any(|word| word == "verbose" || word.starts_with("verbose="));
-    Ok(Some(HttpRequest { path: unescaped(path), is_verbose, is_head }))
+    Ok(Some(HttpRequest { path: unescaped(path), is_verbose, is_head, bearer: Bearer::of(request.headers) }))
 }
 
 #[cfg(test)]
@@ -132,8 +167,9 @@ mod tests {
     #[test]
     fn requests_are_read_or_refused() {
         let parse = |text: &str| parse(text.as_bytes());
-        let request =
-            |path: &str, is_verbose, is_head| Ok(Some(HttpRequest { path: path.into(), is_verbose, is_head }));
+        let request = |path: &str, is_verbose, is_head| {
+            Ok(Some(HttpRequest { path: path.into(), is_verbose, is_head, bearer: Bearer::Absent }))
+        };
         assert_eq!(parse("GET /readyz?verbose HTTP/1.1\r\nHost: a\r\n\r\n"), request("/readyz", true, false));
         assert_eq!(parse("HEAD /metrics HTTP/1.0\r\n\r\n"), request("/metrics", false, true));
         assert_eq!(parse("GET /%6Detrics%2f%zz%4 HTTP/1.1\r\n\r\n"), request("/metrics/%zz%4", false, false));
@@ -142,6 +178,21 @@ mod tests {
         assert_eq!(parse("\0\0"), Err(400));
         let many = "a: b\r\n".repeat(ADMIN_HEADERS_MAX + 1);
         assert_eq!(parse(&format!("GET / HTTP/1.1\r\n{many}\r\n")), Err(431));
+    }
+
+    #[test]
+    fn a_bearer_token_is_told_from_other_authorizations() {
+        let bearer = |header: &str| {
+            let request = parse(format!("GET / HTTP/1.1\r\n{header}\r\n\r\n").as_bytes());
+            request.expect("it is valid").expect("it is complete").bearer
+        };
+        let key = "0123456789abcdef".repeat(2);
+        let token: Token = format!("dkc_7_{key}").parse().expect("a token");
+        assert_eq!(bearer(&format!("Authorization: Bearer {token}")), Bearer::Token(token));
+        assert_eq!(bearer(&format!("authorization: bearer  {token} ")), Bearer::Token(token));
+        assert_eq!(bearer(&format!("Authorization: Bearer {key}")), Bearer::Foreign(key.parse().ok()));
+        assert_eq!(bearer("Authorization: Bearer dkc_7"), Bearer::Foreign(None));
+        assert_eq!(bearer(&format!("Authorization: Basic {token}")), Bearer::Absent);
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! The admin port: `/metrics`, `/livez`, `/readyz` and `/status`, by HTTP.
+//! The admin port: `/metrics`, `/livez`, `/readyz` and `/status`, by HTTP or HTTPS. [`access`] says who may use it.
 //!
 //! It runs as tasks on the [background executor](tasks). They ask the stores for reports ([`Mailbox::ask_status`]), each
 //! for a limited time. A store that does not answer is missing from the result, and makes `/livez` fail.
 
+pub mod access;
 mod connections;
 mod exposition;
 mod health;
@@ -21,6 +22,9 @@ use crate::runtime::reactor::metrics::StoreReport;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 use crate::types::limits::ADMIN_ANSWER_MICROS_MAX;
 use crate::wire::client::Status;
+use access::{AccessControl, Grant, Logins, port_security};
+use connections::Client;
+use health::HealthChecks;
 use http::{HttpRequest, Response};
 
 const PATHS: &str = "/metrics\n/livez\n/readyz?verbose\n/status\n";
@@ -43,6 +47,8 @@ pub struct Admin {
     pub lifecycle: Arc<Lifecycle>,
     /// The node's certificates, and which of its ports are secure.
     pub security: Arc<Security>,
+    /// The users.
+    pub logins: Arc<Logins>,
     /// How to ask each store.
     pub stores: Vec<Arc<Mailbox>>,
 }
@@ -54,22 +60,37 @@ impl Admin {
         let admin = Rc::new(self);
         if let Some(listener) = listener {
             let (admin, replies) = (Rc::clone(&admin), replies.clone());
-            let answer = async move |request: &HttpRequest| admin.answer(request, &replies).await;
-            tasks::spawn(connections::serve(tasks::adopt_listener(listener), answer));
+            let client_port = admin.security.client_port;
+            let port = listener.local_addr().map_or(client_port, |address| port_security(client_port, address));
+            let access = AccessControl::new(port, Arc::clone(&admin.logins), Arc::clone(&admin.security));
+            let acceptor = admin.security.tls.client_acceptor().clone();
+            let answer = async move |request: &HttpRequest, client: &Client| match access.check(
+                admin.clock.now(),
+                request,
+                client,
+            ) {
+                Ok(grant) => admin.answer(request, grant, &replies).await,
+                Err(refusal) => refusal,
+            };
+            tasks::spawn(connections::serve(tasks::adopt_listener(listener), acceptor, answer));
         }
         let replies = replies.clone();
         tasks::spawn(async move { admin.log_readiness(&replies).await });
     }
 
-    async fn answer(&self, request: &HttpRequest, replies: &Replies) -> Response {
+    async fn answer(&self, request: &HttpRequest, grant: Grant, replies: &Replies) -> Response {
         let (phase, reports) = (self.lifecycle.phase(), self.reports(replies));
+        let respond = |checks: HealthChecks| match grant {
+            Grant::Monitor => checks.response(request.is_verbose),
+            Grant::Probe => checks.bare_response(),
+        };
         match &request.path[..] {
             "/" => Response::text(200, PATHS.into()),
             "/metrics" => {
                 Response { kind: exposition::CONTENT_TYPE, ..Response::text(200, self.metrics(reports.await)) }
             }
-            "/livez" => health::live(phase, &reports.await).response(request.is_verbose),
-            "/readyz" => health::ready(phase, &reports.await).response(request.is_verbose),
+            "/livez" => respond(health::live(phase, &reports.await)),
+            "/readyz" => respond(health::ready(phase, &reports.await)),
             "/status" => Response { kind: "application/json", ..Response::text(200, self.status(reports.await)) },
             _ => Response::text(404, format!("not found; there are\n{PATHS}")),
         }

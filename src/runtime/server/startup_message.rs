@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use crate::cluster::state::ClusterState;
+use crate::runtime::admin::access::port_security;
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::Node;
 use crate::store::peer::admission::PortSecurity;
@@ -40,7 +41,13 @@ pub(crate) fn print_startup_message(
         }
         _ => String::new(),
     };
-    let admin = listening.admin.map_or_else(|| "none".into(), |admin| format!("http://{admin}"));
+    let admin = listening.admin.map_or_else(
+        || "none".into(),
+        |admin| match port_security(config.security.of_port(first), admin) {
+            PortSecurity::Open => format!("http://{admin}"),
+            PortSecurity::Secure => format!("https://{admin}"),
+        },
+    );
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     print_to_stdout(&format!(
         "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  stores   {stores}, shards {shards}\n{member}  \

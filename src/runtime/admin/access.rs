@@ -1,0 +1,244 @@
+//! Who may use the admin port.
+//!
+//! | request | open port | secure port |
+//! |---|---|---|
+//! | `/livez` or `/readyz` without `verbose` | answered | answered; without a login only `ok` or `failed` |
+//! | any other, without a token | answered, and counted as anonymous | refused |
+//! | with a token, in plain text | as over TLS, and counted as anonymous | refused |
+//! | with a token, over TLS | needs the right `monitor` | needs the right `monitor` |
+//!
+//! Each request is checked against the node's newest cluster state, so no login outlasts its user.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::connections::Client;
+use super::http::{Bearer, HttpRequest, Response};
+use crate::cluster::state::ClusterState;
+use crate::gateway::audit::{AuditEvent, AuditKind, AuditTrail};
+use crate::gateway::login::{Identity, LoginError, authenticate};
+use crate::runtime::config::audit;
+use crate::runtime::data_dir::node::AdoptedLevel;
+use crate::runtime::net::Security;
+use crate::sessions::token::SessionSecret;
+use crate::store::peer::admission::PortSecurity;
+use crate::types::ids::Micros;
+use crate::types::user::{Right, Token};
+
+/// How to get in.
+const REMEDY: &str = "use https:// and the header `Authorization: Bearer TOKEN`. `dkc user create NAME --may monitor` \
+    prints a token and the CA certificate. Only /livez and /readyz need neither";
+
+/// An admin port is secure if the client port is, and other machines can reach it.
+#[must_use]
+pub fn port_security(client_port: PortSecurity, address: SocketAddr) -> PortSecurity {
+    if address.ip().is_loopback() { PortSecurity::Open } else { client_port }
+}
+
+/// What the admin port checks tokens against. The main thread keeps it up to date.
+#[derive(Debug)]
+pub struct Logins {
+    operator_secrets: Vec<SessionSecret>,
+    adopted: Arc<AdoptedLevel>,
+    cluster: Mutex<Arc<ClusterState>>,
+}
+
+impl Logins {
+    /// The users of this cluster state, and the built-in user of these secrets.
+    #[must_use]
+    pub fn new(operator_secrets: Vec<SessionSecret>, adopted: Arc<AdoptedLevel>, cluster: Arc<ClusterState>) -> Logins {
+        Logins { operator_secrets, adopted, cluster: Mutex::new(cluster) }
+    }
+
+    /// Takes a newer state. Call it before the state is saved: `dkc user drop` returns once all nodes have saved it.
+    pub fn set_cluster(&self, cluster: Arc<ClusterState>) {
+        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = cluster;
+    }
+
+    fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {
+        let cluster = Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner));
+        authenticate(&self.operator_secrets, &cluster, self.adopted.level(), token)
+    }
+}
+
+/// What a request may see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Grant {
+    /// Everything.
+    Monitor,
+    /// Only whether a health check has passed.
+    Probe,
+}
+
+/// Why a request is refused.
+#[derive(Debug, PartialEq, Eq)]
+enum Refusal {
+    /// It came in plain text; with the token of this user, if any.
+    PlainText(Option<String>),
+    NoToken,
+    Login(LoginError),
+    /// This user lacks the right.
+    Forbidden(String),
+}
+
+/// Decides about the requests of the admin port.
+#[derive(Debug)]
+pub struct AccessControl {
+    is_secure: bool,
+    logins: Arc<Logins>,
+    audit_trail: RefCell<AuditTrail>,
+    security: Arc<Security>,
+}
+
+impl AccessControl {
+    /// For a secure port, or an open one.
+    #[must_use]
+    pub fn new(port: PortSecurity, logins: Arc<Logins>, security: Arc<Security>) -> AccessControl {
+        AccessControl { is_secure: port == PortSecurity::Secure, logins, audit_trail: RefCell::default(), security }
+    }
+
+    /// Checks a request. The error is its response.
+    pub(super) fn check(&self, now: Micros, request: &HttpRequest, client: &Client) -> Result<Grant, Response> {
+        let login = match request.bearer {
+            Bearer::Absent => None,
+            Bearer::Token(token) => Some(self.logins.authenticate(token)),
+            // A proxy in front of an open port may pass on tokens of its own.
+            Bearer::Foreign(key) => match key.ok_or(LoginError::Wrong).and_then(|key| self.logins.authenticate(key)) {
+                Err(_) if !self.is_secure => None,
+                login => Some(login),
+            },
+        };
+        let is_anonymous = login.is_none() || !client.is_encrypted;
+        let is_probe = matches!(&request.path[..], "/livez" | "/readyz") && !request.is_verbose;
+        let Err(refusal) = self.check_login(login, client) else {
+            if is_anonymous && !is_probe {
+                self.security.count_anonymous();
+            }
+            return Ok(Grant::Monitor);
+        };
+        if !is_probe || !matches!(refusal, Refusal::PlainText(None) | Refusal::NoToken) {
+            let event = self.audit_trail.borrow_mut().admit(now, refusal.audit_event(client));
+            event.iter().for_each(audit::log);
+        }
+        match is_probe {
+            true if self.is_secure => Ok(Grant::Probe),
+            true => Ok(Grant::Monitor),
+            false => Err(refusal.response()),
+        }
+    }
+
+    fn check_login(&self, login: Option<Result<Identity, LoginError>>, client: &Client) -> Result<(), Refusal> {
+        match login {
+            _ if self.is_secure && !client.is_encrypted => {
+                Err(Refusal::PlainText(login.and_then(Result::ok).map(|user| user.name)))
+            }
+            None if self.is_secure => Err(Refusal::NoToken),
+            None => Ok(()),
+            Some(Err(error)) => Err(Refusal::Login(error)),
+            Some(Ok(user)) if user.rights.has(Right::Monitor) => Ok(()),
+            Some(Ok(user)) => Err(Refusal::Forbidden(user.name)),
+        }
+    }
+}
+
+impl Refusal {
+    fn response(&self) -> Response {
+        let (code, text) = match self {
+            Refusal::PlainText(_) => (403, format!("this port needs TLS and a login: {REMEDY}")),
+            Refusal::NoToken => (401, format!("this port needs a login: {REMEDY}")),
+            Refusal::Login(LoginError::Wrong) => {
+                (401, "the token is wrong, or its user was dropped; see `dkc user list`".into())
+            }
+            Refusal::Login(LoginError::NotYetKnown) => (503, "this node does not know the token yet; try again".into()),
+            Refusal::Forbidden(user) => {
+                (403, format!("user {user} lacks the right `monitor`; run `dkc user create NAME --may monitor`"))
+            }
+        };
+        Response::text(code, text + "\n")
+    }
+
+    fn audit_event(&self, client: &Client) -> AuditEvent {
+        let (kind, user, detail) = match self {
+            Refusal::PlainText(Some(user)) => {
+                (AuditKind::FailedLogin, Some(user), "the token came in plain text, and has leaked; drop this user")
+            }
+            Refusal::PlainText(None) => (AuditKind::Refusal, None, "plain text"),
+            Refusal::NoToken => (AuditKind::Refusal, None, "no token"),
+            Refusal::Login(LoginError::Wrong) => (AuditKind::FailedLogin, None, "wrong token"),
+            Refusal::Login(LoginError::NotYetKnown) => {
+                (AuditKind::FailedLogin, None, "a token that this node does not know yet")
+            }
+            Refusal::Forbidden(user) => (AuditKind::Refusal, Some(user), "the user lacks the right monitor"),
+        };
+        AuditEvent::new(kind, user.map(String::as_str), &client.address, format!("admin port: {detail}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::gateway::login::operator_token;
+    use crate::runtime::admin::access::*;
+    use crate::runtime::admin::http::parse;
+    use crate::types::ids::FormatLevel;
+
+    const SECRET: SessionSecret = SessionSecret([7; 16]);
+
+    /// What a request may see, or the status code of its refusal; and whether it was counted as anonymous.
+    fn check(port: PortSecurity, is_encrypted: bool, path: &str, token: &str) -> (Result<Grant, u16>, bool) {
+        let logins = Logins::new(vec![SECRET], Arc::new(AdoptedLevel::new(FormatLevel::FIRST)), Arc::default());
+        let security = Security::for_tests(port);
+        let access = AccessControl::new(port, Arc::new(logins), Arc::clone(&security));
+        let header = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
+        let request =
+            parse(format!("GET {path} HTTP/1.1\r\n{header}\r\n").as_bytes()).expect("valid").expect("complete");
+        let result = access.check(Micros(0), &request, &Client { address: String::new(), is_encrypted });
+        (result.map_err(|response| response.code), security.anonymous_connections() > 0)
+    }
+
+    /// A valid token, the same as a bare key, a wrong token, and one of a later cluster state.
+    fn tokens() -> [String; 4] {
+        let valid = operator_token(&SECRET, &ClusterState::default());
+        let other = "ab".repeat(16);
+        [valid.to_string(), format!("{:032x}", valid.secret), format!("dkc_0_{other}"), format!("dkc_9_{other}")]
+    }
+
+    #[test]
+    fn a_secure_port_needs_tls_and_a_token_for_all_but_bare_health_checks() {
+        let [valid, key, wrong, unknown] = tokens();
+        let check = |is_encrypted, path, token: &str| {
+            let (result, is_counted) = check(PortSecurity::Secure, is_encrypted, path, token);
+            assert!(!is_counted);
+            result
+        };
+        for path in
+            ["/", "/metrics", "/status", "/%6Detrics", "/livez?verbose", "/readyz?verbose=1", "/livez/../metrics"]
+        {
+            let over_tls = [&valid[..], &key, "", &wrong, "junk", &unknown].map(|token| check(true, path, token));
+            assert_eq!(
+                over_tls,
+                [Ok(Grant::Monitor), Ok(Grant::Monitor), Err(401), Err(401), Err(401), Err(503)],
+                "{path}"
+            );
+            assert_eq!([check(false, path, ""), check(false, path, &valid)], [Err(403); 2], "{path}");
+        }
+        for path in ["/livez", "/readyz"] {
+            for (is_encrypted, token) in [(false, ""), (false, &valid[..]), (true, ""), (true, &wrong[..])] {
+                assert_eq!(check(is_encrypted, path, token), Ok(Grant::Probe));
+            }
+            assert_eq!(check(true, path, &valid), Ok(Grant::Monitor));
+        }
+    }
+
+    #[test]
+    fn an_open_port_counts_what_a_secure_one_would_refuse() {
+        let [valid, _, wrong, _] = tokens();
+        let check = |is_encrypted, path, token: &str| check(PortSecurity::Open, is_encrypted, path, token);
+        for (is_encrypted, token) in [(false, ""), (true, ""), (false, &valid[..]), (true, "of-a-proxy")] {
+            assert_eq!(check(is_encrypted, "/metrics", token), (Ok(Grant::Monitor), true), "{token}");
+            assert_eq!(check(is_encrypted, "/livez", token), (Ok(Grant::Monitor), false), "{token}");
+        }
+        assert_eq!(check(true, "/metrics", &valid), (Ok(Grant::Monitor), false));
+        assert_eq!(check(true, "/metrics", &wrong), (Err(401), false));
+    }
+}
