@@ -29,9 +29,11 @@ use dkc::types::session::{Credentials, Opened};
 use dkc::types::status::{ShardStatus, StoreStatus};
 use dkc::types::totals::Totals;
 use dkc::types::update::{Bounds, Update};
+use dkc::types::user::{NamespaceFilter, Right, Rights, User};
 use dkc::wal::GroupState;
 use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use dkc::wal::segment::{SegmentEnd, SegmentHeader};
+use dkc::wire::calls::users::CreateUser;
 use dkc::wire::client::{
     AttachReply, Encoder, GetReply, Hello, IncrementReply, NamespacesRequest, Part, Resolution, ResolveReply,
     ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
@@ -186,6 +188,16 @@ fn requests() -> Vec<Message> {
         }),
         message("plan-cluster", |e, out| {
             e.plan_cluster(out, 17, &[NodeNumber(1)], &[PlannedNode { stores: 2, memory_bytes_max: 1 << 30 }]);
+        }),
+        message("login", |e, out| {
+            let hello = Hello { protocol_min: 1, protocol_max: 1, cluster_id: None, client_name: "" };
+            e.login(out, 1, &hello, Some(SessionSecret(SECRET).operator_key().into()));
+        }),
+        message("create-user", |e, out| {
+            let namespaces = Some(NamespaceFilter { patterns: vec!["t:*".into()], has_default: true });
+            let user =
+                User { name: "web".into(), rights: Rights { may: vec![Right::Count], namespaces }, ..User::default() };
+            e.call(out, 23, &CreateUser { user, last_drop: Default::default() }.into());
         }),
         message("join-cluster", |e, out| {
             let mac = SessionSecret(SECRET).invitation_mac(5, None);
