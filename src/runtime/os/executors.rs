@@ -14,8 +14,8 @@ use rustix::thread::CpuSet;
 use crate::types::ids::StoreId;
 use crate::types::limits::EXECUTOR_IO_BYTES;
 
-/// When the preemption timer of an executor fires: practically never.
-const PREEMPT_AFTER: Duration = Duration::from_secs(365 * 24 * 3_600);
+/// When the preemption timer of an executor fires: practically never. It is the main cause of late wake-ups.
+pub(super) const PREEMPT_AFTER: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// The cores that this process may run on. Empty if the kernel does not tell.
 #[must_use]
@@ -63,16 +63,16 @@ fn run<F: AsyncFnOnce() -> Result<(), String>>(core: Option<usize>, body: F) -> 
     if let Some(core) = core {
         pin(core);
     }
-    let executor = executor().map_err(|error| format!("cannot start an executor: {error}"))?;
+    let executor = executor(PREEMPT_AFTER).map_err(|error| format!("cannot start an executor: {error}"))?;
     executor.run(body())
 }
 
 /// The thread is pinned here and not by glommio, which needs a complete /sys, and sandboxes often lack
 /// that. glommio would register 10 MiB of memory by default, more than an ordinary user may lock, and
 /// nothing here uses registered buffers.
-pub(super) fn executor() -> glommio::Result<LocalExecutor, ()> {
+pub(super) fn executor(preempt_after: Duration) -> glommio::Result<LocalExecutor, ()> {
     let builder = LocalExecutorBuilder::new(Placement::Unbound);
-    builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(PREEMPT_AFTER).make()
+    builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(preempt_after).make()
 }
 
 /// Pins this thread to a core. If that fails, the store is only slower.

@@ -1,7 +1,7 @@
 //! The background executor: one glommio executor for the work of a node that is no store's, such as the admin port and
 //! scrubbing. Its tasks share one thread, so none of them may block.
 //!
-//! This file contains three faults of glommio 0.9:
+//! This file works around three faults of glommio 0.9:
 //!
 //! - **Late wake-ups.** Its loop can go to sleep although a task is ready: when a completion that no task waits for
 //!   arrives just before the tasks are run. The task then waits for the next event, which may never come. A timer is no
@@ -37,11 +37,15 @@ const HEARTBEAT: Duration = Duration::from_millis(250);
 /// # Errors
 /// If the executor or one of its threads cannot be started.
 pub fn start_executor(start: impl FnOnce(Replies) + Send + 'static) -> io::Result<()> {
+    start_with_preemption(executors::PREEMPT_AFTER, start)
+}
+
+fn start_with_preemption(preempt_after: Duration, start: impl FnOnce(Replies) + Send + 'static) -> io::Result<()> {
     let (started, result) = mpsc::channel();
     Builder::new().name("background".into()).spawn(move || {
         // The receiver waits for this one message.
         let report = |result| drop(started.send(result));
-        let executor = match executors::executor() {
+        let executor = match executors::executor(preempt_after) {
             Ok(executor) => executor,
             Err(error) => return report(Err(io::Error::other(error.to_string()))),
         };
@@ -160,10 +164,14 @@ mod tests {
     /// Only ends a test that hangs.
     const PATIENCE: Duration = Duration::from_secs(60);
 
+    /// With so short a timer, glommio's loop sleeps beside a ready task about once in 10,000 wake-ups on a busy machine.
+    const PREEMPT_AFTER: Duration = Duration::from_micros(300);
+
     /// Runs a task on a new executor, and returns its result.
     fn run<T: Send + 'static>(task: impl AsyncFnOnce(Replies) -> T + Send + 'static) -> T {
         let (done, result) = mpsc::channel();
-        start_executor(move |replies| spawn(async move { drop(done.send(task(replies).await)) })).expect("it starts");
+        start_with_preemption(PREEMPT_AFTER, move |replies| spawn(async move { drop(done.send(task(replies).await)) }))
+            .expect("it starts");
         result.recv_timeout(PATIENCE).expect("a task was not woken")
     }
 
@@ -185,7 +193,7 @@ mod tests {
     /// Replies race with timers, whose completions can make glommio sleep while a task is ready.
     #[test]
     fn no_reply_is_left_with_a_sleeping_executor() {
-        const ROUNDS: u64 = 2_000;
+        const ROUNDS: u64 = 4_000;
         let (requests, received) = mpsc::channel::<(u64, ReplyTo<u64>)>();
         std::thread::spawn(move || received.iter().for_each(|(round, reply_to)| reply_to.send(round)));
         let replied = run(async move |replies| {
