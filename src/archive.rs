@@ -166,6 +166,19 @@ pub struct NamespacesPiece {
     pub list: Vec<u8>,
 }
 
+/// The state of replica checks at A. From format level 5 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChecksPiece {
+    /// The namespace of the last check.
+    pub namespace: u32,
+    /// Its period.
+    pub period: u64,
+    /// Its first and last hash.
+    pub range: [u64; 2],
+    /// The replicas that have diverged.
+    pub diverged: Vec<u64>,
+}
+
 /// The pages that follow belong to this table, until the next one. All tables of namespaces that existed at A are there.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct TablePiece {
@@ -264,7 +277,7 @@ macro_rules! archived {
 
 archived! {
     CheckpointHeader DedupPiece PagePiece RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
-    NamespacesPiece TablePiece CheckpointFooter
+    NamespacesPiece TablePiece ChecksPiece CheckpointFooter
 }
 
 const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";

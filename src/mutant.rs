@@ -119,6 +119,11 @@ pub const NODE: &[Mutant] = &[
 /// Bugs that the simulator must find with a cluster.
 pub const CLUSTER: &[Mutant] = &[
     Mutant {
+        name: "sums-include-later-entries",
+        what: "a replica sums a checked range after it has applied later entries",
+    },
+    Mutant { name: "the-leader-is-always-right", what: "replicas are compared with their leader, not with a majority" },
+    Mutant {
         name: "lost-parts-taken-for-refused",
         what: "increments are reported as refused when the connection to the node that may have applied them breaks",
     },
@@ -313,6 +318,19 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "checks-below-their-level", what: "check entries are written before every node can read them" },
+    Mutant {
+        name: "unfinished-states-are-summed",
+        what: "a replica sends checksums during the replay over a snapshot",
+    },
+    Mutant { name: "missing-tables-not-noticed", what: "a table that only the leader lacks is never checked" },
+    Mutant { name: "quarantined-replicas-are-read", what: "a diverged replica replies to reads" },
+    Mutant { name: "quarantined-replicas-send-snapshots", what: "a diverged replica sends its state to others" },
+    Mutant {
+        name: "verdicts-wait-for-commit",
+        what: "after a restart a diverged replica serves until it hears a leader",
+    },
+    Mutant { name: "divergence-not-in-checkpoints", what: "a checkpoint forgets which replicas have diverged" },
     Mutant { name: "pipelined-writes-pass-table-reads", what: "a Redis pipeline sends a write together with a DBSIZE" },
     Mutant {
         name: "pipelined-updates-of-a-key-race",

@@ -134,6 +134,11 @@ impl Encoder {
             PeerMessage::Leads { shard, term } => {
                 fb::PeerNoteArgs { kind: fb::NoteKind::Leads, shard: shard.0, term: term.0, ..Default::default() }
             }
+            PeerMessage::Checksum { shard, replica, index, checksum } => fb::PeerNoteArgs {
+                index: index.0,
+                checksum: *checksum,
+                ..replica_note(fb::NoteKind::Checksum, *shard, *replica)
+            },
             PeerMessage::Control(message) => {
                 let content = Some(self.builder.create_vector(&message.encode()));
                 fb::PeerNoteArgs { kind: fb::NoteKind::Control, content, ..Default::default() }

@@ -454,16 +454,17 @@ impl ::flatbuffers::SimpleToVerifyInSlice for RaftKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NOTE_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NOTE_KIND: u8 = 5;
+pub const ENUM_MAX_NOTE_KIND: u8 = 6;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NOTE_KIND: [NoteKind; 6] = [
+pub const ENUM_VALUES_NOTE_KIND: [NoteKind; 7] = [
   NoteKind::SessionMark,
   NoteKind::Belongs,
   NoteKind::Removed,
   NoteKind::SessionsEnded,
   NoteKind::Control,
   NoteKind::Leads,
+  NoteKind::Checksum,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -483,9 +484,11 @@ impl NoteKind {
   pub const Control: Self = Self(4);
   /// The sender leads `shard` in `term`. For nodes without a replica of the shard. Needs format level 4.
   pub const Leads: Self = Self(5);
+  /// The `checksum` of `replica` for the check entry at `index` of `shard`. Needs format level 5.
+  pub const Checksum: Self = Self(6);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 5;
+  pub const ENUM_MAX: u8 = 6;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::SessionMark,
     Self::Belongs,
@@ -493,6 +496,7 @@ impl NoteKind {
     Self::SessionsEnded,
     Self::Control,
     Self::Leads,
+    Self::Checksum,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -503,6 +507,7 @@ impl NoteKind {
       Self::SessionsEnded => Some("SessionsEnded"),
       Self::Control => Some("Control"),
       Self::Leads => Some("Leads"),
+      Self::Checksum => Some("Checksum"),
       _ => None,
     }
   }
@@ -3931,6 +3936,8 @@ impl<'a> PeerNote<'a> {
   pub const VT_ENDED_LASTS: ::flatbuffers::VOffsetT = 14;
   pub const VT_CONTENT: ::flatbuffers::VOffsetT = 16;
   pub const VT_TERM: ::flatbuffers::VOffsetT = 18;
+  pub const VT_INDEX: ::flatbuffers::VOffsetT = 20;
+  pub const VT_CHECKSUM: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -3942,6 +3949,8 @@ impl<'a> PeerNote<'a> {
     args: &'args PeerNoteArgs<'args>
   ) -> ::flatbuffers::WIPOffset<PeerNote<'bldr>> {
     let mut builder = PeerNoteBuilder::new(_fbb);
+    builder.add_checksum(args.checksum);
+    builder.add_index(args.index);
     builder.add_term(args.term);
     builder.add_session_mark(args.session_mark);
     builder.add_replica(args.replica);
@@ -4012,6 +4021,20 @@ impl<'a> PeerNote<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PeerNote::VT_TERM, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn index(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(PeerNote::VT_INDEX, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn checksum(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(PeerNote::VT_CHECKSUM, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PeerNote<'_> {
@@ -4028,6 +4051,8 @@ impl ::flatbuffers::Verifiable for PeerNote<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ended_lasts", Self::VT_ENDED_LASTS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("content", Self::VT_CONTENT, false)?
      .visit_field::<u64>("term", Self::VT_TERM, false)?
+     .visit_field::<u64>("index", Self::VT_INDEX, false)?
+     .visit_field::<u64>("checksum", Self::VT_CHECKSUM, false)?
      .finish();
     Ok(())
   }
@@ -4041,6 +4066,8 @@ pub struct PeerNoteArgs<'a> {
     pub ended_lasts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub content: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub term: u64,
+    pub index: u64,
+    pub checksum: u64,
 }
 impl<'a> Default for PeerNoteArgs<'a> {
   #[inline]
@@ -4054,6 +4081,8 @@ impl<'a> Default for PeerNoteArgs<'a> {
       ended_lasts: None,
       content: None,
       term: 0,
+      index: 0,
+      checksum: 0,
     }
   }
 }
@@ -4096,6 +4125,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PeerNoteBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(PeerNote::VT_TERM, term, 0);
   }
   #[inline]
+  pub fn add_index(&mut self, index: u64) {
+    self.fbb_.push_slot::<u64>(PeerNote::VT_INDEX, index, 0);
+  }
+  #[inline]
+  pub fn add_checksum(&mut self, checksum: u64) {
+    self.fbb_.push_slot::<u64>(PeerNote::VT_CHECKSUM, checksum, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PeerNoteBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PeerNoteBuilder {
@@ -4121,6 +4158,8 @@ impl ::core::fmt::Debug for PeerNote<'_> {
       ds.field("ended_lasts", &self.ended_lasts());
       ds.field("content", &self.content());
       ds.field("term", &self.term());
+      ds.field("index", &self.index());
+      ds.field("checksum", &self.checksum());
       ds.finish()
   }
 }

@@ -314,6 +314,9 @@ fn note(table: fb::PeerNote<'_>) -> Result<PeerMessage, PayloadError> {
         fb::NoteKind::Removed => Ok(PeerMessage::Removed { shard, replica }),
         fb::NoteKind::SessionsEnded => ranges(&table).map(PeerMessage::SessionsEnded),
         fb::NoteKind::Leads => Ok(PeerMessage::Leads { shard, term: Term(number(table.term())?) }),
+        fb::NoteKind::Checksum => {
+            Ok(PeerMessage::Checksum { shard, replica, index: index(table.index())?, checksum: table.checksum() })
+        }
         fb::NoteKind::Control => {
             let message = ControlMessage::decode(table.content().unwrap_or_default().bytes());
             message.map(PeerMessage::Control).map_err(|error| PayloadError::malformed(error.to_string()))

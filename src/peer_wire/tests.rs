@@ -80,6 +80,7 @@ fn messages() -> Vec<PeerMessage> {
         PeerMessage::SessionsEnded([(SessionId(2), SessionId(2)), (SessionId(4), SessionId(1 << 40))].into()),
         PeerMessage::MembershipQuery { shard: ShardId(3), replica: ReplicaId(4) },
         PeerMessage::Removed { shard: ShardId(3), replica: ReplicaId(4) },
+        PeerMessage::Checksum { shard: ShardId(3), replica: ReplicaId(2), index: Index(9), checksum: u64::MAX },
         PeerMessage::Leads { shard: ShardId(3), term: Term(4) },
     ];
     said.into_iter().map(envelope).chain(others).collect()

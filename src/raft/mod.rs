@@ -122,7 +122,7 @@ use reads::OwnerReads;
 use snapshot_transfer::CheckpointReceiver;
 pub use view::PeerView;
 
-/// A replica on a full disk waits so many election timeouts longer than others before it campaigns. That is time for
+/// A replica that should lead last waits this number of election timeouts longer than others before it campaigns. That is time for
 /// two elections of the others, even if the first one is a split vote.
 const ELECTIONS_DEFERRED: u64 = 4;
 /// How often the election timeout doubles after failed elections. A vote takes two writes, one at each side, and a slow
@@ -194,8 +194,8 @@ pub struct Conditions {
     /// The store's limit of concurrent campaigns is reached. This replica has to wait; if it campaigns itself, it stops
     /// and lets another replica try.
     pub campaigns_full: bool,
-    /// The store's disk is full. Its replicas campaign only if no other replica does.
-    pub disk_full: bool,
+    /// The replica campaigns only if no other one does: its store's disk is full, or its state has diverged.
+    pub leads_last: bool,
 }
 
 /// Why a request was refused. It has no effect, now or later.
@@ -265,7 +265,7 @@ pub struct Group {
     election_at: Micros,
     /// Terms that this replica has begun since it last had a leader or was one: failed elections.
     failed_elections: u32,
-    /// With a full disk: it has already skipped an election since it last had a leader.
+    /// If it should lead last: it has already skipped an election since it last had a leader.
     has_deferred: bool,
     log: Log,
     history: ConfigurationHistory,
@@ -355,7 +355,7 @@ impl Group {
         match self.role {
             Role::Leader(_) => self.tick_leader(now, conditions, effects),
             _ if now < self.election_at || !self.is_promotable() => {}
-            _ if conditions.disk_full && !self.has_deferred => self.defer_to_others(now),
+            _ if conditions.leads_last && !self.has_deferred => self.defer_to_others(now),
             _ if self.awaits_disk(conditions) => self.reset_election_timer(now),
             _ if conditions.campaigns_full && mutant!("lost-campaigns-keep-their-turn") => {
                 self.reset_election_timer(now);
@@ -592,8 +592,8 @@ impl Group {
         self.election_at = now.plus(election + self.prng.below(election));
     }
 
-    /// Skips one election, so that a replica with free disk space can lead. It skips only one: if all disks are full,
-    /// somebody has to lead all the same.
+    /// Skips one election, so that a fitter replica can lead. It skips only one, because no other replica may be
+    /// able to win.
     fn defer_to_others(&mut self, now: Micros) {
         self.has_deferred = true;
         let election = self.timing.election_micros;

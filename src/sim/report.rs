@@ -155,5 +155,8 @@ report! {
     salvages_compared: "salvaged replicas whose counts were compared",
     lossy_salvages_compared: "salvaged replicas with lost entries whose counts were compared",
     longer_logs_passed_over: "salvaged sources chosen although another log was longer",
+    check_passes: "passes of replica checks",
+    forgeries_found: "forged replicas quarantined",
+    forged_leaders: "forged leaders quarantined",
     nodes_moved: "nodes restarted with another address",
 }

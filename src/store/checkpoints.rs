@@ -227,6 +227,7 @@ impl Store {
         if replica.machine.contradicts(&self.config.founding_map) {
             return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
         }
+        replica.checks.is_quarantined |= replica.has_diverged(replica.group.replica());
         self.checkpoints.unfinished_tables.insert(shard);
         // They read the state that is gone.
         replica.scans = Scans::default();

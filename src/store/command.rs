@@ -56,6 +56,13 @@
 //! call       varint bytes │ a control request, as the client has sent it (wire/calls)
 //! ```
 //!
+//! The entries of replica checks, from format level 5 on:
+//!
+//! ```text
+//! check      varint namespace │ varint period │ varint first hash │ varint last hash
+//! diverged   varint replica
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -75,11 +82,13 @@
 //! a part once; the shard that owns its keys joins all parts that wait into one entry. The *position* of an increment
 //! counts through all parts of its entry, including those that turn out to be repeated or refused.
 
+mod checks;
 mod meta;
 mod periods;
 #[cfg(test)]
 mod tests;
 
+pub use checks::{CheckEntry, CheckedRange};
 pub use meta::{
     MetaBatch, MetaPart, close_part, cluster_part, evict_part, expire_part, forget_part, leave_part, level_part,
     open_part,
@@ -115,6 +124,8 @@ pub enum Command<'a> {
     Ended(Vec<SessionRange>),
     /// Periods of namespaces are deleted.
     Periods(ExpiredPeriods),
+    /// A step of the replica checks of a counting shard.
+    Check(CheckEntry),
     /// The cluster map, encoded.
     Map(&'a [u8]),
     /// Requests of clients to the meta shard, and what its leader adds.
@@ -137,6 +148,8 @@ const KIND_META: u8 = 4;
 const KIND_ENDED: u8 = 6;
 const KIND_TIMED: u8 = 8;
 const KIND_PERIODS: u8 = 9;
+const KIND_CHECK: u8 = 10;
+const KIND_DIVERGED: u8 = 11;
 
 const PART_PLAIN: u8 = 0;
 const PART_STAMPED: u8 = 1;
@@ -407,6 +420,9 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
         [COMMAND_FORMAT, KIND_ENDED, content @ ..] => CommandReader(content).ranges().map(Command::Ended),
         [COMMAND_FORMAT, KIND_PERIODS, content @ ..] => {
             ExpiredPeriods::read(CommandReader(content)).map(Command::Periods)
+        }
+        [COMMAND_FORMAT, kind @ (KIND_CHECK | KIND_DIVERGED), content @ ..] => {
+            CheckEntry::read(*kind, CommandReader(content)).map(Command::Check)
         }
         [COMMAND_FORMAT, KIND_META, content @ ..] => {
             let mut rest = CommandReader(content);

@@ -78,6 +78,12 @@ impl Store {
                 }
             }
             PeerMessage::Leads { shard, term } => self.take_announcement(from, shard, term),
+            PeerMessage::Checksum { shard, replica, index, checksum } => {
+                if let Some(position) = self.position_of(shard) {
+                    self.take_checksum(position, from, replica, index, checksum);
+                    self.handle_effects(position);
+                }
+            }
             PeerMessage::Control(message) => self.control(from, message),
         }
     }
@@ -227,8 +233,9 @@ impl Store {
         while let Some(shard) = self.schedule.next_due(self.now) {
             let Some(position) = self.position_of(shard) else { continue };
             let campaigns_full = self.schedule.campaigns_besides(shard) >= STORE_CAMPAIGNS_MAX;
-            let conditions = Conditions { log_stalled, campaigns_full, disk_full };
             let replica = &mut self.replicas[position];
+            let conditions =
+                Conditions { log_stalled, campaigns_full, leads_last: disk_full || replica.checks.is_quarantined };
             replica.timer = None;
             if replica.group.deadline().is_some_and(|deadline| deadline <= self.now) {
                 replica.group.tick(self.now, conditions, &mut self.effects);
@@ -335,7 +342,9 @@ impl Store {
     /// Handles what a group asks about checkpoints.
     fn checkpoint_work(&mut self, position: usize, work: CheckpointWork) {
         let shard = self.replicas[position].shard;
+        let may_send = !self.replicas[position].checks.is_quarantined || mutant!("quarantined-replicas-send-snapshots");
         match work {
+            CheckpointWork::Wanted { .. } if !may_send => {}
             CheckpointWork::Wanted { from } => {
                 self.set_cache(position);
                 let newest = self.checkpoints.scheduler.kept(shard).newest.filter(|newest| newest.from.index >= from);
@@ -346,7 +355,7 @@ impl Store {
             }
             CheckpointWork::Read { to, checkpoint, offset } => {
                 let kept = self.checkpoints.scheduler.kept(shard);
-                match kept.iter().find(|one| one.number == checkpoint.number) {
+                match kept.iter().find(|one| one.number == checkpoint.number && may_send) {
                     Some(one) => self.checkpoints.transfers.read(self.now, shard, to, (checkpoint, one.bytes), offset),
                     None => {
                         let group = &mut self.replicas[position].group;
@@ -403,6 +412,9 @@ impl Store {
             self.output.broadcast(Broadcast::SessionsExpired(replica.expired_up_to()));
         }
         replica.propose_expiry(self.sessions.expired_up_to, &mut self.effects);
+        if replica.checks.has_applied() {
+            self.handle_applied_checks(position);
+        }
         self.write_map(position);
         let group = &self.replicas[position].group;
         if group.is_leader() && group.configuration_at(group.applied()).0 != was_configured {
@@ -412,6 +424,7 @@ impl Store {
         } else if group.has_applied_own_term() && !has_led {
             // Otherwise the controller would take the shard for one without a leader until its next poll.
             self.report_load();
+            self.run_checks(position);
         }
         self.cluster_changed(position);
     }

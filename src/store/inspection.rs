@@ -1,13 +1,41 @@
-//! What the simulator looks at in a store at the end of a run.
+//! What the simulator looks at in a store, and what it changes there.
 
 use crate::cluster::state::ClusterState;
+use crate::counters::Increment;
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
 use crate::types::cluster::ClusterStatus;
-use crate::types::ids::{FormatLevel, SessionId};
+use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId};
 use crate::types::location::StoreLocation;
+use crate::types::update::Update;
 
 impl Store {
+    /// Changes `--scrub-every` while the store runs.
+    pub fn set_scrub_every(&mut self, micros: u64) {
+        self.config.scrub_every_micros = micros;
+    }
+
+    /// Changes one counter of a replica behind the back of its log. `choice` selects the table, whether a key is changed,
+    /// deleted or added, and the key.
+    pub fn forge(&mut self, shard: ShardId, choice: u64) {
+        let Some(replica) = self.replicas.iter_mut().find(|replica| replica.shard == shard) else { return };
+        let (first, last) = replica.range();
+        let Some(shard) = replica.machine.counting_mut() else { return };
+        let tables: Vec<_> = shard.tables.iter().map(|(key, _)| key).collect();
+        let (table, choice) = (tables[choice as usize % tables.len()], choice as usize / tables.len());
+        let Some(counters) = shard.tables.get_mut(table).map(|table| &mut table.counters) else { return };
+        let seed = table.0.routing_seed(self.cluster.map().routing_seed);
+        let existing = counters.counters_in(first..=last).nth(choice / 3 % counters.len().max(1) as usize);
+        let mut new_keys = (0u64..).map(|number| format!("forged {number}").into_bytes());
+        let (update, key, delta) = match (existing, choice % 3) {
+            (Some(counter), 0) => (Update::Add, Some(counter.key.to_vec()), if counter.count > 0 { -1 } else { 1 }),
+            (Some(counter), 1) => (Update::Delete, Some(counter.key.to_vec()), 0),
+            _ => (Update::Add, new_keys.find(|key| (first..=last).contains(&KeyHash::of(seed, key))), 1),
+        };
+        let key = key.unwrap_or_default();
+        counters.update(update, &[Increment { hash: KeyHash::of(seed, &key), key: &key, delta }], &mut Vec::new());
+    }
+
     /// The location of this store.
     #[must_use]
     pub fn location(&self) -> StoreLocation {

@@ -15,7 +15,7 @@ use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::calls::CallResult;
 use crate::store::checkpoint::loader::LoadedState;
-use crate::store::command::{self, CommandError};
+use crate::store::command::{self, CheckEntry, CommandError};
 use crate::store::counting::CountingShard;
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
@@ -55,6 +55,8 @@ pub(crate) struct EntryResults {
     pub(crate) outcomes: Vec<IncrementOutcome>,
     /// One for each part.
     pub(crate) part_outcomes: Vec<PartOutcome>,
+    /// Set by an entry of replica checks, and taken by the replica.
+    pub(crate) check: Option<CheckEntry>,
 }
 
 /// The result of one part.

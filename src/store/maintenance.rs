@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::cluster::next_membership_change;
 use crate::mutant::mutant;
 use crate::raft::PeerView;
+use crate::raft::configuration::Change;
 use crate::store::Store;
 use crate::store::peer::PeerMessage;
 use crate::store::peer::leaders::Announcements;
@@ -51,6 +52,9 @@ impl Store {
             }
             return;
         }
+        if replica.checks.is_quarantined {
+            return self.transfer_to_successor(position);
+        }
         self.announce_leader(position);
         // It was refused if leadership was being transferred, and the shard may have applied nothing since.
         self.replicas[position].propose_expiry(self.sessions.expired_up_to, &mut self.effects);
@@ -63,6 +67,7 @@ impl Store {
         if self.draining {
             return self.transfer_to_successor(position);
         }
+        self.run_checks(position);
         let should_not_lead = self.disk_health.was_full_lately(self.now) || self.cluster.is_drained(self.here.node);
         if should_not_lead && self.has_fit_successor(&self.replicas[position]) {
             self.transfer_to_successor(position);
@@ -133,6 +138,7 @@ impl Store {
             return;
         }
         let member = replica.group.configuration().1.member_at(preferred).map(|member| member.replica);
+        let member = member.filter(|member| !replica.has_diverged(*member));
         if let Some(to) = member.filter(|to| replica.may_transfer_leadership(self.now) && self.keeps_up(replica, *to)) {
             // Refused only if a transfer is under way or not possible now. The next maintenance tries again.
             if self.replicas[position].group.transfer(self.now, to).is_ok() {
@@ -153,11 +159,14 @@ impl Store {
         heard && !peer.is_lost && peer.matched.0 + APPEND_ENTRIES_MAX as u64 >= replica.group.last().0
     }
 
-    /// The best successor of a leader here: a voter that has caught up, if possible one that is fit to lead.
+    /// The best successor of a leader here: a voter that has caught up and not diverged, if possible one that is fit to lead.
     fn successor(&self, replica: &Replica) -> Option<ReplicaId> {
         let (_, configuration) = replica.group.configuration();
         let votes = |peer: &PeerView| configuration.member(peer.replica).is_some_and(|member| member.incoming);
-        let able = replica.group.peers().filter(|peer| votes(peer) && self.is_close(replica, peer));
+        let able = replica
+            .group
+            .peers()
+            .filter(|peer| votes(peer) && self.is_close(replica, peer) && !replica.has_diverged(peer.replica));
         able.max_by_key(|peer| (self.is_fit_to_lead(replica, peer.replica), peer.matched, peer.replica))
             .map(|peer| peer.replica)
     }
@@ -218,7 +227,9 @@ impl Store {
         }
         let (based_on, configuration) = replica.group.configuration();
         let keeps_up = |other| other == replica.group.replica() || self.keeps_up(replica, other);
-        if let Some(change) = next_membership_change(configuration, placement, keeps_up) {
+        // Diverged replicas alone could neither serve the shard, nor give it to others.
+        let is_safe = |change: &Change| !matches!(change, Change::Voters(all) if all.iter().all(|one| replica.has_diverged(*one)));
+        if let Some(change) = next_membership_change(configuration, placement, keeps_up).filter(is_safe) {
             // Refused while another change is under way.
             let _ = self.replicas[position].group.change(self.now, &change, based_on, &mut self.effects);
         }

@@ -507,9 +507,10 @@ impl Store {
     }
 
     /// Digests of counters and sessions, by shard. They do not depend on order and layout in memory, so equal states
-    /// have equal digests.
+    /// have equal digests. Quarantined replicas are left out.
     pub fn digests(&self) -> impl Iterator<Item = (ShardId, Index, u64)> {
-        let whole = self.replicas.iter().filter(|replica| replica.machine.is_consistent());
+        let whole =
+            self.replicas.iter().filter(|replica| replica.machine.is_consistent() && !replica.checks.is_quarantined);
         whole.filter_map(|replica| Some((replica.shard, replica.group.applied(), replica.machine.counting()?.digest())))
     }
 

@@ -86,6 +86,18 @@ pub enum ReplicaEvent {
         /// The replica.
         replica: ReplicaId,
     },
+    /// A leader here has finished a pass of replica checks over its shard.
+    CheckPassEnded {
+        /// The shard.
+        shard: ShardId,
+    },
+    /// A leader here has found that the replicas of its shard have different counters.
+    Mismatch {
+        /// The shard.
+        shard: ShardId,
+        /// The replica that differs from a majority. `None` if no majority agrees.
+        diverged: Option<StoreLocation>,
+    },
 }
 
 impl ReplicaEvent {

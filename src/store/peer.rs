@@ -16,7 +16,7 @@ use crate::raft::heartbeats::Beat;
 use crate::sessions::ended::SessionRange;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Target, Ticket};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, ReplicaId, SessionId, ShardId, Term};
+use crate::types::ids::{FormatLevel, Index, ReplicaId, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
 /// A message from one store to another. Each may be lost, late or repeated.
@@ -59,6 +59,17 @@ pub enum PeerMessage {
         /// The term in which the sender leads.
         term: Term,
     },
+    /// A replica has applied a check entry, and tells its leader the result. Needs format level 5.
+    Checksum {
+        /// The shard.
+        shard: ShardId,
+        /// The sender.
+        replica: ReplicaId,
+        /// The entry.
+        index: Index,
+        /// The sum over the range that the entry names.
+        checksum: u64,
+    },
     /// A message from or to the cluster's controller. Needs at least format level 1.
     Control(ControlMessage),
 }
@@ -75,6 +86,7 @@ impl PeerMessage {
             | PeerMessage::Removed { .. } => FormatLevel::FIRST,
             PeerMessage::SessionsEnded(_) => FormatLevel::CLUSTERS,
             PeerMessage::Leads { .. } => FormatLevel::RETENTION,
+            PeerMessage::Checksum { .. } => FormatLevel::CALLS,
             PeerMessage::Control(message) => message.level(),
         }
     }

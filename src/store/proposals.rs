@@ -23,7 +23,8 @@ impl Store {
     pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody) -> Result<(), PartAnswer> {
         let replica = &mut self.replicas[position];
         let refused = |code| Err(PartAnswer::Refused { code });
-        if !replica.group.is_leader() || replica.group.is_transferring() || (self.draining && replica.has_peers()) {
+        let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
+        if !replica.group.is_leader() || hands_over || (self.draining && replica.has_peers()) {
             return Err(replica.redirect(body));
         }
         if self.draining {

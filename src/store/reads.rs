@@ -90,6 +90,9 @@ impl Store {
     /// Handles a read.
     pub(super) fn read(&mut self, position: usize, ticket: Ticket, body: PartBody) {
         let replica = &mut self.replicas[position];
+        if replica.checks.is_quarantined && !mutant!("quarantined-replicas-are-read") {
+            return self.output.replies.push(PartReply { ticket, shard: replica.shard, body: replica.redirect(body) });
+        }
         // All further pieces of a scan show the state at the first one's index.
         let is_local = body.is_local() || matches!(body.question(), PartBody::Scan(scan) if scan.piece > 0);
         let is_readable = replica.is_readable() || mutant!("unfinished-states-are-read");

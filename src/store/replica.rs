@@ -22,6 +22,7 @@ use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
 use crate::store::calls;
 use crate::store::command;
 use crate::store::counting::batch::{overflowed, values};
+use crate::store::counting::checks::ReplicaChecks;
 use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
@@ -158,6 +159,7 @@ pub(super) struct Replica {
     /// The leader that was last reported.
     reported_leader: Option<ReplicaId>,
     pub(super) namespace_proposals: NamespaceProposals,
+    pub(super) checks: ReplicaChecks,
 }
 
 impl Replica {
@@ -171,6 +173,7 @@ impl Replica {
         Replica {
             shard,
             room,
+            checks: ReplicaChecks::new(&group, &machine),
             group,
             machine,
             first_hash: first,
@@ -293,7 +296,12 @@ impl Replica {
     pub(super) fn redirect(&self, body: PartBody) -> PartAnswer {
         let leader = self.group.leader().filter(|leader| *leader != self.group.replica());
         let leader = leader.and_then(|leader| self.locate(leader));
-        PartAnswer::Redirect { leader, members: self.members(), body: Box::new(body) }
+        let mut members = self.members();
+        // Otherwise the gateways of this node would send each read here first.
+        if let Some(own) = self.locate(self.group.replica()).filter(|_| self.checks.is_quarantined) {
+            members.retain(|member| *member != own);
+        }
+        PartAnswer::Redirect { leader, members, body: Box::new(body) }
     }
 
     /// The redirect for a part that cannot be answered yet. It names the leader even if that is this replica, so the gateway
@@ -470,6 +478,9 @@ impl Replica {
         while let Some(entry) = self.group.next_committed() {
             self.machine.apply(routing_seed, &entry, &mut self.applied)?;
             watch(self.shard, &entry);
+            if let Some(check) = self.applied.check.take() {
+                self.note_check(&entry, check, replies);
+            }
             let Some(proposal) = self.proposed.pop_front_if(|proposal| proposal.index == entry.index) else { continue };
             self.uncommitted_bytes -= proposal.bytes;
             debug_assert_eq!(

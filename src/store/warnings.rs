@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::store::Store;
+use crate::store::replica::Replica;
 use crate::types::ids::{NodeId, NodeNumber};
 use crate::types::warning::{Warning, WarningKind};
 
@@ -21,6 +22,7 @@ impl Store {
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
         warnings.extend(self.damage_warning());
+        warnings.extend(self.replicas.iter().filter_map(Replica::check_warning));
         warnings.extend(self.cluster_warnings());
         warnings.extend(self.restore_warning());
         warnings

@@ -25,13 +25,15 @@ pub enum WarningKind {
     RestoreUnfinished,
     /// Scrubbing has found a damaged file. The text says whether it is repaired.
     DamagedFile,
+    /// The replicas of a shard have different counters.
+    ReplicaMismatch,
     /// A kind that only a newer version knows.
     Other,
 }
 
 impl WarningKind {
     /// All kinds that this version reports.
-    pub const ALL: [WarningKind; 10] = [
+    pub const ALL: [WarningKind; 11] = [
         WarningKind::MemoryFull,
         WarningKind::MemoryLow,
         WarningKind::DiskSpace,
@@ -42,6 +44,7 @@ impl WarningKind {
         WarningKind::MoveBlocked,
         WarningKind::DamagedFile,
         WarningKind::RestoreUnfinished,
+        WarningKind::ReplicaMismatch,
     ];
 
     /// Its name in metrics, JSON and the protocol. A name never changes.
@@ -58,6 +61,7 @@ impl WarningKind {
             WarningKind::MoveBlocked => "move_blocked",
             WarningKind::RestoreUnfinished => "restore_unfinished",
             WarningKind::DamagedFile => "damaged_file",
+            WarningKind::ReplicaMismatch => "replica_mismatch",
             WarningKind::Other => "other",
         }
     }

@@ -166,8 +166,8 @@ impl Script {
             }
             "stall" => cluster.nodes.get_mut(&id).ok_or("no such node")?.conditions.log_stalled = true,
             "goes-on" => cluster.nodes.get_mut(&id).ok_or("no such node")?.conditions.log_stalled = false,
-            "fill" => cluster.nodes.get_mut(&id).ok_or("no such node")?.conditions.disk_full = true,
-            "empty" => cluster.nodes.get_mut(&id).ok_or("no such node")?.conditions.disk_full = false,
+            "fill" => cluster.nodes.get_mut(&id).ok_or("no such node")?.conditions.leads_last = true,
+            "empty" => cluster.nodes.get_mut(&id).ok_or("no such node")?.conditions.leads_last = false,
             "wait" => cluster.now = cluster.now.plus(id * 1_000),
             "age" => cluster.out = age_text(cluster, id),
             "change" => {

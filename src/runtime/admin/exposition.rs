@@ -121,6 +121,12 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         "Snapshot transfers received: replicas restored from another one's checkpoint.",
         |report| report.metrics.snapshot_transfers as f64,
     ),
+    ("dkc_replica_check_passes_total", "Passes of replica checks over a shard that was led here.", |report| {
+        report.metrics.replica_check_passes as f64
+    }),
+    ("dkc_replica_mismatches_total", "Times that a leader here has found that replicas differ.", |report| {
+        report.metrics.replica_mismatches as f64
+    }),
 ];
 
 /// Metrics of a shard's replica.

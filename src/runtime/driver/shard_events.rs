@@ -40,6 +40,15 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
     let store = store.0;
     match *event {
         ReplicaEvent::Follows { .. } | ReplicaEvent::LeaderAnnounced { .. } => {}
+        // A warning reports it, at a limited rate.
+        ReplicaEvent::Mismatch { diverged: None, .. } => {}
+        ReplicaEvent::Mismatch { shard, diverged: Some(at) } => tracing::error!(
+            store,
+            shard = shard.0,
+            node = at.node.0,
+            "a replica differs from the majority, and is quarantined; run `dkc-server rebuild` on its node"
+        ),
+        ReplicaEvent::CheckPassEnded { shard } => tracing::debug!(store, shard = shard.0, "replica check pass ended"),
         ReplicaEvent::Leads { shard, term } => {
             tracing::debug!(store, shard = shard.0, term = term.0, "replica became leader");
         }

@@ -134,6 +134,10 @@ pub struct Metrics {
     leaders: BTreeMap<ShardId, StoreLocation>,
     /// How often a replica here was restored from another one's checkpoint (in Raft, InstallSnapshot).
     pub snapshot_transfers: u64,
+    /// Passes of replica checks that leaders here have finished.
+    pub replica_check_passes: u64,
+    /// Mismatches that they have found.
+    pub replica_mismatches: u64,
     /// The Redis commands that all stores of the node have refused, by name.
     pub refused_commands: BTreeMap<&'static str, u64>,
     /// How many stores are reached only through a relay now.
@@ -180,6 +184,8 @@ impl Metrics {
                 self.leader_changes += u64::from(before.is_some_and(|before| before != *leader));
             }
             ReplicaEvent::CaughtUpByCheckpoint { .. } => self.snapshot_transfers += 1,
+            ReplicaEvent::CheckPassEnded { .. } => self.replica_check_passes += 1,
+            ReplicaEvent::Mismatch { .. } => self.replica_mismatches += 1,
             ReplicaEvent::LeaderAnnounced { .. }
             | ReplicaEvent::Begins { .. }
             | ReplicaEvent::Ends { .. }

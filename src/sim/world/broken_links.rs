@@ -38,7 +38,7 @@ impl World {
         self.serve_without_a_link(&nodes)
     }
 
-    fn active_nodes(&self) -> Vec<NodeId> {
+    pub(super) fn active_nodes(&self) -> Vec<NodeId> {
         let nodes = self.cluster_state().into_iter().flat_map(|state| state.nodes());
         nodes.filter(|(_, node)| node.state == NodeState::Active).map(|(_, node)| node.description.node).collect()
     }
@@ -110,7 +110,7 @@ impl World {
     }
 
     /// A client of this store must be able to increment and to read keys of all shards.
-    fn check_serves(&mut self, site: usize) -> Result<(), String> {
+    pub(super) fn check_serves(&mut self, site: usize) -> Result<(), String> {
         (self.raw_clients[0].store, self.raw_clients[0].connection) = (site, ConnectionId(0));
         self.connect_raw_clients();
         let keys: Vec<Vec<u8>> = (0..KEYS).map(|key| format!("link {key}").into_bytes()).collect();

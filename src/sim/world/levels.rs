@@ -174,6 +174,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::NoOp | Command::Map(_) | Command::Expire(_) | Command::Configuration => {}
         Command::Ended(_) => level = FormatLevel::CLUSTERS,
         Command::Periods(_) => level = FormatLevel::RETENTION,
+        Command::Check(_) => level = FormatLevel::CALLS,
         Command::Batch(mut batch) => {
             level = batch.time.map_or(level, |_| FormatLevel::TIMES);
             while let Some(part) = batch.next_part()? {

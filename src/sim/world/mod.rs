@@ -21,6 +21,7 @@
 //! | `lost_disks` | a node that is lost for ever during other faults |
 //! | `drills` | when the disks of some nodes are salvaged, as if the other nodes were lost |
 //! | `scrubbing` | bits that flip in the files of running stores, and their repair |
+//! | `forgery` | replica checks: no false alarms, and a forged replica at the end of some runs |
 //! | `at_rest` | what must hold at the end: equal lists of nodes, no leftover sessions or replicas |
 //! | `fast_forward` | long steps of time, for a healed world that waits |
 //! | `applications` | clients with the library's own logic: deadlines, retries, sessions, crashes |
@@ -42,6 +43,7 @@ mod broken_links;
 mod clocks;
 mod drills;
 mod fast_forward;
+mod forgery;
 mod full_disk;
 mod handshakes;
 mod levels;
@@ -90,6 +92,7 @@ use crate::wire::client::Encoder;
 use applications::Application;
 use backups::Backups;
 use clocks::Clocks;
+use forgery::Forgery;
 use handshakes::StartFiles;
 use levels::{Levels, NodeLevels};
 use network::Network;
@@ -170,6 +173,7 @@ pub struct World {
     lost: Option<usize>,
     /// The last entry of each shard on each node, when that node was last seen running.
     log_ends: BTreeMap<(ShardId, usize), EntryId>,
+    forgery: Forgery,
     /// What the run has done so far.
     pub report: Report,
     trace_to: Option<Tracer>,
@@ -288,6 +292,7 @@ impl World {
             old_disks: None,
             lost: None,
             log_ends: BTreeMap::new(),
+            forgery: Forgery::new(seed),
             report: Report::default(),
             trace_to,
         };
@@ -377,6 +382,10 @@ impl World {
             self.note("the nodes that were away come back");
             self.open_all()?;
             self.settle()?;
+        }
+        if self.will_forge() {
+            self.forge_replica()?;
+            return self.check_at_end();
         }
         if self.has_controller() {
             self.break_links()?;

@@ -187,10 +187,12 @@ impl World {
         let (store, Some(wall_clock)) = (site % self.stores, self.wall_clock(site / self.stores)) else {
             return Ok(());
         };
+        let pass_micros = self.pass_micros();
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
         let now = process.clocks.monotonic(now);
         let core = &mut process.stores[store];
         core.store.set_wall_clock(wall_clock);
+        core.store.set_scrub_every(pass_micros);
         core.gateway.set_clock(core.store.clock());
         let mut about_levels = Vec::new();
         for event in core.inbox.drain(..take.min(core.inbox.len())) {

@@ -532,6 +532,7 @@ impl World {
                 self.report.replicas_ended += 1;
                 self.peers.ended.insert((place, shard), replica);
             }
+            StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } => self.note_check_event(event)?,
             StoreEvent::CaughtUpByCheckpoint { .. } => self.report.installed += 1,
             StoreEvent::DamagedCheckpoints { shard, replica } => {
                 return Err(format!("replica {replica} of shard {shard} finds each checkpoint damaged"));

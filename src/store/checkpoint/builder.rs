@@ -5,8 +5,8 @@ use std::iter;
 
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
-    CheckpointFooter, CheckpointHeader, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent, InputsPiece,
-    NamespacesPiece, PagePiece, RegistryPiece, SlicePiece, TablePiece,
+    CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
+    InputsPiece, NamespacesPiece, PagePiece, RegistryPiece, SlicePiece, TablePiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -74,6 +74,7 @@ enum SessionPiece {
     Cluster(ClusterPiece),
     Slice(SlicePiece),
     Namespaces(NamespacesPiece),
+    Checks(ChecksPiece),
 }
 
 /// The cluster state. Nothing at format level 0.
@@ -136,7 +137,8 @@ impl CheckpointBuilder {
                 head.secret = shard.tables.secret().0;
                 let has_list = shard.tables.list.revision > Revision(0);
                 let namespaces = has_list.then(|| NamespacesPiece { list: shard.tables.saved_list().encode() });
-                Box::new(sessions(&shard.windows).chain(namespaces.map(SessionPiece::Namespaces)))
+                let checks = shard.checks.piece().map(SessionPiece::Checks);
+                Box::new(sessions(&shard.windows).chain(namespaces.map(SessionPiece::Namespaces)).chain(checks))
             }
             StateMachine::Meta(meta) => {
                 meta.registry.put_into(&mut head);
@@ -276,6 +278,7 @@ impl CheckpointBuilder {
             SessionPiece::Ended(piece) => self.seal(EnvelopeKind::Ended, piece),
             SessionPiece::Inputs(piece) => self.seal(EnvelopeKind::Inputs, piece),
             SessionPiece::Cluster(piece) => self.seal(EnvelopeKind::Cluster, piece),
+            SessionPiece::Checks(piece) => self.seal(EnvelopeKind::Checks, piece),
             SessionPiece::Slice(piece) => self.seal(EnvelopeKind::Slice, piece),
             SessionPiece::Namespaces(piece) => self.seal(EnvelopeKind::Namespaces, piece),
         }

@@ -68,6 +68,8 @@ pub enum EnvelopeKind {
     Namespaces = 10,
     /// [`TablePiece`](crate::archive::TablePiece). Only from format level 3 on.
     Table = 11,
+    /// [`ChecksPiece`](crate::archive::ChecksPiece), before the pages. Only from format level 5 on.
+    Checks = 12,
 }
 
 impl EnvelopeKind {
@@ -84,6 +86,7 @@ impl EnvelopeKind {
             EnvelopeKind::Slice,
             EnvelopeKind::Namespaces,
             EnvelopeKind::Table,
+            EnvelopeKind::Checks,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

@@ -11,8 +11,8 @@ use super::envelope::{EnvelopeCursor, EnvelopeKind, PREAMBLE_BYTES, Preamble};
 use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
-    self, CheckpointFooter, CheckpointHeader, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent, InputsPiece,
-    NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
+    self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
+    InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
 };
 use crate::types::ids::{EntryId, Index, Term};
 use crate::types::limits::WAL_BLOCK_BYTES;
@@ -134,6 +134,7 @@ impl Contents {
             EnvelopeKind::Cluster => drop(ClusterPiece::restore(archive)?),
             EnvelopeKind::Slice => drop(SlicePiece::restore(archive)?),
             EnvelopeKind::Namespaces => drop(NamespacesPiece::restore(archive)?),
+            EnvelopeKind::Checks => drop(ChecksPiece::restore(archive)?),
             EnvelopeKind::Table => _ = TablePiece::restore(archive)?,
             EnvelopeKind::CheckpointHeader | EnvelopeKind::CheckpointFooter => {
                 return Err("an envelope is at a position that is not valid for its type");

@@ -8,8 +8,8 @@ use rkyv::util::AlignedVec;
 use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, EnvelopeKind, PREAMBLE_BYTES, Preamble};
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
-    self, CheckpointFooter, CheckpointHeader, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent, InputsPiece,
-    NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
+    self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
+    InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
 };
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
@@ -19,6 +19,7 @@ use crate::counters::{Counters, CountersConfig, HashSecret};
 use crate::raft::configuration::Configuration;
 use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
+use crate::store::counting::checks::state::CheckState;
 use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tables};
 use crate::types::ids::{EntryId, Index, KeyHash, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
@@ -69,6 +70,8 @@ pub struct LoadedMeta {
 pub struct LoadedCounters {
     /// Its tables.
     pub(in crate::store) tables: Tables,
+    /// The state of its replica checks at A.
+    pub(in crate::store) checks: CheckState,
     /// The deduplication table at A.
     pub windows: DedupTable,
     /// The deduplication table at B; none if B is A.
@@ -158,6 +161,7 @@ pub(super) struct Assembly {
     head: Option<CheckpointHeader>,
     foot: Option<CheckpointFooter>,
     namespaces: SavedList,
+    checks: CheckState,
     /// Table 0 first; empty for the meta shard. A table without pages was gone when its turn came.
     tables: Vec<(TablePiece, CountersRestore)>,
     windows: DedupTable,
@@ -181,6 +185,7 @@ impl Assembly {
             head: None,
             foot: None,
             namespaces: SavedList::default(),
+            checks: CheckState::default(),
             tables: Vec::new(),
             windows: DedupTable::default(),
             windows_at_end: DedupTable::default(),
@@ -243,6 +248,9 @@ impl Assembly {
             (EnvelopeKind::Namespaces, Some(_)) if self.pages == 0 => {
                 let list = NamespacesPiece::restore(archive)?.list;
                 self.namespaces = SavedList::decode(&list).map_err(|_| "the list of namespaces cannot be decoded")?;
+            }
+            (EnvelopeKind::Checks, Some(_)) if self.pages == 0 => {
+                self.checks = CheckState::of_piece(ChecksPiece::restore(archive)?);
             }
             (EnvelopeKind::Table, Some(setup)) if self.tables.len() <= NAMESPACE_TABLES_MAX + 1 => {
                 let piece = TablePiece::restore(archive)?;
@@ -328,7 +336,13 @@ impl Assembly {
                 };
                 let windows = self.windows.with_expired_up_to(SessionId(head.mark))?;
                 let epoch = ShardEpoch(head.epoch);
-                LoadedState::Counters(Box::new(LoadedCounters { tables, windows, windows_at_end, epoch }))
+                LoadedState::Counters(Box::new(LoadedCounters {
+                    tables,
+                    checks: self.checks,
+                    windows,
+                    windows_at_end,
+                    epoch,
+                }))
             }
         };
         Ok(LoadedCheckpoint { configuration: (Index(head.configured_at), configuration), state })

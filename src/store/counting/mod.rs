@@ -9,10 +9,12 @@
 //! | `reads`, `scans` | what reads return |
 //! | `backups` | what range reads return; the reset of time windows after a restore |
 //! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
+//! | `checks` | whether the replicas have the same counters |
 //! | `memory_use` | whether there is memory for new keys |
 
 pub(super) mod backups;
 pub(super) mod batch;
+pub(super) mod checks;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
 mod reads;
@@ -29,6 +31,7 @@ use crate::store::machine::{ApplyError, EntryResults};
 use crate::types::ids::{Index, ShardEpoch};
 use crate::types::namespace::PartScope;
 use crate::types::prng::mix;
+use checks::state::CheckState;
 use replay::CheckpointReplay;
 use tables::{Tables, key_of};
 
@@ -37,6 +40,7 @@ pub(crate) struct CountingShard {
     pub(crate) tables: Tables,
     pub(crate) windows: DedupTable,
     pub(crate) epoch: ShardEpoch,
+    pub(crate) checks: CheckState,
     /// Set after a checkpoint was loaded, until all entries that the checkpoint spans have been replayed.
     replay: Option<Box<CheckpointReplay>>,
 }
@@ -44,17 +48,23 @@ pub(crate) struct CountingShard {
 impl CountingShard {
     /// An empty shard.
     pub(crate) fn new(setup: CountersConfig) -> CountingShard {
-        CountingShard { tables: Tables::new(setup), windows: DedupTable::default(), epoch: ShardEpoch(1), replay: None }
+        CountingShard {
+            tables: Tables::new(setup),
+            windows: DedupTable::default(),
+            epoch: ShardEpoch(1),
+            checks: CheckState::default(),
+            replay: None,
+        }
     }
 
     /// The state of a checkpoint that spans entries up to `until`.
     pub(crate) fn of_checkpoint(loaded: LoadedCounters, until: Index) -> CountingShard {
-        let LoadedCounters { mut tables, windows, windows_at_end, epoch } = loaded;
+        let LoadedCounters { mut tables, checks, windows, windows_at_end, epoch } = loaded;
         let replay = windows_at_end.map(|windows| Box::new(CheckpointReplay::new(until, windows)));
         if replay.is_none() {
             tables.end_replay();
         }
-        CountingShard { tables, windows, epoch, replay }
+        CountingShard { tables, windows, epoch, checks, replay }
     }
 
     /// Applies one committed entry.
@@ -72,6 +82,10 @@ impl CountingShard {
             Command::Expire(expired_up_to) => self.windows.expire(expired_up_to),
             Command::Ended(ranges) => self.windows.end(&ranges),
             Command::Periods(expired) => self.tables.expire(&expired),
+            Command::Check(check) => {
+                self.checks.apply(check);
+                results.check = Some(check);
+            }
             Command::Map(_) | Command::Meta(_) => return Err(ApplyError::WrongShard),
         }
         self.finish_replay(index);

@@ -2,6 +2,7 @@
 
 mod calls;
 mod checkpoint;
+mod checks;
 mod follower;
 mod install;
 mod moved_node;

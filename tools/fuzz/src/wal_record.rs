@@ -129,6 +129,7 @@ fn check_entry(entry: &[u8]) {
         Ok(Command::Meta(batch)) => check_meta(batch),
         Ok(Command::Ended(ranges)) => assert_eq!(command::decode(&command::ended(&ranges)), Ok(Command::Ended(ranges))),
         Ok(Command::Periods(expired)) => assert_eq!(command::decode(&expired.entry()), Ok(Command::Periods(expired))),
+        Ok(Command::Check(check)) => assert_eq!(command::decode(&check.encode()), command),
         Ok(Command::Expire(mark)) => assert_eq!(command::decode(&command::expire(mark)), command),
         Err(_) => {}
     }

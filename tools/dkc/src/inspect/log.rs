@@ -4,7 +4,7 @@ use super::folder::{self, ReadOnlyDir};
 use crate::args::{Format, InspectWalArgs, UsageError};
 use crate::output::keys::escape;
 use crate::output::{add_bytes, csv_field};
-use dkc::store::command::{self, Batch, Command, CommandError, CommandPart, MetaBatch};
+use dkc::store::command::{self, Batch, CheckEntry, CheckedRange, Command, CommandError, CommandPart, MetaBatch};
 use dkc::types::ids::{Index, ShardId, StoreId, Term};
 use dkc::types::update::Update;
 use dkc::wal::inspection::{Beginning, LogView, SegmentView, beginning, read_headers, read_segment};
@@ -497,6 +497,13 @@ impl<'a> RecordContent<'a> {
                     let one = |(namespace, period): &(_, u64)| format!("{period} of namespace {namespace}");
                     says(format!("periods expire: {}", expired.periods.iter().map(one).collect::<Vec<_>>().join(", ")))
                 }
+                Command::Check(CheckEntry::Range(CheckedRange { table: (namespace, period), first, last })) => {
+                    says(format!(
+                        "check period {period} of namespace {namespace}, hashes {:016x} to {:016x}",
+                        first.0, last.0
+                    ))
+                }
+                Command::Check(CheckEntry::Diverged(replica)) => says(format!("replica {replica} has diverged")),
                 Command::Map(map) => says(format!("cluster map of {} bytes", map.len())),
                 Command::Batch(batch) => RecordContent::of_batch(batch)?,
                 Command::Meta(batch) => says(describe_meta(batch)?),

@@ -1,0 +1,152 @@
+//! Replica checks. They run in many worlds, where they must never report a mismatch, whatever the faults. Some of these worlds
+//! end with a forged replica, the leader or a follower. Then:
+//!
+//! - that replica, and no other, must be quarantined within a few passes;
+//! - every store must serve, with the right counts, also after crashes of any node;
+//! - the quarantine must last until the replica has left its node.
+
+use std::collections::BTreeMap;
+
+use super::World;
+use crate::sim::workload::{ClientRequest, CountersAsked};
+use crate::store::Store;
+use crate::store::output::ReplicaEvent;
+use crate::types::cluster::{ClusterChange, ClusterSettings};
+use crate::types::ids::{FormatLevel, ShardId};
+use crate::types::location::StoreLocation;
+use crate::types::prng::{Prng, mix};
+use crate::types::warning::WarningKind;
+
+/// The time of a pass in a healed world. More checks would keep it from coming to rest.
+const HEALED_PASS_MICROS: u64 = 30_000_000;
+/// The time of a pass while a forgery waits to be found.
+const FORGED_PASS_MICROS: u64 = 200_000;
+/// The pass under way, a whole one, and one for a change of leader, which loses the checksums on their way.
+const PASSES_MAX: u64 = 4;
+
+/// The replica checks of a world.
+pub(super) struct Forgery {
+    /// The time of a pass during the faults; 0 if the world has no checks.
+    pass_micros: u64,
+    is_searched: bool,
+    /// The replica that was forged.
+    forged: Option<(ShardId, StoreLocation)>,
+    /// The passes that have ended.
+    passes: BTreeMap<ShardId, u64>,
+}
+
+impl Forgery {
+    pub(super) fn new(seed: u64) -> Forgery {
+        let mut prng = Prng::new(mix(seed ^ 0xc4ec));
+        let pass_micros = if seed % 4 == 1 { 10_000 << prng.below(6) } else { 0 };
+        Forgery { pass_micros, is_searched: false, forged: None, passes: BTreeMap::new() }
+    }
+}
+
+impl World {
+    /// The present value of `--scrub-every`.
+    pub(super) fn pass_micros(&self) -> u64 {
+        match self.forgery.pass_micros {
+            0 => 0,
+            _ if self.forgery.is_searched => FORGED_PASS_MICROS,
+            _ if self.is_healed && !self.will_forge() => HEALED_PASS_MICROS,
+            _ if self.is_healed => HEALED_PASS_MICROS / 10,
+            micros => micros,
+        }
+    }
+
+    /// Whether this world ends with a forgery.
+    pub(super) fn will_forge(&self) -> bool {
+        self.seed % 16 == 5 && self.levels.present >= FormatLevel::CALLS
+    }
+
+    /// Only a forged replica may cause a mismatch.
+    pub(super) fn note_check_event(&mut self, event: ReplicaEvent) -> Result<(), String> {
+        match (event, self.forgery.forged) {
+            (ReplicaEvent::CheckPassEnded { shard }, _) => {
+                self.report.check_passes += 1;
+                *self.forgery.passes.entry(shard).or_default() += 1;
+            }
+            (ReplicaEvent::Mismatch { shard, diverged }, Some(forged))
+                if forged == (shard, diverged.unwrap_or(forged.1)) => {}
+            _ => return Err(format!("a false alarm: {event:?}")),
+        }
+        Ok(())
+    }
+
+    /// The last phase of a world that [will forge](World::will_forge).
+    pub(super) fn forge_replica(&mut self) -> Result<(), String> {
+        self.come_to_rest()?;
+        let shard = ShardId(1 + self.prng.below(self.shards) as u32);
+        let Some((store, group)) = self.leader_of(shard) else { return Ok(()) };
+        let (leader, members) = (store.location(), group.configuration().1.members().to_vec());
+        if members.iter().filter(|member| member.incoming).count() < 3 {
+            return Ok(());
+        }
+        let random = members[self.prng.below(members.len() as u64) as usize].location;
+        let forged = if self.prng.chance(1, 3) { leader } else { random };
+        let (site, choice) = (self.site(forged), self.prng.bits());
+        self.core(site).ok_or("a member does not run")?.store.forge(shard, choice);
+        self.note(&format!("the replica of shard {shard} in store {site} is forged"));
+        (self.forgery.forged, self.forgery.is_searched) = (Some((shard, forged)), true);
+        let passes = |world: &World| world.forgery.passes.get(&shard).copied().unwrap_or(0);
+        let last = passes(self) + PASSES_MAX;
+        self.fast_forward("replica checks do not go on", |world| world.is_quarantined(site) || passes(world) >= last)?;
+        self.forgery.is_searched = false;
+        if !self.is_quarantined(site) {
+            // The forged table may have been a period that has expired since.
+            let store = self.store_at(site).ok_or("a member does not run")?;
+            return self.check_state(store).map_err(|what| format!("a forgery is not found: {what}"));
+        }
+        self.report.forgeries_found += 1;
+        self.report.forged_leaders += u64::from(forged == leader);
+        self.serve_with_quarantine(site, shard)
+    }
+
+    fn serve_with_quarantine(&mut self, site: usize, shard: ShardId) -> Result<(), String> {
+        let forged = self.location(site);
+        for node in [None, Some(site / self.stores), Some(self.prng.below(self.nodes.len() as u64) as usize)] {
+            let power = self.prng.chance(1, 2);
+            node.into_iter().try_for_each(|node| self.crash(node, power))?;
+            let is_led = |world: &World| world.leader_of(shard).is_some_and(|(store, _)| store.location() != forged);
+            self.fast_forward("a forged replica keeps leading", |world| is_led(world) && world.agree())?;
+            if self.store_at(site).is_some_and(|store| store.group(shard).is_some()) && !self.is_quarantined(site) {
+                return Err(format!("the quarantine in store {site} has ended"));
+            }
+            self.check_serves(site)?;
+            self.read_all_tables()?;
+        }
+        if self.active_nodes().len() > 3 {
+            self.copies_least = self.copies_least.min(3);
+            self.ask_and_wait(Some(ClusterChange::Configure(ClusterSettings {
+                copies: 3,
+                ..ClusterSettings::default()
+            })))?;
+            let number = self.cluster_state().and_then(|state| state.find(forged.node)).map(|(number, _)| number);
+            self.ask_and_wait(number.map(ClusterChange::Decommission))?;
+            self.settle()?;
+            self.await_ends()?;
+        }
+        Ok(())
+    }
+
+    /// The first raw client reads all counts of all namespaces without periods. The model checks the replies.
+    fn read_all_tables(&mut self) -> Result<(), String> {
+        let plain = self.namespaces.iter().filter(|namespace| namespace.periods.is_none());
+        let scoped = plain.map(|one| CountersAsked { namespace: one.id, period: Some(0), scope: one.scope() });
+        for counters in scoped.chain([CountersAsked::default()]).collect::<Vec<_>>() {
+            [false, true].into_iter().for_each(|local| self.ask(0, counters, ClientRequest::TopK { k: 1_000, local }));
+        }
+        self.fast_forward("a read gets no reply", |world| world.raw_clients[0].waiting.is_empty())
+    }
+
+    fn store_at(&self, site: usize) -> Option<&Store> {
+        self.nodes[site / self.stores].process.as_ref().map(|process| &process.stores[site % self.stores].store)
+    }
+
+    /// Whether a store tells operators to rebuild its node.
+    fn is_quarantined(&self, site: usize) -> bool {
+        self.store_at(site)
+            .is_some_and(|store| store.warnings().iter().any(|warning| warning.kind == WarningKind::ReplicaMismatch))
+    }
+}

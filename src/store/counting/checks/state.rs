@@ -1,0 +1,93 @@
+//! The replicated part of replica checks: how far the pass has come, which replicas have diverged, and what a checksum
+//! covers.
+
+use std::collections::BTreeSet;
+
+use crate::archive::ChecksPiece;
+use crate::mutant::mutant;
+use crate::store::command::{CheckEntry, CheckedRange};
+use crate::store::counting::CountingShard;
+use crate::store::counting::tables::DEFAULT_TABLE;
+use crate::types::ids::{KeyHash, NamespaceId, ReplicaId};
+use crate::types::prng::mix;
+
+/// What the entries of replica checks have left in a shard.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct CheckState {
+    /// The last range that was checked. A pass continues behind it, also after a change of leader or a restart.
+    last: Option<CheckedRange>,
+    /// Replica ids are never used again, so none has to be taken out.
+    diverged: BTreeSet<ReplicaId>,
+}
+
+/// The result of a check on one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RangeSum {
+    pub(super) checksum: u64,
+    /// Its share of [`CountingShard::pass_weight`].
+    pub(super) weight: u64,
+}
+
+impl CheckState {
+    pub(crate) fn apply(&mut self, entry: CheckEntry) {
+        match entry {
+            CheckEntry::Range(range) => self.last = Some(range),
+            CheckEntry::Diverged(replica) => _ = self.diverged.insert(replica),
+        }
+    }
+
+    /// Whether the log says that a replica has diverged.
+    pub(crate) fn has_diverged(&self, replica: ReplicaId) -> bool {
+        self.diverged.contains(&replica)
+    }
+
+    /// Its part of a checkpoint. There is none before the first check, and so none below format level 5.
+    pub(crate) fn piece(&self) -> Option<ChecksPiece> {
+        let CheckedRange { table: (namespace, period), first, last } = self.last?;
+        let diverged =
+            self.diverged.iter().map(|replica| replica.0).filter(|_| !mutant!("divergence-not-in-checkpoints"));
+        Some(ChecksPiece { namespace: namespace.0, period, range: [first.0, last.0], diverged: diverged.collect() })
+    }
+
+    /// The opposite of [`CheckState::piece`].
+    pub(crate) fn of_piece(piece: ChecksPiece) -> CheckState {
+        let [first, last] = piece.range.map(KeyHash);
+        CheckState {
+            last: Some(CheckedRange { table: (NamespaceId(piece.namespace), piece.period), first, last }),
+            diverged: piece.diverged.into_iter().map(ReplicaId).collect(),
+        }
+    }
+}
+
+impl CountingShard {
+    /// The next range to check, of about `keys_max` keys, and whether a pass has ended before it. The shard owns the hashes
+    /// from `start` to `end`.
+    pub(super) fn next_check(&self, (start, end): (KeyHash, KeyHash), keys_max: usize) -> (CheckedRange, bool) {
+        let next = self.checks.last.map(|CheckedRange { table, last, .. }| match self.tables.get(table) {
+            Some(_) if (start..end).contains(&last) => Some((table, KeyHash(last.0 + 1))),
+            // The table is finished, or has ended during the pass.
+            _ => self.tables.key_after(table).map(|table| (table, start)),
+        });
+        let (table, first) = next.flatten().unwrap_or((DEFAULT_TABLE, start));
+        let last = self.tables.get(table).map_or(end, |table| table.counters.range_end(first, keys_max));
+        (CheckedRange { table, first, last }, next == Some(None))
+    }
+
+    /// Sums the counters in a range. Replicas of different versions compare the result, so it must never change.
+    pub(super) fn sum_range(&self, range: CheckedRange, (start, end): (KeyHash, KeyHash)) -> RangeSum {
+        let hashes = range.first.max(start)..=range.last.min(end);
+        let table = self.tables.get(range.table).filter(|_| !hashes.is_empty());
+        let counters = table.into_iter().flat_map(|table| table.counters.counters_in(hashes.clone()));
+        let (sum, keys) =
+            counters.fold((0u64, 0), |(sum, keys), counter| (sum.wrapping_add(counter.digest()), keys + 1));
+        // The leader walks its own tables. One that only the leader lacks shows here, in the table before it.
+        let following = self.tables.key_after(range.table).filter(|_| !mutant!("missing-tables-not-noticed"));
+        let following = following.map_or(0, |(namespace, period)| mix(period ^ mix(namespace.0.into())));
+        RangeSum { checksum: sum.wrapping_add(following), weight: keys + u64::from(range.first == start) }
+    }
+
+    /// The work of a whole pass: one for each key and each table.
+    pub(super) fn pass_weight(&self) -> u64 {
+        self.tables.iter().map(|(_, table)| table.counters.len() + 1).sum()
+    }
+}
