@@ -566,6 +566,18 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "an invitation with which a node repeats its request admits another node, too",
     },
     Mutant { name: "admitted-during-a-rotation", what: "an invitation from an old disk gets the new secret" },
+    Mutant {
+        name: "rebuilt-with-the-old-identity",
+        what: "a node comes back from a rebuild with its old identity and an empty log",
+    },
+    Mutant {
+        name: "files-moved-before-admission",
+        what: "a rebuild moves a node's files before the cluster has agreed",
+    },
+    Mutant {
+        name: "old-files-deleted-at-once",
+        what: "a rebuild deletes the old files while shards still count on the old node",
+    },
     Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {
         name: "voters-replaced-all-at-once",

@@ -13,6 +13,7 @@ mod membership;
 pub mod namespaces;
 mod placement;
 pub mod planner;
+pub mod rebuild;
 pub mod state;
 pub mod users;
 

@@ -141,6 +141,8 @@ report! {
     nodes_lost: "nodes lost with their disks",
     nodes_lost_during_faults: "nodes lost with their disks during other faults",
     nodes_replaced: "nodes replaced that were lost during other faults",
+    nodes_rebuilt: "nodes rebuilt",
+    rebuilds_given_up: "rebuilds given up for lack of a majority",
     wiped_disks_refused: "starts from wiped disks refused",
     images_refused: "starts from old images refused",
     duplicates_refused: "copies of running stores refused",

@@ -22,6 +22,7 @@
 //! | `drills` | when the disks of some nodes are salvaged, as if the other nodes were lost |
 //! | `scrubbing` | bits that flip in the files of running stores, and their repair |
 //! | `forgery` | replica checks: no false alarms, and a forged replica at the end of some runs |
+//! | `rebuilds` | a phase of some runs: a node gives up its data, and returns as a new node |
 //! | `at_rest` | what must hold at the end: equal lists of nodes, no leftover sessions or replicas |
 //! | `fast_forward` | long steps of time, for a healed world that waits |
 //! | `applications` | clients with the library's own logic: deadlines, retries, sessions, crashes |
@@ -55,6 +56,7 @@ mod old_disks;
 mod operators;
 mod peers;
 mod raw_clients;
+mod rebuilds;
 mod resizing;
 mod scrubbing;
 mod users;
@@ -395,6 +397,7 @@ impl World {
             self.fill_disk()?;
             self.settle()?;
         }
+        self.rebuild_sometimes()?;
         self.check_at_end()
     }
 
