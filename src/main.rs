@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use dkc::runtime::commands::{invite, local, salvage, verify};
+use dkc::runtime::commands::{credentials, invite, local, rebuild, salvage, secret, verify};
 use dkc::runtime::config::commands::ServerCommand;
 use dkc::runtime::config::{Config, Invocation};
 use dkc::runtime::server;
@@ -22,7 +22,11 @@ fn main() -> ExitCode {
         Invocation::Command(ServerCommand::Format(wanted)) => local::format(&wanted),
         Invocation::Command(ServerCommand::Local(wanted)) => local::run(&wanted),
         Invocation::Command(ServerCommand::Invite(wanted)) => invite::invite(&wanted),
-        Invocation::Command(ServerCommand::OperatorKey(wanted)) => invite::show_operator_key(&wanted),
+        Invocation::Command(ServerCommand::OperatorKey(node)) => credentials::print_operator_key(&node.data_dir),
+        Invocation::Command(ServerCommand::Credentials(node)) => credentials::print_credentials(&node.data_dir),
+        Invocation::Command(ServerCommand::Ca(node)) => credentials::print_ca(&node.data_dir),
+        Invocation::Command(ServerCommand::Secret(step)) => secret::run(&step),
+        Invocation::Command(ServerCommand::Rebuild(wanted)) => rebuild::run(&wanted),
         Invocation::Command(ServerCommand::Salvage(wanted)) => salvage::run(&wanted),
         Invocation::Command(ServerCommand::Join(_)) => unreachable!("it was parsed as `Invocation::Serve`"),
         Invocation::Print(text) => {

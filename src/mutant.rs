@@ -578,6 +578,10 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "old-files-deleted-at-once",
         what: "a rebuild deletes the old files while shards still count on the old node",
     },
+    Mutant {
+        name: "old-invitations-accepted",
+        what: "an invitation of an older release, which never expires, still admits a node",
+    },
     Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {
         name: "voters-replaced-all-at-once",

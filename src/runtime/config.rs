@@ -32,7 +32,7 @@ pub use security::{SecuritySettings, TlsMode};
 pub(super) use values::resolve;
 pub use values::{Advertise, Listen};
 
-use commands::{Join, ServerCommand, shards_for};
+use commands::{Join, Rebuild, SecretCommand, ServerCommand, WithSecret, shards_for};
 use layers::Layers;
 use values::{
     parse_advertise, parse_checkpoint_log, parse_checkpoint_rate, parse_duration, parse_filter, parse_listen,
@@ -81,6 +81,8 @@ pub struct Config {
     pub keep_log: bool,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
     pub scrub_every_micros: u64,
+    /// Whether a start that finds damaged files rebuilds the node from its peers.
+    pub auto_rebuild: bool,
     /// How long a client's session lives, at least.
     pub session_age_micros: u64,
     /// Limits for the clients of each store.
@@ -100,6 +102,8 @@ pub struct JoinSettings {
     pub at: String,
     /// The same for other nodes, if configured.
     pub peers: Option<String>,
+    /// Whether to end once the data directory is formatted.
+    pub format_only: bool,
 }
 
 /// Limits for the clients of a store that can be configured. The others are in [`crate::types::limits`].
@@ -284,6 +288,13 @@ struct Flags {
     )]
     keep_log: bool,
 
+    /// If a start finds damaged files, do what `dkc-server rebuild` does, and start again. Once in 24 hours at most
+    #[arg(
+        long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
+        require_equals = true, action = clap::ArgAction::Set
+    )]
+    auto_rebuild: bool,
+
     /// Check all files for damage at this interval, and repair them from memory (scrubbing); 0 is never
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_scrub_every)]
     scrub_every: u64,
@@ -434,15 +445,26 @@ impl Config {
         let definition = command();
         let typed = definition.clone().try_get_matches_from(&arguments)?;
         if let Some((_, given)) = typed.subcommand() {
+            let given = given.subcommand().map_or(given, |(_, inner)| inner);
             let mut command = ServerCommand::from_arg_matches(&typed)?;
             // These use the same directory as the server.
             let data_dir = match &mut command {
                 ServerCommand::Join(join) => return Config::parse_join(join, environment),
                 ServerCommand::Format(format) => Some(&mut format.data_dir),
                 ServerCommand::Invite(invite) => Some(&mut invite.data_dir),
-                ServerCommand::OperatorKey(show) => Some(&mut show.data_dir),
+                ServerCommand::OperatorKey(node)
+                | ServerCommand::Credentials(node)
+                | ServerCommand::Ca(node)
+                | ServerCommand::Rebuild(Rebuild { node, .. })
+                | ServerCommand::Secret(
+                    SecretCommand::Add(WithSecret { node, .. })
+                    | SecretCommand::Use(WithSecret { node, .. })
+                    | SecretCommand::Prune(node),
+                ) => Some(&mut node.data_dir),
                 ServerCommand::Salvage(salvage) => Some(&mut salvage.data_dir),
-                ServerCommand::NewCluster(_) | ServerCommand::Local(_) => None,
+                ServerCommand::Secret(SecretCommand::New) | ServerCommand::NewCluster(_) | ServerCommand::Local(_) => {
+                    None
+                }
             };
             if let Some(data_dir) = data_dir
                 && given.value_source("data_dir") == Some(ValueSource::DefaultValue)
@@ -471,8 +493,8 @@ impl Config {
     fn parse_join(join: &Join, environment: &dyn Fn(&str) -> Option<OsString>) -> Result<Invocation, clap::Error> {
         match Config::parse_all(join.server_flags(), environment)? {
             Invocation::Serve(mut config) => {
-                let Join { file, at, peers, .. } = join.clone();
-                config.join = Some(JoinSettings { file, at, peers });
+                let Join { file, at, peers, format_only, .. } = join.clone();
+                config.join = Some(JoinSettings { file, at, peers, format_only });
                 Ok(Invocation::Serve(config))
             }
             Invocation::Command(_) => {
@@ -531,6 +553,7 @@ impl From<Flags> for Config {
             huge_pages: flags.huge_pages,
             checkpoints: CheckpointConfig { log_bytes: flags.checkpoint_log, bytes_per_second: flags.checkpoint_rate },
             keep_log: flags.keep_log,
+            auto_rebuild: flags.auto_rebuild,
             scrub_every_micros: flags.scrub_every,
             session_age_micros: flags.session_age,
             clients: ClientLimits {
@@ -583,12 +606,14 @@ mod tests {
                 Ok(Invocation::Command(ServerCommand::Format(format))) => format.data_dir,
                 Ok(Invocation::Command(ServerCommand::Invite(invite))) => invite.data_dir,
                 Ok(Invocation::Command(ServerCommand::OperatorKey(show))) => show.data_dir,
+                Ok(Invocation::Command(ServerCommand::Secret(SecretCommand::Use(step)))) => step.node.data_dir,
                 Ok(Invocation::Serve(config)) => config.data_dir,
                 other => panic!("{other:?}"),
             }
         };
         let join = ["join", "db4.toml", "--at=db4:7400"];
-        for command in [&["format", "--node=1"][..], &["invite"], &["operator-key"], &join] {
+        for command in [&["format", "--node=1"][..], &["invite"], &["operator-key"], &["secret", "use", "FILE"], &join]
+        {
             assert_eq!(data_dir(command, &[]), PathBuf::from("/set"));
             assert_eq!(data_dir(command, &["--data-dir", "said"]), PathBuf::from("said"));
         }
@@ -604,7 +629,7 @@ mod tests {
         let Ok(Invocation::Serve(config)) = joined(&["--stores=8", "--", "--insecure", "--memory-max=8GiB"]) else {
             panic!("it is a server")
         };
-        let join = JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None };
+        let join = JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None, format_only: false };
         assert_eq!((config.join, config.shape.stores, config.security.insecure), (Some(join), Some(8), true));
         assert_eq!((config.memory_bytes_max, &config.zone[..]), (Some(8 << 30), "set"));
         assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone == "b"));

@@ -13,19 +13,21 @@
 //! A new node asks the cluster to admit it when its ports are bound (`join.rs`). A node that was removed from the cluster
 //! writes that down, ends with code 0, and never serves again.
 
+mod admission;
 pub mod checks;
 mod join;
 mod network_wait;
 mod ports;
+pub(crate) mod rebuild;
 mod save_attempts;
 mod security;
 pub(crate) mod serve_error;
 mod small_files;
 pub(crate) mod startup_message;
+mod store_setup;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
@@ -33,46 +35,39 @@ use std::time::Duration;
 
 use crate::cluster::state::ClusterState;
 use crate::counters::HashSecret;
-use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::admin::Admin;
 use crate::runtime::admin::access::Logins;
-use crate::runtime::config::{ClientLimits, Config, LogFormat, logs};
+use crate::runtime::config::{ClientLimits, Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::members::ClusterMember;
 use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file};
 use crate::runtime::data_dir::nodes_file;
-use crate::runtime::disk::Disk;
-use crate::runtime::disk::advice;
-use crate::runtime::disk::checkpoint_dir::StoreDirectory;
-use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
 use crate::runtime::disk::scrubber::Scrubber;
-use crate::runtime::driver::Driver;
 use crate::runtime::links::starts_file::{self, PeersFile};
-use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
-use crate::runtime::net::{Clients, RedisStatistics, Security};
+use crate::runtime::links::{PeerAddresses, PeerIdentities};
+use crate::runtime::net::{RedisStatistics, Security};
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
-use crate::runtime::os::{executors, memory, tasks};
-use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::os::{executors, tasks};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
-use crate::runtime::reactor::mesh::Mesh;
-use crate::sessions::token::SessionSecret;
+use crate::store::StoreConfig;
 use crate::store::output::Broadcast;
-use crate::store::peer::admission::{Handshake, PeerHello, PortSecurity};
-use crate::store::peer::starts::StartHistory;
-use crate::store::{Store, StoreConfig};
+use crate::store::peer::admission::PeerHello;
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
-use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX, TOP_FIRST_MARGIN};
+use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
+use admission::pause_until_signal;
 use network_wait::NetworkWait;
 use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
 use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use serve_error::ServeError;
 use small_files::SmallFiles;
-use startup_message::{ListenAddresses, print_startup_message};
+use startup_message::{ListenAddresses, print_startup_message, print_to_stdout};
+use store_setup::StoreSetup;
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
 const STOP_MICROS_MAX: u64 = 1_000_000;
@@ -87,7 +82,23 @@ const MET_MICROS_MAX: u64 = 5_000_000;
 /// # Errors
 /// If the server could not start, or if a store failed.
 pub fn run(config: &Config) -> Result<(), ServeError> {
-    let _logs = logs::start(config.log_format, &config.log_level);
+    if config.join.is_some() {
+        create_files_for_owner_of(&config.data_dir);
+    }
+    let logs = logs::start(config.log_format, &config.log_level);
+    match start_and_serve(config) {
+        Err(error @ ServeError::StoreDamaged(..))
+            if config.auto_rebuild && rebuild::begin_automatically(&config.data_dir) =>
+        {
+            tracing::error!(%error, "the data is damaged; restarting to rebuild this node from its peers");
+            drop(logs);
+            Err(rebuild::restart_process())
+        }
+        result => result,
+    }
+}
+
+fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let (events, event_receiver) = mpsc::channel();
     let signals = events.clone();
     // The receiver is gone only when the main thread has ended, and the process with it.
@@ -97,7 +108,17 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     // Held until the process ends: threads of stores may still write after this function has returned.
     std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
     check_node_file(&config.data_dir);
+    if !rebuild::resume(&config.data_dir, &mut |time| pause_until_signal(&event_receiver, &manager, time))? {
+        return Ok(());
+    }
     let (node, is_new) = open_node(config)?;
+    if config.join.as_ref().is_some_and(|join| join.format_only) {
+        print_to_stdout(&format!(
+            "{} is formatted; start the node with this data directory\n",
+            config.data_dir.display()
+        ));
+        return Ok(());
+    }
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
     let Prepared { node, nodes, limits, ports, admin_listener, bound, told, description, security } = prepared;
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
@@ -203,11 +224,14 @@ impl Prepared {
         }
         let description = node.description(config, first_address(node.node, &told));
         if node.awaits_admission() {
-            match join::await_admission(&mut node, data_dir, &description, events, manager)? {
+            match join::await_admission(&mut node, data_dir, &description, &mut |time| {
+                pause_until_signal(events, manager, time)
+            })? {
                 Some(admitted) => nodes = admitted,
                 None => return Ok(None),
             }
         }
+        rebuild::delete_old_files_if_unneeded(data_dir, &nodes);
         let Some(admin_listener) = network.retry(|| bind_admin(config, bound[0]))? else { return Ok(None) };
         let advertised = told.iter().find(|store| store.node == node.node).map_or("", |store| &store.address);
         let security = security::set_up(config, &node, &ports, (advertised, bound[0]))?;
@@ -374,7 +398,7 @@ impl Server {
                     nodes: self.nodes.clone(),
                     ..node.store_config(config, &map, id, secret)
                 },
-                session_secret: node.secrets()?.session().clone(),
+                secrets: node.secrets()?.clone(),
                 first_generation: getrandom::u64()?,
                 start_id: getrandom::u64()?,
                 addresses: told.to_vec(),
@@ -552,6 +576,7 @@ impl Server {
         self.nodes = nodes;
         self.has_unsaved_nodes = true;
         self.save_cluster();
+        rebuild::delete_old_files_if_unneeded(&self.data_dir, &self.nodes);
         let removed = || ServerEvent::NodeRemoved("the cluster's log says so".into());
         is_removed(&self.nodes, self.node.node).then(removed)
     }
@@ -633,117 +658,12 @@ impl Server {
             }
         };
         match event {
+            Ok(ServerEvent::Damaged(store, text)) => Err(ServeError::StoreDamaged(store, text)),
             Ok(ServerEvent::Failed(store, text)) => Err(ServeError::Store(store, text)),
             Ok(event) => Ok(Some(event)),
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => unreachable!("the signal thread holds a sender and never ends"),
         }
-    }
-}
-
-/// What the thread of a store needs to open the store and run it.
-struct StoreSetup {
-    store: StoreConfig,
-    session_secret: SessionSecret,
-    first_generation: u64,
-    /// By which other nodes know this start of the store.
-    start_id: u64,
-    addresses: Vec<StoreAddress>,
-    data_dir: PathBuf,
-    opened_before: bool,
-    clock: Clock,
-    lifecycle: Arc<Lifecycle>,
-    events: Sender<ServerEvent>,
-    log_format: LogFormat,
-    huge_pages: bool,
-    clients: ClientLimits,
-    redis_statistics: Arc<RedisStatistics>,
-    mailboxes: Vec<Arc<Mailbox>>,
-    listener: TcpListener,
-    peer_listener: Option<TcpListener>,
-    hello: PeerHello,
-    security: Arc<Security>,
-    peer_addresses: Arc<PeerAddresses>,
-    peer_identities: Arc<PeerIdentities>,
-    adopted: Arc<AdoptedLevel>,
-}
-
-impl StoreSetup {
-    fn open_and_run(self) -> Result<(), String> {
-        let id = self.store.store;
-        let mut directory = StoreDirectory::open(&self.data_dir, id).map_err(|error| error.to_string())?;
-        recovery_progress::warn_about_file_system(id, &directory.log);
-        let here = StoreLocation { node: self.store.node, store: id };
-        let gateway = GatewayConfig {
-            cluster: self.store.cluster,
-            node: self.store.node,
-            store: id,
-            founding_map: self.store.founding_map.clone(),
-            addresses: self.addresses,
-            operator_secrets: vec![self.session_secret.clone()],
-            requires_login: self.security.client_port == PortSecurity::Secure,
-            adopted_level: self.store.adopted_level,
-            session_secret: self.session_secret,
-            session_age_micros: self.store.session_age_micros,
-            top_margin: TOP_FIRST_MARGIN,
-            level: self.store.level,
-            first_generation: self.first_generation,
-        };
-        let started = self.clock.now();
-        let mut progress = RecoveryProgress::new(id, self.clock);
-        let opened = Store::open(
-            self.store.clone(),
-            memory::pool(self.huge_pages),
-            &mut directory,
-            self.opened_before,
-            started,
-            &mut |at| progress.update(at),
-        );
-        let (store, found) = opened.map_err(|error| advice::refusal(&error, &self.data_dir, &self.store))?;
-        progress.log_result(&found);
-        let mut hello = self.hello;
-        let mut starts = StartHistory::default();
-        if self.peer_listener.is_some() {
-            // Must be durable before other nodes learn of this start.
-            (starts, hello.start) = starts_file::begin(&self.data_dir, id, self.start_id, found.log.lsn)?;
-        }
-        let mut disk = Disk::open(&directory.log).map_err(|error| error.to_string())?;
-        disk.attach(&directory.checkpoints)
-            .map_err(|error| format!("cannot duplicate the descriptor of a directory: {error}"))?;
-        // Closes the files that recovery read last. While they are open, deleting them frees no disk space.
-        drop(directory);
-        let no_epoll = |error| format!("cannot set up epoll: {error}");
-        let inbox = Rc::new(Inbox::new().map_err(no_epoll)?);
-        let greeter = Greeter {
-            handshake: Handshake::new(hello, starts),
-            identities: self.peer_identities,
-            security: self.security.clone(),
-            events: self.events.clone(),
-        };
-        let links = Links::new(greeter, self.store.description.clone(), self.peer_addresses, inbox.clone());
-        let mut gateway = Gateway::new(gateway, self.clock.now());
-        gateway.cluster_changed(&self.store.nodes);
-        let driver = Driver {
-            id,
-            here,
-            clock: self.clock,
-            lifecycle: self.lifecycle,
-            events: self.events,
-            log_format: self.log_format,
-            store,
-            gateway,
-            disk,
-            mailbox: self.mailboxes[usize::from(id.0)].clone(),
-            mesh: Mesh::new(id, self.mailboxes),
-            links,
-            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_statistics, self.security.clone()),
-            inbox,
-            security: self.security,
-            adopted: self.adopted,
-            listener: Some(self.listener),
-            peer_listener: self.peer_listener,
-        };
-        driver.run().map_err(no_epoll)
     }
 }
 

@@ -23,6 +23,8 @@ use crate::types::limits::CONNECTION_REQUESTS_MAX;
 #[cfg(doc)]
 use crate::types::limits::TOP_KEYS_MAX;
 use crate::types::operator::Invitation;
+use crate::wire::calls::Payload as _;
+use crate::wire::calls::admission::{Admit, Admitted};
 use crate::wire::client::{FinalizeReply, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
@@ -240,6 +242,21 @@ impl Connection {
             .request(Expected::Joining, |encoder, out, id| encoder.join_cluster(out, id, invitation, description));
         match self.receive_until(Some(request_id), self.deadline()).map_err(|error| in_doubt(&error))?.1 {
             Reply::JoinCluster { number, state } => Ok((number, state)),
+            Reply::Error { code, text } => Err(change_error(code, text)),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Like [`join_cluster`](Self::join_cluster), from format level 5 on. The connection must use TLS.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn admit(&mut self, request: Admit) -> Result<Admitted, ClientError> {
+        self.ready_to_send()?;
+        let call = request.into();
+        let request_id = self.pipeline.request(Expected::Call, |encoder, out, id| encoder.call(out, id, &call));
+        match self.receive_until(Some(request_id), self.deadline()).map_err(|error| in_doubt(&error))?.1 {
+            Reply::Call(reply) => Admitted::decode(&reply).map_err(|_| unexpected_reply()),
             Reply::Error { code, text } => Err(change_error(code, text)),
             _ => Err(unexpected_reply()),
         }

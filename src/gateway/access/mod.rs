@@ -19,7 +19,7 @@ pub(super) mod users;
 use super::{ConnectionId, Gateway, admission};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
+use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::session::namespace_of_session;
 use crate::types::user::{LoginError, Right, Rights};
@@ -196,6 +196,11 @@ impl Gateway {
     }
 
     fn check_invitation(&self, invitation: &Invitation) -> Result<(), Denial> {
+        // Such a code never expires, and it has crossed the network in clear.
+        if self.level() >= FormatLevel::CALLS && !mutant!("old-invitations-accepted") {
+            let text = "this invitation is from before the upgrade; make another one with `dkc-server invite`";
+            return Err(Denial::new(ErrorCode::Refused, text));
+        }
         if self.config.operator_secrets.iter().any(|secret| secret.has_made(invitation)) {
             return Ok(());
         }

@@ -77,12 +77,25 @@ fn only_invited_nodes_may_join() {
         let description = description.clone();
         move |encoder: &mut Encoder, out: &mut Vec<u8>| encoder.join_cluster(out, 1, &invitation, &description)
     };
-    let (code, text) = refusal(join(Invitation { replaces: None, ..invitation }));
-    assert!(code == ErrorCode::Refused && text.contains("dkc-server invite"), "{text}");
+    let mut subject = Subject::greeted(2);
+    subject.gateway.config.level = FormatLevel::RETENTION;
+    subject.send(join(Invitation { replaces: None, ..invitation }));
+    assert!(matches!(subject.output().0[..], [(1, Reply::Error { code: ErrorCode::Refused, .. })]));
     let answer = PartAnswer::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
     let (asked, reply) = ask(join(invitation), answer);
     assert_eq!(asked, PartBody::ChangeCluster(ClusterChange::Join { invitation: 5, replaces, description }));
     assert_eq!(reply, Reply::JoinCluster { number: NodeNumber(4), state: vec![1, 2] });
+}
+
+#[test]
+fn an_invitation_from_before_the_upgrade_is_refused() {
+    let check = || {
+        let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
+        let (code, text) = refusal(|encoder, out| encoder.join_cluster(out, 1, &invitation, &Default::default()));
+        assert!(code == ErrorCode::Refused && text.contains("dkc-server invite"), "{text}");
+    };
+    check();
+    mutant::assert_caught("old-invitations-accepted", check);
 }
 
 /// A valid request for admission.

@@ -64,6 +64,8 @@ fn limited(right: Right) -> Rights {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Needs {
     Nothing,
+    /// Nobody may send it at this format level.
+    OlderLevel,
     Login,
     Anywhere(Right),
     Everywhere(Right),
@@ -77,7 +79,7 @@ enum Needs {
 
 /// One request of each kind about a namespace, as frames.
 fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
-    use Needs::{AdminLogin, Anywhere, ByName, InNamespace, Login, Nothing, SessionName};
+    use Needs::{AdminLogin, Anywhere, ByName, InNamespace, Login, OlderLevel, SessionName};
     use Right::{Admin, Count, Manage, Monitor, Read};
     let mut all = Vec::new();
     let mut add = |needs, write: &dyn Fn(&mut Encoder, &mut Vec<u8>)| {
@@ -111,7 +113,7 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     add(Anywhere(Monitor), &|e, out| e.cluster_status(out, 1));
     add(Anywhere(Monitor), &|e, out| e.plan_cluster(out, 1, &[], &[]));
     add(AdminLogin, &|e, out| e.change_cluster(out, 1, OperatorKey(0), &ClusterChange::Decommission(NodeNumber(2))));
-    add(Nothing, &|e, out| e.join_cluster(out, 1, &invitation, &NodeDescription::default()));
+    add(OlderLevel, &|e, out| e.join_cluster(out, 1, &invitation, &NodeDescription::default()));
     let name = if matches!(id, FOREIGN | NamespaceId::DEFAULT) { "foreign" } else { "own" };
     for (needs, request) in [
         (Login, NamespacesRequest::List),
@@ -169,6 +171,7 @@ fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<
     let forbidden_unless = |is_allowed: bool| (!is_allowed).then_some(ErrorCode::Forbidden);
     match needs {
         Needs::Nothing | Needs::Login => None,
+        Needs::OlderLevel => Some(ErrorCode::Refused),
         Needs::Anywhere(right) => forbidden_unless(has(right)),
         Needs::AdminLogin | Needs::Everywhere(_) => forbidden_unless(held == Right::Admin),
         Needs::ByName(right) => forbidden_unless(has(right) && !is_foreign),
@@ -181,6 +184,10 @@ fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<
         Needs::SessionName if has(Right::Count) && id == UNKNOWN => Some(ErrorCode::Unavailable),
         Needs::SessionName => forbidden_unless(has(Right::Count) && id == OWN),
     }
+}
+
+fn is_current((needs, _): &(Needs, Vec<u8>)) -> bool {
+    *needs != Needs::OlderLevel
 }
 
 fn decoded(frame: &[u8]) -> Request<'_> {
@@ -225,7 +232,7 @@ fn each_request_needs_its_right_in_its_namespace() {
 fn a_user_without_limits_has_its_right_in_every_namespace() {
     let mut subject = gateway(&cluster(Rights::of(Right::Read)), true);
     log_in(&mut subject, Some(TOKEN));
-    for (needs, frame) in [NamespaceId::DEFAULT, FOREIGN].into_iter().flat_map(requests) {
+    for (needs, frame) in [NamespaceId::DEFAULT, FOREIGN].into_iter().flat_map(requests).filter(is_current) {
         let only_reads =
             [Needs::Anywhere, Needs::Everywhere, Needs::InNamespace].map(|needs| needs(Right::Read)).contains(&needs);
         let is_allowed = only_reads || matches!(needs, Needs::Nothing | Needs::Login);
@@ -244,7 +251,7 @@ fn without_a_login_a_secure_port_only_admits_nodes_and_an_open_one_keeps_its_rig
     let (mut secure, mut open) = (gateway(&state, true), gateway(&state, false));
     assert!(matches!(log_in(&mut secure, None), Reply::Welcome(map) if map.shards.is_empty() && map.stores.is_empty()));
     log_in(&mut open, None);
-    for (needs, frame) in requests(FOREIGN) {
+    for (needs, frame) in requests(FOREIGN).into_iter().filter(is_current) {
         let request = decoded(&frame);
         assert_eq!(
             refusal(&mut secure, &frame),

@@ -1,15 +1,12 @@
-//! The commands that read the data directory of a node and ask nobody: `invite` prints an invitation for a new node, and
-//! `operator-key` the key with which `dkc` may change the cluster. The server may run meanwhile.
+//! `dkc-server invite` prints an invitation for a new node. It only reads the data directory, so the server may run
+//! meanwhile.
 
-use std::fs::{File, Permissions};
-use std::io::{self, Write};
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::cluster::state::{ClusterState, NodeRecord};
+use crate::runtime::commands::output::{print_secret, warn};
 use crate::runtime::config::RequestedShape;
-use crate::runtime::config::commands::{Invite, ShowOperatorKey};
+use crate::runtime::config::commands::Invite;
 use crate::runtime::data_dir::invitation_file::InvitationFile;
 use crate::runtime::data_dir::members::{ClusterMember, is_loopback};
 use crate::runtime::data_dir::node::{Node, NodeError};
@@ -18,15 +15,12 @@ use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeState;
 use crate::types::ids::{FormatLevel, NodeNumber};
 
-/// The permissions of a file's owner.
-const OWNER_MODE: u32 = 0o700;
-
 /// Prints an invitation.
 ///
 /// # Errors
 /// If the node cannot invite others, or there is no such node to replace.
 pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
-    let node = open(&wanted.data_dir)?;
+    let node = open_member(&wanted.data_dir)?;
     let Some(own) = node.member() else {
         let what = format!(
             "other nodes cannot connect to the single server in {}. If you meant another node, set --data-dir. Otherwise \
@@ -40,12 +34,11 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
         Some(name) => Some(find(state.as_ref().map_err(|why| NodeError::Impossible(why.clone()))?, name)?),
         None => None,
     };
-    let contacts = contacts(&node, own, &state.unwrap_or_default());
+    let contacts = nodes_file::contacts(&node, &state.unwrap_or_default());
     if let Some(warning) = loopback_warning(own) {
-        // The invitation is of use even if nobody reads this.
-        let _ = writeln!(io::stderr(), "dkc-server: warning: {warning}");
+        warn(&warning);
     }
-    print(&InvitationFile::new(&node, contacts, replaces)?.to_text())
+    print_secret(&InvitationFile::new(&node, contacts, replaces)?.to_text())
 }
 
 /// A warning if only one of a node's two addresses can be reached from other machines. With both on loopback, the cluster is
@@ -62,42 +55,14 @@ fn loopback_warning(own: &ClusterMember) -> Option<String> {
     ))
 }
 
-/// Prints the operator's key.
-///
-/// # Errors
-/// If the directory is not that of a node that is in a cluster.
-pub fn show_operator_key(wanted: &ShowOperatorKey) -> Result<(), ServeError> {
-    print(&format!("{}\n", open(&wanted.data_dir)?.secrets()?.signing().operator_key()))
-}
-
-/// Prints a secret.
-fn print(text: &str) -> Result<(), ServeError> {
-    let mut stdout = io::stdout().lock();
-    // It can still be printed if the file belongs to somebody else.
-    let _ = hide_from_others(stdout.as_fd());
-    let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
-    written.map_err(|error| ServeError::Process("write to standard output", error))
-}
-
-/// Makes a file readable for its owner only. After `> FILE` others could read it with the usual umask. Terminals and
-/// pipes stay as they are.
-fn hide_from_others(output: BorrowedFd<'_>) -> io::Result<()> {
-    let file = File::from(output.try_clone_to_owned()?);
-    let found = file.metadata()?;
-    if !found.is_file() {
-        return Ok(());
-    }
-    file.set_permissions(Permissions::from_mode(found.permissions().mode() & OWNER_MODE))
-}
-
 /// The node of a data directory, if it may speak for its cluster.
-fn open(data_dir: &Path) -> Result<Node, NodeError> {
+pub(super) fn open_member(data_dir: &Path) -> Result<Node, NodeError> {
     let node = Node::open(data_dir, RequestedShape::default())?;
     if node.removed {
         return Err(NodeError::Removed { directory: data_dir.into() });
     }
     if node.awaits_admission() {
-        return Err(NodeError::Impossible("this node was not admitted to the cluster yet; ask another one".into()));
+        return Err(NodeError::Impossible("this node was not admitted to the cluster yet; use another node".into()));
     }
     if node.level == FormatLevel::FIRST {
         let what = "the cluster still uses the formats of an older version, in which its nodes cannot change. When all nodes run this \
@@ -105,16 +70,6 @@ fn open(data_dir: &Path) -> Result<Node, NodeError> {
         return Err(NodeError::Impossible(what.into()));
     }
     Ok(node)
-}
-
-/// Addresses of the cluster for clients, that of this node first.
-fn contacts(node: &Node, own: &ClusterMember, state: &ClusterState) -> Vec<String> {
-    let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
-    let listed = present.map(|(_, record)| record.description.clients.clone());
-    let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|member| member.clients.clone());
-    let mut contacts = vec![own.clients.clone()];
-    contacts.extend(listed.chain(founders).filter(|address| !address.is_empty() && *address != own.clients));
-    contacts
 }
 
 /// The number of the node that is called by its number, or by one of its addresses.
@@ -182,21 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn files_with_secrets_are_readable_for_their_owner_only() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let file = File::create(folder.path().join("operator.key")).expect("created");
-        file.set_permissions(Permissions::from_mode(0o644)).expect("changed");
-        hide_from_others(file.as_fd()).expect("changed");
-        assert_eq!(file.metadata().expect("there").permissions().mode() & 0o777, 0o600);
-    }
-
-    #[test]
     fn a_node_is_replaced_by_number_or_address_and_new_nodes_get_current_addresses() {
         let folder = formatted(|_| {});
-        let node = open(folder.path()).expect("opens");
+        let node = open_member(folder.path()).expect("opens");
         let own = node.member().expect("it has addresses");
         let mut state = ClusterState::default();
-        assert_eq!(contacts(&node, own, &state), ["db2:7400", "db1:7400"], "those of the cluster file");
+        assert_eq!(nodes_file::contacts(&node, &state), ["db2:7400", "db1:7400"], "those of the cluster file");
         let moved = |member: &ClusterMember| NodeDescription {
             node: member.node,
             stores: member.stores,
@@ -205,7 +151,7 @@ mod tests {
             ..NodeDescription::default()
         };
         state.apply(&ClusterCommand::Found(node.nodes.iter().map(moved).collect(), 1)).expect("the first nodes");
-        assert_eq!(contacts(&node, own, &state), ["db2:7400", "db9:7400"]);
+        assert_eq!(nodes_file::contacts(&node, &state), ["db2:7400", "db9:7400"]);
         for (name, number) in [("1", 1), ("db9:7400", 1), ("db2:8400", 2)] {
             assert_eq!(find(&state, name).expect("there"), NodeNumber(number), "{name}");
         }

@@ -25,6 +25,7 @@ use crate::runtime::data_dir::members::peers_above;
 use crate::runtime::data_dir::node::{self, Node, NodeError};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::memory;
+use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::{SOCKET_VARIABLE, ServiceManager};
 use crate::runtime::os::signals::handle_signals;
 use crate::runtime::server::serve_error::ServeError;
@@ -99,6 +100,7 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
 /// If the cluster file is invalid, or the directory is in use or not empty.
 pub fn format(wanted: &Format) -> Result<(), ServeError> {
     let node = ClusterFile::read(&wanted.cluster_file)?.node(wanted.node, wanted.wal_segment)?;
+    create_files_for_owner_of(&wanted.data_dir);
     let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
     node.format(&wanted.data_dir)?;
     print_to_stdout(&format!("{} is node {} of the cluster\n", wanted.data_dir.display(), wanted.node));

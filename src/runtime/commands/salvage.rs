@@ -19,6 +19,7 @@ use crate::runtime::data_dir::checksummed_file::{OWNER_ONLY, rename_to_new};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::Node;
 use crate::runtime::data_dir::nodes_file;
+use crate::runtime::data_dir::rebuild_file::REPLACED;
 use crate::runtime::disk::read_only::ReadOnlyStore;
 use crate::runtime::os::memory;
 use crate::runtime::server::serve_error::ServeError;
@@ -26,9 +27,6 @@ use crate::store::checkpoint::StoreDir;
 use crate::store::salvage::{Salvage, SalvageConfig, SalvagedReplica, SalvagedStore};
 use crate::types::ids::{ShardId, StoreId};
 use crate::wal::{WalConfig, WalIdentity};
-
-/// Where `dkc-server rebuild` keeps the files that it has replaced.
-const REPLACED_DIRECTORY: &str = "replaced";
 
 /// Why salvage has written no file.
 #[derive(Debug, Error)]
@@ -73,7 +71,7 @@ pub fn run(args: &SalvageArgs) -> Result<(), ServeError> {
 
 /// The node of a data directory, and the node that a rebuild has replaced there, each with its directory.
 fn read_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, Node)>, ServeError> {
-    let replaced = data_dir.join(REPLACED_DIRECTORY);
+    let replaced = data_dir.join(REPLACED);
     let directories = [data_dir.to_path_buf()].into_iter().chain(replaced.is_dir().then_some(replaced));
     let (mut nodes, mut errors) = (Vec::<(PathBuf, Node)>::new(), Vec::new());
     for directory in directories {

@@ -2,13 +2,17 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
 use super::security::{TlsMode, parse_tls_name};
-use super::values::{parse_address, parse_segment_size, parse_socket_address, parse_zone};
+use super::values::{parse_address, parse_duration, parse_segment_size, parse_socket_address, parse_zone};
 use crate::types::limits::{GROUP_VOTERS_MAX, LOCAL_NODES_MAX, SHARDS_MAX, STORES_MAX};
+
+/// The range of `rebuild --timeout`.
+const REBUILD_TIMEOUT_MICROS: RangeInclusive<u64> = 1_000_000..=3_600_000_000;
 
 /// A command.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -25,7 +29,16 @@ pub enum ServerCommand {
     /// Join a cluster as a new node, and serve. The same command line also starts the node later, without the file
     Join(Join),
     /// Print the key that `dkc` needs to change the cluster, which is secret. Works while the server runs
-    OperatorKey(ShowOperatorKey),
+    OperatorKey(OfNode),
+    /// Print a credentials file for the built-in user `operator`, which is secret. Works while the server runs
+    Credentials(OfNode),
+    /// Print the certificate of the cluster's CA, with which clients verify the nodes. Works while the server runs
+    Ca(OfNode),
+    /// Rotate the cluster's secret: `new` once; then `add`, `use` and `prune`, each in a rolling restart of its own
+    #[command(subcommand)]
+    Secret(SecretCommand),
+    /// Let a stopped node with damaged or wrong data get it back from its peers, as a new node. Then start it as always
+    Rebuild(Rebuild),
     /// Write all that is left in a stopped node into a backup file, and say what may be missing. For a damaged single
     /// server, or a cluster that has lost its majority. Changes nothing. Then: `dkc restore FILE` into a new cluster
     Salvage(Salvage),
@@ -160,6 +173,10 @@ pub struct Join {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
+    /// Only format the data directory. The node joins at its next start, which then needs neither `join` nor the file
+    #[arg(long)]
+    pub format_only: bool,
+
     /// Other settings, as for `dkc-server`, such as `-- --memory-max 8GiB`
     #[arg(value_name = "SETTINGS", last = true)]
     pub settings: Vec<OsString>,
@@ -181,9 +198,9 @@ impl Join {
     }
 }
 
-/// See [`ServerCommand::OperatorKey`].
+/// The node that a command is about.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct ShowOperatorKey {
+pub struct OfNode {
     /// The data directory of this node. The environment variable DKC_DATA_DIR can name it, too
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
@@ -199,6 +216,44 @@ pub struct Salvage {
     /// The data directory of the stopped node. The environment variable DKC_DATA_DIR can name it, too
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
+}
+
+/// See [`ServerCommand::Secret`].
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+pub enum SecretCommand {
+    /// Print a file with a new secret. Copy it to each node
+    New,
+    /// Step 1: let a stopped node accept the new secret, too
+    Add(WithSecret),
+    /// Step 2, after step 1 on all nodes: let a stopped node sign with the new secret
+    Use(WithSecret),
+    /// Step 3, after step 2 on all nodes: let a stopped node drop the secret that it does not sign with
+    Prune(OfNode),
+}
+
+/// A step of a rotation that needs the new secret.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct WithSecret {
+    /// The file that `dkc-server secret new` has printed
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+
+    /// The node.
+    #[command(flatten)]
+    pub node: OfNode,
+}
+
+/// See [`ServerCommand::Rebuild`].
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Rebuild {
+    /// The node.
+    #[command(flatten)]
+    pub node: OfNode,
+
+    /// Give up if the cluster has not agreed after this time. It agrees 10s after it has last seen the node, at the
+    /// earliest
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = |text: &str| parse_duration(text, REBUILD_TIMEOUT_MICROS))]
+    pub timeout: u64,
 }
 
 /// Default number of shards of a new cluster with this many stores.

@@ -1,8 +1,8 @@
 //! The cluster file: the members of a new cluster, and the settings that they must agree on. Nodes are formatted from
 //! it.
 //!
-//! `dkc-server new-cluster` makes it once, and an operator copies it to each node. It contains the session secret, with
-//! which anyone can act for any client's session. It is not needed any more once every node is formatted.
+//! `dkc-server new-cluster` makes it once, and an operator copies it to each node. It contains the cluster's secret, which
+//! is the key to the whole cluster. It is not needed any more once every node is formatted.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::types::limits::{CLUSTER_STORES_MAX, GROUP_VOTERS_MAX, SHARDS_MAX};
 /// Version of the file at format level 0. It grows with the level, as that of the node file does.
 const FORMAT: u32 = 1;
 const HEADING: &str = "# A new cluster. Format each of its nodes from this file: dkc-server format --cluster-file FILE --node N\n\
-     # Not to be edited: the last line is a checksum of the others. Keep it secret: it has the key to all clients' sessions.\n";
+     # Not to be edited: the last line is a checksum of the others. Keep it secret: it is the key to the whole cluster.\n";
 
 /// What all nodes of a cluster agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,40 +43,54 @@ pub struct ClusterFile {
 }
 
 /// The file's content as it is written. Invitations have it, too.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ClusterContent {
+pub(super) struct ClusterContent {
     format: u32,
     #[serde(with = "hex")]
-    cluster: u128,
+    pub(super) cluster: u128,
     #[serde(with = "hex")]
-    routing_seed: u64,
-    #[serde(with = "hex")]
+    pub(super) routing_seed: u64,
+    /// Zero, and left out, in an invitation without the secret.
+    #[serde(with = "hex", default, skip_serializing_if = "is_zero")]
     session_secret: u128,
-    shards: u32,
-    copies: u8,
-    nodes: Vec<ClusterMember>,
+    pub(super) shards: u32,
+    pub(super) copies: u8,
+    pub(super) nodes: Vec<ClusterMember>,
 }
 
-impl ClusterFile {
-    /// A new cluster of nodes with these addresses, each one for clients and one for other nodes.
-    ///
-    /// # Errors
-    /// If such a cluster is impossible, or there are no random numbers.
-    pub fn new(addresses: &[(String, String)], stores: u16, shards: u32, copies: u8) -> Result<ClusterFile, NodeError> {
-        let mut nodes = Vec::new();
-        for (clients, peers) in addresses {
-            let node = NodeId(random_id()?);
-            nodes.push(ClusterMember { node, stores, clients: clients.clone(), peers: peers.clone(), met: None });
+fn is_zero(number: &u128) -> bool {
+    *number == 0
+}
+
+impl ClusterContent {
+    /// The cluster of a node, as it was created.
+    pub(super) fn of_node(node: &Node, secret: Option<&SessionSecret>) -> ClusterContent {
+        ClusterContent {
+            format: FORMAT + node.founding_level.0,
+            cluster: node.cluster.0,
+            routing_seed: node.routing_seed,
+            session_secret: secret.map_or(0, |secret| u128::from_be_bytes(secret.0)),
+            shards: node.shape.shards,
+            copies: node.copies,
+            nodes: node.founding_members(),
         }
-        let (cluster, routing_seed, session_secret) = random_cluster()?;
-        let level = FormatLevel::NEWEST;
-        let file = ClusterFile { cluster, routing_seed, session_secret, shards, copies, nodes, level };
-        file.check().map_err(NodeError::Impossible)?;
-        Ok(file)
     }
 
-    fn check(&self) -> Result<(), String> {
+    /// The format level that the cluster started with.
+    pub(super) fn level(&self) -> FormatLevel {
+        FormatLevel(self.format.saturating_sub(FORMAT))
+    }
+
+    pub(super) fn secret(&self) -> Option<SessionSecret> {
+        (self.session_secret != 0).then(|| SessionSecret(self.session_secret.to_be_bytes()))
+    }
+
+    /// Checks that such a cluster is possible. The error is one line for people.
+    pub(super) fn check(&self) -> Result<(), String> {
+        if !(FORMAT..=FORMAT + FormatLevel::NEWEST.0).contains(&self.format) {
+            return Err("it was written by a newer version".into());
+        }
         self.nodes.iter().try_for_each(ClusterMember::check)?;
         let copies_max = self.nodes.len().min(GROUP_VOTERS_MAX);
         if !(1..=copies_max).contains(&usize::from(self.copies)) {
@@ -102,6 +116,25 @@ impl ClusterFile {
             None => Ok(()),
         }
     }
+}
+
+impl ClusterFile {
+    /// A new cluster of nodes with these addresses, each one for clients and one for other nodes.
+    ///
+    /// # Errors
+    /// If such a cluster is impossible, or there are no random numbers.
+    pub fn new(addresses: &[(String, String)], stores: u16, shards: u32, copies: u8) -> Result<ClusterFile, NodeError> {
+        let mut nodes = Vec::new();
+        for (clients, peers) in addresses {
+            let node = NodeId(random_id()?);
+            nodes.push(ClusterMember { node, stores, clients: clients.clone(), peers: peers.clone(), met: None });
+        }
+        let (cluster, routing_seed, session_secret) = random_cluster()?;
+        let level = FormatLevel::NEWEST;
+        let file = ClusterFile { cluster, routing_seed, session_secret, shards, copies, nodes, level };
+        file.content().check().map_err(NodeError::Impossible)?;
+        Ok(file)
+    }
 
     /// Writes the file, which must not exist. If the process is killed meanwhile, there is none.
     ///
@@ -124,7 +157,7 @@ impl ClusterFile {
         ClusterFile::of(content).map_err(|what| damaged(&what))
     }
 
-    pub(crate) fn content(&self) -> ClusterContent {
+    fn content(&self) -> ClusterContent {
         ClusterContent {
             format: FORMAT + self.level.0,
             cluster: self.cluster.0,
@@ -137,21 +170,17 @@ impl ClusterFile {
     }
 
     /// The cluster that a file describes. The error is one line for people.
-    pub(crate) fn of(content: ClusterContent) -> Result<ClusterFile, String> {
-        let known = (0..=FormatLevel::NEWEST.0).map(FormatLevel);
-        let level = known.into_iter().find(|level| FORMAT + level.0 == content.format);
-        let level = level.ok_or("it was written by a newer version")?;
-        let file = ClusterFile {
+    fn of(content: ClusterContent) -> Result<ClusterFile, String> {
+        content.check()?;
+        Ok(ClusterFile {
             cluster: ClusterId(content.cluster),
             routing_seed: content.routing_seed,
-            session_secret: SessionSecret(content.session_secret.to_be_bytes()),
+            session_secret: content.secret().ok_or("it has no secret")?,
             shards: content.shards,
             copies: content.copies,
+            level: content.level(),
             nodes: content.nodes,
-            level,
-        };
-        file.check()?;
-        Ok(file)
+        })
     }
 
     /// The node with this number, counted from 1, with a new incarnation.

@@ -1,26 +1,29 @@
 //! The invitation file, with which a new node joins a cluster.
 //!
-//! `dkc-server invite` prints it from what the data directory of a member holds. It has the cluster file with which the
-//! cluster was created, so that the new node computes the same cluster map, and some addresses, to ask for admission.
-//! The cluster admits one node with each invitation. It recognizes an invitation by its code, and stores nothing about
-//! it until it is used. Like `cluster.toml` the file has the secret of all sessions.
+//! `dkc-server invite` prints it from the data directory of a member. It describes the cluster as it was created, so that
+//! the new node computes the same cluster map, and has some addresses at which to request admission. The cluster admits
+//! one node with each invitation. It recognizes an invitation by its code, and stores nothing about it until it is used.
+//!
+//! From format level 5 on the file has the certificate of the cluster's CA, and the admission brings the secret. Below
+//! that level the file has the secret itself.
 
 use std::fs;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::config::Shape;
-use crate::runtime::data_dir::checksummed_file::{hex, strip_checksum, with_checksum};
-use crate::runtime::data_dir::cluster_file::{ClusterContent, ClusterFile};
-use crate::runtime::data_dir::members::{ClusterMember, JoinRecord};
-use crate::runtime::data_dir::node::{Node, NodeError, random_id, random_incarnation};
+use crate::node_file::Shape;
+use crate::node_file::checksum::{hex, strip_checksum, with_checksum};
+use crate::node_file::members::{ClusterMember, JoinRecord, PendingAdmission};
+use crate::runtime::data_dir::cluster_file::ClusterContent;
+use crate::runtime::data_dir::node::{Node, NodeError, random_id};
+use crate::runtime::os::clock::unix_seconds;
+use crate::sessions::admission::identity_of;
 use crate::sessions::secrets::Secrets;
-use crate::types::ids::{FormatLevel, NodeNumber};
-use crate::types::operator::Invitation;
+use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, UnixSeconds};
+use crate::types::operator::{InvitationPurpose, JoinProof};
 
-/// For how long a new node can be formatted from an invitation.
+/// For how long an invitation is valid.
 const INVITATION_SECONDS: u64 = 24 * 3_600;
 /// Maximum number of addresses in an invitation.
 const CONTACTS_MAX: usize = 16;
@@ -29,34 +32,33 @@ const CONTACTS_MAX: usize = 16;
 /// has to know the level that the cluster has.
 const FORMAT: u32 = 1;
 const HEADING: &str = "# Invites one new node to a cluster, for 24 hours. On its machine: dkc-server join FILE --at HOST:PORT\n\
-     # Not to be edited: the last line is a checksum of the others. Keep it secret: it has the key to all clients' sessions.\n";
+     # Not to be edited: the last line is a checksum of the others. Keep it secret: it gives access to the whole cluster.\n";
 
-/// What a new node has to know.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct InvitationFile {
-    pub(crate) invitation: Invitation,
-    /// When it expires, in seconds since 1970.
-    pub(crate) expires: u64,
-    /// The format level that a program must know to run in the cluster.
-    pub(crate) level: FormatLevel,
-    /// Addresses of the cluster for clients.
-    pub(crate) contacts: Vec<String>,
-    /// The cluster as it was created.
-    pub(crate) cluster: ClusterFile,
-}
-
-#[derive(Serialize, Deserialize)]
+/// The content of the file.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Content {
+pub(crate) struct InvitationFile {
     format: u32,
     #[serde(with = "hex")]
     invitation: u64,
+    /// The number of the node that the new one replaces; 0: none.
     replaces: u32,
     #[serde(with = "hex")]
     mac: u128,
     expires_unix_seconds: u64,
+    /// Addresses of the cluster for clients.
     contacts: Vec<String>,
+    /// The certificate of the cluster's CA, if `cluster` has no secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ca: Option<String>,
+    /// The cluster as it was created.
     cluster: ClusterContent,
+}
+
+/// The part that all formats have.
+#[derive(Deserialize)]
+struct AnyContent {
+    format: u32,
 }
 
 impl InvitationFile {
@@ -64,47 +66,41 @@ impl InvitationFile {
     /// for clients.
     ///
     /// # Errors
-    /// If there are no random numbers.
+    /// If the node has no secret or is in a rotation, or there are no random numbers.
     pub(crate) fn new(
         node: &Node,
         mut contacts: Vec<String>,
         replaces: Option<NodeNumber>,
     ) -> Result<InvitationFile, NodeError> {
-        let number = random_id()?;
-        let secret = node.secrets()?.signing();
-        let mac = secret.invitation_mac(number, replaces);
+        let secrets = node.secrets()?;
+        if secrets.other().is_some() {
+            let what = "no node can join while the cluster's secret is being rotated; finish that on all nodes first";
+            return Err(NodeError::Impossible(what.into()));
+        }
+        let (secret, number) = (secrets.signing(), random_id()?);
+        let expires = UnixSeconds(unix_seconds().0 + INVITATION_SECONDS);
+        let (mac, ca, cluster) = if node.level < FormatLevel::CALLS {
+            (secret.invitation_mac(number, replaces), None, ClusterContent::of_node(node, Some(secret)))
+        } else {
+            let code = secret.admission_code(number, replaces, InvitationPurpose::Join { expires });
+            (code, Some(node.ca_pem()?), ClusterContent::of_node(node, None))
+        };
         contacts.truncate(CONTACTS_MAX);
         Ok(InvitationFile {
-            invitation: Invitation { number, replaces, mac },
-            expires: seconds_since_1970() + INVITATION_SECONDS,
-            level: node.level,
+            format: FORMAT + node.level.0,
+            invitation: number,
+            replaces: replaces.unwrap_or_default().0,
+            mac,
+            expires_unix_seconds: expires.0,
             contacts,
-            cluster: ClusterFile {
-                cluster: node.cluster,
-                routing_seed: node.routing_seed,
-                session_secret: secret.clone(),
-                shards: node.shape.shards,
-                copies: node.copies,
-                nodes: node.founding_members(),
-                level: node.founding_level,
-            },
+            ca,
+            cluster,
         })
     }
 
     /// The text of the file.
     pub(crate) fn to_text(&self) -> String {
-        let record = JoinRecord::new(&self.invitation, self.contacts.clone());
-        let content = Content {
-            format: FORMAT + self.level.0,
-            invitation: record.invitation,
-            replaces: record.replaces,
-            mac: record.mac,
-            expires_unix_seconds: self.expires,
-            contacts: record.contacts,
-            cluster: self.cluster.content(),
-        };
-        let text = toml::to_string(&content).expect("numbers and text are always TOML");
-        with_checksum(&format!("{HEADING}{text}"))
+        with_checksum(&format!("{HEADING}{}", toml::to_string(self).expect("numbers and text are always TOML")))
     }
 
     /// Reads an invitation.
@@ -117,108 +113,148 @@ impl InvitationFile {
     }
 
     fn parse(bytes: &[u8]) -> Result<InvitationFile, String> {
-        let content: Content = toml::from_str(strip_checksum(bytes)?).map_err(|error| error.message().to_owned())?;
-        let known = (0..=FormatLevel::NEWEST.0).map(FormatLevel);
-        let level = known.into_iter().find(|level| FORMAT + level.0 == content.format);
-        let level = level.ok_or("the cluster runs a newer version; install that here, too")?;
-        let cluster = ClusterFile::of(content.cluster)?;
-        let Content { invitation, replaces, mac, contacts, .. } = content;
-        let invitation =
-            JoinRecord { invitation, replaces, mac, contacts: Vec::new(), number: 0, pending: None }.invitation();
-        Ok(InvitationFile { invitation, expires: content.expires_unix_seconds, level, contacts, cluster })
+        let (text, invalid) = (strip_checksum(bytes)?, |error: toml::de::Error| error.message().to_owned());
+        let AnyContent { format } = toml::from_str(text).map_err(invalid)?;
+        if !(FORMAT..=FORMAT + FormatLevel::NEWEST.0).contains(&format) {
+            return Err("the cluster runs a newer version; install that here, too".into());
+        }
+        let file: InvitationFile = toml::from_str(text).map_err(invalid)?;
+        file.cluster.check()?;
+        let has_secret = file.level() < FormatLevel::CALLS;
+        if file.cluster.secret().is_some() != has_secret || file.ca.is_some() == has_secret {
+            return Err("it needs either a secret or a certificate, depending on its format".into());
+        }
+        if file.level() < file.cluster.level() {
+            return Err("its format is older than its cluster".into());
+        }
+        Ok(file)
     }
 
-    /// Whether no node can be formatted from it any more.
+    /// The cluster that it invites to.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        ClusterId(self.cluster.cluster)
+    }
+
+    /// Its random number.
+    pub(crate) fn number(&self) -> u64 {
+        self.invitation
+    }
+
+    /// The format level that a program must know to run in the cluster.
+    fn level(&self) -> FormatLevel {
+        FormatLevel(self.format - FORMAT)
+    }
+
+    /// Whether it has expired, by this machine's clock.
     pub(crate) fn is_expired(&self) -> bool {
-        self.expires <= seconds_since_1970()
+        self.expires_unix_seconds <= unix_seconds().0
     }
 
-    /// What the new node writes down about the invitation.
-    pub(crate) fn record(&self) -> JoinRecord {
-        JoinRecord::new(&self.invitation, self.contacts.clone())
-    }
-
-    /// A new node with this number of stores and these addresses.
+    /// A node that is not admitted yet. Its identity follows from `proof`; `own` gives it its stores and addresses.
     ///
     /// # Errors
-    /// If the addresses are invalid, or there are no random numbers.
-    pub(crate) fn node(&self, own: ClusterMember, segment_bytes: u64) -> Result<Node, NodeError> {
+    /// If the addresses are invalid.
+    pub(crate) fn node(&self, proof: JoinProof, own: ClusterMember, segment_bytes: u64) -> Result<Node, NodeError> {
         own.check().map_err(NodeError::Impossible)?;
+        let (node, incarnation) = identity_of(proof);
+        let expires_unix_seconds = self.expires_unix_seconds;
+        let join = JoinRecord {
+            invitation: self.invitation,
+            replaces: self.replaces,
+            mac: self.mac,
+            contacts: self.contacts.clone(),
+            number: 0,
+            pending: self.ca.clone().map(|ca| PendingAdmission { expires_unix_seconds, proof: proof.0, ca }),
+        };
         Ok(Node {
-            cluster: self.cluster.cluster,
-            node: own.node,
-            incarnation: random_incarnation()?,
+            cluster: self.cluster(),
+            node,
+            incarnation,
             routing_seed: self.cluster.routing_seed,
-            secrets: Some(Secrets::new(self.cluster.session_secret.clone())),
+            secrets: self.cluster.secret().map(Secrets::new),
             shape: Shape { stores: own.stores, shards: self.cluster.shards, segment_bytes },
             copies: self.cluster.copies,
             nodes: self.cluster.nodes.clone(),
-            own: Some(own),
-            join: Some(self.record()),
+            own: Some(ClusterMember { node, ..own }),
+            join: Some(join),
             removed: false,
             opened: false,
-            level: self.level,
-            founding_level: self.cluster.level,
+            level: self.level(),
+            founding_level: self.cluster.level(),
         })
     }
 }
 
-fn seconds_since_1970() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-}
-
 #[cfg(test)]
 mod tests {
+    use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::data_dir::invitation_file::*;
+    use crate::sessions::token::SessionSecret;
     use crate::types::ids::NodeId;
 
-    fn member(node: u64, stores: u16, host: &str) -> ClusterMember {
-        let address = |port| format!("{host}:{port}");
-        ClusterMember { node: NodeId(node), stores, clients: address(7_400), peers: address(8_400), met: Some(1) }
+    fn founder(hosts: &[&str], level: FormatLevel) -> Node {
+        let addresses: Vec<_> = hosts.iter().map(|host| (format!("{host}:7400"), format!("{host}:8400"))).collect();
+        let file = ClusterFile::new(&addresses, 2, 8, hosts.len() as u8).expect("possible");
+        ClusterFile { level, ..file }.node(1, 64 << 20).expect("there")
     }
 
-    fn cluster(hosts: &[&str]) -> ClusterFile {
-        let addresses: Vec<_> = hosts.iter().map(|host| (format!("{host}:7400"), format!("{host}:8400"))).collect();
-        ClusterFile::new(&addresses, 2, 8, hosts.len() as u8).expect("possible")
+    fn invited(file: &InvitationFile) -> Node {
+        let (clients, peers) = ("db4:7400".into(), "db4:8400".into());
+        let own = ClusterMember { node: NodeId(0), stores: 5, clients, peers, met: None };
+        file.node(JoinProof(7), own, 32 << 20).expect("possible")
     }
 
     #[test]
     fn a_node_that_is_invited_computes_the_same_map() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("db4.toml");
-        let founder = cluster(&["db1", "db2", "db3"]).node(2, 64 << 20).expect("there");
-        let mut alone = cluster(&["db1"]).node(1, 64 << 20).expect("there");
-        alone.own = alone.nodes.pop();
-        for inviting in [founder, alone] {
-            let contacts = vec!["db1:7400".to_owned()];
-            let file = InvitationFile::new(&inviting, contacts, Some(NodeNumber(3))).expect("random numbers");
-            assert!(inviting.secrets().expect("a member").signing().has_made(&file.invitation) && !file.is_expired());
-            fs::write(&path, file.to_text()).expect("written");
-            let read = InvitationFile::read(&path).expect("whole");
-            assert_eq!(read, file);
-            let node = read.node(member(77, 5, "db4"), 32 << 20).expect("possible");
-            assert_eq!(node.cluster_map().digest(), inviting.cluster_map().digest());
-            assert_eq!(node.secrets, inviting.secrets);
-            assert_eq!((node.shape.stores, node.shape.shards, node.awaits_admission()), (5, 8, true));
-            assert_eq!((node.level, node.founding_level), (inviting.level, inviting.founding_level));
-            assert_eq!(node.join.as_ref().map(JoinRecord::invitation), Some(file.invitation));
-            let home = folder.path().join(inviting.node.0.to_string());
-            fs::create_dir(&home).expect("created");
-            node.format(&home).expect("formatted");
-            assert_eq!(Node::open(&home, Default::default()).expect("opens"), node);
+        for level in [FormatLevel::RETENTION, FormatLevel::CALLS] {
+            let mut alone = founder(&["db1"], level);
+            alone.own = alone.nodes.pop();
+            for inviting in [founder(&["db1", "db2", "db3"], level), alone] {
+                let contacts = vec!["db1:7400".to_owned()];
+                let file = InvitationFile::new(&inviting, contacts, Some(NodeNumber(3))).expect("random numbers");
+                let read = InvitationFile::parse(file.to_text().as_bytes()).expect("whole");
+                assert!(read == file && !file.is_expired());
+                let node = invited(&read);
+                assert_eq!(node.cluster_map().digest(), inviting.cluster_map().digest());
+                assert_eq!((node.shape.stores, node.shape.shards, node.awaits_admission()), (5, 8, true));
+                assert_eq!((node.level, node.founding_level), (inviting.level, inviting.founding_level));
+                let home = tempfile::tempdir().expect("a temporary directory");
+                node.format(home.path()).expect("formatted");
+                assert_eq!(Node::open(home.path(), Default::default()).expect("opens"), node);
+            }
         }
     }
 
     #[test]
+    fn only_an_invitation_for_older_releases_has_the_secret() {
+        for (level, has_secret) in [(FormatLevel::RETENTION, true), (FormatLevel::CALLS, false)] {
+            let inviting = founder(&["db1"], level);
+            let digits = format!("{:032x}", u128::from_be_bytes(inviting.secrets().expect("a founder").signing().0));
+            let file = InvitationFile::new(&inviting, Vec::new(), None).expect("random numbers");
+            let (text, node) = (file.to_text(), invited(&file));
+            assert_eq!([text.contains(&digits), node.to_text().contains(&digits)], [has_secret; 2]);
+            // The older releases refuse fields that they do not know.
+            assert_eq!([text.contains("\nca = "), node.to_text().contains("pending")], [!has_secret; 2]);
+        }
+    }
+
+    #[test]
+    fn a_node_with_two_secrets_invites_nobody() {
+        let mut inviting = founder(&["db1"], FormatLevel::CALLS);
+        inviting.secrets.as_mut().expect("a founder").add(&SessionSecret([1; 16])).expect("the first step");
+        assert!(InvitationFile::new(&inviting, Vec::new(), None).is_err());
+    }
+
+    #[test]
     fn an_invitation_that_was_edited_or_is_too_old_is_noticed() {
-        let inviting = cluster(&["db1"]).node(1, 64 << 20).expect("there");
-        let mut file = InvitationFile::new(&inviting, Vec::new(), None).expect("random numbers");
-        let text = file.to_text();
-        assert!(InvitationFile::parse(text.replace("replaces = 0", "replaces = 1").as_bytes()).is_err());
-        file.expires = seconds_since_1970();
-        assert!(file.is_expired());
-        file.level = FormatLevel(FormatLevel::NEWEST.0 + 1);
-        let error = InvitationFile::parse(file.to_text().as_bytes()).expect_err("from the future");
-        assert!(error.contains("newer version"), "{error}");
+        let inviting = founder(&["db1"], FormatLevel::CALLS);
+        let file = InvitationFile::new(&inviting, Vec::new(), None).expect("random numbers");
+        let refusal = |text: String| InvitationFile::parse(text.as_bytes()).err().unwrap_or_default();
+        assert!(refusal(file.to_text().replace("replaces = 0", "replaces = 1")).contains("checksum"));
+        assert!(refusal(InvitationFile { ca: None, ..file.clone() }.to_text()).contains("certificate"));
+        assert!(
+            refusal(InvitationFile { format: file.format + 1, ..file.clone() }.to_text()).contains("newer version")
+        );
+        assert!(InvitationFile { expires_unix_seconds: unix_seconds().0, ..file }.is_expired());
     }
 }

@@ -6,5 +6,6 @@ pub(crate) mod invitation_file;
 pub mod lock;
 pub mod node;
 pub(crate) mod nodes_file;
+pub(crate) mod rebuild_file;
 
 pub use crate::node_file::members;

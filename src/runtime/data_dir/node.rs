@@ -8,6 +8,7 @@
 //!   node.toml        the node file, and node.toml.copy; node.toml.tmp while one of them is being replaced
 //!   cluster-state.toml  the nodes of the cluster, as this one last heard (nodes_file.rs)
 //!   peers.toml       the last starts of other nodes' stores (starts_file.rs)
+//!   rebuild.toml     the last rebuild, and replaced/ its old files (rebuild_file.rs)
 //!   store-000/       store 0, and so on: wal/ its log, checkpoint/ its checkpoints, starts.toml its starts
 //! ```
 //!
@@ -35,10 +36,12 @@ use crate::runtime::data_dir::lock::LOCK_FILE;
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
 use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
+use crate::tls::Authority;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, StoreId};
 use crate::types::limits::{PAGE_KEYS_MAX, STORE_CACHE_BYTES_MAX};
 use crate::types::location::StoreLocation;
+use crate::types::operator::JoinProof;
 use crate::wal::WalConfig;
 
 const UNFINISHED_FILE: &str = "node.toml.tmp";
@@ -75,7 +78,7 @@ impl AdoptedLevel {
 pub enum NodeError {
     #[error("cannot {action} {path}: {error}", path = .path.display())]
     Io { action: &'static str, path: PathBuf, error: io::Error },
-    #[error("cannot get random numbers for a new cluster's identity: {0}")]
+    #[error("cannot get random numbers: {0}")]
     Random(getrandom::Error),
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -151,6 +154,15 @@ impl Node {
     /// If the node was not admitted yet, or was removed.
     pub fn secrets(&self) -> Result<&Secrets, NodeError> {
         self.secrets.as_ref().ok_or(NodeError::NoSecret)
+    }
+
+    /// The certificates of the CAs that this node accepts, as PEM: one, or two during a rotation.
+    pub(crate) fn ca_pem(&self) -> Result<String, NodeError> {
+        Ok(self
+            .secrets()?
+            .accepted()
+            .map(|secret| Authority::derive(self.cluster, &secret.0).certificate_pem())
+            .collect())
     }
 
     /// The configuration of one store, without what is known of the other nodes.
@@ -357,11 +369,24 @@ pub(crate) fn check_node_file(directory: &Path) {
 /// Random values that all nodes of a cluster share: its id, the seed of its routing hash, and its session
 /// secret.
 pub(crate) fn random_cluster() -> Result<(ClusterId, u64, SessionSecret), NodeError> {
-    let mut random = [0; 32];
-    getrandom::fill(&mut random).map_err(NodeError::Random)?;
-    let half = |at: usize| std::array::from_fn(|i| random[at + i]);
     let routing_seed = getrandom::u64().map_err(NodeError::Random)?;
-    Ok((ClusterId(u128::from_le_bytes(half(0)) | 1), routing_seed, SessionSecret(half(16))))
+    Ok((ClusterId(u128::from_le_bytes(random_bytes()?) | 1), routing_seed, random_secret()?))
+}
+
+/// A new secret for a cluster.
+pub(crate) fn random_secret() -> Result<SessionSecret, NodeError> {
+    random_bytes().map(SessionSecret)
+}
+
+/// The random number behind the identity of a node that joins.
+pub(crate) fn random_proof() -> Result<JoinProof, NodeError> {
+    random_bytes().map(|bytes| JoinProof(u128::from_le_bytes(bytes)))
+}
+
+fn random_bytes() -> Result<[u8; 16], NodeError> {
+    let mut random = [0; 16];
+    getrandom::fill(&mut random).map_err(NodeError::Random)?;
+    Ok(random)
 }
 
 /// A random id that no other node has.

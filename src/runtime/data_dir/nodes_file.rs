@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
+use crate::node_file::Node;
 use crate::runtime::data_dir::checksummed_file::{FileError, replace, strip_checksum};
+use crate::types::cluster::NodeState;
 
 const FORMAT: u32 = 1;
 pub(crate) const FILE: &str = "cluster-state.toml";
@@ -59,6 +61,16 @@ pub(crate) fn write(data_directory: &Path, state: &ClusterState) -> Result<(), F
     let digits = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     let text = toml::to_string(&Content { format: FORMAT, state: digits }).expect("numbers and text are always TOML");
     replace(data_directory, FILE, UNFINISHED_FILE, &format!("{HEADING}{text}"))
+}
+
+/// Addresses of the cluster for clients, that of this node first.
+pub(crate) fn contacts(node: &Node, state: &ClusterState) -> Vec<String> {
+    let own = node.member().map(|own| own.clients.clone());
+    let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
+    let listed = present.map(|(_, record)| record.description.clients.clone());
+    let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|member| member.clients.clone());
+    let others = listed.chain(founders).filter(|address| !address.is_empty() && Some(address) != own.as_ref());
+    own.iter().cloned().chain(others).collect()
 }
 
 #[cfg(test)]

@@ -3,12 +3,17 @@
 use std::time::{Instant, SystemTime};
 
 use crate::types::clock::WallClock;
-use crate::types::ids::Micros;
+use crate::types::ids::{Micros, UnixSeconds};
 
 /// The two clocks count as read at the same moment if reading them took no longer than this.
 const READING_MICROS_MAX: u64 = 1_000;
 /// How often the clocks are read at most, if the thread is preempted between them.
 const READINGS_MAX: usize = 3;
+
+/// What the machine's clock shows now. It may jump.
+pub(crate) fn unix_seconds() -> UnixSeconds {
+    UnixSeconds(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs()))
+}
 
 /// A monotonic clock. All copies show the same time.
 #[derive(Clone, Copy, Debug)]

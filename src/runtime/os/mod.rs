@@ -5,6 +5,7 @@ pub(crate) mod durable_directory;
 pub mod executors;
 pub mod file_system;
 pub mod memory;
+pub(crate) mod owner;
 pub(crate) mod prefault;
 pub(crate) mod read_ahead;
 pub(crate) mod sd_notify;

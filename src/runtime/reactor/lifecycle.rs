@@ -22,6 +22,8 @@ pub enum ServerEvent {
     Quiet(StoreId),
     /// A store cannot open, its executor cannot start, or it must not serve because its directory is an old copy.
     Failed(StoreId, String),
+    /// A store cannot open, because bytes of its files are damaged.
+    Damaged(StoreId, String),
     /// Another node connected for the first time, with this incarnation.
     NewPeer(NodeId, u64),
     /// Another node refuses connections from this one.

@@ -1,38 +1,27 @@
 //! `dkc-server join`: a new node joins a cluster. The same command line also starts the node later.
 //!
 //! ```text
-//! no node.toml ──format from the invitation──► not admitted ──ask the cluster──► admitted ──► serve
+//! no node.toml ──format from the invitation──► not admitted ──request admission──► admitted ──► serve
 //! ```
 //!
-//! `node.toml` has the invitation and the identity of the node before anybody is asked. So a command that was
-//! interrupted goes on with the same identity, and the cluster gives the same answer again.
+//! `node.toml` has the invitation and the identity of the node before the first request. So a command that was
+//! interrupted continues with the same identity, and the cluster gives the same reply again. The node's number and the
+//! cluster's secret are saved in one replacement of that file.
 
-use std::net::ToSocketAddrs;
 use std::path::Path;
-use std::sync::mpsc::Receiver;
-use std::time::Duration;
 
-use crate::client::blocking::Connection;
-use crate::client::{ClientError, Options};
-use crate::cluster::codec::Encode;
+use super::admission::{Admission, Applicant, Pause, Request};
 use crate::cluster::state::ClusterState;
+use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use crate::runtime::config::{Config, JoinSettings, Listen};
 use crate::runtime::data_dir::invitation_file::InvitationFile;
-use crate::runtime::data_dir::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
-use crate::runtime::data_dir::node::{Node, NodeError, random_id};
+use crate::runtime::data_dir::node::{Node, NodeError, random_proof};
 use crate::runtime::data_dir::nodes_file;
-use crate::runtime::os::sd_notify::ServiceManager;
-use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{ClusterId, NodeId, NodeNumber};
-use crate::types::limits::{CLIENT_SILENCE_MICROS_MAX, PEER_PORTS_ABOVE};
-use crate::types::operator::Invitation;
-
-/// First pause before the cluster is asked again. It doubles each time.
-const ASK_AGAIN_MICROS_MIN: u64 = 250_000;
-/// Longest pause before the cluster is asked again.
-const ASK_AGAIN_MICROS_MAX: u64 = 10_000_000;
+use crate::types::ids::{NodeId, UnixSeconds};
+use crate::types::limits::PEER_PORTS_ABOVE;
+use crate::types::operator::{InvitationPurpose, JoinProof};
 
 /// Opens the data directory of a node that joins, or has joined. Formats it if it is new; the second value tells
 /// whether it was.
@@ -74,9 +63,8 @@ fn format(config: &Config, wanted: &JoinSettings, peers: String) -> Result<Node,
         return Err(NodeError::Impossible(what).into());
     }
     let shape = config.shape.or_default();
-    let (node, clients) = (NodeId(random_id()?), wanted.at.clone());
-    let own = ClusterMember { node, stores: shape.stores, clients, peers, met: None };
-    let node = file.node(own, shape.segment_bytes)?;
+    let own = ClusterMember { node: NodeId(0), stores: shape.stores, clients: wanted.at.clone(), peers, met: None };
+    let node = file.node(random_proof()?, own, shape.segment_bytes)?;
     node.check_shape(&config.data_dir, config.shape)?;
     node.format(&config.data_dir)?;
     Ok(node)
@@ -95,77 +83,72 @@ fn update(node: &Node, data_dir: &Path, wanted: &JoinSettings, peers: String) ->
     };
     let own = ClusterMember { clients: wanted.at.clone(), peers, ..own.clone() };
     own.check().map_err(NodeError::Impossible)?;
-    let mut record = record.clone();
-    if node.awaits_admission()
-        && let Ok(file) = InvitationFile::read(&wanted.file)
-        && file.record().invitation != record.invitation
-    {
-        if file.cluster.cluster != node.cluster {
-            let (path, directory) = (wanted.file.display(), data_dir.display());
-            let what = format!(
-                "{path} invites to another cluster than the one that {directory} was formatted for; choose another --data-dir"
-            );
-            return Err(NodeError::Impossible(what));
+    let file = node.awaits_admission().then(|| InvitationFile::read(&wanted.file).ok()).flatten();
+    let Some(file) = file.filter(|file| file.number() != record.invitation) else {
+        let updated = Node { own: Some(own), ..node.clone() };
+        if updated != *node
+            && let Err(error) = updated.save(data_dir)
+        {
+            // It is the same again at the next start.
+            tracing::warn!(%error, "cannot save the node's new address to node.toml");
         }
-        record = file.record();
+        return Ok(updated);
+    };
+    if file.cluster() != node.cluster {
+        let (path, directory) = (wanted.file.display(), data_dir.display());
+        let what = format!(
+            "{path} invites to another cluster than the one that {directory} was formatted for; choose another --data-dir"
+        );
+        return Err(NodeError::Impossible(what));
     }
-    let updated = Node { own: Some(own), join: Some(record), ..node.clone() };
-    if updated != *node
-        && let Err(error) = updated.save(data_dir)
-    {
-        // It is the same again at the next start.
-        tracing::warn!(%error, "cannot save the node's new address to node.toml");
+    // The first request may have been applied, so the node keeps its identity if it can prove it.
+    let proof = record.pending.as_ref().map_or_else(random_proof, |pending| Ok(JoinProof(pending.proof)))?;
+    let mut invited = file.node(proof, own.clone(), node.shape.segment_bytes)?;
+    // An invitation with the secret needs no proof.
+    if invited.secrets.is_some() {
+        invited = Node { node: node.node, incarnation: node.incarnation, own: Some(own), ..invited };
     }
-    Ok(updated)
+    invited.save(data_dir)?;
+    Ok(invited)
 }
 
-/// Asks the cluster to admit this node, until it answers. Returns the nodes of the cluster, or `None` if a signal came
-/// first.
+/// Requests the admission of this node, until the cluster replies. Returns the cluster state, or `None` if `pause` has
+/// ended the wait.
 ///
 /// # Errors
-/// If the cluster refuses the node, or the answer cannot be saved.
-pub(crate) fn await_admission(
+/// If the cluster refuses the node, or the reply cannot be saved.
+pub(super) fn await_admission(
     node: &mut Node,
     data_dir: &Path,
     description: &NodeDescription,
-    events: &Receiver<ServerEvent>,
-    manager: &ServiceManager,
+    pause: Pause<'_>,
 ) -> Result<Option<ClusterState>, ServeError> {
     let Some(record) = node.join.clone() else { return Ok(None) };
     if let Some(warning) = loopback_warning(description, &record.contacts) {
         tracing::warn!("{warning}");
     }
-    let (mut pause, mut logged) = (ASK_AGAIN_MICROS_MIN, String::new());
-    loop {
-        let mut problems = Vec::new();
-        // It may have the address of a lost node. Its own port is bound already, but nobody answers there yet.
-        for contact in record.contacts.iter().filter(|contact| !is_same_address(contact, &description.clients)) {
-            match request_admission(node.cluster, contact, &record.invitation(), description) {
-                Ok((number, state)) => {
-                    if let Err(error) = nodes_file::write(data_dir, &state) {
-                        tracing::warn!(path = %error.path.display(), error = %error.error, "cannot save the nodes of the cluster");
-                    }
-                    node.join = Some(JoinRecord { number: number.0, ..record });
-                    node.save(data_dir)?;
-                    tracing::info!(node = number.0, "the cluster has admitted this node");
-                    return Ok(Some(state));
-                }
-                Err(Failure::Refused(why)) => return Err(ServeError::NotAdmitted(why)),
-                Err(Failure::NoAnswer(why)) => problems.push(why),
-            }
+    let invitation = record.invitation();
+    let (ca, requests) = match &record.pending {
+        Some(pending) => {
+            let purpose = InvitationPurpose::Join { expires: UnixSeconds(pending.expires_unix_seconds) };
+            (pending.ca.clone(), vec![Request::Admit { invitation, purpose, proof: JoinProof(pending.proof) }])
         }
-        let problems = problems.join("; ");
-        if logged != problems {
-            tracing::warn!(problems, "no node of the cluster has answered; will ask again until one does");
-            logged = problems;
-        }
-        manager.extend_timeout();
-        if let Ok(ServerEvent::Signal(signal)) = events.recv_timeout(Duration::from_micros(pause)) {
-            tracing::info!(signal, "stopped before the cluster has admitted this node; the same command goes on");
-            return Ok(None);
-        }
-        pause = (2 * pause).min(ASK_AGAIN_MICROS_MAX);
+        None => (node.ca_pem()?, Request::legacy(invitation)),
+    };
+    let applicant = Applicant { cluster: node.cluster, contacts: &record.contacts, ca, description, requests };
+    let admission = applicant.await_admission(None, pause).map_err(|why| ServeError::NotAdmitted(why.to_string()))?;
+    let Some(Admission { number, state, secrets }) = admission else { return Ok(None) };
+    let secrets = secrets.or_else(|| node.secrets.clone());
+    node.secrets = Some(secrets.ok_or_else(|| ServeError::NotAdmitted("its reply has no secret".into()))?);
+    node.join = Some(JoinRecord { number: number.0, pending: None, ..record });
+    // The upgrade may have been finalized since the invitation was made.
+    node.level = node.level.max(state.level());
+    if let Err(error) = nodes_file::write(data_dir, &state) {
+        tracing::warn!(path = %error.path.display(), error = %error.error, "cannot save the nodes of the cluster");
     }
+    node.save(data_dir)?;
+    tracing::info!(node = number.0, "the cluster has admitted this node");
+    Ok(Some(state))
 }
 
 /// A warning if only one side, this node or the cluster, has loopback addresses. That works only on one machine.
@@ -181,63 +164,21 @@ fn loopback_warning(own: &NodeDescription, contacts: &[String]) -> Option<&'stat
         .then_some("this node has a loopback address, at which other machines cannot reach it; correct --at or --peers")
 }
 
-/// Why a server has not admitted this node.
-#[derive(Debug, PartialEq, Eq)]
-enum Failure {
-    /// The cluster refuses it.
-    Refused(String),
-    /// This server does not reply, or cannot know. The text names the server.
-    NoAnswer(String),
-}
-
-/// Sends the request to join to one server. Returns the number of this node, and the nodes of the cluster.
-fn request_admission(
-    cluster: ClusterId,
-    contact: &str,
-    invitation: &Invitation,
-    description: &NodeDescription,
-) -> Result<(NodeNumber, ClusterState), Failure> {
-    let options = Options::new(&[contact.to_owned()])
-        .timeout(Duration::from_micros(CLIENT_SILENCE_MICROS_MAX))
-        .client_name("dkc-server join")
-        .cluster(cluster);
-    // A refusal of the connection is not final: the address may belong to another cluster by now.
-    let mut connection = Connection::open(&options).map_err(|error| Failure::NoAnswer(error.to_string()))?;
-    let (number, state) = connection.join_cluster(invitation, description).map_err(|error| match error {
-        ClientError::Refused { code, text } if !code.is_transient() => Failure::Refused(text),
-        ClientError::InDoubt { reason, .. } => Failure::NoAnswer(reason),
-        error => Failure::NoAnswer(format!("{contact}: {error}")),
-    })?;
-    let state = ClusterState::decode(&state).ok().filter(|state| state.find(description.node).is_some());
-    let missing = || Failure::NoAnswer(format!("{contact}: its reply does not name this node"));
-    state.map(|state| (number, state)).ok_or_else(missing)
-}
-
-/// Whether two HOST:PORT name the same server.
-fn is_same_address(one: &str, other: &str) -> bool {
-    let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
-    let resolve = |address: &str| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>();
-    let has_same_host = || {
-        let others = resolve(other);
-        resolve(one).iter().any(|address| others.contains(address))
-    };
-    one == other || (port(one) == port(other) && has_same_host())
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{self, Read, Write};
     use std::net::TcpListener;
-    use std::sync::mpsc;
 
+    use crate::cluster::codec::Encode;
     use crate::cluster::state::ClusterCommand;
     use crate::runtime::config::Invocation;
     use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::server::join::*;
     use crate::types::cluster::ClusterChange;
     use crate::types::error::ErrorCode;
+    use crate::types::ids::{FormatLevel, NodeNumber};
     use crate::types::limits::REQUEST_BYTES_MAX;
-    use crate::wire::client::{Encoder, PROTOCOL_VERSION, Request, Welcome, decode_request};
+    use crate::wire::client::{Encoder, PROTOCOL_VERSION, Request as Received, Welcome, decode_request};
     use crate::wire::frame::Decoder;
 
     /// What a server answers: the change that admits the node, or an error.
@@ -255,7 +196,7 @@ mod tests {
                 decoder.filled(count);
                 while let Some(frame) = decoder.next_frame().expect("frames") {
                     let request = decode_request(frame.kind, frame.payload).expect("valid");
-                    let Request::JoinCluster { invitation, description } = request else {
+                    let Received::JoinCluster { invitation, description } = request else {
                         let welcome = Welcome { protocol: PROTOCOL_VERSION, ..Welcome::default() };
                         encoder.welcome(&mut out, frame.request_id, &welcome);
                         stream.write_all(&std::mem::take(&mut out)).expect("the node waits");
@@ -285,10 +226,11 @@ mod tests {
         state
     }
 
-    /// Writes an invitation that names these addresses.
+    /// Writes an invitation that names these addresses, as below format level 5.
     fn invite(path: &Path, contacts: Vec<String>) {
         let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
         let node = ClusterFile::new(&addresses, 1, 4, 1).expect("possible").node(1, 64 << 20).expect("there");
+        let node = Node { level: FormatLevel::RETENTION, founding_level: FormatLevel::RETENTION, ..node };
         let file = InvitationFile::new(&node, contacts, None).expect("random numbers");
         std::fs::write(path, file.to_text()).expect("written");
     }
@@ -302,11 +244,7 @@ mod tests {
         open_node(&config, config.join.as_ref().expect("it joins"))
     }
 
-    fn admit(
-        node: &mut Node,
-        folder: &Path,
-        events: &Receiver<ServerEvent>,
-    ) -> Result<Option<ClusterState>, ServeError> {
+    fn admit(node: &mut Node, folder: &Path) -> Result<Option<ClusterState>, ServeError> {
         let description = NodeDescription {
             node: node.node,
             incarnation: node.incarnation,
@@ -314,14 +252,13 @@ mod tests {
             clients: "db4:7400".into(),
             ..NodeDescription::default()
         };
-        await_admission(node, &folder.join("data"), &description, events, &ServiceManager::from_process())
+        await_admission(node, &folder.join("data"), &description, &mut |_| false)
     }
 
     #[test]
     fn a_node_joins_once_and_the_same_command_starts_it_later() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (folder, file) = (folder.path(), folder.path().join("db4.toml"));
-        let (_signals, events) = mpsc::channel();
         let error = open(folder, "db4:7400").expect_err("no invitation").to_string();
         assert!(error.contains("an invitation is needed") && error.contains("dkc-server invite"), "{error}");
         invite(&file, vec![serve(Err((ErrorCode::Unavailable, "no leader"))), serve(Ok(()))]);
@@ -331,7 +268,7 @@ mod tests {
         let (mut node, is_new) = open(folder, "db5:7400").expect("opened");
         assert!(!is_new && node.node == formatted.node && node.incarnation == formatted.incarnation);
         assert_eq!(node.member().map(|own| &own.peers[..]), Some("db5:8400"));
-        let state = admit(&mut node, folder, &events).expect("admitted").expect("no signal");
+        let state = admit(&mut node, folder).expect("admitted").expect("no signal");
         assert_eq!(state.find(node.node).map(|(number, _)| number), Some(NodeNumber(2)));
         assert_eq!(nodes_file::read(&folder.join("data")), Ok(state));
         // From now on it needs no invitation.
@@ -355,15 +292,32 @@ mod tests {
             clients: address.to_string(),
             ..NodeDescription::default()
         };
-        let ((_signals, events), manager) = (mpsc::channel(), ServiceManager::from_process());
-        await_admission(&mut node, &folder.join("data"), &description, &events, &manager).expect("admitted");
+        await_admission(&mut node, &folder.join("data"), &description, &mut |_| false).expect("admitted");
         own.set_nonblocking(true).expect("a socket");
         assert_eq!(own.accept().expect_err("nobody has connected").kind(), io::ErrorKind::WouldBlock);
     }
 
     #[test]
+    fn a_node_keeps_its_identity_when_it_gets_another_invitation() {
+        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
+        for level in [FormatLevel::RETENTION, FormatLevel::CALLS] {
+            let folder = tempfile::tempdir().expect("a temporary directory");
+            let cluster = ClusterFile { level, ..ClusterFile::new(&addresses, 1, 4, 1).expect("possible") };
+            let [first, second] = [(); 2].map(|()| {
+                let file = InvitationFile::new(&cluster.node(1, 64 << 20).expect("there"), Vec::new(), None);
+                std::fs::write(folder.path().join("db4.toml"), file.expect("random numbers").to_text())
+                    .expect("written");
+                open(folder.path(), "db4:7400").expect("opened").0
+            });
+            assert_ne!(first.join, second.join);
+            assert_eq!(Node { join: first.join.clone(), ..second }, first);
+        }
+    }
+
+    #[test]
     fn other_nodes_are_told_where_this_one_listens() {
-        let mut wanted = JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None };
+        let mut wanted =
+            JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None, format_only: false };
         let told = |wanted: &JoinSettings, listen: Option<&str>| {
             peer_address(wanted, listen.map(|listen| Listen::Address(listen.parse().expect("an address"))).as_ref())
                 .expect("there is one")
@@ -390,18 +344,16 @@ mod tests {
     fn a_refusal_is_final_until_there_is_another_invitation_and_silence_is_not() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (folder, file) = (folder.path(), folder.path().join("db4.toml"));
-        let (signals, events) = mpsc::channel();
         invite(&file, vec![serve(Err((ErrorCode::Refused, "the invitation was used already, by node 3")))]);
         let (mut node, _) = open(folder, "db4:7400").expect("formatted");
-        let error = admit(&mut node, folder, &events).expect_err("refused").to_string();
+        let error = admit(&mut node, folder).expect_err("refused").to_string();
         assert!(error.contains("does not admit this node: the invitation was used already"), "{error}");
         invite(&file, Vec::new());
         let error = open(folder, "db4:7400").expect_err("of another cluster").to_string();
         assert!(error.contains("another cluster"), "{error}");
         // Nobody answers, until the operator gives up.
-        signals.send(ServerEvent::Signal(15)).expect("it listens");
         node.join.as_mut().expect("it joins").contacts.clear();
-        assert_eq!(admit(&mut node, folder, &events).expect("no error"), None);
+        assert_eq!(admit(&mut node, folder).expect("no error"), None);
         assert!(open(folder, "db4").is_err(), "no address");
     }
 }

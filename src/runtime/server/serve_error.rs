@@ -43,12 +43,19 @@ pub enum ServeError {
     NoInvitation(PathBuf, NodeError),
     #[error("the cluster does not admit this node: {0}")]
     NotAdmitted(String),
+    #[error(
+        "the cluster has not agreed to the rebuild: {0}. No file was moved. Run `dkc-server rebuild` again when the \
+        other nodes run; if most of them are lost, `dkc-server salvage` saves what this node has"
+    )]
+    NotRebuilt(String),
     #[error("cannot resolve {0}, this node's address: {1}; check the name and the name server")]
     Address(String, String),
     #[error("cannot get random numbers for this process's secret: {0}")]
     Random(#[from] getrandom::Error),
     #[error("store {0}: {1}")]
     Store(StoreId, String),
+    #[error("store {0}: {1}")]
+    StoreDamaged(StoreId, String),
     #[error("cannot {0}: {1}")]
     Process(&'static str, io::Error),
     #[error("{damaged} of {stores} stores are damaged; nothing was changed", stores = .stores, damaged = .damaged)]

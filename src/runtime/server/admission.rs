@@ -1,0 +1,181 @@
+//! The request of a new node to be admitted to the cluster, for `join` and for `rebuild`.
+
+use std::net::ToSocketAddrs;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use crate::client::blocking::Connection;
+use crate::client::{ClientError, Credentials, Options};
+use crate::cluster::codec::Encode;
+use crate::cluster::state::ClusterState;
+use crate::runtime::os::clock::Clock;
+use crate::runtime::os::sd_notify::ServiceManager;
+use crate::runtime::reactor::lifecycle::ServerEvent;
+use crate::sessions::secrets::Secrets;
+use crate::sessions::token::SessionSecret;
+use crate::types::cluster::NodeDescription;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{ClusterId, Micros, NodeNumber};
+use crate::types::limits::CLIENT_SILENCE_MICROS_MAX;
+use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
+use crate::wire::calls::admission::{Admit, Admitted};
+
+/// The pause before the request is sent again. It doubles each time, from the first value to the second.
+const RETRY_MICROS_MIN: u64 = 250_000;
+const RETRY_MICROS_MAX: u64 = 2_000_000;
+
+/// Waits for the given time. Returns false if the process is to end instead.
+pub(super) type Pause<'a> = &'a mut dyn FnMut(Duration) -> bool;
+
+/// A [`Pause`] of a starting server, which a signal ends.
+pub(super) fn pause_until_signal(events: &Receiver<ServerEvent>, manager: &ServiceManager, time: Duration) -> bool {
+    manager.extend_timeout();
+    let Ok(ServerEvent::Signal(signal)) = events.recv_timeout(time) else { return true };
+    tracing::info!(signal, "stopped before the cluster has admitted this node; the next start continues");
+    false
+}
+
+/// A form of the request.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Request {
+    /// Below format level 5, where the new node has the secret already. The older releases have no TLS.
+    Legacy { invitation: Invitation, is_encrypted: bool },
+    /// From format level 5 on. Always over TLS.
+    Admit { invitation: Invitation, purpose: InvitationPurpose, proof: JoinProof },
+}
+
+impl Request {
+    /// The forms below format level 5: for an open port, and for a secure one.
+    pub(super) fn legacy(invitation: Invitation) -> Vec<Request> {
+        [false, true].map(|is_encrypted| Request::Legacy { invitation, is_encrypted }).into()
+    }
+}
+
+/// A node that wants to be admitted.
+pub(super) struct Applicant<'a> {
+    pub(super) cluster: ClusterId,
+    /// Addresses of the cluster for clients.
+    pub(super) contacts: &'a [String],
+    /// The certificates of the cluster's CA, as PEM.
+    pub(super) ca: String,
+    pub(super) description: &'a NodeDescription,
+    /// Each contact gets these in turn.
+    pub(super) requests: Vec<Request>,
+}
+
+/// The cluster's reply.
+pub(super) struct Admission {
+    pub(super) number: NodeNumber,
+    /// It has the new node.
+    pub(super) state: ClusterState,
+    /// `None` if the node has them already.
+    pub(super) secrets: Option<Secrets>,
+}
+
+/// Why a node was not admitted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The cluster refuses it.
+    #[error("{0}")]
+    Refused(String),
+    /// No server has replied, or none can decide. The text names the servers.
+    #[error("no majority of the cluster has replied ({0})")]
+    NoReply(String),
+}
+
+impl Applicant<'_> {
+    /// Repeats the request until the node is admitted. Without a timeout a refusal is final. With one it is not: the
+    /// cluster replaces a node only after it was unreachable for some seconds. `None` if `pause` has ended the wait.
+    pub(super) fn await_admission(
+        &self,
+        timeout_micros: Option<u64>,
+        pause: Pause<'_>,
+    ) -> Result<Option<Admission>, Failure> {
+        let (clock, deadline) = (Clock::start(), Micros(timeout_micros.unwrap_or(u64::MAX)));
+        let (mut pause_micros, mut logged) = (RETRY_MICROS_MIN, String::new());
+        loop {
+            let failure = match self.request_from_all(clock, deadline) {
+                Ok(admission) => return Ok(Some(admission)),
+                Err(failure @ Failure::Refused(_)) if timeout_micros.is_none() => return Err(failure),
+                Err(failure) if deadline <= clock.now().plus(pause_micros) => return Err(failure),
+                Err(failure) => failure.to_string(),
+            };
+            if logged != failure {
+                tracing::warn!(why = failure, "the cluster has not admitted this node yet; will retry");
+                logged = failure;
+            }
+            if !pause(Duration::from_micros(pause_micros)) {
+                return Ok(None);
+            }
+            pause_micros = (2 * pause_micros).min(RETRY_MICROS_MAX);
+        }
+    }
+
+    /// Sends the request to one contact after another, until one admits or refuses the node.
+    fn request_from_all(&self, clock: Clock, deadline: Micros) -> Result<Admission, Failure> {
+        let mut problems = Vec::new();
+        // The node may have the address of the one that it replaces. Nobody replies there yet.
+        for contact in self.contacts.iter().filter(|contact| !is_same_address(contact, &self.description.clients)) {
+            let mut refusal = None;
+            for request in &self.requests {
+                let left = deadline.0.saturating_sub(clock.now().0);
+                match self.send(contact, *request, left.clamp(RETRY_MICROS_MIN, CLIENT_SILENCE_MICROS_MAX)) {
+                    Ok(admission) => return Ok(admission),
+                    // The last form is the newest one, so its reason is the most telling.
+                    Err(Failure::Refused(why)) => refusal = Some(why),
+                    Err(Failure::NoReply(why)) if problems.contains(&why) => {}
+                    Err(Failure::NoReply(why)) => problems.push(why),
+                }
+            }
+            if let Some(why) = refusal {
+                return Err(Failure::Refused(why));
+            }
+        }
+        Err(Failure::NoReply(problems.join("; ")))
+    }
+
+    fn send(&self, contact: &str, request: Request, timeout_micros: u64) -> Result<Admission, Failure> {
+        let no_reply = |why: &dyn std::fmt::Display| Failure::NoReply(format!("{contact}: {why}"));
+        let mut options = Options::new(&[contact.to_owned()])
+            .timeout(Duration::from_micros(timeout_micros))
+            .client_name("dkc-server join")
+            .cluster(self.cluster);
+        if !matches!(request, Request::Legacy { is_encrypted: false, .. }) {
+            options = options.credentials(&Credentials::new(self.ca.clone())).map_err(|error| no_reply(&error))?;
+        }
+        // A refusal of the connection is not final: the address may belong to another cluster by now.
+        let mut connection = Connection::open(&options).map_err(|error| Failure::NoReply(error.to_string()))?;
+        let reply = match request {
+            Request::Legacy { invitation, .. } => connection
+                .join_cluster(&invitation, self.description)
+                .map(|(number, state)| Admitted { number, state, secrets: None }),
+            Request::Admit { invitation, purpose, proof } => {
+                connection.admit(Admit { invitation, purpose, proof, description: self.description.clone() })
+            }
+        };
+        let Admitted { number, state, secrets } = reply.map_err(|error| match error {
+            // `Unsupported`: this server has not learned the cluster's format level yet.
+            ClientError::Refused { code, text } if !code.is_transient() && code != ErrorCode::Unsupported => {
+                Failure::Refused(text)
+            }
+            ClientError::InDoubt { reason, .. } => Failure::NoReply(reason),
+            error => no_reply(&error),
+        })?;
+        let state = ClusterState::decode(&state).ok().filter(|state| state.find(self.description.node).is_some());
+        let state = state.ok_or_else(|| no_reply(&"its reply does not name this node"))?;
+        let secrets =
+            secrets.map(|granted| Secrets::of(SessionSecret(granted.session), SessionSecret(granted.signing), None));
+        Ok(Admission { number, state, secrets })
+    }
+}
+
+/// Whether two HOST:PORT name the same server.
+fn is_same_address(one: &str, other: &str) -> bool {
+    let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+    let resolve = |address: &str| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>();
+    let has_same_host = || {
+        let others = resolve(other);
+        resolve(one).iter().any(|address| others.contains(address))
+    };
+    one == other || (port(one) == port(other) && has_same_host())
+}

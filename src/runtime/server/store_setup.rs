@@ -1,0 +1,145 @@
+//! What the thread of a store does first: it recovers the store, and connects it to its disk, its links and its clients.
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+
+use crate::gateway::{Gateway, GatewayConfig};
+use crate::runtime::config::{ClientLimits, LogFormat};
+use crate::runtime::data_dir::node::AdoptedLevel;
+use crate::runtime::disk::Disk;
+use crate::runtime::disk::advice;
+use crate::runtime::disk::checkpoint_dir::StoreDirectory;
+use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
+use crate::runtime::driver::Driver;
+use crate::runtime::links::starts_file;
+use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
+use crate::runtime::net::{Clients, RedisStatistics, Security};
+use crate::runtime::os::clock::Clock;
+use crate::runtime::os::memory;
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::lifecycle::{Lifecycle, ServerEvent};
+use crate::runtime::reactor::mailbox::Mailbox;
+use crate::runtime::reactor::mesh::Mesh;
+use crate::sessions::secrets::Secrets;
+use crate::store::peer::admission::{Handshake, PeerHello, PortSecurity};
+use crate::store::peer::starts::StartHistory;
+use crate::store::{Store, StoreConfig};
+use crate::types::limits::TOP_FIRST_MARGIN;
+use crate::types::location::{StoreAddress, StoreLocation};
+
+/// What the thread of a store needs to open the store and run it.
+pub(super) struct StoreSetup {
+    pub(super) store: StoreConfig,
+    pub(super) secrets: Secrets,
+    pub(super) first_generation: u64,
+    /// By which other nodes know this start of the store.
+    pub(super) start_id: u64,
+    pub(super) addresses: Vec<StoreAddress>,
+    pub(super) data_dir: PathBuf,
+    pub(super) opened_before: bool,
+    pub(super) clock: Clock,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) events: Sender<ServerEvent>,
+    pub(super) log_format: LogFormat,
+    pub(super) huge_pages: bool,
+    pub(super) clients: ClientLimits,
+    pub(super) redis_statistics: Arc<RedisStatistics>,
+    pub(super) mailboxes: Vec<Arc<Mailbox>>,
+    pub(super) listener: TcpListener,
+    pub(super) peer_listener: Option<TcpListener>,
+    pub(super) hello: PeerHello,
+    pub(super) security: Arc<Security>,
+    pub(super) peer_addresses: Arc<PeerAddresses>,
+    pub(super) peer_identities: Arc<PeerIdentities>,
+    pub(super) adopted: Arc<AdoptedLevel>,
+}
+
+impl StoreSetup {
+    /// Returns when the store has stopped. The error is one line for people.
+    pub(super) fn open_and_run(self) -> Result<(), String> {
+        let id = self.store.store;
+        let mut directory = StoreDirectory::open(&self.data_dir, id).map_err(|error| error.to_string())?;
+        recovery_progress::warn_about_file_system(id, &directory.log);
+        let here = StoreLocation { node: self.store.node, store: id };
+        let gateway = GatewayConfig {
+            cluster: self.store.cluster,
+            node: self.store.node,
+            store: id,
+            founding_map: self.store.founding_map.clone(),
+            addresses: self.addresses,
+            operator_secrets: self.secrets.accepted().cloned().collect(),
+            requires_login: self.security.client_port == PortSecurity::Secure,
+            adopted_level: self.store.adopted_level,
+            session_secret: self.secrets.session().clone(),
+            session_age_micros: self.store.session_age_micros,
+            top_margin: TOP_FIRST_MARGIN,
+            level: self.store.level,
+            first_generation: self.first_generation,
+        };
+        let started = self.clock.now();
+        let mut progress = RecoveryProgress::new(id, self.clock);
+        let opened = Store::open(
+            self.store.clone(),
+            memory::pool(self.huge_pages),
+            &mut directory,
+            self.opened_before,
+            started,
+            &mut |at| progress.update(at),
+        );
+        let (store, found) = opened.map_err(|error| {
+            let text = advice::refusal(&error, &self.data_dir, &self.store);
+            if error.is_damage() {
+                // It arrives before the failure of this thread. The receiver ends only with the process.
+                let _ = self.events.send(ServerEvent::Damaged(id, text.clone()));
+            }
+            text
+        })?;
+        progress.log_result(&found);
+        let mut hello = self.hello;
+        let mut starts = StartHistory::default();
+        if self.peer_listener.is_some() {
+            // Must be durable before other nodes learn of this start.
+            (starts, hello.start) = starts_file::begin(&self.data_dir, id, self.start_id, found.log.lsn)?;
+        }
+        let mut disk = Disk::open(&directory.log).map_err(|error| error.to_string())?;
+        disk.attach(&directory.checkpoints)
+            .map_err(|error| format!("cannot duplicate the descriptor of a directory: {error}"))?;
+        // Closes the files that recovery read last. While they are open, deleting them frees no disk space.
+        drop(directory);
+        let no_epoll = |error| format!("cannot set up epoll: {error}");
+        let inbox = Rc::new(Inbox::new().map_err(no_epoll)?);
+        let greeter = Greeter {
+            handshake: Handshake::new(hello, starts),
+            identities: self.peer_identities,
+            security: self.security.clone(),
+            events: self.events.clone(),
+        };
+        let links = Links::new(greeter, self.store.description.clone(), self.peer_addresses, inbox.clone());
+        let mut gateway = Gateway::new(gateway, self.clock.now());
+        gateway.cluster_changed(&self.store.nodes);
+        let driver = Driver {
+            id,
+            here,
+            clock: self.clock,
+            lifecycle: self.lifecycle,
+            events: self.events,
+            log_format: self.log_format,
+            store,
+            gateway,
+            disk,
+            mailbox: self.mailboxes[usize::from(id.0)].clone(),
+            mesh: Mesh::new(id, self.mailboxes),
+            links,
+            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_statistics, self.security.clone()),
+            inbox,
+            security: self.security,
+            adopted: self.adopted,
+            listener: Some(self.listener),
+            peer_listener: self.peer_listener,
+        };
+        driver.run().map_err(no_epoll)
+    }
+}
