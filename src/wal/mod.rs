@@ -29,6 +29,7 @@ mod disk_op;
 pub mod inspection;
 pub mod record;
 pub mod recovery;
+mod removal;
 pub mod scrub;
 pub mod sector;
 pub mod segment;
@@ -52,6 +53,7 @@ pub use disk_op::{
 };
 pub use record::Record;
 pub use recovery::{LogSummary, RecordPosition, Recovered, RecoveryError, recover};
+pub use removal::Removal;
 pub use segment::{GroupState, WAL_FORMAT};
 pub use segment_dir::{FileInfo, SegmentDir};
 pub use writer::{LastEntry, UsedSegment, Wal};

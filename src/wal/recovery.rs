@@ -43,7 +43,7 @@ use super::record::{Chain, RECORD_HEADER_BYTES, Record, RecordHeader, RecordKind
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::segment_dir::SegmentDir;
 use super::writer::{UsedSegment, WRITE_START_BYTES, update_group};
-use super::{WalConfig, WalIdentity};
+use super::{Removal, WalConfig, WalIdentity};
 use crate::mutant::mutant;
 use crate::types::ids::{ClusterId, EntryId, Index, Lsn, NodeId, ReplicaId, SegmentEpoch, ShardId};
 use crate::types::limits::WAL_BLOCK_BYTES;
@@ -74,7 +74,7 @@ pub enum RecoveryCase {
 }
 
 /// Files to remove, each with the reason.
-type Removals = Vec<(String, &'static str)>;
+type Removals = Vec<(String, Removal)>;
 
 /// Why recovery refuses a log. What to do depends on whether other nodes have the data too. The log does not know that,
 /// so the runtime adds the advice.
@@ -124,7 +124,7 @@ pub struct Recovered {
     /// Number of records read.
     pub records: u64,
     /// Files that were removed: prepared and never used, unfinished, or no longer needed.
-    pub removed: Vec<(String, &'static str)>,
+    pub removed: Vec<(String, Removal)>,
     /// Segments with damaged bytes in unused space. Nothing was lost, but the disk may be failing.
     pub junk: BTreeSet<SegmentEpoch>,
 }
@@ -347,7 +347,7 @@ impl<'a> LogReader<'a> {
                 }
                 epochs.push(epoch);
             } else if file.name.ends_with(".tmp") {
-                remove.push((file.name, "unfinished"));
+                remove.push((file.name, Removal::Unfinished));
             }
         }
         epochs.sort_unstable();
@@ -365,12 +365,12 @@ impl<'a> LogReader<'a> {
         let mut above: Option<SegmentEpoch> = None;
         for &epoch in epochs.iter().rev() {
             if epoch < oldest {
-                remove.push((segment_file_name(epoch), "no longer needed"));
+                remove.push((segment_file_name(epoch), Removal::Obsolete));
                 continue;
             }
             let before = used.last().map(|used| used.header.previous.epoch);
             if before.is_some_and(|before| epoch > before) {
-                remove.push((segment_file_name(epoch), "merged into a later one"));
+                remove.push((segment_file_name(epoch), Removal::Merged));
                 continue;
             }
             // Prepared segments without a header have consecutive epochs.
@@ -384,8 +384,8 @@ impl<'a> LogReader<'a> {
             }
             above = Some(epoch);
             match (self.first_write(epoch)?, used.is_empty()) {
-                (FirstWrite::Blank, true) => remove.push((segment_file_name(epoch), "prepared, never used")),
-                (FirstWrite::Torn, true) => remove.push((segment_file_name(epoch), "its header never became durable")),
+                (FirstWrite::Blank, true) => remove.push((segment_file_name(epoch), Removal::Unused)),
+                (FirstWrite::Torn, true) => remove.push((segment_file_name(epoch), Removal::TornHeader)),
                 (FirstWrite::Blank | FirstWrite::Torn, false) => {
                     let what = "the header is missing or torn, although later segments exist".to_string();
                     return Err(refusal(RecoveryCase::HeaderUnreadable, epoch, 0, what));

@@ -66,7 +66,7 @@ fn torn_header() {
         let (recovered, found) = torn.recover(true).unwrap();
         assert_eq!((recovered.case, &found), (RecoveryCase::CleanEnd, &records));
         assert!(!torn.files.contains_key(&segment_file_name(SegmentEpoch(2))));
-        assert!(recovered.removed.iter().any(|(_, why)| *why == "its header never became durable"));
+        assert!(recovered.removed.iter().any(|(_, why)| *why == crate::wal::Removal::TornHeader));
     }
 }
 

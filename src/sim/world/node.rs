@@ -27,7 +27,7 @@ use crate::types::keys::PackedKeys;
 use crate::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::wal::recovery::RecoveryCase;
-use crate::wal::{DiskAction, GroupState, Record, WalIdentity, recover};
+use crate::wal::{DiskAction, GroupState, Record, Removal, WalIdentity, recover};
 use crate::wire::client::{Encoder, Reply, Request, SessionStamp, decode_reply, decode_request};
 use crate::wire::frame::{Frame, FrameKind};
 
@@ -577,7 +577,7 @@ impl World {
             ends.extend(recovered.groups.clone());
             self.report.torn_tails += u64::from(recovered.case == RecoveryCase::TornTail);
             self.report.torn_headers +=
-                recovered.removed.iter().filter(|(_, why)| why.starts_with("its header")).count() as u64;
+                recovered.removed.iter().filter(|(_, why)| *why == Removal::TornHeader).count() as u64;
             let (case, count) = (recovered.case, recovered.records);
             self.note(&format!("store {place} of node {node} opens: {case:?}, {count} records"));
             self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);

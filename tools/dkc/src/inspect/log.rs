@@ -254,7 +254,7 @@ impl Printer<'_> {
             (Format::Json, Ok(found)) => {
                 let groups: Value = found.groups.iter().map(|(shard, group)| json_of_group(*shard, group)).collect();
                 let removed: Value =
-                    found.removed.iter().map(|(name, why)| json!({"file": name, "why": why})).collect();
+                    found.removed.iter().map(|(name, why)| json!({"file": name, "why": why.to_string()})).collect();
                 let line = json!({
                     "type": "end",
                     "case": name_of(found.case),
