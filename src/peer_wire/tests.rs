@@ -111,6 +111,8 @@ fn cluster_answers() -> Vec<PartAnswer> {
         PartAnswer::ClusterPlan { replicas: 12, bytes, busiest_bytes, problems },
         PartAnswer::ClusterChanged { node: NodeNumber(4), state: vec![1, 2, 3] },
         PartAnswer::ClusterChanged { node: NodeNumber(0), state: Vec::new() },
+        PartAnswer::Called(vec![1, 2, 3]),
+        PartAnswer::CallRefused { code: ErrorCode::Refused, text: "the name is taken".into() },
         PartAnswer::ChangeRefused("too few nodes would be left".into()),
     ]
 }
@@ -147,6 +149,7 @@ fn bodies() -> Vec<PartBody> {
         PartBody::AdoptLevel(FormatLevel(3)),
         PartBody::RaiseLevel(FormatLevel(4)),
         PartBody::DescribeCluster,
+        PartBody::Call(Arc::new(crate::wire::calls::PlanCluster::default().into())),
         PartBody::PlanCluster { without: vec![NodeNumber(2), NodeNumber(300)], with: vec![description()] },
         PartBody::ChangeCluster(ClusterChange::Join {
             invitation: u64::MAX,
