@@ -608,6 +608,7 @@ impl Driver {
     fn add_runtime_status(&self, status: &mut StoreStatus) {
         status.connections = self.clients.count() as u32;
         status.ports = self.security.status();
+        status.secret_fingerprints = self.security.tls.fingerprints().iter().map(ToString::to_string).collect();
         status.direct_io = self.disk.direct_io();
         status.log_in_memory = self.disk.is_in_memory();
     }

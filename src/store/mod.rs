@@ -469,6 +469,7 @@ impl Store {
             direct_io: false,
             log_in_memory: false,
             ports: PortsStatus::default(),
+            secret_fingerprints: Vec::new(),
             has_users: !self.known_cluster().users().is_empty(),
             connections: 0,
             memory_bytes: self.memory.used_bytes(),

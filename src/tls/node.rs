@@ -14,7 +14,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, RootCertStore, ServerConfig};
 
 use super::{
-    Acceptor, Authority, CLUSTER_NAME, Connector, TlsError, client_builder, parse_certificates, provider, roots,
+    Acceptor, Authority, CLUSTER_NAME, Connector, Fingerprint, TlsError, client_builder, parse_certificates, provider,
+    roots,
 };
 use crate::types::ids::{ClusterId, UnixSeconds};
 
@@ -25,6 +26,7 @@ pub struct NodeTls {
     client_acceptor: Acceptor,
     peer_acceptor: Acceptor,
     peer_connector: Connector,
+    fingerprints: Vec<Fingerprint>,
 }
 
 impl NodeTls {
@@ -43,8 +45,9 @@ impl NodeTls {
         let failed = |error: &dyn std::fmt::Display| TlsError::configuration("cannot set up TLS", error);
         let authority = Authority::derive(cluster, signing);
         let others = accepted.iter().filter(|secret| *secret != signing);
-        let others = others.map(|secret| Authority::derive(cluster, secret).certificate_der());
-        let roots = roots(others.chain([authority.certificate_der()]).collect())?;
+        let others: Vec<Authority> = others.map(|secret| Authority::derive(cluster, secret)).collect();
+        let trusted = || [&authority].into_iter().chain(&others);
+        let roots = roots(trusted().map(Authority::certificate_der).collect())?;
         let (certificate, key) = authority.issue(names)?;
         let own =
             Arc::new(CertifiedKey::from_der(vec![certificate], key, &provider()).map_err(|error| failed(&error))?);
@@ -56,7 +59,14 @@ impl NodeTls {
             peer_acceptor: acceptor(nodes_only.build().map_err(|error| failed(&error))?, only_own.clone()),
             peer_connector: Connector::with(client_builder(roots).with_client_cert_resolver(only_own)),
             certificates,
+            fingerprints: trusted().map(Authority::fingerprint).collect(),
         })
+    }
+
+    /// The fingerprints of the CAs that this node accepts. The first has signed its certificate.
+    #[must_use]
+    pub fn fingerprints(&self) -> &[Fingerprint] {
+        &self.fingerprints
     }
 
     /// For the client port and the admin port. It asks for no certificate.

@@ -34,6 +34,8 @@ pub struct StoreStatus {
     pub ports: PortsStatus,
     /// Whether the cluster has users, as far as the store knows.
     pub has_users: bool,
+    /// Fingerprints of the secrets that its node accepts: two during a rotation. The node signs with the first.
+    pub secret_fingerprints: Vec<String>,
     /// Open client connections.
     pub connections: u32,
     /// Memory that the counters use, bytes.

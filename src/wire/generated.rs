@@ -8903,6 +8903,7 @@ impl<'a> StoreStatus<'a> {
   pub const VT_WARNINGS: ::flatbuffers::VOffsetT = 46;
   pub const VT_PORTS: ::flatbuffers::VOffsetT = 48;
   pub const VT_HAS_USERS: ::flatbuffers::VOffsetT = 50;
+  pub const VT_SECRET_FINGERPRINTS: ::flatbuffers::VOffsetT = 52;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -8925,6 +8926,7 @@ impl<'a> StoreStatus<'a> {
     builder.add_log_durable_bytes(args.log_durable_bytes);
     builder.add_log_bytes(args.log_bytes);
     builder.add_segment(args.segment);
+    if let Some(x) = args.secret_fingerprints { builder.add_secret_fingerprints(x); }
     if let Some(x) = args.warnings { builder.add_warnings(x); }
     if let Some(x) = args.checkpoint_failure { builder.add_checkpoint_failure(x); }
     builder.add_checkpoint_shard(args.checkpoint_shard);
@@ -9123,6 +9125,14 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(StoreStatus::VT_HAS_USERS, Some(false)).unwrap()}
   }
+  /// Fingerprints of the secrets that its node accepts: two during a rotation. The node signs with the first.
+  #[inline]
+  pub fn secret_fingerprints(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(StoreStatus::VT_SECRET_FINGERPRINTS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for StoreStatus<'_> {
@@ -9155,6 +9165,7 @@ impl ::flatbuffers::Verifiable for StoreStatus<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Warning>>>>("warnings", Self::VT_WARNINGS, false)?
      .visit_field::<PortsStatus>("ports", Self::VT_PORTS, false)?
      .visit_field::<bool>("has_users", Self::VT_HAS_USERS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("secret_fingerprints", Self::VT_SECRET_FINGERPRINTS, false)?
      .finish();
     Ok(())
   }
@@ -9184,6 +9195,7 @@ pub struct StoreStatusArgs<'a> {
     pub warnings: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Warning<'a>>>>>,
     pub ports: PortsStatus,
     pub has_users: bool,
+    pub secret_fingerprints: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
 }
 impl<'a> Default for StoreStatusArgs<'a> {
   #[inline]
@@ -9213,6 +9225,7 @@ impl<'a> Default for StoreStatusArgs<'a> {
       warnings: None,
       ports: PortsStatus::Open,
       has_users: false,
+      secret_fingerprints: None,
     }
   }
 }
@@ -9319,6 +9332,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StoreStatusBuilder<'a, 'b, A>
     self.fbb_.push_slot::<bool>(StoreStatus::VT_HAS_USERS, has_users, false);
   }
   #[inline]
+  pub fn add_secret_fingerprints(&mut self, secret_fingerprints: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StoreStatus::VT_SECRET_FINGERPRINTS, secret_fingerprints);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StoreStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     StoreStatusBuilder {
@@ -9360,6 +9377,7 @@ impl ::core::fmt::Debug for StoreStatus<'_> {
       ds.field("warnings", &self.warnings());
       ds.field("ports", &self.ports());
       ds.field("has_users", &self.has_users());
+      ds.field("secret_fingerprints", &self.secret_fingerprints());
       ds.finish()
   }
 }

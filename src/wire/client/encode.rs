@@ -437,6 +437,8 @@ impl Encoder {
         let checkpoints = &store.checkpoints;
         let failure = truncate_text(&checkpoints.last_failure);
         let failure = (!failure.is_empty()).then(|| self.builder.create_string(failure));
+        let fingerprints: Vec<_> =
+            store.secret_fingerprints.iter().map(|one| self.builder.create_string(one)).collect();
         let args = fb::StoreStatusArgs {
             store: store.store.0,
             segment: store.segment,
@@ -465,6 +467,7 @@ impl Encoder {
                 PortsStatus::Secure => fb::PortsStatus::Secure,
             },
             has_users: store.has_users,
+            secret_fingerprints: Some(self.builder.create_vector(&fingerprints)),
             warnings: (!warnings.is_empty()).then(|| self.builder.create_vector(&warnings)),
         };
         fb::StoreStatus::create(&mut self.builder, &args)

@@ -582,6 +582,7 @@ fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
             _ => PortsStatus::Open,
         },
         has_users: table.has_users(),
+        secret_fingerprints: table.secret_fingerprints().unwrap_or_default().iter().take(2).map(printable).collect(),
         warnings: table.warnings().unwrap_or_default().iter().map(warning).collect(),
         connections: table.connections(),
         memory_bytes: table.memory_bytes(),

@@ -267,6 +267,7 @@ fn every_field_of_a_status_round_trips() {
         log_in_memory: true,
         ports: crate::types::status::PortsStatus::Insecure,
         has_users: true,
+        secret_fingerprints: vec!["0123".into(), "4567".into()],
         warnings: WarningKind::ALL.map(|kind| Warning { kind, text: "add a node".into() }).into(),
         connections: 16,
         memory_bytes: 17,

@@ -6,6 +6,7 @@ pub(crate) mod namespace;
 mod open_nodes;
 pub(crate) mod operator;
 pub(crate) mod resolve;
+mod rotation;
 pub(crate) mod session;
 pub(crate) mod status;
 pub(crate) mod user;

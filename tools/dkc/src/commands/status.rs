@@ -1,6 +1,7 @@
 //! Prints the status of all nodes of a cluster.
 
 use super::open_nodes::OpenNodes;
+use super::rotation::Rotation;
 use crate::args::Format;
 use crate::output::csv_field;
 use dkc::client::blocking::{NodeReport, Survey};
@@ -37,6 +38,7 @@ fn is_healthy(cluster: &Survey) -> bool {
     let is_there = |peer: &PeerStatus| !peer.is_lost && peer.silent_micros <= LATE_MICROS;
     let mut stores = statuses(&cluster.nodes).flat_map(|status| &status.stores);
     cluster.nodes.iter().all(|node| node.status.is_ok())
+        && !Rotation::of(&cluster.nodes).is_unfinished()
         && !OpenNodes::of(&cluster.nodes).is_problem()
         && cluster.shards.iter().all(|shard| leaders.contains_key(shard))
         && leaders.values().all(|(_, shard)| shard.peers.iter().all(is_there))
@@ -72,6 +74,7 @@ fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Resu
         writeln!(out, "cluster    {:032x}, map epoch {}", status.cluster_id.0, status.map_epoch)?;
     }
     OpenNodes::of(nodes).write(out)?;
+    Rotation::of(nodes).write(out)?;
     write_level(out, nodes)?;
     write_sessions(out, nodes)?;
     write_warnings(out, nodes)?;
