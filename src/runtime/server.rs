@@ -40,7 +40,7 @@ use crate::runtime::admin::access::Logins;
 use crate::runtime::config::{ClientLimits, Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::members::ClusterMember;
-use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file};
+use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file, refuse_foreign_directory};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::links::starts_file::{self, PeersFile};
@@ -105,6 +105,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     handle_signals(move |signal| drop(signals.send(ServerEvent::Signal(signal))))
         .map_err(|error| ServeError::Process("listen for signals", error))?;
     let manager = ServiceManager::from_process();
+    refuse_foreign_directory(&config.data_dir)?;
     // Held until the process ends: threads of stores may still write after this function has returned.
     std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
     check_node_file(&config.data_dir);

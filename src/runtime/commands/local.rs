@@ -101,6 +101,7 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
 pub fn format(wanted: &Format) -> Result<(), ServeError> {
     let node = ClusterFile::read(&wanted.cluster_file)?.node(wanted.node, wanted.wal_segment)?;
     create_files_for_owner_of(&wanted.data_dir);
+    node::refuse_foreign_directory(&wanted.data_dir)?;
     let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
     node.format(&wanted.data_dir)?;
     print_to_stdout(&format!("{} is node {} of the cluster\n", wanted.data_dir.display(), wanted.node));

@@ -2,10 +2,11 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 use thiserror::Error;
 
@@ -61,11 +62,15 @@ impl DirectoryLock {
             .write(true)
             .create(true)
             .truncate(false)
+            // Otherwise a link could make a command that root runs overwrite any file.
+            .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(&path)
             .map_err(failed("open", &path))?;
         lock(&file, directory, &path, is_exiting, on_wait)?;
-        // Only for error messages. On a full disk there may be no room for it.
-        let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+        // Only for error messages. On a full disk there may be no room for it. Other content is another program's.
+        if fs::read(&path).is_ok_and(|content| content.iter().all(|byte| b"0123456789\n\0".contains(byte))) {
+            let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+        }
         Ok(DirectoryLock { _file: file })
     }
 
@@ -140,6 +145,21 @@ fn is_exiting(process: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::runtime::data_dir::lock::*;
+
+    #[test]
+    fn the_lock_overwrites_no_file_of_another_program() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        let (path, other) = (parent.path().join(LOCK_FILE), parent.path().join("other"));
+        fs::write(&path, "held by the backup job").expect("written");
+        drop(DirectoryLock::acquire(parent.path()).expect("locked"));
+        assert_eq!(fs::read_to_string(&path).expect("read"), "held by the backup job");
+
+        fs::remove_file(&path).expect("removed");
+        fs::write(&other, "12").expect("written");
+        std::os::unix::fs::symlink(&other, &path).expect("linked");
+        assert!(matches!(DirectoryLock::acquire(parent.path()), Err(LockError::Io { action: "open", .. })));
+        assert_eq!(fs::read_to_string(&other).expect("read"), "12");
+    }
 
     #[test]
     fn a_directory_serves_one_server_at_a_time() {

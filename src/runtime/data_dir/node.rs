@@ -405,6 +405,17 @@ pub fn log_path(directory: &Path, store: StoreId) -> PathBuf {
     directory.join(format!("store-{:03}", store.0)).join("wal")
 }
 
+/// Refuses a directory that belongs to another program. This comes before the lock, which writes a file there.
+pub(crate) fn refuse_foreign_directory(directory: &Path) -> Result<(), NodeError> {
+    // Later steps create a missing directory, or report why it cannot be read.
+    let Ok(entries) = fs::read_dir(directory) else { return Ok(()) };
+    let is_ours = |name: &str| [node_file::FILE, "rebuild.toml", "store-"].iter().any(|start| name.starts_with(start));
+    match entries.flatten().any(|entry| is_ours(&entry.file_name().to_string_lossy())) {
+        true => Ok(()),
+        false => refuse_foreign_entries(directory),
+    }
+}
+
 /// Refuses to format a directory that contains anything but the remains of an interrupted start.
 fn refuse_foreign_entries(directory: &Path) -> Result<(), NodeError> {
     let failed = |error| NodeError::Io { action: "list", path: directory.into(), error };
