@@ -14,7 +14,7 @@ mod modules;
 mod source;
 
 use source::Source;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -243,7 +243,18 @@ fn modules_import_only_what_the_rules_allow() {
 
 #[test]
 fn no_files_of_the_runtime_import_each_other_in_a_circle() {
-    let found = imports::file_imports(&sources(), "src/runtime/");
+    check_no_circle(&imports::file_imports(&sources(), "src/runtime/"));
+}
+
+/// Its files add methods to `Gateway`, so they may import their parents.
+#[test]
+fn no_files_of_the_gateway_import_each_other_in_a_circle() {
+    let mut found = imports::file_imports(&sources(), "src/gateway/");
+    found.retain(|(from, to), _| !from.starts_with(&format!("{to}::")));
+    check_no_circle(&found);
+}
+
+fn check_no_circle(found: &BTreeMap<(String, String), String>) {
     let arrows: BTreeSet<(String, String)> = found.keys().cloned().collect();
     if let Some(circle) = imports::circle(&arrows) {
         let next = circle.iter().cycle().skip(1);

@@ -3,7 +3,6 @@
 //! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a second
 //! is reported, with the number of those that were left out. No event has a key, a token or a hash.
 
-use super::login::Login;
 use crate::gateway::{ConnectionId, Gateway};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NamespaceId};
@@ -117,11 +116,7 @@ impl Gateway {
     /// The event for a request of a connection, without the outcome.
     #[cold]
     pub(in crate::gateway) fn audit_event(&self, connection: ConnectionId, request: &Request<'_>) -> Box<AuditEvent> {
-        let user = match self.login_of(connection) {
-            Login::Anonymous => None,
-            Login::User(user) => Some(user.name.as_str()),
-            Login::Revoked(name) => Some(name.as_str()),
-        };
+        let user = self.user_name(connection);
         Box::new(AuditEvent::new(AuditKind::Change, user, self.address_of(connection), self.describe(request)))
     }
 

@@ -174,6 +174,14 @@ impl Gateway {
         self.connections.get(&connection).map_or(&Login::Anonymous, |state| &state.login)
     }
 
+    pub(super) fn user_name(&self, connection: ConnectionId) -> Option<&str> {
+        match self.login_of(connection) {
+            Login::Anonymous => None,
+            Login::User(user) => Some(&user.name),
+            Login::Revoked(name) => Some(name),
+        }
+    }
+
     pub(super) fn address_of(&self, connection: ConnectionId) -> &str {
         self.origins.get(&connection).map_or("", |origin| &origin.address)
     }
