@@ -4,9 +4,9 @@
 //!  0  u32  namespace            4  u32  seconds of a period, or 0      8  u32  periods kept
 //! 12  u64  period              20  u64  last clear                    28  u32  number of keys
 //! 32  for each key a u16: the bytes that it shares with the key before
-//!     for each key a u16: its other bytes
+//!     for each key a u16: its length
 //!     for each key a u64: its count, zigzag-encoded
-//!     the other bytes of all keys
+//!     the bytes of all keys that are not shared
 //! ```
 //!
 //! Keys are sorted, so that neighbours share long prefixes (front coding). Each column of integers is stored as byte
@@ -43,11 +43,10 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
         shared.push(previous.iter().zip(key).take_while(|(one, other)| one == other).count());
         previous = key;
     }
-    let suffixes = || rows.iter().zip(&shared).map(|((key, _), shared)| &key[*shared..]);
     put_planes(out, LENGTH_PLANES, &shared.iter().map(|shared| *shared as u64));
-    put_planes(out, LENGTH_PLANES, &suffixes().map(|suffix| suffix.len() as u64));
+    put_planes(out, LENGTH_PLANES, &rows.iter().map(|(key, _)| key.len() as u64));
     put_planes(out, COUNT_PLANES, &rows.iter().map(|(_, count)| ((count << 1) ^ (count >> 63)) as u64));
-    suffixes().for_each(|suffix| out.extend_from_slice(suffix));
+    rows.iter().zip(shared).for_each(|((key, _), shared)| out.extend_from_slice(&key[shared..]));
 }
 
 fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: &(impl Iterator<Item = u64> + Clone)) {
@@ -70,17 +69,17 @@ pub(super) fn decode(mut rest: &[u8]) -> Result<Block, &'static str> {
         return Err("a block has too many keys, or none");
     }
     let shared = take_planes(&mut rest, LENGTH_PLANES, keys)?;
-    let suffix_lengths = take_planes(&mut rest, LENGTH_PLANES, keys)?;
+    let lengths = take_planes(&mut rest, LENGTH_PLANES, keys)?;
     let counts = take_planes(&mut rest, COUNT_PLANES, keys)?;
     let counts = counts.into_iter().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)).collect();
     let mut block = Block { table, counts, ..Block::default() };
     let mut key = Vec::new();
-    for (shared, suffix_length) in shared.into_iter().zip(suffix_lengths) {
-        if shared > key.len() as u64 {
-            return Err("a key shares more bytes than the key before has");
+    for (shared, length) in shared.into_iter().zip(lengths) {
+        if shared > length.min(key.len() as u64) {
+            return Err("a key shares more bytes than it or the key before has");
         }
         key.truncate(shared as usize);
-        key.extend_from_slice(rest.split_off(..suffix_length as usize).ok_or(TRUNCATED)?);
+        key.extend_from_slice(rest.split_off(..(length - shared) as usize).ok_or(TRUNCATED)?);
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) || block.keys.bytes.len() + key.len() > BLOCK_KEY_BYTES_MAX {
             return Err("a key is empty or too long");
         }

@@ -2,6 +2,7 @@
 //!
 //! `tests/released/COMMIT/` has the data directories of killed servers of that commit, with checkpoints and logs, what
 //! they exported just before, and the input of their named sessions. `2b067a5/make.sh` shows how to make such a folder.
+//! `tests/released/0.1.0/` has backup files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,12 +10,15 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
 
+use dkc::client::Options;
+use dkc::client::blocking::Client;
 use serde_json::Value;
 
-use crate::harness::server::{Server, await_that, bare_command, run_dkc, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, run_dkc, stdout};
 
 pub(crate) const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
 pub(crate) const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");
+const THIRD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.1.0");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
@@ -160,4 +164,38 @@ fn exports_of_both_releases_are_imported() {
     let expected = fs::read_to_string(format!("{FIRST}/one.csv")).expect("the export of the first release");
     let exported = stdout(&run_dkc(&server, &["-n", "first", "export", "-o", "csv"]));
     assert_eq!(sorted_lines(&exported), sorted_lines(&expected));
+}
+
+#[test]
+fn backup_files_of_the_third_release_are_restored() {
+    for file in ["backup.dkc", "salvaged.dkc"] {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let (data, key) = (folder.path().join("data"), folder.path().join("key").display().to_string());
+        let server = Server::start(&data, &["--stores", "1"]);
+        let printed = bare_command().arg("operator-key").arg("--data-dir").arg(&data).output().expect("it runs");
+        fs::write(&key, stdout(&printed)).expect("written");
+        stdout(&run_dkc(&server, &["restore", "--operator-key", &key, &format!("{THIRD}/{file}")]));
+
+        let lines = format!("{THIRD}/lines.txt");
+        stdout(&run_dkc(&server, &["count", "--session", "nightly", &lines]));
+        stdout(&run_dkc(&server, &["-n", "stock", "count", "--session", "nightly", &lines]));
+        assert!(!run_dkc(&server, &["count", "--session", "running", &lines]).status.success());
+        let printed = |line: &str| stdout(&run_dkc(&server, &line.split(' ').collect::<Vec<_>>()));
+        assert_eq!(printed("list --sorted"), "one\t1\ntwo\t2\n\\xff\\x00\t-9223372036854775808\n");
+        assert_eq!(printed("-n stock list --sorted"), "one\t1\ntwo\t2\n");
+        assert_eq!(printed("-n yearly --at 2020-06-15 list"), "past\t20\n");
+        assert_eq!(
+            printed("namespace list"),
+            "stock\tat least 0\tat most 100\nyearly\tresets every 366d, keeps 500 periods\n"
+        );
+
+        let options = Options::new(std::slice::from_ref(&server.address)).timeout(TEST_TIMEOUT);
+        assert_eq!(
+            Client::with_options(&options).cluster_status().expect("a status").settings.dead_after_micros,
+            90_000_000
+        );
+        let user = fs::read_to_string(format!("{THIRD}/user.csv")).expect("the user and its token");
+        let token = user.trim().strip_prefix("web,").and_then(|token| token.parse().ok()).expect("a token");
+        assert_eq!(Client::with_options(&options.token(token)).get(&["two"]).expect("the old token works"), [Some(2)]);
+    }
 }

@@ -130,7 +130,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let names = vec![SavedName { name: b"job".to_vec(), session: SessionId(3), closed: None }];
     let catalog = Catalog { last_namespace: views.id, namespaces: vec![views], names, ..Catalog::default() };
     // The default table, and two keys: "ab" with 1, and "ac" with -2.
-    let block = [&[0; 28][..], &[2, 0, 0, 0], &[0, 1, 0, 0], &[2, 1, 0, 0], &[2, 3], &[0; 14], b"abc"].concat();
+    let block = [&[0; 28][..], &[2, 0, 0, 0], &[0, 1, 0, 0], &[2, 2, 0, 0], &[2, 3], &[0; 14], b"abc"].concat();
     let envelopes = [
         (1, header.encode()),
         (2, range.encode()),
