@@ -1,6 +1,6 @@
 //! Times and sizes as people write them in flags and settings. All programs read them here, and check their own ranges.
 
-use std::time::Duration;
+use core::time::Duration;
 
 /// Units of time in microseconds, the longest first.
 const TIME_UNITS: [(&str, u64); 6] = [

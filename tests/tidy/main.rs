@@ -86,7 +86,13 @@ const NAMES: &[NameRule] = &[
             "src/wal/",
             "src/wire/",
         ],
-        except: GENERATED,
+        // The last two put sockets in front of the engine, for tests of clients. The simulator does not use them.
+        except: &[
+            "src/peer_wire/generated.rs",
+            "src/wire/generated.rs",
+            "src/sim/host/ports.rs",
+            "src/sim/host/server.rs",
+        ],
         reason: "deterministic: time and randomness are inputs, I/O is an output, nothing is iterated in hash order",
     },
 ];

@@ -65,7 +65,7 @@ pub(super) fn is_unknown_name(error: &io::Error) -> bool {
     MESSAGES.iter().any(|known| message.contains(known))
 }
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
 mod tests {
     use crate::client::ClientError;
     use crate::client::blocking::Client;
