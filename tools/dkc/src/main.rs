@@ -28,6 +28,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{change, cluster, namespace, operator, resolve, session, status, user};
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, survey_with};
+use dkc::types::error::ErrorCode;
 use dkc::types::totals::Totals;
 use dkc_cli::args;
 use indicatif::HumanCount;
@@ -232,6 +233,13 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
         }
         Command::Status { details, .. } => {
             let cluster = survey_with(&client.options().clone().timeout(client.timeout().min(STATUS_TIMEOUT)))?;
+            // Without a login, a secure node tells which nodes there are, and no more. They are not unreachable.
+            let errors: Option<Vec<_>> = cluster.nodes.iter().map(|node| node.status.as_ref().err()).collect();
+            if let Some(refusal) =
+                errors.into_iter().flatten().find(|error| error.code() == Some(ErrorCode::Unauthenticated))
+            {
+                return Err(refusal.clone().into());
+            }
             let is_whole = status::write(&mut out, format, &cluster, *details)?;
             out.flush()?;
             return Ok(if is_whole { 0 } else { EXIT_OTHER });
