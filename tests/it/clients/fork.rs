@@ -5,37 +5,46 @@ use std::env;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 
-use dkc::client::ClientError;
 use dkc::client::batch::Batch;
-use dkc::client::blocking::Client;
+use dkc::client::blocking::{Client, Connection};
 use dkc::client::core::{Answer, Delivery, Op, OpId};
+use dkc::client::{ClientError, Credentials, Options};
 use rustix::process::{Pid, WaitOptions, waitpid};
 
-use crate::harness::server::{Server, TEST_TIMEOUT};
+use super::secure::Secure;
+use crate::harness::server::TEST_TIMEOUT;
 
 const CHILDREN: usize = 8;
 const INCREMENTS: i64 = 1_000;
-/// If this variable is set, the test is the process that forks. Its value is the address of the server.
-const ENDPOINT: &str = "DKC_TEST_FORK";
+/// If this variable is set, the test is the process that forks. Its value is the path of the credentials.
+const CREDENTIALS: &str = "DKC_TEST_FORK";
 
 /// The test runs itself again as a process of its own. So the process that forks has no threads but those of the test
 /// harness, and no other child processes.
 #[test]
-fn forked_processes_count_under_sessions_of_their_own() {
-    if let Ok(endpoint) = env::var(ENDPOINT) {
-        return fork_and_count(&endpoint);
+fn forked_processes_count_under_sessions_and_connections_of_their_own() {
+    let options = |credentials: &Credentials| Options::new(&[]).timeout(TEST_TIMEOUT).credentials(credentials).unwrap();
+    if let Ok(path) = env::var(CREDENTIALS) {
+        return fork_and_count(&options(&Credentials::read(path).unwrap()));
     }
-    let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
-    let itself = ["--exact", "clients::fork::forked_processes_count_under_sessions_of_their_own", "--nocapture"];
-    let run = Command::new(env::current_exe().unwrap()).args(itself).env(ENDPOINT, &server.address).output().unwrap();
+    let secure = Secure::start();
+    let name = "clients::fork::forked_processes_count_under_sessions_and_connections_of_their_own";
+    let mut itself = Command::new(env::current_exe().unwrap());
+    let run =
+        itself.args(["--exact", name, "--nocapture"]).env(CREDENTIALS, secure.path("admin.pem")).output().unwrap();
     assert!(run.status.success(), "{run:?}");
-    let counts = server.connect().get(&["all", "before", "gathered"]).unwrap();
+    let counts = Client::with_options(&options(&secure.admin)).get(&["all", "before", "gathered"]).unwrap();
     assert_eq!(counts, [Some((CHILDREN as i64 + 1) * INCREMENTS), Some(1), Some(1)]);
 }
 
-fn fork_and_count(endpoint: &str) {
-    let mut client = Client::connect(&[endpoint.to_owned()], TEST_TIMEOUT).unwrap();
+fn fork_and_count(options: &Options) {
+    // It never connects again, so it would fail if a child had disturbed its TLS session.
+    let mut connection = Some(Connection::open(options).unwrap());
+    await_success(fork(|| assert!(connection.take().unwrap().status().is_err())));
+    connection.unwrap().status().unwrap();
+
+    let mut client = Client::with_options(options);
+    client.call(Op::Connect).unwrap();
     let before = submit(&mut client, "before");
     let children: Vec<Pid> = (0..CHILDREN)
         .map(|_| {

@@ -8,3 +8,4 @@ pub(crate) mod fork;
 pub(crate) mod namespaces;
 pub(crate) mod outsiders;
 pub(crate) mod redis;
+pub(crate) mod secure;

@@ -2,6 +2,7 @@
 //! the folder where they are).
 
 mod compared;
+mod secure;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;

@@ -4,7 +4,7 @@
 //! programs in `tests/outsiders` are copied there, checked, compiled, and run by `tests/it/clients/outsiders.rs`.
 
 use crate::process::{run as run_program, run_tests};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 use std::fs;
 use std::path::Path;
@@ -12,19 +12,22 @@ use std::path::Path;
 const SOURCES: &str = "tests/outsiders";
 const FOLDER: &str = "target/outsiders";
 /// Programs and folders that have to be there, and the Debian packages that have them.
-const DEBIAN: [(&str, &str); 6] = [
+const DEBIAN: [(&str, &str); 9] = [
     ("redis-server", "redis-server"),
     ("redis-benchmark", "redis-tools"),
     ("go", "golang-go"),
     ("/usr/share/gocode/src/github.com/gomodule/redigo", "golang-github-gomodule-redigo-dev"),
     ("node", "nodejs"),
     ("npm", "npm"),
+    ("javac", "default-jdk-headless"),
+    ("curl", "curl"),
+    ("openssl", "openssl"),
 ];
 const PYTHON_PACKAGES: [&str; 2] = ["redis==8.2.1", "mypy==2.5.0"];
 const NODE_PACKAGES: [&str; 4] = ["ioredis@6.2.0", "redis@6.4.0", "typescript@7.1.2", "@types/node@20"];
 
 /// Counts with redis-cli, redis-benchmark, redis-py, ioredis, node-redis and redigo, also while leaders are killed.
-/// Compares random pipelines with redis-server. Installs these programs on Debian.
+/// Compares random pipelines with redis-server. Checks that they, Java, curl and openssl verify a secure cluster. Installs these programs on Debian.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Numbered increments while leaders are killed, and as many plain ones.
@@ -48,6 +51,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     check_python(&folder, &with(".py"))?;
     compile_scripts(&folder, &with(".mts"))?;
     compile_go(&folder, &with(".go"))?;
+    run_program("javac", &[&["-Xlint:all", "-Werror"], &with(".java")[..]].concat(), &[])?;
     let increments = flags.increments.to_string();
     let environment = [("DKC_OUTSIDERS", folder.as_str()), ("DKC_INCREMENTS", &increments)];
     run_tests(&["--workspace"], "outsiders::", &["--ignored", "--test-threads=1"], &environment)
@@ -91,7 +95,8 @@ fn compile_scripts(folder: &str, scripts: &[&str]) -> Result<()> {
 fn compile_go(folder: &str, scripts: &[&str]) -> Result<()> {
     let cache = format!("{folder}/go-cache");
     let environment = [("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("GOCACHE", &cache)];
-    ensure!(scripts.len() == 1, "one program in Go");
-    run_program("go", &[&["vet"], scripts].concat(), &environment)?;
-    run_program("go", &[&["build", "-o", &format!("{folder}/count")], scripts].concat(), &environment)
+    scripts.iter().try_for_each(|script| {
+        run_program("go", &["vet", script], &environment)?;
+        run_program("go", &["build", "-o", script.trim_end_matches(".go"), script], &environment)
+    })
 }
