@@ -11,6 +11,7 @@ mod inspect;
 mod readme;
 mod released;
 mod resizing;
+mod security;
 mod sim;
 mod start;
 mod upgrade;

@@ -28,6 +28,10 @@ impl RedisClient<UnixStream> {
 }
 
 impl<S: Read + Write> RedisClient<S> {
+    pub(crate) fn over(stream: S) -> Self {
+        RedisClient { stream: BufReader::new(stream) }
+    }
+
     pub(crate) fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.stream.get_mut().write_all(bytes.as_ref()).expect("the server reads");
     }

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{LazyLock, mpsc};
+use std::sync::{Arc, LazyLock, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -58,8 +58,9 @@ pub(crate) struct Server {
     pub(crate) admin: Option<String>,
     /// Whether it runs with libfaketime, which leaves two files behind when it is killed.
     has_faketime: bool,
-    /// Reads its log.
-    log: Option<JoinHandle<String>>,
+    /// Its log so far, and the thread that reads it.
+    log: Arc<Mutex<String>>,
+    log_reader: Option<JoinHandle<()>>,
 }
 
 /// The command that starts a server on a free port of loopback with small log segments.
@@ -136,7 +137,7 @@ impl Server {
     pub(crate) fn await_ready_or_end(command: &mut Command) -> Result<Server, String> {
         let mut child = command.spawn().expect("the server's binary runs");
         let stdout = child.stdout.take().expect("standard output is piped");
-        let mut stderr = child.stderr.take().expect("standard error is piped");
+        let stderr = child.stderr.take().expect("standard error is piped");
         let (tell, told) = mpsc::channel();
         std::thread::spawn(move || {
             let mut admin = None;
@@ -148,14 +149,17 @@ impl Server {
                 }
             }
         });
-        let log = std::thread::spawn(move || std::io::read_to_string(&mut stderr).unwrap_or_default());
+        let log = Arc::new(Mutex::new(String::new()));
+        let (lines, read) = (BufReader::new(stderr).lines().map_while(Result::ok), Arc::clone(&log));
+        let reader = std::thread::spawn(move || lines.for_each(|line| *read.lock().unwrap() += &(line + "\n")));
         let has_faketime = command.get_envs().any(|(name, _)| name == "FAKETIME");
         match told.recv_timeout(TEST_TIMEOUT) {
-            Ok((address, admin)) => Ok(Server { child, address, admin, has_faketime, log: Some(log) }),
+            Ok((address, admin)) => Ok(Server { child, address, admin, has_faketime, log, log_reader: Some(reader) }),
             Err(_) => {
                 let _ = child.kill();
                 let _ = child.wait();
-                Err(log.join().expect("the reader ends"))
+                reader.join().expect("the reader ends");
+                Err(std::mem::take(&mut log.lock().unwrap()))
             }
         }
     }
@@ -179,6 +183,26 @@ impl Server {
         let fields = stat.rsplit_once(") ").expect("it has a name").1.split(' ');
         let ticks: u64 = fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum();
         ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+    }
+
+    /// The number of sockets that the process has open.
+    pub(crate) fn open_sockets(&self) -> usize {
+        let files = std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).expect("the server is running");
+        let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
+        targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
+    }
+
+    /// What it has logged so far.
+    pub(crate) fn log(&self) -> String {
+        self.log.lock().unwrap().clone()
+    }
+
+    /// Stops it with SIGTERM, and returns its whole log.
+    pub(crate) fn into_log(mut self) -> String {
+        self.signal();
+        self.wait();
+        self.log_reader.take().expect("it is taken only here").join().expect("the reader ends");
+        self.log()
     }
 
     /// `kill -9`.
@@ -224,8 +248,9 @@ impl Drop for Server {
             }
         }
         if std::thread::panicking()
-            && let Some(Ok(log)) = self.log.take().map(JoinHandle::join)
+            && let Some(Ok(())) = self.log_reader.take().map(JoinHandle::join)
         {
+            let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
             println!("the server at {} said last:\n{last}", self.address);

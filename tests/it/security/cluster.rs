@@ -1,0 +1,189 @@
+//! Secure clusters of real processes: the change from open ports, and that no secret leaves a node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use dkc::client::blocking::Client;
+use dkc::client::{Credentials, Options};
+use dkc::runtime::data_dir::cluster_file::ClusterFile;
+use dkc::types::user::Token;
+
+use super::harness::{Keys, forms, metrics, occurrences};
+use crate::harness::server::{
+    ReservedAddress, Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, dkc, stdout,
+};
+
+/// Three nodes, and the file `admin.pem` beside their data directories.
+struct Nodes {
+    servers: Vec<Server>,
+    folder: tempfile::TempDir,
+    _addresses: [[ReservedAddress; 2]; 3],
+}
+
+impl Nodes {
+    fn start(flags: &[&str]) -> Nodes {
+        let reserved = [(); 3].map(|()| [ReservedAddress::new(), ReservedAddress::new()]);
+        let addresses =
+            reserved.each_ref().map(|[clients, peers]| (clients.address.to_string(), peers.address.to_string()));
+        let file = ClusterFile::new(&addresses, 1, 2, 3).unwrap();
+        let mut nodes = Nodes { servers: Vec::new(), folder: tempfile::tempdir().unwrap(), _addresses: reserved };
+        for number in 0..3 {
+            fs::create_dir(nodes.data_dir(number)).unwrap();
+            file.node(number + 1, 16 << 20).unwrap().format(&nodes.data_dir(number)).unwrap();
+            nodes.servers.push(Server::await_ready(nodes.command(number).args(flags)));
+        }
+        fs::write(nodes.path("admin.pem"), nodes.print("credentials")).unwrap();
+        nodes
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn data_dir(&self, number: usize) -> PathBuf {
+        self.path(&format!("node-{number}"))
+    }
+
+    fn command(&self, number: usize) -> Command {
+        let mut command = bare_command();
+        command.args(["--member", "--admin-listen=127.0.0.1:0", "--data-dir"]).arg(self.data_dir(number));
+        command
+    }
+
+    /// What a command of `dkc-server` prints on the first node.
+    fn print(&self, command: &str) -> String {
+        stdout(&bare_command().args([command, "--data-dir"]).arg(self.data_dir(0)).output().unwrap())
+    }
+
+    fn dkc(&self, credentials: &str, args: &[&str]) -> Output {
+        let mut command = bare_command_of(dkc());
+        command.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string()).env("DKC_CREDENTIALS", self.path(credentials));
+        command.args(args).output().unwrap()
+    }
+}
+
+#[test]
+fn a_cluster_becomes_secure_node_by_node_while_a_client_counts() {
+    let mut nodes = Nodes::start(&["--insecure"]);
+    let options = Options::new(&[])
+        .timeout(TEST_TIMEOUT)
+        .credentials(&Credentials::read(nodes.path("admin.pem")).unwrap())
+        .unwrap();
+    let (count, stops) = (AtomicI64::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let counter = scope.spawn(|| {
+            let mut client = Client::with_options(&options);
+            while !stops.load(Ordering::SeqCst) {
+                assert_eq!(client.increment("key", 1), Ok(count.load(Ordering::SeqCst) + 1), "each once");
+                count.fetch_add(1, Ordering::SeqCst);
+            }
+        });
+        let _stops_on_panic = Stop(&stops);
+        let await_counts = || {
+            let before = count.load(Ordering::SeqCst);
+            await_that("the client counts", || count.load(Ordering::SeqCst) > before + 5 || counter.is_finished());
+        };
+        await_counts();
+        for number in 0..3 {
+            assert!(nodes.servers.remove(number).terminate().success());
+            // While the second node is down, the first secure node and an open one have to form a majority.
+            await_counts();
+            let server = Server::await_ready(nodes.command(number).arg("--tls=always"));
+            nodes.servers.insert(number, server);
+            if number == 0 {
+                let status = nodes.dkc("admin.pem", &["status"]);
+                let names_open_nodes = String::from_utf8_lossy(&status.stdout).contains("reaches node 2, node 3 needs");
+                assert!(status.status.code() == Some(1) && names_open_nodes, "{status:?}");
+            }
+        }
+    });
+    await_that("the status is good", || nodes.dkc("admin.pem", &["status"]).status.success());
+    assert_eq!(stdout(&nodes.dkc("admin.pem", &["get", "key"])).trim(), count.into_inner().to_string());
+}
+
+/// Sets the flag when it is dropped.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+/// The content of all files in a directory, without the zeros of unused log segments.
+fn content(path: &Path) -> Vec<u8> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| content(&entry.unwrap().path())).collect(),
+        Err(_) => fs::read(path).unwrap().chunks(4_096).filter(|page| *page != [0; 4_096]).flatten().copied().collect(),
+    }
+}
+
+fn token_in(credentials: &str) -> Token {
+    let table: toml::Table = credentials.parse().unwrap();
+    table["token"].as_str().unwrap().parse().unwrap()
+}
+
+#[test]
+fn no_token_and_no_secret_is_logged_printed_or_exported() {
+    let flags = ["--tls=always", "--log-level=trace"];
+    let mut nodes = Nodes::start(&flags);
+    let (keys, first) = (Keys::of(&nodes.data_dir(0)), nodes.servers[0].address.clone());
+    let web = stdout(&nodes.dkc("admin.pem", &["user", "create", "web", "--may", "count"]));
+    fs::write(nodes.path("web.pem"), &web).unwrap();
+    assert_eq!(stdout(&nodes.dkc("web.pem", &["incr", "canary"])).trim(), "1");
+    let token = token_in(&web);
+    let mut redis = keys.log_in(&first);
+    // Mistakes put a token where a name or a command belongs.
+    for command in [format!("AUTH {token} web"), format!("{token}"), format!("HELLO 2 AUTH web {token}")] {
+        redis.ask(&command);
+    }
+    crate::harness::redis_client::RedisClient::connect(&first).ask(&format!("AUTH {token}"));
+
+    let config = stdout(&nodes.command(0).args(flags).arg("--print-config").output().unwrap());
+    let mut texts = vec![config, nodes.print("invite"), metrics(&nodes.servers[0], &keys)];
+    texts.extend(nodes.servers.drain(..).map(Server::into_log));
+    let stored = content(&nodes.data_dir(0));
+    assert!(texts[3].contains("DEBUG") && occurrences(&stored, b"canary") > 0, "the search can find something");
+    for form in [keys.token.secret, token.secret].into_iter().flat_map(forms) {
+        assert_eq!(occurrences(&stored, &form), 0, "a token is in the data directory");
+    }
+    for form in [keys.token.secret, token.secret, u128::from_be_bytes(keys.secret)].into_iter().flat_map(forms) {
+        let leak = texts.iter().flat_map(|text| text.lines()).find(|line| occurrences(line.as_bytes(), &form) > 0);
+        assert_eq!(leak, None);
+    }
+}
+
+/// What `capture.sh` has seen on the network: how often the canary key, the user's token and the cluster's secret.
+fn captured(flag: &str) -> [usize; 3] {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = bare_command_of(Path::new("unshare"));
+    // The end of the script ends all its processes, and with them its networks.
+    command.args([
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+        "bash",
+        "-c",
+        include_str!("capture.sh"),
+    ]);
+    command.arg("capture.sh").arg(bare_command().get_program()).arg(dkc()).arg(flag).current_dir(folder.path());
+    stdout(&command.output().unwrap());
+    let capture = fs::read(folder.path().join("capture")).unwrap();
+    let token = token_in(&fs::read_to_string(folder.path().join("web.pem")).unwrap());
+    let secret = u128::from_be_bytes(Keys::of(&folder.path().join("db4")).secret);
+    let count = |secret| forms(secret).iter().map(|form| occurrences(&capture, form)).sum();
+    println!("{flag}: {} bytes captured", capture.len());
+    [occurrences(&capture, b"canary-key"), count(token.secret), count(secret)]
+}
+
+#[test]
+#[ignore = "needs root, ip and tcpdump"]
+fn the_network_shows_no_key_no_token_and_no_secret_at_full_size() {
+    assert_eq!(captured("--member"), [0; 3]);
+    assert!(captured("--insecure")[0] > 0);
+}
