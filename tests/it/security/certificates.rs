@@ -41,7 +41,7 @@ fn a_renewed_certificate_is_served_without_a_restart_and_a_mismatched_one_is_not
     let (server, keys) = (Server::await_ready(&mut command), Keys::of(&data));
     let ports = [&server.address, server.admin.as_ref().unwrap()];
     let seconds_left = || sum(&metrics(&server, &keys), "dkc_certificate_expires_seconds");
-    let (before, mut user) = (seconds_left(), keys.log_in(&server.address));
+    let (mut user, before) = (keys.log_in(&server.address), seconds_left());
     fs::write(&certificate_file, second.pem()).unwrap();
     await_that("the server has read the new certificate", || server.log().contains("does not belong"));
     assert!(ports.iter().all(|port| is_served(port, first.der()) && !is_served(port, second.der())));

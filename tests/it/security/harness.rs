@@ -14,7 +14,7 @@ use dkc::types::prng::Prng;
 use dkc::types::user::Token;
 
 use crate::harness::redis_client::RedisClient;
-use crate::harness::server::{Server, TEST_TIMEOUT};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that};
 
 /// What follows from the secret in a data directory.
 pub(crate) struct Keys {
@@ -36,9 +36,16 @@ impl Keys {
 
     /// A Redis client with TLS that has logged in as `operator`.
     pub(crate) fn log_in(&self, address: &str) -> RedisClient<TlsStream> {
-        let mut client = RedisClient::over(TlsStream::connect(address, &self.connector));
-        assert_eq!(client.ask(&format!("AUTH {}", self.token)), "+OK");
-        client
+        let mut logged_in = None;
+        // A new node knows no user until it has the cluster state.
+        await_that("the node knows the token", || {
+            let mut client = RedisClient::over(TlsStream::connect(address, &self.connector));
+            let reply = client.ask(&format!("AUTH {}", self.token));
+            assert!(reply == "+OK" || reply.starts_with("-LOADING"), "{reply}");
+            logged_in = (reply == "+OK").then_some(client);
+            logged_in.is_some()
+        });
+        logged_in.expect("it has logged in")
     }
 }
 

@@ -63,6 +63,7 @@ fn a_secure_node_refuses_everything_without_tls_and_a_login_or_a_certificate() {
     let (plain, tls) = (|to: &str| TcpStream::connect(to).unwrap(), |to| TlsStream::connect(to, &keys.connector));
     let wrong = Token { secret: keys.token.secret ^ 1, ..keys.token };
 
+    let mut user = keys.log_in(address);
     let mut redis = RedisClient::connect(address);
     for command in [&format!("AUTH {}", keys.token), "INCR a", "INCR a"] {
         assert!(redis.ask(command).starts_with("-NOAUTH this port needs TLS"));
@@ -96,7 +97,7 @@ fn a_secure_node_refuses_everything_without_tls_and_a_login_or_a_certificate() {
     assert!(matches!(as_node(ClusterId(9), keys.secret), Err(Some(TlsError::UntrustedCertificate(_)))));
     assert_eq!(as_node(keys.cluster, keys.secret), Ok(RefusalKind::Permanent), "only a node's hello is read");
 
-    assert_eq!(keys.log_in(address).ask("DBSIZE"), ":0");
+    assert_eq!(user.ask("DBSIZE"), ":0");
     let log = server.into_log();
     let leak = log.lines().find(|line| line.contains("token in plain text")).unwrap_or_else(|| panic!("{log}"));
     assert!(leak.contains("operator") && leak.contains("127.0.0.1:"), "{leak}");
@@ -109,6 +110,7 @@ fn a_pipeline_that_is_cut_at_random_bytes_gets_the_same_replies_as_in_plain_text
     let open = Server::start(folders[0].path(), &["--stores=2"]);
     let secure = Server::start(folders[1].path(), &["--stores=2", "--tls=always"]);
     let keys = Keys::of(folders[1].path());
+    let _at_both_stores = [keys.log_in(&secure.address), keys.log_in(&secure.address)];
     for seed in 0..2 {
         let (mut prng, mut commands, mut bytes) = (Prng::new(seed), Vec::new(), 0);
         while bytes < 1 << 20 {
@@ -145,10 +147,12 @@ fn an_open_port_counts_the_connections_that_a_secure_one_would_refuse() {
     let mut without_login = RedisClient::over(TlsStream::connect(&server.address, &keys.connector));
     assert_eq!(without_login.ask("INCR a"), ":1");
     let native = RawConnection::connect_with_hello(&server.address);
-    assert_eq!(counts(), [5.0, 3.0, 0.0]);
+    await_that("refused logins are closed", || counts()[0] == 5.0);
+    let [_, anonymous, closed] = counts();
+    assert_eq!(anonymous, 3.0);
     drop((users, in_plain_text, without_login, native));
     await_that("all are closed", || counts()[0] == 0.0);
-    assert_eq!(counts(), [0.0, 0.0, 3.0]);
+    assert_eq!(counts(), [0.0, 0.0, closed + 3.0]);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! | [`peer_frame`] | the codec between stores |
 //! | [`gateway`] | a gateway in front of a store, with answers that arrive late and in any order |
 //! | [`redis`] | the Redis protocol, in front of a gateway that refuses everything |
+//! | [`before_login`] | a secure port, from a client without a token |
 //! | [`wal_record`] | log records, segment headers, log entries, cluster maps |
 //! | [`checkpoint`] | the loader of checkpoints |
 //! | [`recovery`] | recovery; the bytes damage a log that was written correctly |
@@ -19,6 +20,7 @@
 //! - [`peer_frame`]: the same, without slices.
 //! - [`gateway`]: every request is answered once, by a reply of its kind, and nothing stays in flight.
 //! - [`redis`]: the replies do not depend on how the stream is sliced.
+//! - [`before_login`]: no request reaches a shard, and little plain text is buffered.
 //! - [`wal_record`]: what can be read is what was written. What can be decoded is the same after encoding and decoding
 //!   it again.
 //! - [`checkpoint`]: a file is refused or makes a state, which saving and loading does not change. Pages that were
@@ -40,6 +42,7 @@
 
 mod allocator;
 mod backup;
+mod before_login;
 mod checkpoint;
 mod client_frame;
 mod damaged_log;
@@ -52,6 +55,7 @@ pub mod seeds;
 mod wal_record;
 
 pub use backup::backup;
+pub use before_login::before_login;
 pub use checkpoint::checkpoint;
 pub use client_frame::client_frame;
 pub use damaged_log::damaged_log;
@@ -99,8 +103,9 @@ pub struct Target {
 
 impl Target {
     /// All targets.
-    pub const ALL: [Target; 9] = [
+    pub const ALL: [Target; 10] = [
         Target { name: "backup", run: backup },
+        Target { name: "before_login", run: before_login },
         Target { name: "checkpoint", run: checkpoint },
         Target { name: "client_frame", run: client_frame },
         Target { name: "damaged_log", run: damaged_log },

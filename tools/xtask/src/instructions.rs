@@ -14,8 +14,12 @@ use std::fs;
 const FILE: &str = "benches/instructions.txt";
 /// By how many percent a count may be higher.
 const TOLERANCE_PERCENT: f64 = 3.0;
-/// Each load, how often it runs, and the increments of one run.
-const LOADS: [(&str, u64, u64); 2] = [("single", 2_000, 1), ("batch", 100, 1_024)];
+/// Each load: its benchmark, its name, how often it runs, and the increments of one run.
+const LOADS: [(&str, &str, u64, u64); 2] = [("turn", "single", 2_000, 1), ("turn", "batch", 100, 1_024)];
+/// The same for what TLS adds. The count depends on the processor's instructions for AES, so it has a limit instead of
+/// a committed value.
+const TLS_LOAD: (&str, &str, u64, u64) = ("tls", "tls", 2_000, 1);
+const TLS_INSTRUCTIONS_MAX: u64 = 10_000;
 
 /// Counts the instructions of an increment with valgrind, on one core and three replicas, and fails if there are more
 /// than before.
@@ -31,15 +35,17 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     let before = fs::read_to_string(FILE).unwrap_or_default();
     let before = parse(&before)?;
     let (mut text, mut risen) = (String::new(), Vec::new());
-    for (load, times, increments) in LOADS {
-        let more = count(load, 2 * times)?.saturating_sub(count(load, times)?);
-        let now = more / (times * increments);
+    for load in LOADS {
+        let (now, (_, load, ..)) = (per_increment(load)?, load);
         text += &format!("{load} {now}\n");
         let change = before.get(load).map(|before| 100.0 * (now as f64 / *before as f64 - 1.0));
         let shown = change.map_or_else(String::new, |change| format!(", {change:+.1} %"));
         println!("{load}: {now} instructions an increment{shown}");
         risen.extend(change.filter(|change| *change > TOLERANCE_PERCENT).map(|_| load));
     }
+    let tls = per_increment(TLS_LOAD)?;
+    println!("tls: {tls} more instructions an increment at the server, limit {TLS_INSTRUCTIONS_MAX}");
+    ensure!(tls <= TLS_INSTRUCTIONS_MAX, "TLS takes too many instructions");
     if flags.save {
         return fs::write(FILE, text).with_context(|| format!("cannot write {FILE}"));
     }
@@ -47,11 +53,15 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     Ok(())
 }
 
+fn per_increment((bench, load, times, increments): (&str, &str, u64, u64)) -> Result<u64> {
+    Ok(count(bench, load, 2 * times)?.saturating_sub(count(bench, load, times)?) / (times * increments))
+}
+
 /// The instructions of one run.
-fn count(load: &str, times: u64) -> Result<u64> {
+fn count(bench: &str, load: &str, times: u64) -> Result<u64> {
     let valgrind = "valgrind --tool=cachegrind --cache-sim=no --cachegrind-out-file=/dev/null --log-fd=1";
     let runner = format!("target.{}-unknown-linux-gnu.runner=\"{valgrind}\"", std::env::consts::ARCH);
-    let bench = ["--config", &runner, "bench", "--quiet", "--bench", "turn", "--", load, &times.to_string()];
+    let bench = ["--config", &runner, "bench", "--quiet", "--bench", bench, "--", load, &times.to_string()];
     let printed = output("cargo", &bench)?;
     instructions(&printed).with_context(|| format!("valgrind printed no count of instructions:\n{printed}"))
 }
