@@ -12,7 +12,7 @@ use crate::store::peer::admission::{KnownPeers, Refusal};
 use crate::store::peer::starts::Start;
 use crate::tls::is_tls;
 use crate::types::ids::{FormatLevel, Micros};
-use crate::types::limits::{CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
+use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
 
 /// Maximum queue of answers to another store's parts, bytes. When it is full, the connection is closed, and the other
@@ -128,7 +128,12 @@ impl Incoming {
             }
             let Some(frame) = self.frames.decoder.next_frame().map_err(|error| error.to_string())? else {
                 match self.frames.receive(&mut self.socket) {
-                    Received::Some => continue,
+                    Received::Some if self.from.is_some() => continue,
+                    // A stranger's TLS records may be mostly padding, so frames alone would not use up the budget.
+                    Received::Some => {
+                        allowance.spend(CONNECTION_RECEIVE_BYTES);
+                        continue;
+                    }
                     Received::Nothing => return Ok(Visited::Done),
                     Received::End => return Err("closed by the other side".to_owned().into()),
                     Received::Broken => return Err(self.breakage()),

@@ -51,6 +51,9 @@ const VISIT_INPUTS_MAX: usize = 16;
 /// Fairness: how many bytes of one connection's requests are read before the others get their turn, give or take one
 /// request.
 const VISIT_BYTES_MAX: usize = 256 << 10;
+/// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so the
+/// size of requests does not limit this.
+const VISIT_RECEIVES_MAX: usize = 64;
 
 /// A budget of inputs and bytes: how much a turn may still take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -278,6 +281,7 @@ impl Clients {
             self.security.client_port == PortSecurity::Secure,
         ));
         gateway.connect(id, connection.origin());
+        self.reply_bytes += connection.reply_bytes();
         connection.is_refused = is_refused;
         if !is_refused {
             self.evictable.insert((now, id));
@@ -575,6 +579,7 @@ fn take_requests(
     redis: &mut RedisFront,
     intake: &mut Intake,
 ) -> Result<(), FrameError> {
+    let mut receives = 0;
     while connection.state == ConnectionPhase::Open && intake.left.is_left() {
         if !connection.has_room() {
             connection.throttle();
@@ -601,8 +606,18 @@ fn take_requests(
                 ControlFlow::Break(()) => break,
             },
         };
-        if lacks_bytes
-            && (!receiving || is_at_login_limit(id, connection, decoder, gateway) || !connection.receive(decoder))
+        if !lacks_bytes {
+            continue;
+        }
+        receives += 1;
+        let has_had_share = receives > VISIT_RECEIVES_MAX;
+        if has_had_share {
+            intake.left.spend(VISIT_BYTES_MAX);
+        }
+        if has_had_share
+            || !receiving
+            || is_at_login_limit(id, connection, decoder, gateway)
+            || !connection.receive(decoder)
         {
             connection.no_frame_left(now, !decoder.is_empty());
             break;

@@ -86,9 +86,10 @@ pub(crate) fn first_commands(addresses: &[SocketAddr], port: PortSecurity, data_
     match port {
         PortSecurity::Open => format!("  try      {tool}{} incr hello\n", endpoints(addresses)),
         PortSecurity::Secure => format!(
-            "  login    {} credentials --data-dir {} > admin.pem\n  try      {tool} --credentials admin.pem incr hello\n",
+            "  login    {} credentials --data-dir {} > admin.pem\n  try      {tool}{} --credentials admin.pem incr hello\n",
             quoted(&server),
-            quoted(data_dir)
+            quoted(data_dir),
+            endpoints(addresses)
         ),
     }
 }
