@@ -28,6 +28,8 @@ use crate::store::salvage::{Salvage, SalvageConfig, SalvagedReplica, SalvagedSto
 use crate::types::ids::{ShardId, StoreId};
 use crate::wal::{WalConfig, WalIdentity};
 
+const DIVERGED: &str = "which a replica check has found to be WRONG; a restore prefers any other file";
+
 /// Why salvage has written no file.
 #[derive(Debug, Error)]
 enum SalvageError {
@@ -152,9 +154,10 @@ fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
     let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
     let notes = notes.chain(found.rejected.iter().map(|error| format!("cannot use {error}")));
     let mut text: String = notes.map(|note| format!("store {store}: {note}\n")).collect();
-    for SalvagedReplica { shard, freshness, keys, .. } in &found.replicas {
+    for SalvagedReplica { shard, freshness, has_diverged, keys, .. } in &found.replicas {
         let content = if *shard == ShardId::META { "session names".to_owned() } else { counted(*keys, "key", "keys") };
-        text += &format!("store {store}, shard {shard}: {content}, {}\n", describe_freshness(freshness));
+        let state = if *has_diverged { DIVERGED.to_owned() } else { describe_freshness(freshness) };
+        text += &format!("store {store}, shard {shard}: {content}, {state}\n");
     }
     text
 }

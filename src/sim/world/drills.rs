@@ -17,8 +17,8 @@ impl World {
     /// Sometimes runs a drill.
     pub(super) fn drill_sometimes(&mut self) -> Result<(), String> {
         let is_due = self.report.events.is_multiple_of(DRILL_INTERVAL_EVENTS) && self.report.drills < DRILLS_MAX;
-        // Wrong disks and a broken runtime lose acknowledged entries without a trace.
-        if !is_due || self.mistakes_disks || self.sabotage != Sabotage::None {
+        // Wrong disks, forged counts and a broken runtime leave no trace in a store's own files.
+        if !is_due || self.mistakes_disks || self.will_forge() || self.sabotage != Sabotage::None {
             return Ok(());
         }
         let mut prng = Prng::new(mix(self.seed ^ mix(self.report.events)));

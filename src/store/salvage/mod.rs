@@ -32,6 +32,7 @@ use crate::store::counting::CountingShard;
 use crate::store::machine::StateMachine;
 use crate::types::ids::{KeyHash, Lsn, ReplicaId, ShardId};
 use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
+use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
 use crate::wal::tolerant::{Found, LogDamage, TolerantLog};
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, Record, WalConfig, WalIdentity};
@@ -75,6 +76,8 @@ pub struct SalvagedReplica {
     pub freshness: Freshness,
     /// The checkpoint that its replay began with.
     pub checkpoint: Option<CheckpointRef>,
+    /// Whether a replica check has found its counts to be wrong. The file then ranks it below every other source.
+    pub has_diverged: bool,
     /// Number of keys in all its tables.
     pub keys: u64,
 }
@@ -108,9 +111,10 @@ impl<W: Write> Salvage<W> {
         let log = TolerantLog::open(dir.log(), config.store, config.wal, config.opened_before);
         let mut report = SalvagedStore::default();
         let mut replays = BTreeMap::new();
-        for (shard, replica) in find_replicas(&log, dir) {
+        let replicas = find_replicas(&log, dir);
+        for (&shard, replica) in &replicas {
             replays
-                .extend(begin_replay(config, dir.checkpoints(), shard, &replica, &mut report).map(|one| (shard, one)));
+                .extend(begin_replay(config, dir.checkpoints(), shard, replica, &mut report).map(|one| (shard, one)));
         }
         report.log = log.read(dir.log(), &mut |lsn, found| match found {
             Found::Record(record) => _ = replays.get_mut(&record.shard()).map(|replay| replay.record(lsn, record)),
@@ -126,6 +130,10 @@ impl<W: Write> Salvage<W> {
             if freshness.last.index.0 <= freshness.entries_lost {
                 continue;
             }
+            let id = replicas[&shard].id(config, shard);
+            let has_diverged = machine.counting().is_some_and(|state| state.checks.has_diverged(id));
+            let freshness =
+                if has_diverged { Freshness { may_lack_more: true, ..Freshness::default() } } else { freshness };
             let keys = match machine {
                 StateMachine::Counters(state) => self.write_counters(shard, range, freshness, &state)?,
                 StateMachine::Meta(meta) => {
@@ -133,7 +141,7 @@ impl<W: Write> Salvage<W> {
                     0
                 }
             };
-            report.replicas.push(SalvagedReplica { shard, freshness, checkpoint, keys });
+            report.replicas.push(SalvagedReplica { shard, freshness, checkpoint, has_diverged, keys });
         }
         Ok(report)
     }
@@ -181,12 +189,23 @@ impl<W: Write> Salvage<W> {
 struct FoundReplica {
     /// Earlier records of the shard belong to earlier replicas.
     since: Lsn,
-    /// Whether it was added to a running group. Otherwise the store was formatted with it.
-    was_added: bool,
+    /// Its id in the log; 0 if the store was formatted with it.
+    logged_id: ReplicaId,
     has_ended: bool,
     kept: CheckpointPair,
     /// Complete checkpoints that the log does not name, perhaps because that record is lost.
     unnamed: Vec<CheckpointRef>,
+}
+
+impl FoundReplica {
+    /// Its id in its group. The first replicas are numbered in the order of the founding map.
+    fn id(&self, config: &SalvageConfig<'_>, shard: ShardId) -> ReplicaId {
+        let here = StoreLocation { node: config.store.node, store: config.store.store };
+        match config.founding_map.locations_of(shard).iter().position(|location| *location == here) {
+            Some(position) if self.logged_id == ReplicaId::NONE => ReplicaId(position as u64 + 1),
+            _ => self.logged_id,
+        }
+    }
 }
 
 /// The replicas of a store that were not removed.
@@ -198,8 +217,8 @@ fn find_replicas(log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId,
             replica.has_ended = matches!(record, Record::ReplicaRemoved { .. });
             match record {
                 Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } => replica.kept = kept,
-                Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {
-                    (replica.since, replica.was_added, replica.kept) = (lsn, true, CheckpointPair::default());
+                Record::ReplicaAdded { replica: id, .. } | Record::ReplicaRemoved { replica: id, .. } => {
+                    (replica.since, replica.logged_id, replica.kept) = (lsn, id, CheckpointPair::default());
                 }
                 Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } => {}
             }
@@ -207,8 +226,7 @@ fn find_replicas(log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId,
         Found::Groups(groups) => {
             for (shard, group) in groups {
                 let replica = replicas.entry(shard).or_default();
-                (replica.has_ended, replica.kept) = (group.has_ended, group.kept);
-                replica.was_added = group.replica != ReplicaId::NONE;
+                (replica.logged_id, replica.has_ended, replica.kept) = (group.replica, group.has_ended, group.kept);
             }
         }
         Found::Gap | Found::LostHeader => {}
@@ -261,7 +279,7 @@ fn begin_replay(
             Err(error) => report.rejected.push(error),
         }
     }
-    let has_peers = replica.was_added || map.locations_of(shard).len() != 1;
+    let has_peers = replica.logged_id != ReplicaId::NONE || map.locations_of(shard).len() != 1;
     let machine = StateMachine::new(shard, options.setup);
     Some(Replay::new(machine, None, range, map.routing_seed, replica.since, has_peers))
 }

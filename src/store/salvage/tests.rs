@@ -10,7 +10,7 @@ use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::counters::{HashSecret, Pool};
 use crate::sim::host::{LogWrite, MemoryDir};
-use crate::store::command::{self, BoundsFrom};
+use crate::store::command::{self, BoundsFrom, CheckEntry};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::ids::{
     ClusterId, EntryId, FormatLevel, Index, Micros, NamespaceId, NodeId, OpeningId, ReplicaId, Revision, Sequence,
@@ -209,6 +209,17 @@ fn only_the_last_replica_of_a_shard_is_salvaged() {
     log.write(Record::ReplicaAdded { shard: SHARD, replica: ReplicaId(4) });
     assert_eq!(log.salvage().report.replicas, [], "a learner without entries knows nothing");
     assert_eq!(log.count((1, 1), 0, "a").salvage().keys(), "a");
+}
+
+#[test]
+fn a_replica_that_has_diverged_ranks_last() {
+    let mut log = Log::new(1);
+    log.count((1, 1), 0, "a").entry(SHARD, (1, 2), 1, CheckEntry::Diverged(ReplicaId(2)).encode());
+    assert_eq!(log.salvage().report.replicas[0].freshness.rank(), (Term(1), Index(2)), "another replica has");
+    let salvaged = log.entry(SHARD, (1, 3), 2, CheckEntry::Diverged(ReplicaId(1)).encode()).salvage();
+    let replica = salvaged.report.replicas[0];
+    assert_eq!((replica.has_diverged, replica.freshness.rank()), (true, (Term(0), Index(0))));
+    assert_eq!((salvaged.keys(), salvaged.losses()), ("a".into(), (0, true, None)));
 }
 
 #[test]

@@ -8,13 +8,15 @@ use std::process::{Command, Output};
 use std::time::SystemTime;
 
 use dkc::backup::Summary;
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, Credentials, Options};
 use dkc::mutant;
 use dkc::sim::search;
 use dkc::types::prng::Prng;
 use tempfile::TempDir;
 
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{Server, TEST_TIMEOUT, bare_command, command, run_dkc, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, command, run_dkc, stdout};
 use crate::released::{FIRST, SECOND, assert_counts_of_second_release, exported, repeat_sessions, unpack};
 
 fn salvage(data_dir: &Path, file: &Path) -> Output {
@@ -109,6 +111,37 @@ fn of_two_survivors_of_five_the_newer_one_counts() {
     }
 }
 
+/// Starts a server that requires TLS, and writes the credentials of its operator next to its data directory.
+fn start_secure(data_dir: &Path) -> (Server, String) {
+    let server = Server::start(data_dir, &["--stores", "1", "--tls", "always"]);
+    let printed = stdout(&bare_command().arg("credentials").arg("--data-dir").arg(data_dir).output().expect("it runs"));
+    let path = data_dir.with_extension("pem");
+    fs::write(&path, printed).expect("written");
+    (server, path.display().to_string())
+}
+
+#[test]
+fn users_log_in_to_a_restored_cluster_with_their_old_tokens_and_the_new_ca() {
+    let folder = tempfile::tempdir().unwrap();
+    let [old_dir, new_dir, file] = ["old", "new", "old.dkc"].map(|name| folder.path().join(name));
+    let (mut old, operator) = start_secure(&old_dir);
+    let created = stdout(&run_dkc(&old, &["--credentials", &operator, "user", "create", "web", "--may", "count"]));
+    let mut web = Credentials::parse(&created).unwrap();
+    let increment = |server: &Server, credentials: &Credentials| {
+        let options = Options::new(std::slice::from_ref(&server.address)).timeout(TEST_TIMEOUT);
+        Client::with_options(&options.credentials(credentials).unwrap()).increment("visits", 1)
+    };
+    assert_eq!(increment(&old, &web), Ok(1));
+    old.kill();
+    salvaged(&old_dir, &file);
+
+    let (new, operator) = start_secure(&new_dir);
+    stdout(&run_dkc(&new, &["--credentials", &operator, "restore", file.to_str().unwrap()]));
+    assert!(matches!(increment(&new, &web), Err(ClientError::Tls { .. })), "the old CA is not that of the new cluster");
+    web.ca = Credentials::read(Path::new(&operator)).unwrap().ca;
+    assert_eq!(increment(&new, &web), Ok(2));
+}
+
 #[test]
 fn data_of_both_releases_is_salvaged() {
     let (first, output) = (unpack(&format!("{FIRST}/one.tar.gz")), tempfile::tempdir().unwrap());
@@ -177,10 +210,10 @@ fn check_flipped_bits(flips: usize) {
     // These files have checkpoints, which would take long to make here.
     let original = unpack(&format!("{FIRST}/one.tar.gz"));
     let mut server = Server::start(original.path(), &[]);
-    let mut client = dkc::client::blocking::Client::connect(&[server.address.clone()], TEST_TIMEOUT).unwrap();
+    let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).unwrap();
     (0..40).for_each(|key| _ = client.increment(format!("late-{key}"), 1).unwrap());
     let counts = exported(&server);
-    crate::harness::server::await_that("a segment is prepared", || {
+    await_that("a segment is prepared", || {
         let segments = listing(original.path()).into_keys().filter(|path| path.extension().is_some_and(|e| e == "wal"));
         segments.map(|path| File::open(path).and_then(first_byte)).any(|byte| byte.is_ok_and(|byte| byte == 0))
     });
