@@ -78,7 +78,7 @@
 //! - **Splitting and merging shards**, and moving the deduplication state of sessions with the keys (H7).
 //! - **Leader leases** (D5). A linearizable read costs a round of heartbeats, which it shares with other waiting reads.
 //! - **Witnesses** (E10): voters that store no data.
-//! - **Repair of damaged files from other replicas** (G4), and **scrubbing**, which would find the damage early (G7).
+//! - **Repair of single records from other replicas** (G4). A damaged node is rebuilt as a new one.
 //! - **One failure detector per node** (I2), and **quiescence**: idle groups still send heartbeats (I3). Those between
 //!   two stores share frames; see [`heartbeats`].
 //! - **Reading old log entries from disk.** A follower that needs entries which are no longer in memory gets a

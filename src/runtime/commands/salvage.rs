@@ -191,7 +191,7 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
         text += "Where no intact entry follows the damage, the number of lost entries is unknown.\n";
     }
     text += if has_lost || may_lack_more {
-        "An entry holds the requests of one moment: increments, but perhaps also a delete or a clear.\n"
+        "An entry is a batch of requests: increments, but perhaps also a delete or a clear.\n"
     } else {
         "These replicas have lost no entry to damage.\n"
     };

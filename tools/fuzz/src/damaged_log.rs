@@ -68,3 +68,21 @@ fn check(log: &Log, files: &Files, found: &[Option<Record>]) {
 fn bytes_of(files: &Files, write: LogWrite) -> Option<&[u8]> {
     files.get(&segment_file_name(write.epoch))?.get(write.offset..write.offset + write.bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use dkc::types::prng::Prng;
+
+    use super::*;
+
+    #[test]
+    fn random_damage_is_read_truthfully() {
+        let mut prng = Prng::new(1);
+        for _ in 0..500 {
+            let input: Vec<u8> = (0..2 + prng.below(30)).map(|_| prng.bits() as u8).collect();
+            // If the test fails, the last line is the input.
+            println!("{input:?}");
+            damaged_log(&input, Fault::None);
+        }
+    }
+}
