@@ -303,7 +303,12 @@ impl World {
             (OpPurpose::Close, _) => self.applications[position].opened = None,
             (OpPurpose::Backup(call), result) => {
                 if let Some(name) = self.backup_call_ended(position, call, result)? {
-                    self.applications[position].next_name = Some(name);
+                    let application = &mut self.applications[position];
+                    application.next_name = Some(name);
+                    if application.is_settled() {
+                        // It abandons its session, as after a crash.
+                        application.opened = None;
+                    }
                 }
             }
             (OpPurpose::Resolve(id, _), Ok(Answer::Resolved(resolved))) => {
