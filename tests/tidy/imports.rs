@@ -26,6 +26,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
         "runtime",
         &[
             "backup",
+            "client",
             "cluster",
             "counters",
             "gateway",

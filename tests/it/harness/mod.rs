@@ -6,5 +6,6 @@ pub(crate) mod probe;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 pub(crate) mod redis_client;
+pub(crate) mod secure_cluster;
 pub(crate) mod server;
 pub(crate) mod writers;

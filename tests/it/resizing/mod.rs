@@ -2,4 +2,7 @@
 
 pub(crate) mod drain;
 pub(crate) mod grow;
+mod joining;
 pub(crate) mod moves;
+mod rebuild;
+mod rotation;

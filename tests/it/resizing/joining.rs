@@ -1,0 +1,85 @@
+//! A node joins a secure cluster, and gets the secret only with its admission.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+use std::process::Command;
+
+use dkc::runtime::data_dir::node::Node;
+use dkc::sessions::secrets::Secrets;
+
+use crate::harness::secure_cluster::{SETTINGS, SecureCluster, failure, files, killed_at_rename};
+use crate::harness::server::{ReservedAddress, Server, stdout};
+
+/// The user `nobody`.
+const OWNER: u32 = 65_534;
+
+/// The command with which a machine joins. Machines from 1 on are new.
+fn join(cluster: &mut SecureCluster, machine: usize, invitation: &Path, flags: &[&str]) -> Command {
+    while cluster.addresses.len() <= machine {
+        cluster.addresses.push([ReservedAddress::new(), ReservedAddress::new()]);
+    }
+    let [clients, peers] = cluster.addresses[machine].each_ref().map(|one| one.address.to_string());
+    let mut command = cluster.command(machine, &["join", "--stores=1", "--at", &clients, "--peers", &peers]);
+    command.arg(invitation).args(flags).args(["--", "--wal-segment=16MiB"]).args(SETTINGS);
+    command
+}
+
+fn secrets(cluster: &SecureCluster, machine: usize) -> Option<Secrets> {
+    Node::read_identity(&cluster.data_dir(machine)).unwrap().secrets
+}
+
+fn nodes(cluster: &SecureCluster) -> usize {
+    cluster.admin().cluster_status().unwrap().nodes.len()
+}
+
+#[test]
+fn an_invitation_gives_the_secret_to_one_node() {
+    let mut cluster = SecureCluster::start(1);
+    let [first, second] = ["first.toml", "second.toml"].map(|name| cluster.save(name, &cluster.run(0, &["invite"])));
+    let data_dir = cluster.data_dir(1);
+    fs::create_dir(&data_dir).unwrap();
+    // Only root can, and only where that user exists.
+    let has_other_owner = chown(&data_dir, Some(OWNER), Some(OWNER)).is_ok();
+    stdout(&join(&mut cluster, 1, &first, &["--format-only"]).output().unwrap());
+    assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 1));
+
+    // The node is admitted, and cannot save that. It continues with another invitation.
+    fs::create_dir(data_dir.join("node.toml.tmp")).unwrap();
+    assert!(failure(&cluster.run(1, &SETTINGS)).contains("node.toml.tmp"));
+    assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 2));
+    fs::remove_dir(data_dir.join("node.toml.tmp")).unwrap();
+    fs::remove_file(data_dir.join("cluster-state.toml")).unwrap();
+    let mut joined = Server::await_ready(&mut join(&mut cluster, 1, &second, &[]));
+    assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (secrets(&cluster, 0), 2));
+    assert!(!fs::read_to_string(data_dir.join("node.toml")).unwrap().contains("proof"));
+
+    for (machine, used) in [(2, first), (3, second)] {
+        assert!(failure(&join(&mut cluster, machine, &used, &[]).output().unwrap()).contains("was used already"));
+        assert_eq!(secrets(&cluster, machine), None);
+    }
+
+    stdout(&cluster.dkc(&["node", "decommission", "2"]));
+    assert!(joined.wait().success());
+    let secret = format!("{:032x}", u128::from_be_bytes(secrets(&cluster, 0).unwrap().signing().0));
+    for path in files(&data_dir) {
+        assert!(!has_other_owner || path.metadata().unwrap().uid() == OWNER, "{}", path.display());
+        let is_text = path.to_string_lossy().contains(".toml");
+        assert!(!is_text || !fs::read_to_string(&path).unwrap().contains(&secret), "{}", path.display());
+    }
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn a_join_that_is_killed_at_each_step_adds_one_node_at_full_size() {
+    let mut cluster = SecureCluster::start(1);
+    // Two copies of the node file when it is formatted, the cluster state, and two copies each when the node is admitted
+    // and when its log exists.
+    for step in 1..=7 {
+        let invitation = cluster.save("invitation.toml", &cluster.run(0, &["invite"]));
+        let mut command = join(&mut cluster, step, &invitation, &[]);
+        assert!(Server::await_ready_or_end(&mut killed_at_rename(&command, step)).is_err(), "step {step}");
+        cluster.servers.push(Some(Server::await_ready(&mut command)));
+        assert_eq!((secrets(&cluster, step), nodes(&cluster)), (secrets(&cluster, 0), 1 + step), "step {step}");
+    }
+}

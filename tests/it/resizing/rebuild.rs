@@ -1,0 +1,132 @@
+//! A node of a secure cluster has a damaged log, and gets its data back from its peers. It needs no login for that.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use dkc::runtime::data_dir::node::Node;
+use dkc::types::cluster::NodeState;
+
+use crate::harness::secure_cluster::{SETTINGS, SecureCluster, copy_directory, failure, files, killed_at_rename};
+use crate::harness::server::{Server, await_that, stdout};
+
+/// The node that is damaged.
+const DAMAGED: usize = 2;
+const KEYS: i64 = 200;
+/// The key whose log entry is damaged.
+const MARKED: &str = "the key that is damaged";
+
+fn counts() -> Vec<(String, i64)> {
+    (1..=KEYS).map(|number| (format!("key {number}"), number)).collect()
+}
+
+/// A cluster with counts, whose last node is stopped and does not start.
+fn damaged_cluster() -> SecureCluster {
+    let mut cluster = SecureCluster::start(3);
+    // The cluster replaces a node after this time, if it is less than 10 seconds.
+    stdout(&cluster.dkc(&["cluster", "set", "--dead-after", "5s"]));
+    let mut client = cluster.admin();
+    client.increment(MARKED, 1).unwrap();
+    counts().chunks(20).for_each(|counts| drop(client.increment_many(counts).unwrap()));
+    await_that("the node has the last entry", || find_in_log(&cluster.data_dir(DAMAGED), "key 200").is_some());
+    cluster.stop(DAMAGED);
+    damage(&cluster.data_dir(DAMAGED), MARKED);
+    assert!(failure(&cluster.run(DAMAGED, &SETTINGS)).contains("dkc-server rebuild"));
+    cluster
+}
+
+/// The segment and the offset of a key's first record.
+fn find_in_log(data_dir: &Path, key: &str) -> Option<(PathBuf, u64)> {
+    files(&data_dir.join("store-000/wal")).into_iter().find_map(|path| {
+        let mut start = vec![0; 1 << 20];
+        File::open(&path).ok()?.read_exact_at(&mut start, 0).ok()?;
+        let offset = start.windows(key.len()).position(|window| window == key.as_bytes())?;
+        Some((path, offset as u64))
+    })
+}
+
+fn damage(data_dir: &Path, key: &str) {
+    let (path, offset) = find_in_log(data_dir, key).expect("it was logged");
+    File::options().write(true).open(path).unwrap().write_all_at(b"#", offset).unwrap();
+}
+
+/// The other nodes cannot admit a successor while one of them is down, too.
+fn fail_without_a_majority(cluster: &mut SecureCluster) {
+    cluster.stop(1);
+    let data_dir = cluster.data_dir(DAMAGED);
+    let state = || (files(&data_dir.join("store-000")), fs::read(data_dir.join("node.toml")).unwrap());
+    let before = state();
+    assert!(failure(&cluster.run(DAMAGED, &["rebuild", "--timeout=1s"])).contains("No file was moved"));
+    assert!(state() == before && !data_dir.join("replaced").exists());
+    cluster.start_node(1);
+}
+
+/// Waits until the successor has all replicas, and checks the counts while it is needed for a majority.
+fn check_rebuilt(cluster: &mut SecureCluster) {
+    let mut client = cluster.admin();
+    await_that("the old files are deleted", || !cluster.data_dir(DAMAGED).join("replaced").exists());
+    await_that("the successor has all replicas", || client.cluster_status().unwrap().nodes[3].replicas == 3);
+    let states: Vec<NodeState> = client.cluster_status().unwrap().nodes.iter().map(|node| node.state).collect();
+    assert_eq!(states, [NodeState::Active, NodeState::Active, NodeState::Removed, NodeState::Active]);
+    cluster.stop(0);
+    for (key, count) in counts().into_iter().chain([(MARKED.to_owned(), 1)]) {
+        assert_eq!(client.increment(&key, 1), Ok(count + 1), "{key}");
+    }
+}
+
+#[test]
+fn a_damaged_node_is_rebuilt_once_there_is_a_majority() {
+    let mut cluster = damaged_cluster();
+    fail_without_a_majority(&mut cluster);
+    assert!(stdout(&cluster.run(DAMAGED, &["rebuild"])).contains("is now node 4"));
+    let replaced = cluster.data_dir(DAMAGED).join("replaced");
+    assert!(find_in_log(&replaced, "key 200").is_some() && Node::read_identity(&replaced).unwrap().secrets.is_none());
+    cluster.start_node(DAMAGED);
+    check_rebuilt(&mut cluster);
+}
+
+#[test]
+#[ignore = "takes long, and needs strace"]
+fn a_rebuild_that_is_killed_at_each_step_continues_at_full_size() {
+    let mut cluster = damaged_cluster();
+    // From now on the successor's identity is saved, so every attempt below is the same request.
+    fail_without_a_majority(&mut cluster);
+    let (data_dir, before) = (cluster.data_dir(DAMAGED), cluster.path("before"));
+    copy_directory(&data_dir, &before);
+    let rebuild = || cluster.command(DAMAGED, &["rebuild"]);
+    let outcome = || (files(&data_dir), Node::read_identity(&data_dir).unwrap());
+    stdout(&rebuild().output().unwrap());
+    let expected = outcome();
+    let is_killed_at = |nth: &usize| {
+        copy_directory(&before, &data_dir);
+        !killed_at_rename(&rebuild(), *nth).output().expect("strace runs").status.success()
+    };
+    let steps = (1..).take_while(is_killed_at).inspect(|nth| {
+        stdout(&rebuild().output().unwrap());
+        assert_eq!(outcome(), expected, "killed at step {nth}");
+    });
+    assert!(steps.count() >= 10);
+    // In the middle of the move; a start continues, too.
+    assert!(is_killed_at(&6));
+    cluster.start_node(DAMAGED);
+    check_rebuilt(&mut cluster);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn a_node_rebuilds_itself_once_a_day_at_full_size() {
+    let mut cluster = damaged_cluster();
+    let mut command = cluster.command(DAMAGED, &SETTINGS);
+    command.arg("--auto-rebuild");
+    // A missing directory is no damage: its disk may not be mounted.
+    let (store, aside) = (cluster.data_dir(DAMAGED).join("store-000"), cluster.path("aside"));
+    fs::rename(&store, &aside).unwrap();
+    failure(&command.output().unwrap());
+    assert!(!cluster.data_dir(DAMAGED).join("rebuild.toml").exists());
+    fs::rename(&aside, &store).unwrap();
+    cluster.servers[DAMAGED] = Some(Server::await_ready(&mut command));
+    check_rebuilt(&mut cluster);
+    cluster.stop(DAMAGED);
+    damage(&cluster.data_dir(DAMAGED), "key 100");
+    assert!(failure(&command.output().unwrap()).contains("within the last 24 hours"));
+}

@@ -1,0 +1,120 @@
+//! The cluster's secret is rotated while a client counts. Afterwards a copy of an old data directory is of no use.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use dkc::client::blocking::{Client, Connection};
+use dkc::client::{ClientError, Credentials};
+use dkc::runtime::data_dir::node::Node;
+use dkc::sessions::admission::identity_of;
+use dkc::tls::{NodeTls, TlsError};
+use dkc::types::cluster::NodeDescription;
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::UnixSeconds;
+use dkc::types::operator::{Invitation, InvitationPurpose, JoinProof};
+use dkc::wire::calls::admission::Admit;
+
+use crate::harness::secure_cluster::{SecureCluster, copy_directory, failure, options};
+use crate::harness::server::{TEST_TIMEOUT, await_that, bare_command, stdout};
+
+const NODES: usize = 3;
+/// The number under which the copy of the first node's directory is kept.
+const OLD_COPY: usize = 9;
+
+/// Restarts a node with one step of the rotation.
+fn step(cluster: &mut SecureCluster, node: usize, name: &str) {
+    cluster.stop(node);
+    let mut command = cluster.command(node, &["secret", name]);
+    stdout(&command.args((name != "prune").then(|| cluster.path("new.secret"))).output().unwrap());
+    cluster.start_node(node);
+}
+
+/// Whether the peer port of a node refuses the certificate that the secret of `other` makes.
+fn refuses_link(cluster: &SecureCluster, node: usize, other: &Node) -> bool {
+    let present = Node::read_identity(&cluster.data_dir(node)).unwrap().secrets.unwrap().signing().0;
+    let tls = NodeTls::new(other.cluster, &other.secrets().unwrap().signing().0, &[present], &[]).unwrap();
+    let (mut stream, mut wire) = (TcpStream::connect(cluster.addresses[node][1].address).unwrap(), Vec::new());
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    let mut tunnel = tls.peer_connector().connect(&mut wire).unwrap();
+    // A node that accepts the certificate closes the connection, too, because this is no frame.
+    tunnel.seal(&[0xff; 64], &mut wire).unwrap();
+    loop {
+        let _ = stream.write_all(&std::mem::take(&mut wire));
+        let mut received = [0; 4_096];
+        let Ok(count @ 1..) = stream.read(&mut received) else { return false };
+        if let Err(error) = tunnel.open(&received[..count], &mut Vec::new(), &mut wire) {
+            return error == TlsError::CertificateRefused;
+        }
+    }
+}
+
+/// Requests admission with an invitation that the secret of `inviting` makes.
+fn admit(credentials: &Credentials, inviting: &Node, purpose: InvitationPurpose) -> Result<(), ClientError> {
+    let (proof, (node, incarnation)) = (JoinProof(1), identity_of(JoinProof(1)));
+    let mac = inviting.secrets().unwrap().signing().admission_code(1, None, purpose);
+    let description = NodeDescription { node, incarnation, stores: 1, ..NodeDescription::default() };
+    let request = Admit { invitation: Invitation { number: 1, replaces: None, mac }, purpose, proof, description };
+    let anonymous = Credentials::new(&credentials.ca).with_endpoints(credentials.endpoints.clone());
+    Connection::open(&options(&anonymous))?.admit(request).map(drop)
+}
+
+#[test]
+fn the_secret_is_rotated_while_a_client_counts() {
+    let mut cluster = SecureCluster::start(NODES);
+    cluster.save("web.pem", &cluster.dkc(&["user", "create", "web", "--may", "count"]));
+    cluster.save("new.secret", &bare_command().args(["secret", "new"]).output().unwrap());
+    cluster.stop(0);
+    copy_directory(&cluster.data_dir(0), &cluster.data_dir(OLD_COPY));
+    cluster.start_node(0);
+    let old = Node::read_identity(&cluster.data_dir(OLD_COPY)).unwrap();
+    let join = InvitationPurpose::Join { expires: UnixSeconds(u64::MAX) };
+    let is_refused =
+        |result: Result<(), ClientError>| matches!(result, Err(ClientError::Refused { code: ErrorCode::Refused, .. }));
+
+    step(&mut cluster, 0, "add");
+    let status = cluster.dkc(&["status"]);
+    assert!(
+        status.status.code() == Some(1) && String::from_utf8_lossy(&status.stdout).contains("ROTATION"),
+        "{status:?}"
+    );
+    assert!(failure(&cluster.run(0, &["invite"])).contains("being rotated"));
+    let mut web = cluster.credentials("web.pem");
+    web.ca = stdout(&cluster.run(0, &["ca"]));
+    assert_eq!(web.ca.matches("BEGIN CERTIFICATE").count(), 2);
+    assert!(is_refused(admit(&web, &old, join)) && !refuses_link(&cluster, 0, &old));
+
+    // The client has one session throughout. It stops when the test drops its end of the count.
+    let count = Arc::new(AtomicI64::new(0));
+    let (counted, mut client) = (Arc::downgrade(&count), Client::with_options(&options(&web)));
+    let counter = std::thread::spawn(move || {
+        let mut expected = 0;
+        while counted.upgrade().inspect(|count| count.store(expected, Ordering::SeqCst)).is_some() {
+            expected += 1;
+            assert_eq!(client.increment("key", 1), Ok(expected), "none is lost or doubled");
+        }
+        expected
+    });
+    for (name, node) in
+        ["add", "use", "prune"].into_iter().flat_map(|name| (0..NODES).map(move |node| (name, node))).skip(1)
+    {
+        step(&mut cluster, node, name);
+        let before = count.load(Ordering::SeqCst);
+        await_that("the client counts", || count.load(Ordering::SeqCst) > before + 2 || counter.is_finished());
+    }
+    drop(count);
+    let total = counter.join().expect("no increment has failed");
+
+    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
+    await_that("the rotation is finished", || cluster.dkc(&["status"]).status.success());
+    assert_eq!(cluster.admin().get(&["key"]), Ok(vec![Some(total)]));
+    let new = cluster.credentials("admin.pem");
+    cluster.save("old.pem", &cluster.run(OLD_COPY, &["credentials"]));
+    let mut stolen = cluster.credentials("old.pem");
+    stolen.ca.clone_from(&new.ca);
+    let login = Connection::open(&options(&stolen)).map(drop);
+    assert!(matches!(login, Err(ClientError::Refused { code: ErrorCode::Unauthenticated, .. })), "{login:?}");
+    assert!(is_refused(admit(&new, &old, join)) && is_refused(admit(&new, &old, InvitationPurpose::Rebuild)));
+    assert!((0..NODES).all(|node| refuses_link(&cluster, node, &old)));
+}
