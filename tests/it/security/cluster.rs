@@ -16,14 +16,14 @@ use crate::harness::server::{
 };
 
 /// Three nodes, and the file `admin.pem` beside their data directories.
-struct Nodes {
-    servers: Vec<Server>,
+pub(super) struct Nodes {
+    pub(super) servers: Vec<Server>,
     folder: tempfile::TempDir,
     _addresses: [[ReservedAddress; 2]; 3],
 }
 
 impl Nodes {
-    fn start(flags: &[&str]) -> Nodes {
+    pub(super) fn start(flags: &[&str]) -> Nodes {
         let reserved = [(); 3].map(|()| [ReservedAddress::new(), ReservedAddress::new()]);
         let addresses =
             reserved.each_ref().map(|[clients, peers]| (clients.address.to_string(), peers.address.to_string()));
@@ -38,26 +38,26 @@ impl Nodes {
         nodes
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    fn data_dir(&self, number: usize) -> PathBuf {
+    pub(super) fn data_dir(&self, number: usize) -> PathBuf {
         self.path(&format!("node-{number}"))
     }
 
-    fn command(&self, number: usize) -> Command {
+    pub(super) fn command(&self, number: usize) -> Command {
         let mut command = bare_command();
         command.args(["--member", "--admin-listen=127.0.0.1:0", "--data-dir"]).arg(self.data_dir(number));
         command
     }
 
     /// What a command of `dkc-server` prints on the first node.
-    fn print(&self, command: &str) -> String {
+    pub(super) fn print(&self, command: &str) -> String {
         stdout(&bare_command().args([command, "--data-dir"]).arg(self.data_dir(0)).output().unwrap())
     }
 
-    fn dkc(&self, credentials: &str, args: &[&str]) -> Output {
+    pub(super) fn dkc(&self, credentials: &str, args: &[&str]) -> Output {
         let mut command = bare_command_of(dkc());
         command.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string()).env("DKC_CREDENTIALS", self.path(credentials));
         command.args(args).output().unwrap()

@@ -4,3 +4,4 @@ mod certificates;
 mod cluster;
 pub(crate) mod harness;
 mod ports;
+mod users;
