@@ -220,7 +220,7 @@ impl Report<'_> {
             };
         }
         if tally.refused > 0 {
-            if matches!(error, Some(ClientError::Unreachable { .. })) {
+            if matches!(error, Some(ClientError::Unreachable { .. } | ClientError::Tls { .. })) {
                 warn(&format!("{} not counted: no server was reached", self.with_unit_and_verb(tally.refused)));
             } else {
                 warn(&format!("{} refused and not counted", self.with_unit_and_verb(tally.refused)));
