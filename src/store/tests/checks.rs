@@ -27,6 +27,7 @@ const STEP_MICROS: u64 = 10_000;
 const PASS_MICROS: u64 = 1_000_000;
 /// Two minutes.
 const STEPS_MAX: usize = 12_000;
+const HEAD_START_MICROS: u64 = 10_000_000;
 const KEYS: usize = 24;
 const NODES: [usize; 3] = [0, 1, 2];
 
@@ -69,8 +70,12 @@ impl Cluster {
         let (down, snapshot_senders) = Default::default();
         let mut cluster =
             Cluster { hosts: NODES.map(start).into(), down, events: Vec::new(), replies: Vec::new(), snapshot_senders };
-        cluster.run_until(|cluster| cluster.leader() == Some(cluster.preferred_leader()));
+        // Its election timeout has ended before that of the others begins.
+        let preferred = cluster.preferred_leader();
+        cluster.hosts[preferred].now = Micros(HEAD_START_MICROS);
+        cluster.run_until(|cluster| cluster.leader() == Some(preferred));
         SCOPES.into_iter().for_each(|scope| cluster.count(scope));
+        cluster.events.clear();
         cluster
     }
 
@@ -86,7 +91,8 @@ impl Cluster {
             self.events.extend(output.events);
             self.replies.extend(output.replies.into_iter().map(|reply| reply.body));
             for (to, message) in std::mem::take(&mut self.hosts[from].said) {
-                if matches!(&message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::Chunk(_))) {
+                if matches!(&message, PeerMessage::Raft(envelope) if envelope.shard == SHARD && matches!(envelope.message, Message::Chunk(_)))
+                {
                     self.snapshot_senders.insert(from);
                 }
                 if let Some(to) = running.iter().find(|node| location(**node) == to) {
@@ -118,6 +124,10 @@ impl Cluster {
 
     fn passes(&self) -> usize {
         self.events.iter().filter(|event| matches!(event, ReplicaEvent::CheckPassEnded { .. })).count()
+    }
+
+    fn has_installed_snapshot(&self) -> bool {
+        self.events.iter().any(|event| matches!(event, ReplicaEvent::CaughtUpByCheckpoint { shard: SHARD, .. }))
     }
 
     fn mismatches(&self) -> Vec<Option<StoreLocation>> {
@@ -187,11 +197,13 @@ impl Cluster {
     }
 }
 
-/// Checkpoints after every few entries, and no entries in memory for followers that lag.
+/// Checkpoints after every few entries, and no entries in memory for followers that lag. A snapshot must fit the pages of its
+/// receiver.
 fn with_snapshots(config: StoreConfig) -> StoreConfig {
     StoreConfig {
         checkpoints: CheckpointConfig { log_bytes: 256, bytes_per_second: u64::MAX },
         cache_bytes_max: 1,
+        page_keys_max: 4,
         ..config
     }
 }
@@ -257,7 +269,7 @@ fn lose_the_leader_while_one_lags(cluster: &mut Cluster) -> [usize; 3] {
     (0..8).for_each(|_| cluster.count(PartScope::DEFAULT));
     cluster.run_for(PASS_MICROS);
     cluster.down = [leader].into();
-    cluster.run_until(|cluster| cluster.leader() == Some(forged));
+    cluster.run_until(|cluster| cluster.hosts[forged].store.group(SHARD).is_some_and(|group| group.is_leader()));
     [leader, forged, lagging]
 }
 
@@ -274,18 +286,34 @@ fn a_quarantined_replica_with_the_longest_log_hands_it_over() {
 fn a_quarantined_replica_sends_no_snapshot() {
     let test = || {
         let mut cluster = Cluster::new(with_snapshots);
-        let [leader, forged, lagging] = lose_the_leader_while_one_lags(&mut cluster);
+        let [_, forged, _] = lose_the_leader_while_one_lags(&mut cluster);
         cluster.run_for(2_000_000);
         cluster.down.clear();
-        cluster.run_until(|cluster| {
-            cluster.snapshot_senders.contains(&leader) && cluster.hosts[lagging].store.digests().count() == 1
-        });
+        cluster.run_until(Cluster::has_installed_snapshot);
         cluster.run_passes(2);
         assert!(!cluster.snapshot_senders.contains(&forged));
         assert_eq!(cluster.warned(), [forged]);
     };
     test();
     assert_caught("quarantined-replicas-send-snapshots", test);
+}
+
+#[test]
+fn a_replica_that_replays_the_log_over_a_snapshot_raises_no_alarm() {
+    let test = || {
+        let mut cluster = Cluster::new(|config| StoreConfig { cache_bytes_max: 4 << 10, ..with_snapshots(config) });
+        let [_, lagging, _] = cluster.roles();
+        // A checkpoint takes many steps, and so spans increments and checks.
+        for round in 0..300 {
+            cluster.down = (round % 100 < 30).then_some(lagging).into_iter().collect();
+            cluster.count(SCOPES[round % SCOPES.len()]);
+        }
+        cluster.run_until(Cluster::has_installed_snapshot);
+        cluster.run_passes(1);
+        assert_eq!(cluster.mismatches(), []);
+    };
+    test();
+    assert_caught("unfinished-states-are-summed", test);
 }
 
 #[test]

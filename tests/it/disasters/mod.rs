@@ -1,5 +1,6 @@
 //! Backups, and ways back from damaged or lost disks.
 
 mod backups;
+mod replica_checks;
 mod salvage;
 mod scrubbing;

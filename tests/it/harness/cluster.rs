@@ -85,6 +85,8 @@ pub(crate) struct Cluster {
     former: BTreeSet<usize>,
     /// The nodes that are started with a wrong clock: the path of libfaketime, and the offset in seconds.
     pub(crate) wrong_clocks: BTreeMap<usize, (&'static str, f64)>,
+    /// Environment variables for the nodes that are started from now on.
+    pub(crate) variables: Vec<(&'static str, &'static str)>,
     pub(crate) network: Network,
 }
 
@@ -135,6 +137,7 @@ impl Cluster {
             invitations: BTreeMap::new(),
             former: BTreeSet::new(),
             wrong_clocks: BTreeMap::new(),
+            variables: Vec::new(),
             network,
         };
         for number in 0..nodes {
@@ -177,6 +180,7 @@ impl Cluster {
             invitations: BTreeMap::new(),
             former: BTreeSet::new(),
             wrong_clocks: BTreeMap::new(),
+            variables: Vec::new(),
             network: Network::default(),
         };
         cluster.start_node(0);
@@ -264,6 +268,7 @@ impl Cluster {
             // A node that joins asks for checkpoints, whatever the other setting.
             command.env("DKC_KEEP_LOG", "true");
         }
+        command.envs(self.variables.iter().copied());
         let skew = self.faketime.map(|library| (library, 0.1 * (number as f64 - 1.0)));
         if let Some((library, seconds)) = self.wrong_clocks.get(&number).copied().or(skew) {
             assert!(Path::new(library).is_file(), "there is no {library}");
