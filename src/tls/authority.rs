@@ -98,7 +98,7 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// Certificates never expire. Whoever can steal a node's key can also steal the secret, so an expiry would protect nothing,
+/// Certificates never expire. A thief of a node's key gets the secret, too, so an expiry would protect nothing,
 /// and a wrong clock would stop the cluster.
 fn params(common_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();

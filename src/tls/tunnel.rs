@@ -1,11 +1,14 @@
 //! One TLS connection, without its socket.
 
 use std::fmt;
-use std::io::{BufRead as _, Write as _};
+use std::io::{self, BufRead as _, Read, Write as _};
 
 use rustls::Connection;
 
 use super::TlsError;
+
+/// The size of rustls's receive buffer, until a larger record makes it grow.
+const SMALL_RECORD_BYTES: usize = 4 << 10;
 
 /// Encrypts and decrypts the bytes of one connection.
 ///
@@ -41,9 +44,17 @@ impl Tunnel {
         mut take: impl FnMut(&[u8]),
         answer: &mut Vec<u8>,
     ) -> Result<(), TlsError> {
-        let mut result = Ok(());
+        let (mut result, mut has_large_record) = (Ok(()), false);
+        let mut take = |chunk: &[u8]| {
+            has_large_record |= chunk.len() > SMALL_RECORD_BYTES;
+            take(chunk);
+        };
         while result.is_ok() && !wire.is_empty() && !self.is_closed {
             result = self.open_some(&mut wire, &mut take);
+        }
+        if has_large_record {
+            // rustls shrinks its buffer only before a read. Without this one, an idle connection would keep 32 KiB.
+            let _ = self.connection.read_tls(&mut NoBytes);
         }
         self.take_records(answer);
         result
@@ -112,6 +123,15 @@ impl Tunnel {
         while self.connection.wants_write() {
             self.connection.write_tls(wire).expect("a vector takes all bytes");
         }
+    }
+}
+
+/// A socket on which nothing has arrived.
+struct NoBytes;
+
+impl Read for NoBytes {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
     }
 }
 

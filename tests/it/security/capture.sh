@@ -23,7 +23,8 @@ mount --bind hosts /etc/hosts
 
 # await FILE TEXT
 await() {
-    for _ in $(seq 1200); do
+    local until=$((SECONDS + 120))
+    while ((SECONDS < until)); do
         grep -qs "$2" "$1" && return
         sleep 0.1
     done
@@ -31,7 +32,8 @@ await() {
     return 1
 }
 
-tcpdump -i any -Z root --immediate-mode -U -w capture 2> tcpdump.log &
+tcpdump -i any -Z root -B 131072 -U -w capture 2> tcpdump.log &
+tcpdump=$!
 await tcpdump.log listening
 
 "$server" new-cluster --nodes db1:7400,db2:7400,db3:7400
@@ -54,3 +56,6 @@ done
 # Once this connection is in the capture, all earlier ones are.
 echo end-of-capture > /dev/tcp/db1/7400
 await capture end-of-capture
+kill "$tcpdump"
+wait "$tcpdump"
+grep "^0 packets dropped by kernel" tcpdump.log
