@@ -1,7 +1,5 @@
 //! Times and sizes as people write them in flags and settings. All programs read them here, and check their own ranges.
 
-use core::time::Duration;
-
 /// Units of time in microseconds, the longest first.
 const TIME_UNITS: [(&str, u64); 6] = [
     ("w", 604_800_000_000),
@@ -30,10 +28,11 @@ pub fn parse_micros(text: &str) -> Option<u64> {
 
 /// Like [`parse_micros`], but the number may have a fraction, and without a unit it means seconds: `0.5` is `500ms`.
 #[must_use]
-pub fn parse_seconds(text: &str) -> Option<Duration> {
+pub fn parse_seconds(text: &str) -> Option<u64> {
     let (number, unit) = split_unit(text);
     let micros = unit_micros(if unit.is_empty() { "s" } else { unit })?;
-    Duration::try_from_secs_f64(number.parse::<f64>().ok()? * micros as f64 / 1e6).ok()
+    let micros = number.parse::<f64>().ok()? * micros as f64;
+    (0.0..u64::MAX as f64).contains(&micros).then(|| micros.round() as u64)
 }
 
 /// A time in the largest unit up to days that gives a whole number.
@@ -67,10 +66,10 @@ mod tests {
     fn only_seconds_have_fractions_and_need_no_unit() {
         for (text, millis) in [("5ms", 5), ("90s", 90_000), ("2w", 14 * 86_400_000)] {
             assert_eq!(parse_micros(text), Some(millis * 1_000));
-            assert_eq!(parse_seconds(text), Some(Duration::from_millis(millis)));
+            assert_eq!(parse_seconds(text), Some(millis * 1_000));
         }
         for (text, millis) in [("0", 0), ("0.001", 1), ("1e3", 1_000_000), ("1.5m", 90_000)] {
-            assert_eq!((parse_micros(text), parse_seconds(text)), (None, Some(Duration::from_millis(millis))));
+            assert_eq!((parse_micros(text), parse_seconds(text)), (None, Some(millis * 1_000)));
         }
         for text in ["", "s", "-1s", "NaN", "inf", "5x", "5é", "1 s", "1e99d", "99999999999999999999d"] {
             assert_eq!((parse_micros(text), parse_seconds(text)), (None, None), "{text}");

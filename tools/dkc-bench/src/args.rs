@@ -337,7 +337,7 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
 
 fn parse_duration(text: &str, seconds_min: f64) -> Result<Duration, String> {
     const SECONDS_MAX: f64 = 86_400.0;
-    match units::parse_seconds(text) {
+    match units::parse_seconds(text).map(Duration::from_micros) {
         Some(time) if (seconds_min..=SECONDS_MAX).contains(&time.as_secs_f64()) => Ok(time),
         _ => Err(format!("expected a number of seconds from {seconds_min} to {SECONDS_MAX}")),
     }

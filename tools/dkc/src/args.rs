@@ -658,7 +658,7 @@ pub fn parse_endpoint(text: &str) -> Result<String, String> {
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     const RANGE: &str = "expected a time from 1ms to 24h, such as 0.5 (seconds), 500ms, 5s or 2m";
     let allowed = Duration::from_millis(1)..=Duration::from_secs(86_400);
-    parse_seconds(text).filter(|time| allowed.contains(time)).ok_or_else(|| RANGE.to_owned())
+    parse_seconds(text).map(Duration::from_micros).filter(|time| allowed.contains(time)).ok_or_else(|| RANGE.to_owned())
 }
 
 #[cfg(test)]

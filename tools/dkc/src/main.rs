@@ -231,22 +231,23 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
             drop(out);
             return inspect::run(format, what);
         }
-        Command::Status { details, .. } => {
-            let cluster = survey_with(&client.options().clone().timeout(client.timeout().min(STATUS_TIMEOUT)))?;
-            // Without a login, a secure node tells which nodes there are, and no more. They are not unreachable.
-            let errors: Option<Vec<_>> = cluster.nodes.iter().map(|node| node.status.as_ref().err()).collect();
-            if let Some(refusal) =
-                errors.into_iter().flatten().find(|error| error.code() == Some(ErrorCode::Unauthenticated))
-            {
-                return Err(refusal.clone().into());
-            }
-            let is_whole = status::write(&mut out, format, &cluster, *details)?;
-            out.flush()?;
-            return Ok(if is_whole { 0 } else { EXIT_OTHER });
-        }
+        Command::Status { details, .. } => return print_status(client, &mut out, format, *details),
     }
     out.flush()?;
     Ok(0)
+}
+
+/// Runs `status`. Returns the exit code.
+fn print_status(client: &Client, out: &mut impl Write, format: Format, details: bool) -> anyhow::Result<u8> {
+    let cluster = survey_with(&client.options().clone().timeout(client.timeout().min(STATUS_TIMEOUT)))?;
+    // Without a login, a secure node tells which nodes there are, and no more. They are not unreachable.
+    let errors: Option<Vec<_>> = cluster.nodes.iter().map(|node| node.status.as_ref().err()).collect();
+    if let Some(refusal) = errors.into_iter().flatten().find(|error| error.code() == Some(ErrorCode::Unauthenticated)) {
+        return Err(refusal.clone().into());
+    }
+    let is_whole = status::write(out, format, &cluster, details)?;
+    out.flush()?;
+    Ok(if is_whole { 0 } else { EXIT_OTHER })
 }
 
 /// Says that an increment was not applied, if the error means that: then no copy of it was.
