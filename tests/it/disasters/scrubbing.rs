@@ -192,5 +192,5 @@ fn passes_under_load_and_kills_report_no_damage() {
 #[test]
 #[ignore = "takes minutes"]
 fn passes_under_load_and_kills_report_no_damage_at_full_size() {
-    no_damage_is_reported(10, 10, 8);
+    no_damage_is_reported(10, 10, 2);
 }

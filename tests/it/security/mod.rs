@@ -1,5 +1,6 @@
 //! TLS and logins, with real processes.
 
+mod admin_port;
 mod certificates;
 mod cluster;
 pub(crate) mod harness;
