@@ -263,7 +263,10 @@ impl Exposition {
     /// Adds the metrics about TLS. Each store reports those of the whole node.
     fn security(&mut self, reports: &[StoreReport]) {
         let Some(report) = reports.first() else { return };
-        self.metric("dkc_connections_anonymous_total", "Closed connections that had no login over TLS.");
+        self.metric(
+            "dkc_connections_anonymous_total",
+            "Closed client connections and admin requests without a login over TLS.",
+        );
         self.sample(format_args!(" {}", report.metrics.anonymous_connections_closed));
         if let Some(seconds) = report.metrics.certificate_seconds_left {
             self.metric("dkc_certificate_expires_seconds", "Time until the certificate of --tls-certificate expires.");
