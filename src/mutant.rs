@@ -23,7 +23,6 @@ const COMMITS_NEED_ALL_VOTERS: Mutant = Mutant {
 /// Bugs that the simulator must find with a single node.
 pub const NODE: &[Mutant] = &[
     Mutant { name: "windows-not-reset", what: "restored counts stay in the time windows" },
-    Mutant { name: "names-in-doubt-restored-as-closed", what: "a job that was open during a backup can run again" },
     Mutant { name: "new-time-deletes", what: "periods are deleted by a time that has not held yet" },
     Mutant { name: "retry-applied-again", what: "a request that was already applied is applied again" },
     Mutant {
@@ -630,6 +629,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "placed-where-it-does-not-fit", what: "a store gets a replica for which it has no memory" },
     Mutant { name: "names-listed-only-after", what: "a job that ran during a backup is saved as done" },
     Mutant { name: "names-compared-by-progress", what: "a name that was used again during a backup is saved as done" },
+    Mutant { name: "names-in-doubt-restored-as-closed", what: "a job that was open during a backup can run again" },
     Mutant { name: "late-attempts-restore-names", what: "a late attempt of a restore revives a forgotten name" },
     Mutant { name: "sources-ranked-by-index", what: "a restore prefers the longer log of a deposed leader" },
     Mutant { name: "stores-receive-all-at-once", what: "a plan adds several replicas to one store" },

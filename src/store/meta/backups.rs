@@ -105,10 +105,9 @@ mod tests {
     }
 
     #[test]
-    fn a_late_attempt_that_revives_a_name_is_noticed() {
-        crate::mutant::assert_caught(
-            "late-attempts-restore-names",
-            names_are_restored_once_survive_a_checkpoint_and_stay_forgotten,
-        );
+    fn names_that_are_restored_wrongly_are_noticed() {
+        for mutant in ["names-in-doubt-restored-as-closed", "late-attempts-restore-names"] {
+            crate::mutant::assert_caught(mutant, names_are_restored_once_survive_a_checkpoint_and_stay_forgotten);
+        }
     }
 }
