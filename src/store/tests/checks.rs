@@ -86,6 +86,10 @@ impl Cluster {
             .iter()
             .for_each(|node| [Input::Tick, Input::Idle].into_iter().for_each(|input| self.hosts[*node].step(input)));
         for from in running.iter().copied().cycle().take(4 * running.len()) {
+            // One slice in each step would be slower than the leader replaces its checkpoints.
+            while self.hosts[from].store.checkpoints.transfers.is_decoding() {
+                self.hosts[from].step(Input::Idle);
+            }
             let Turn { output, .. } = self.hosts[from].turn();
             assert_eq!(output.poisoned, None);
             self.events.extend(output.events);
