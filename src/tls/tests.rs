@@ -1,3 +1,5 @@
+//! Handshakes and records between two tunnels in memory.
+
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use crate::tls::*;

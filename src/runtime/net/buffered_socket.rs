@@ -10,9 +10,9 @@ use crate::runtime::reactor::epoll::EpollRegistration;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::source::Source;
+use crate::tls::{TlsError, Tunnel};
 use crate::types::limits::CONNECTION_RECEIVE_BYTES;
 use crate::wire::frame::Decoder;
-use tls::Encryption;
 
 /// Capacity that a connection's send queue keeps while it is empty, bytes.
 const SEND_QUEUE_BYTES_KEPT: usize = 4 << 10;
@@ -34,6 +34,14 @@ pub(in crate::runtime) struct BufferedSocket {
     /// Whether the last bytes that came would have fit there.
     gets_little: bool,
     tls: Option<Box<Encryption>>,
+}
+
+/// The TLS state of a socket (`buffered_socket/tls.rs`).
+struct Encryption {
+    tunnel: Tunnel,
+    /// The queue is encrypted up to here.
+    sealed: usize,
+    error: Option<TlsError>,
 }
 
 /// The result of receiving.

@@ -26,7 +26,6 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use crate::wire::frame::{Decoder, FrameError};
-use before_login::{is_at_login_limit, refuse_plain_text};
 
 /// When a connection has timed out, it is checked once more after this time before it is closed.
 const TIMEOUT_GRACE_MICROS: u64 = 20_000;
@@ -598,9 +597,7 @@ fn take_requests(
                 ControlFlow::Break(()) => break,
             },
             Protocol::Handshake { .. } => break,
-            &mut Protocol::Refused { is_redis } => {
-                refuse_plain_text(now, (id, connection), is_redis, decoder, gateway, intake)
-            }
+            Protocol::Refused { .. } => connection.refuse_plain_text(now, id, decoder, gateway, &mut intake.left),
             Protocol::Redis(_) => match take_commands(now, id, connection, decoder, gateway, redis, intake) {
                 ControlFlow::Continue(lacks_bytes) => lacks_bytes,
                 ControlFlow::Break(()) => break,
@@ -616,7 +613,7 @@ fn take_requests(
         }
         if has_had_share
             || !receiving
-            || is_at_login_limit(id, connection, decoder, gateway)
+            || connection.is_at_login_limit(id, decoder, gateway)
             || !connection.receive(decoder)
         {
             connection.no_frame_left(now, !decoder.is_empty());

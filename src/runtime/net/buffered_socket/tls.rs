@@ -11,7 +11,7 @@
 use std::cell::RefCell;
 use std::io;
 
-use super::{AHEAD_BYTES, BufferedSocket, Received, read};
+use super::{AHEAD_BYTES, BufferedSocket, Encryption, Received, read};
 use crate::tls::{Acceptor, Connector, TlsError, Tunnel};
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_SEND_BYTES_MAX};
 use crate::wire::frame::Decoder;
@@ -19,14 +19,6 @@ use crate::wire::frame::Decoder;
 thread_local! {
     /// What a store has just received on any of its TLS connections.
     static WIRE: RefCell<Vec<u8>> = RefCell::new(vec![0; CONNECTION_RECEIVE_BYTES]);
-}
-
-/// The TLS state of a socket.
-pub(super) struct Encryption {
-    pub(super) tunnel: Tunnel,
-    /// The queue is encrypted up to here.
-    pub(super) sealed: usize,
-    error: Option<TlsError>,
 }
 
 impl BufferedSocket {

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::{Clients, Intake, connection_mut, mark_dirty, schedule_timeout_check};
+use super::{Clients, TurnBudget, connection_mut, mark_dirty, schedule_timeout_check};
 use crate::gateway::{ConnectionId, Gateway};
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::reactor::source::Source;
@@ -83,33 +83,31 @@ impl Clients {
     }
 }
 
-/// Whether a connection without a login has sent as much of one request as it may. Then no more is read.
-pub(super) fn is_at_login_limit(
-    id: ConnectionId,
-    connection: &Connection,
-    decoder: &Decoder,
-    gateway: &Gateway,
-) -> bool {
-    connection.awaits_login && decoder.pending().len() > BEFORE_LOGIN_BYTES_MAX && !gateway.is_logged_in(id)
-}
-
-/// Refuses one request that has come to a secure port in plain text. Returns whether bytes are lacking for that.
-#[cold]
-pub(super) fn refuse_plain_text(
-    now: Micros,
-    (id, connection): (ConnectionId, &mut Connection),
-    is_redis: bool,
-    decoder: &mut Decoder,
-    gateway: &mut Gateway,
-    intake: &mut Intake,
-) -> bool {
-    let refuse = if is_redis { plain_text::refuse_command } else { plain_text::refuse_frame };
-    let Some(Refused { bytes, token, closes }) = refuse(decoder.pending(), connection.replies()) else { return true };
-    decoder.consume(bytes);
-    intake.left.spend(bytes);
-    gateway.audit_plain_text(now, id, token);
-    if closes {
-        connection.state = ConnectionPhase::Closing;
+impl Connection {
+    /// Whether a connection without a login has sent as much of one request as it may. Then no more is read.
+    pub(super) fn is_at_login_limit(&self, id: ConnectionId, decoder: &Decoder, gateway: &Gateway) -> bool {
+        self.awaits_login && decoder.pending().len() > BEFORE_LOGIN_BYTES_MAX && !gateway.is_logged_in(id)
     }
-    false
+
+    /// Refuses one request that has come to a secure port in plain text. Returns whether bytes are lacking for that.
+    #[cold]
+    pub(super) fn refuse_plain_text(
+        &mut self,
+        now: Micros,
+        id: ConnectionId,
+        decoder: &mut Decoder,
+        gateway: &mut Gateway,
+        left: &mut TurnBudget,
+    ) -> bool {
+        let is_redis = matches!(self.protocol, Protocol::Refused { is_redis: true });
+        let refuse = if is_redis { plain_text::refuse_command } else { plain_text::refuse_frame };
+        let Some(Refused { bytes, token, closes }) = refuse(decoder.pending(), self.replies()) else { return true };
+        decoder.consume(bytes);
+        left.spend(bytes);
+        gateway.audit_plain_text(now, id, token);
+        if closes {
+            self.state = ConnectionPhase::Closing;
+        }
+        false
+    }
 }

@@ -1,3 +1,5 @@
+//! Who is admitted, and who is refused for which reason.
+
 use std::sync::Arc;
 
 use crate::cluster::state::{ClusterCommand, ClusterState};
