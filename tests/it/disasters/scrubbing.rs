@@ -171,10 +171,10 @@ fn no_damage_is_reported(lives: u64, passes: u64, checkpoints: u64) {
     let mut subject = Subject::start("2", "100ms");
     let load = Load::start(&subject.server, 1_000);
     for life in 1..=lives {
-        await_that("the passes and checkpoints are complete", || {
-            subject.metric("dkc_scrub_passes_total") >= 2 * passes
-                && subject.metric("dkc_checkpoints_total") >= checkpoints
-        });
+        for pass in 1..=passes {
+            await_that("a pass is complete", || subject.metric("dkc_scrub_passes_total") >= 2 * pass);
+        }
+        await_that("the checkpoints are complete", || subject.metric("dkc_checkpoints_total") >= checkpoints);
         assert_eq!(subject.metric("dkc_scrub_damaged_files_total"), 0);
         if life < lives {
             subject.server.kill();
