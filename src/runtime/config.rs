@@ -295,7 +295,7 @@ struct Flags {
     )]
     auto_rebuild: bool,
 
-    /// Check all files for damage at this interval, and repair them from memory (scrubbing); 0 is never
+    /// At this interval, check all files and repair them from memory (scrubbing), and compare replicas; 0 is never
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_scrub_every)]
     scrub_every: u64,
 

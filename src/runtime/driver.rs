@@ -506,7 +506,7 @@ impl Driver {
         for broadcast in broadcasts {
             if let Broadcast::Cluster(state) = &broadcast {
                 self.links.cluster_changed(state);
-                self.notify_main_thread(ServerEvent::NodesChanged(Arc::clone(state)));
+                self.notify_main_thread(ServerEvent::ClusterChanged(Arc::clone(state)));
             }
             self.broadcast(now, broadcast);
         }

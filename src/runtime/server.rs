@@ -147,7 +147,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         logins,
         node,
         nodes,
-        has_unsaved_nodes: false,
+        has_unsaved_state: false,
         node_saves: SaveAttempts::default(),
         identity_saves: SaveAttempts::default(),
         level_saves: SaveAttempts::default(),
@@ -326,7 +326,7 @@ struct Server {
     node: Node,
     /// The latest nodes of the cluster, and whether they still have to be saved.
     nodes: Arc<ClusterState>,
-    has_unsaved_nodes: bool,
+    has_unsaved_state: bool,
     node_saves: SaveAttempts,
     identity_saves: SaveAttempts,
     level_saves: SaveAttempts,
@@ -396,7 +396,7 @@ impl Server {
                 store: StoreConfig {
                     founders: founders.clone(),
                     description: description.clone(),
-                    nodes: self.nodes.clone(),
+                    cluster_state: self.nodes.clone(),
                     ..node.store_config(config, &map, id, secret)
                 },
                 secrets: node.secrets()?.clone(),
@@ -575,7 +575,7 @@ impl Server {
             self.raise_level(nodes.level());
         }
         self.nodes = nodes;
-        self.has_unsaved_nodes = true;
+        self.has_unsaved_state = true;
         self.save_cluster();
         rebuild::delete_old_files_if_unneeded(&self.data_dir, &self.nodes);
         let removed = || ServerEvent::NodeRemoved("the cluster's log says so".into());
@@ -584,7 +584,7 @@ impl Server {
 
     /// Saves the nodes of the cluster, for the next start. If that fails, it is tried again.
     fn save_cluster(&mut self) {
-        if !self.has_unsaved_nodes {
+        if !self.has_unsaved_state {
             return;
         }
         match self.node_saves.attempt(self.clock.now(), || {
@@ -592,7 +592,7 @@ impl Server {
                 .map_err(|error| format!("cannot {} {}: {}", error.action, error.path.display(), error.error))
         }) {
             Ok(()) => {
-                self.has_unsaved_nodes = false;
+                self.has_unsaved_state = false;
                 let saved = Broadcast::UsersSaved(self.nodes.users().revision());
                 self.mailboxes
                     .iter()
@@ -628,7 +628,7 @@ impl Server {
     /// error at any time.
     fn next_event(&mut self, deadline: Option<Micros>) -> Result<Option<ServerEvent>, ServeError> {
         loop {
-            let retry = self.has_unsaved_nodes.then(|| self.clock.now().plus(SAVE_RETRY_MICROS));
+            let retry = self.has_unsaved_state.then(|| self.clock.now().plus(SAVE_RETRY_MICROS));
             match self.receive_event(deadline.into_iter().chain(retry).min())? {
                 Some(ServerEvent::NewPeer(node, incarnation)) => {
                     self.remember(node, incarnation);
@@ -639,7 +639,7 @@ impl Server {
                     done.send(());
                 }
                 Some(ServerEvent::RaiseLevel(level)) => self.raise_level(level),
-                Some(ServerEvent::NodesChanged(nodes)) => {
+                Some(ServerEvent::ClusterChanged(nodes)) => {
                     if let Some(removed) = self.cluster_changed(nodes) {
                         return Ok(Some(removed));
                     }

@@ -118,7 +118,7 @@ pub struct StoreConfig {
     /// The map with which the cluster was created: the shards, their hash ranges, and the stores of their first
     /// replicas. The meta shard is in store 0. A running store reads the present map from its `ClusterView`.
     pub founding_map: Arc<ClusterMap>,
-    /// All stores of the cluster, ascending, as far as that is known without `nodes`.
+    /// All stores of the cluster, ascending, as far as that is known without `cluster_state`.
     pub stores: Arc<[StoreLocation]>,
     /// The nodes that the cluster was created with.
     pub founders: Arc<[NodeDescription]>,
@@ -126,8 +126,8 @@ pub struct StoreConfig {
     pub description: NodeDescription,
     /// How often the controller asks for reports: [`CONTROLLER_POLL_MICROS`] except in simulations.
     pub controller_poll_micros: u64,
-    /// The nodes of the cluster, as they were when this node last heard of a change. Empty at format level 0.
-    pub nodes: Arc<ClusterState>,
+    /// The latest cluster state that this node has saved. Empty at format level 0.
+    pub cluster_state: Arc<ClusterState>,
     /// Sizes of the log.
     pub wal: WalConfig,
     /// When checkpoints are made, and how fast.

@@ -89,7 +89,7 @@ fn check(config: &Config, node: &Node, map: &Arc<ClusterMap>, id: StoreId, text:
         Store::open(store_config.clone(), pool.clone(), &mut directory, node.opened, started, &mut on_progress);
     let (mut store, found) = opened.map_err(|error| {
         let nodes = Arc::new(nodes_file::read(&config.data_dir).unwrap_or_default());
-        refusal(&error, &config.data_dir, &StoreConfig { nodes, ..store_config.clone() })
+        refusal(&error, &config.data_dir, &StoreConfig { cluster_state: nodes, ..store_config.clone() })
     })?;
     run_until_ready(&mut store, clock.now())?;
     let status = store.status();

@@ -183,7 +183,7 @@ impl Node {
             stores: self.all_stores(),
             founders: Arc::default(),
             description: NodeDescription::default(),
-            nodes: Arc::default(),
+            cluster_state: Arc::default(),
             controller_poll_micros: CONTROLLER_POLL_MICROS,
             wal: WalConfig { keeps_all: config.keep_log, ..WalConfig::with_segments_of(shape.segment_bytes) },
             checkpoints: config.checkpoints,

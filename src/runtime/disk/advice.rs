@@ -24,7 +24,7 @@ pub(crate) fn refusal(error: &OpenError, data_dir: &Path, config: &StoreConfig) 
 
 /// Whether the cluster has other nodes, as far as a store knows before it opens. A single server may have got them later.
 pub(crate) fn has_peers(config: &StoreConfig) -> bool {
-    let mut stores = config.founding_map.stores().into_iter().chain(config.nodes.stores());
+    let mut stores = config.founding_map.stores().into_iter().chain(config.cluster_state.stores());
     stores.any(|location| location.node != config.node)
 }
 

@@ -31,7 +31,7 @@ pub enum ServerEvent {
     /// Another node has accepted a connection from this one.
     PeerWelcomes,
     /// The nodes of the cluster have changed. Every store says so.
-    NodesChanged(Arc<ClusterState>),
+    ClusterChanged(Arc<ClusterState>),
     /// This node was removed from the cluster: why that is known.
     NodeRemoved(String),
     /// The node file must keep programs from starting that do not know this format level.

@@ -119,7 +119,7 @@ impl StoreSetup {
         };
         let links = Links::new(greeter, self.store.description.clone(), self.peer_addresses, inbox.clone());
         let mut gateway = Gateway::new(gateway, self.clock.now());
-        gateway.cluster_changed(&self.store.nodes);
+        gateway.cluster_changed(&self.store.cluster_state);
         let driver = Driver {
             id,
             here,

@@ -28,7 +28,7 @@ pub fn store_config(map: Arc<ClusterMap>, location: StoreLocation) -> StoreConfi
         stores: map.stores().into(),
         founders: Arc::new([]),
         description: NodeDescription::default(),
-        nodes: Arc::default(),
+        cluster_state: Arc::default(),
         controller_poll_micros: CONTROLLER_POLL_MICROS,
         founding_map: map,
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },

@@ -722,7 +722,7 @@ fn store_config(
             .collect(),
         founders: Arc::new([]),
         description: NodeDescription::default(),
-        nodes: Arc::default(),
+        cluster_state: Arc::default(),
         controller_poll_micros: 40_000 << prng.below(6),
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         checkpoints: checkpoints(prng),

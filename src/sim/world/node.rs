@@ -499,7 +499,7 @@ impl World {
             node: one.id,
             store: StoreId(store as u16),
             description: self.description(node),
-            nodes: Arc::clone(&one.saved_cluster),
+            cluster_state: Arc::clone(&one.saved_cluster),
             memory_bytes_max: one.memory_bytes_max.unwrap_or(u64::MAX),
             adopted_level: one.levels.adopted,
             ..self.config.clone()

@@ -47,7 +47,7 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     pub(crate) fn new(now: Micros, config: &StoreConfig) -> ClusterView {
-        let (state, map) = (Arc::clone(&config.nodes), Arc::clone(&config.founding_map));
+        let (state, map) = (Arc::clone(&config.cluster_state), Arc::clone(&config.founding_map));
         let stores = if state.is_empty() { Arc::clone(&config.stores) } else { state.stores().into() };
         let saved_users = state.users().revision();
         ClusterView {

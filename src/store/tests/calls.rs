@@ -116,7 +116,7 @@ fn a_store_confirms_users_only_once_its_node_has_saved_them() {
 
 /// The cluster state that a follower of the meta shard passes on, after it has applied the creation of a user.
 fn state_of_follower(saved: ClusterState) -> Arc<ClusterState> {
-    let config = StoreConfig { nodes: Arc::new(saved), ..config() };
+    let config = StoreConfig { cluster_state: Arc::new(saved), ..config() };
     let mut follower = Follower::new(config);
     let members = [1, 2, 3].map(|node| StoreLocation { node: NodeId(node), ..LEADER });
     let mut parts = Vec::new();

@@ -439,7 +439,7 @@ fn a_node_that_the_controller_does_not_reach_reports_to_all_others_again_and_aga
     let node = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
     let mut nodes = ClusterState::default();
     nodes.apply(&ClusterCommand::Found((1..=12).map(node).collect(), 3)).expect("the first nodes");
-    let mut follower = Follower::new(StoreConfig { nodes: Arc::new(nodes), ..quiet() });
+    let mut follower = Follower::new(StoreConfig { cluster_state: Arc::new(nodes), ..quiet() });
     let mut told = std::collections::BTreeMap::new();
     for _ in 0..12 * CONTROLLER_POLL_MICROS / STEP_MICROS * 2 {
         follower.now = follower.now.plus(STEP_MICROS);
@@ -462,7 +462,7 @@ fn a_node_that_has_missed_changes_learns_them_from_any_other() {
     let mut nodes = ClusterState::default();
     nodes.apply(&ClusterCommand::Found((1..=3).map(node).collect(), 3)).expect("the first nodes");
     let present = nodes.nodes_revision();
-    let mut follower = Follower::new(StoreConfig { nodes: Arc::new(nodes), ..quiet() });
+    let mut follower = Follower::new(StoreConfig { cluster_state: Arc::new(nodes), ..quiet() });
     let from = StoreLocation { node: NodeId(3), store: StoreId(0) };
     for (revision, learns) in [(Revision(0), true), (present, false)] {
         let report = LoadReport { revision, description: node(3), memory_bytes: 0, shards: Vec::new() };

@@ -22,7 +22,7 @@ fn a_node_that_is_not_polled_after_its_start_reports_to_the_likely_controller() 
     let mut nodes = ClusterState::default();
     nodes.apply(&ClusterCommand::Found((1..=30).map(describe).collect(), 1)).expect("the first nodes");
     let map = Arc::new(ClusterMap::even(9, controller, 1, 1));
-    let config = StoreConfig { nodes: Arc::new(nodes), ..store_config(map, here) };
+    let config = StoreConfig { cluster_state: Arc::new(nodes), ..store_config(map, here) };
     let started = Micros(100 * CONTROLLER_POLL_MICROS);
     let mut host = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), started).expect("an empty disk");
     host.now = started.plus(CONTROLLER_POLL_MICROS);
