@@ -35,11 +35,11 @@ use std::time::Duration;
 
 use crate::cluster::state::ClusterState;
 use crate::counters::HashSecret;
+use crate::node_file::members::ClusterMember;
 use crate::runtime::admin::Admin;
 use crate::runtime::admin::access::Logins;
 use crate::runtime::config::{ClientLimits, Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
-use crate::runtime::data_dir::members::ClusterMember;
 use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file, refuse_foreign_directory};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::scrubber::Scrubber;

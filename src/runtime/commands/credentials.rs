@@ -11,6 +11,7 @@ use crate::runtime::commands::output::{print, print_secret, warn};
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::server::serve_error::ServeError;
+use crate::types::ids::FormatLevel;
 use crate::types::user::OPERATOR;
 
 /// Prints the credentials of the built-in user. It works at every format level, because `finalize` needs them.
@@ -18,7 +19,8 @@ use crate::types::user::OPERATOR;
 /// # Errors
 /// If the node does not have the cluster's secret, or its files are damaged.
 pub fn print_credentials(data_dir: &Path) -> Result<(), ServeError> {
-    let (node, state) = (Node::read_identity(data_dir)?, read_state(data_dir)?);
+    let node = Node::read_identity(data_dir)?;
+    let state = read_state(data_dir, &node)?;
     let token = operator_token(node.secrets()?.signing(), &state);
     let endpoints = nodes_file::contacts(&node, &state);
     if endpoints.is_empty() {
@@ -40,12 +42,16 @@ pub fn print_ca(data_dir: &Path) -> Result<(), ServeError> {
 /// # Errors
 /// If the directory is not that of a node that is in a cluster.
 pub fn print_operator_key(data_dir: &Path) -> Result<(), ServeError> {
-    let token = operator_token(open_member(data_dir)?.secrets()?.signing(), &read_state(data_dir)?);
+    let node = open_member(data_dir)?;
+    let token = operator_token(node.secrets()?.signing(), &read_state(data_dir, &node)?);
     print_secret(&format!("{}\n", token.operator_key()))
 }
 
-/// The cluster state tells how often the operator's token was replaced.
-fn read_state(data_dir: &Path) -> Result<ClusterState, NodeError> {
-    nodes_file::read(data_dir)
-        .map_err(|why| NodeError::Impossible(format!("{why}; use another node, or restart this one")))
+/// The cluster state tells how often the operator's token was replaced. Below format level 5 it never was.
+fn read_state(data_dir: &Path, node: &Node) -> Result<ClusterState, NodeError> {
+    match nodes_file::read(data_dir) {
+        Ok(state) => Ok(state),
+        Err(_) if node.level < FormatLevel::CALLS => Ok(ClusterState::default()),
+        Err(why) => Err(NodeError::Impossible(format!("{why}; use another node, or restart this one"))),
+    }
 }

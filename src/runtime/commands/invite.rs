@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use crate::cluster::state::{ClusterState, NodeRecord};
+use crate::node_file::members::{ClusterMember, is_loopback};
 use crate::runtime::commands::output::{print_secret, warn};
 use crate::runtime::config::RequestedShape;
 use crate::runtime::config::commands::Invite;
 use crate::runtime::data_dir::invitation_file::InvitationFile;
-use crate::runtime::data_dir::members::{ClusterMember, is_loopback};
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::server::serve_error::ServeError;

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
+use crate::node_file::members::peers_above;
 use crate::runtime::config::commands::{Format, Local, NewCluster, shards_for};
 use crate::runtime::config::{Config, Invocation, RequestedShape, TlsMode};
 use crate::runtime::data_dir::cluster_file::ClusterFile;
 use crate::runtime::data_dir::lock::DirectoryLock;
-use crate::runtime::data_dir::members::peers_above;
 use crate::runtime::data_dir::node::{self, Node, NodeError};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::memory;

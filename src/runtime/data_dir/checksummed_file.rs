@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-pub(crate) use crate::node_file::checksum::{hex, strip_checksum, with_checksum};
+use crate::node_file::checksum::with_checksum;
 
 /// File permissions, because such a file may contain a secret.
 pub(crate) const OWNER_ONLY: u32 = 0o600;

@@ -10,8 +10,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::node_file::Shape;
+use crate::node_file::checksum::{hex, strip_checksum};
 use crate::node_file::members::ClusterMember;
-use crate::runtime::data_dir::checksummed_file::{create, hex, strip_checksum};
+use crate::runtime::data_dir::checksummed_file::create;
 use crate::runtime::data_dir::node::{Node, NodeError, random_cluster, random_id, random_incarnation};
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;

@@ -7,5 +7,3 @@ pub mod lock;
 pub mod node;
 pub(crate) mod nodes_file;
 pub(crate) mod rebuild_file;
-
-pub use crate::node_file::members;

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
 use crate::node_file::Node;
-use crate::runtime::data_dir::checksummed_file::{FileError, replace, strip_checksum};
+use crate::node_file::checksum::strip_checksum;
+use crate::runtime::data_dir::checksummed_file::{FileError, replace};
 use crate::types::cluster::NodeState;
 
 const FORMAT: u32 = 1;

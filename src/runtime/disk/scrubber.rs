@@ -14,7 +14,7 @@ use glommio::io::BufferedFile;
 use rustix::fs::{Advice, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::runtime::data_dir::checksummed_file::strip_checksum;
+use crate::node_file::checksum::strip_checksum;
 use crate::runtime::data_dir::node::log_path;
 use crate::runtime::disk::checkpoint_dir::path_beside;
 use crate::runtime::os::clock::Clock;

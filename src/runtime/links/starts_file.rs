@@ -18,7 +18,8 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::data_dir::checksummed_file::{FileError, hex, replace, strip_checksum};
+use crate::node_file::checksum::{hex, strip_checksum};
+use crate::runtime::data_dir::checksummed_file::{FileError, replace};
 use crate::runtime::disk::advice::remedy;
 use crate::runtime::links::PeerIdentities;
 use crate::store::peer::starts::{KnownStarts, Start, StartHistory};

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
+use crate::node_file::members::ClusterMember;
 use crate::runtime::config::{Advertise, Config, Listen, resolve};
-use crate::runtime::data_dir::members::ClusterMember;
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::net::{self, ListenError};
 use crate::runtime::server::serve_error::ServeError;

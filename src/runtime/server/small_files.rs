@@ -7,8 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::cluster::state::ClusterState;
+use crate::node_file::checksum::strip_checksum;
 use crate::node_file::{self, Node};
-use crate::runtime::data_dir::checksummed_file::{FileError, replace, strip_checksum};
+use crate::runtime::data_dir::checksummed_file::{FileError, replace};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::scrubber::SmallFile;
 use crate::runtime::links::starts_file;

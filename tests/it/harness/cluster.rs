@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use dkc::client::blocking::{Client, Connection};
 use dkc::client::core::Config;
+use dkc::node_file::members::ClusterMember;
 use dkc::runtime::config::RequestedShape;
 use dkc::runtime::data_dir::cluster_file::ClusterFile;
-use dkc::runtime::data_dir::members::ClusterMember;
 use dkc::runtime::data_dir::node::Node;
 use dkc::runtime::disk::segment_dir::LogDirectory;
 use dkc::types::ids::{Index, NodeId, ReplicaId, ShardId, StoreId, Term};

@@ -2,7 +2,4 @@
 
 pub(crate) mod drain;
 pub(crate) mod grow;
-mod joining;
 pub(crate) mod moves;
-mod rebuild;
-mod rotation;
