@@ -13,8 +13,10 @@ use crate::harness::server::{Server, await_that, stdout};
 /// The node that is damaged.
 const DAMAGED: usize = 2;
 const KEYS: i64 = 200;
-/// The key whose log entry is damaged.
-const MARKED: &str = "the key that is damaged";
+/// The key whose log entry is damaged, and the key of the last entry. Each has its word twice, because the end of a sector
+/// may cut one.
+const MARKED: &str = "marked marked";
+const LAST: &str = "hindmost hindmost";
 
 fn counts() -> Vec<(String, i64)> {
     (1..=KEYS).map(|number| (format!("key {number}"), number)).collect()
@@ -28,25 +30,26 @@ fn damaged_cluster() -> SecureCluster {
     let mut client = cluster.admin();
     client.increment(MARKED, 1).unwrap();
     counts().chunks(20).for_each(|counts| drop(client.increment_many(counts).unwrap()));
-    await_that("the node has the last entry", || find_in_log(&cluster.data_dir(DAMAGED), "key 200").is_some());
+    client.increment(LAST, 1).unwrap();
+    await_that("the node has the last entry", || find_in_log(&cluster.data_dir(DAMAGED), "hindmost").is_some());
     cluster.stop(DAMAGED);
-    damage(&cluster.data_dir(DAMAGED), MARKED);
+    damage(&cluster.data_dir(DAMAGED), "marked");
     assert!(failure(&cluster.run(DAMAGED, &SETTINGS)).contains("dkc-server rebuild"));
     cluster
 }
 
-/// The segment and the offset of a key's first record.
-fn find_in_log(data_dir: &Path, key: &str) -> Option<(PathBuf, u64)> {
+/// The segment and the offset at which a text first occurs in the log.
+fn find_in_log(data_dir: &Path, text: &str) -> Option<(PathBuf, u64)> {
     files(&data_dir.join("store-000/wal")).into_iter().find_map(|path| {
         let mut start = vec![0; 1 << 20];
         File::open(&path).ok()?.read_exact_at(&mut start, 0).ok()?;
-        let offset = start.windows(key.len()).position(|window| window == key.as_bytes())?;
+        let offset = start.windows(text.len()).position(|window| window == text.as_bytes())?;
         Some((path, offset as u64))
     })
 }
 
-fn damage(data_dir: &Path, key: &str) {
-    let (path, offset) = find_in_log(data_dir, key).expect("it was logged");
+fn damage(data_dir: &Path, text: &str) {
+    let (path, offset) = find_in_log(data_dir, text).expect("it was logged");
     File::options().write(true).open(path).unwrap().write_all_at(b"#", offset).unwrap();
 }
 
@@ -80,7 +83,7 @@ fn a_damaged_node_is_rebuilt_once_there_is_a_majority() {
     fail_without_a_majority(&mut cluster);
     assert!(stdout(&cluster.run(DAMAGED, &["rebuild"])).contains("is now node 4"));
     let replaced = cluster.data_dir(DAMAGED).join("replaced");
-    assert!(find_in_log(&replaced, "key 200").is_some() && Node::read_identity(&replaced).unwrap().secrets.is_none());
+    assert!(find_in_log(&replaced, "hindmost").is_some() && Node::read_identity(&replaced).unwrap().secrets.is_none());
     cluster.start_node(DAMAGED);
     check_rebuilt(&mut cluster);
 }
@@ -127,6 +130,6 @@ fn a_node_rebuilds_itself_once_a_day_at_full_size() {
     cluster.servers[DAMAGED] = Some(Server::await_ready(&mut command));
     check_rebuilt(&mut cluster);
     cluster.stop(DAMAGED);
-    damage(&cluster.data_dir(DAMAGED), "key 100");
+    damage(&cluster.data_dir(DAMAGED), "key 1");
     assert!(failure(&command.output().unwrap()).contains("within the last 24 hours"));
 }
