@@ -117,10 +117,6 @@ pub const NODE: &[Mutant] = &[
 
 /// Bugs that the simulator must find with a cluster.
 pub const CLUSTER: &[Mutant] = &[
-    Mutant {
-        name: "sums-include-later-entries",
-        what: "a replica sums a checked range after it has applied later entries",
-    },
     Mutant { name: "the-leader-is-always-right", what: "replicas are compared with their leader, not with a majority" },
     Mutant {
         name: "lost-parts-taken-for-refused",
@@ -317,6 +313,10 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant {
+        name: "sums-include-later-entries",
+        what: "a replica sums a checked range after it has applied later entries",
+    },
     Mutant { name: "checks-below-their-level", what: "check entries are written before every node can read them" },
     Mutant {
         name: "unfinished-states-are-summed",

@@ -303,6 +303,21 @@ fn a_quarantined_replica_sends_no_snapshot() {
 }
 
 #[test]
+fn a_replica_that_applies_many_entries_at_once_raises_no_alarm() {
+    let test = || {
+        let mut cluster = Cluster::new(|config| config);
+        let [_, lagging, _] = cluster.roles();
+        cluster.down.insert(lagging);
+        SCOPES.into_iter().cycle().take(24).for_each(|scope| cluster.count(scope));
+        cluster.down.clear();
+        cluster.run_passes(2);
+        assert_eq!(cluster.mismatches(), []);
+    };
+    test();
+    assert_caught("sums-include-later-entries", test);
+}
+
+#[test]
 fn a_replica_that_replays_the_log_over_a_snapshot_raises_no_alarm() {
     let test = || {
         let mut cluster = Cluster::new(|config| StoreConfig { cache_bytes_max: 4 << 10, ..with_snapshots(config) });
