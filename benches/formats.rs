@@ -28,7 +28,7 @@ fn keys(count: usize) -> PackedKeys {
     keys
 }
 
-/// Records about as long as log entries with so many increments.
+/// Records about as long as log entries with this many increments.
 fn wal_record(c: &mut Criterion) {
     let mut group = c.benchmark_group("WAL record");
     for increments in BATCHES {

@@ -171,7 +171,7 @@ fn sessions_left_open(hostile_client: &HostileClient<'_>) {
     use_sessions(hostile_client, false);
 }
 
-/// Opens so many sessions, some hundred at a time, and sends one increment in each. If they stay open, a new connection
+/// Opens this many sessions, some hundred at a time, and sends one increment in each. If they stay open, a new connection
 /// is made now and then, because the server limits the sessions of each connection.
 fn use_sessions(hostile_client: &HostileClient<'_>, closes: bool) {
     const AT_ONCE: u64 = 500;

@@ -276,8 +276,8 @@ fn window(numbers: Range<u64>, increments: usize, is_late: bool, zipf: &Zipf, pr
     let total = (numbers.end - numbers.start) as usize * increments;
     let (from, one_of) = if is_late { (total / 2, 10) } else { (0, 20) };
     let mut draw = |at: usize| {
-        let is_rising = at >= from && prng.chance(1, one_of);
-        if is_rising { zipf.bounds.len() as u32 / 2 + prng.below(50) as u32 } else { zipf.draw(prng) }
+        let is_trending = at >= from && prng.chance(1, one_of);
+        if is_trending { zipf.bounds.len() as u32 / 2 + prng.below(50) as u32 } else { zipf.draw(prng) }
     };
     let drawn: Vec<u32> = (0..total).map(&mut draw).collect();
     let minute = |(number, drawn): (u64, &[u32])| Minute {

@@ -27,7 +27,7 @@ pub struct CheckpointHeader {
     pub configuration: Vec<u8>,
     /// The secret that determines the order of keys whose hashes collide.
     pub secret: [u64; 2],
-    /// Sessions up to this one had expired.
+    /// Sessions up to this id had expired.
     pub mark: u64,
     /// The meta shard: log time, microseconds.
     pub log_time: u64,
@@ -45,7 +45,7 @@ pub struct DedupPiece {
     pub sessions: Vec<u64>,
     /// The epoch of its current opening.
     pub epochs: Vec<u32>,
-    /// The client has had the answers to requests up to this one.
+    /// The client has had the answers to requests up to this number.
     pub acked_up_to: Vec<u64>,
     /// How many of the records belong to it.
     pub record_counts: Vec<u32>,
@@ -114,7 +114,7 @@ pub struct RegistryPiece {
     pub sessions: Vec<u64>,
     /// The epoch of that session's last opening.
     pub epochs: Vec<u32>,
-    /// The client had the answers to requests up to this one when the session was last closed.
+    /// The client had the answers to requests up to this number when the session was last closed.
     pub acked_up_to: Vec<u64>,
     /// 1 if it was closed.
     pub closed: Vec<u8>,
@@ -241,7 +241,7 @@ pub struct CheckpointFooter {
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// Sessions up to this one had expired at B.
+    /// Sessions up to this id had expired at B.
     pub mark: u64,
     /// Number of pages.
     pub pages: u64,

@@ -29,7 +29,7 @@ use crate::types::location::StoreLocation;
 /// The store that holds a node's replica of the meta shard, if the node has one.
 pub const META_STORE: StoreId = StoreId(0);
 
-/// From so many nodes on, replicas are placed in a ring.
+/// From this many nodes on, replicas are placed in a ring.
 const RING_NODES_MIN: usize = 9;
 
 /// A shard as it was formatted.
@@ -89,13 +89,14 @@ impl ClusterMap {
         assert!((1..=nodes.len().min(GROUP_VOTERS_MAX)).contains(&copies), "each replica has a node of its own");
         assert!(shards > 0 && shards as usize <= SHARDS_MAX, "a cluster has shards");
         let is_ring = level > FormatLevel::FIRST && nodes.len() >= RING_NODES_MIN;
-        let (locations, meta_copies) = match is_ring {
-            true => (place_in_ring(nodes, shards, copies), planner::meta_copies(copies, nodes.len())),
+        let (locations, meta_replicas) = match is_ring {
+            true => (place_in_ring(nodes, shards, copies), planner::meta_replicas(copies, nodes.len())),
             false => (place_replicas(nodes, shards, copies), copies),
         };
         let start = |number: u32| KeyHash(((u128::from(number) << 64) / u128::from(shards)) as u64);
         let home = |(number, locations)| ShardPlacement { start: start(number), shard: ShardId(number + 1), locations };
-        let meta = nodes.iter().take(meta_copies).map(|&(node, _)| StoreLocation { node, store: META_STORE }).collect();
+        let meta =
+            nodes.iter().take(meta_replicas).map(|&(node, _)| StoreLocation { node, store: META_STORE }).collect();
         ClusterMap { epoch: 1, routing_seed, meta, shards: (0..).zip(locations).map(home).collect() }
     }
 

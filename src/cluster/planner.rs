@@ -38,29 +38,29 @@ use crate::types::warning::Warning;
 use layout::Layout;
 
 /// A node gets replicas and leaders only if it was heard so recently, and is not dead. It reports more often.
-pub(crate) const NODE_SILENT_MICROS_MAX: u64 = 8_000_000;
-/// A replica that was silent for longer does not answer at the moment. Leaders send heartbeats much more often.
+pub(crate) const NODE_UNREACHABLE_MICROS_MAX: u64 = 8_000_000;
+/// A replica that was unreachable for longer does not answer at the moment. Leaders send heartbeats much more often.
 pub(crate) const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
-/// A store that should get a replica and is silent for so long is given up for another one.
-const TARGET_SILENT_MICROS_MAX: u64 = 60_000_000;
+/// A store that should get a replica and is unreachable for this long is given up for another one.
+const TARGET_UNREACHABLE_MICROS_MAX: u64 = 60_000_000;
 /// A move is reported as slow if it takes this much longer than its bytes need at the lowest rate of transfers.
 const SLOW_MOVE_MICROS: u64 = 120_000_000;
-/// A store is full when it uses so much of its memory limit.
+/// A store is full when it uses this much of its memory limit.
 const FULL_PERCENT: u64 = 85;
 /// Smaller replicas count like this one for balancing: then their number matters, and not their size.
 const REPLICA_BYTES_MIN: u64 = 16 << 20;
 /// No shard is taken for larger, whatever is reported.
 const SHARD_BYTES_MAX: u64 = 1 << 48;
-/// While a store has so many bytes to receive, it gets no other replica. That is about a second of transfers.
+/// While a store has this many bytes to receive, it gets no other replica. That is about a second of transfers.
 const RECEIVED_BYTES_MAX: u64 = 64 << 20;
-/// While a store has so many replicas to receive, it gets no other one.
+/// While a store has this many replicas to receive, it gets no other one.
 const RECEIVED_REPLICAS_MAX: usize = 8;
 /// Maximum number of placements in a plan.
 const PLACEMENTS_MAX: usize = 64;
-/// A forecast ends after so many plans.
+/// A forecast ends after this many plans.
 const FORECAST_PLANS_MAX: usize = 1_000;
-/// Replicas of the meta shard, if the others have at least three and there are so many nodes.
-const META_COPIES: usize = 5;
+/// Replicas of the meta shard, if the others have at least three and there are this many nodes.
+const META_REPLICAS: usize = 5;
 
 /// What the controller has observed: the latest reports of all stores.
 #[derive(Clone, Debug, Default)]
@@ -72,8 +72,8 @@ pub struct Observed {
     /// How long ago each node was last heard, microseconds; 0 for the controller's own. A node that is missing here was
     /// never heard.
     pub silent_micros: BTreeMap<NodeId, u64>,
-    /// The nodes that have not reported to this controller. They may have been silent for much longer than it knows.
-    pub unheard: BTreeSet<NodeId>,
+    /// The nodes that have not reported to this controller. They may have been unreachable for much longer than it knows.
+    pub unseen: BTreeSet<NodeId>,
     /// The nodes that have no disk space for replicas.
     pub disk_full: BTreeSet<NodeId>,
     /// For how long each shard that is moving has had its placement, microseconds.
@@ -159,7 +159,7 @@ pub fn forecast(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> 
 impl Layout {
     fn move_replicas(&mut self, balances: bool) {
         self.empty_leaving_nodes();
-        self.set_copies();
+        self.set_replication_factor();
         self.spread_zones();
         self.relieve_full_stores();
         if balances {
@@ -186,15 +186,15 @@ fn slow_move_micros(bytes: u64) -> u64 {
 fn meta_nodes(mut zones: Vec<impl Ord>) -> usize {
     zones.sort_unstable();
     let by_zone = || zones.chunk_by(|one, other| one == other);
-    let per_zone_max = if by_zone().count() >= 3 { META_COPIES / 2 } else { usize::MAX };
+    let per_zone_max = if by_zone().count() >= 3 { META_REPLICAS / 2 } else { usize::MAX };
     by_zone().map(|zone| zone.len().min(per_zone_max)).sum()
 }
 
 /// How many replicas the meta shard should have, if other shards have `copies`, on this number of nodes.
 #[must_use]
-pub(super) fn meta_copies(copies: usize, nodes: usize) -> usize {
-    if copies >= 3 && nodes >= META_COPIES && !mutant!("meta-shard-stays-small") {
-        copies.max(META_COPIES)
+pub(super) fn meta_replicas(copies: usize, nodes: usize) -> usize {
+    if copies >= 3 && nodes >= META_REPLICAS && !mutant!("meta-shard-stays-small") {
+        copies.max(META_REPLICAS)
     } else {
         copies
     }

@@ -476,11 +476,11 @@ impl ClusterState {
 
     fn configure(&mut self, settings: ClusterSettings) -> Result<(NodeNumber, bool), ChangeError> {
         let ClusterSettings { copies, dead_after_micros, .. } = settings;
-        let copies_max = self.active().min(GROUP_VOTERS_MAX);
+        let replication_factor_max = self.active().min(GROUP_VOTERS_MAX);
         if copies != self.settings.copies {
-            if usize::from(copies) > copies_max || copies == 0 {
+            if usize::from(copies) > replication_factor_max || copies == 0 {
                 return Err(ChangeError::BadSetting(format!(
-                    "each replica of a shard needs a node of its own: {copies_max} replicas are possible now, not {copies}"
+                    "each replica of a shard needs a node of its own: {replication_factor_max} replicas are possible now, not {copies}"
                 )));
             }
             if copies % 2 == 0 {

@@ -308,7 +308,7 @@ mod tests {
 
     /// C2: a key that rose after other pages were saved, but before its own page was, is found among the highest.
     #[test]
-    fn the_highest_keys_are_found_anew() {
+    fn the_highest_keys_are_found_again() {
         let mut live = Counters::new(setup(4));
         let history: Vec<_> = (0..200u64).map(|number| (number.to_be_bytes().to_vec(), number as i64)).collect();
         for (index, entry) in (1..).zip(&history) {

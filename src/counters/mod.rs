@@ -239,7 +239,7 @@ pub struct CountersConfig {
 }
 
 impl CountersConfig {
-    /// The default configuration for one of so many shards of a cluster.
+    /// The default configuration for one of this many shards of a cluster.
     #[must_use]
     pub fn of_shard(hashes: RangeInclusive<KeyHash>, routing_seed: u64, shards: usize) -> CountersConfig {
         let sketch_members_max = recent::members_per_shard(shards);

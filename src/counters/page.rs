@@ -27,7 +27,7 @@ pub(super) struct TableContext {
     pub(super) keys_max: usize,
 }
 
-/// The search for a hash looks at the tags of so many buckets at once.
+/// The search for a hash looks at the tags of this many buckets at once.
 const GROUP_BUCKETS: usize = 16;
 
 /// How many keys of a page may collide in the index. With more than that, the keys were chosen by an attacker.

@@ -167,7 +167,7 @@ impl Pool {
             + blocks.wasted_bytes
     }
 
-    /// Size of the piece for an index of so many bytes. `None` if the pool has no pieces for it.
+    /// Size of the piece for an index of this many bytes. `None` if the pool has no pieces for it.
     pub(super) fn piece_bytes(&self, index_bytes: usize) -> Option<usize> {
         self.blocks.borrow().size_class(index_bytes).map(piece_bytes)
     }

@@ -55,7 +55,7 @@ use dips::WindowStart;
 
 /// Seconds of a minute, an hour and a day, and how many of each are kept.
 const SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
-/// An entry that is earlier than the one before by at most so many seconds counts as of the same time: leaders have
+/// An entry that is earlier than the one before by at most this many seconds counts as of the same time: leaders have
 /// slightly different clocks.
 const CLOCK_SKEW_SECONDS: u64 = 60;
 /// A closed slice has this part of the members of an open one.
@@ -65,12 +65,12 @@ const STEP_DIVISOR: u64 = 8;
 /// No counts differ in a higher bit than this, except for the sign.
 const NO_STEP: u32 = 63;
 
-/// Windows are exact up to so many different keys in a cluster.
+/// Windows are exact up to this many different keys in a cluster.
 const EXACT_KEYS: usize = 1_024;
 /// Members that a closed slice may have, however many shards there are.
 const CLOSED_MEMBERS_MIN: usize = 32;
 
-/// Members of the open slice in each of so many shards. A closed slice has room for the shard's share of [`EXACT_KEYS`],
+/// Members of the open slice in each of this many shards. A closed slice has room for the shard's share of [`EXACT_KEYS`],
 /// and for four standard deviations more.
 pub(super) fn members_per_shard(shards: usize) -> usize {
     let mean = EXACT_KEYS / shards.max(1);
@@ -122,7 +122,7 @@ pub struct RecentTop {
     pub keys: PackedKeys,
     /// By how much each rose, at least.
     pub rises: Vec<i64>,
-    /// It may have risen by so much more.
+    /// It may have risen by this much more.
     pub errors: Vec<u64>,
     /// All other keys rose by at most this.
     pub unlisted_max: u64,
@@ -472,7 +472,7 @@ impl Merge {
         (risen.collect(), u64::try_from(self.floors).unwrap_or(u64::MAX))
     }
 
-    /// Makes one closed slice of them, with at most so many members.
+    /// Makes one closed slice of them, with at most this many members.
     fn close(
         self,
         table: &Table,

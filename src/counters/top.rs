@@ -210,7 +210,7 @@ pub(super) struct CandidateSet {
     unanswered_rebuilds: u32,
     /// The largest k among the reads that wait for a rebuild; 0 if none waits.
     waiting_k: usize,
-    /// The smallest k that could not be certified since the running rebuild began. Reads of so many keys have to wait
+    /// The smallest k that could not be certified since the running rebuild began. Reads of this many keys have to wait
     /// for its end, because `certification` changes only then. The maximum if no rebuild is running.
     uncertified_k: usize,
     head: Option<CachedHead>,
@@ -362,7 +362,7 @@ impl CandidateSet {
         head.members.push(member);
         if head.members.len() > head.members_max {
             self.head = None;
-            // Rising counts are compared with the last answer only while there is a head.
+            // Trending counts are compared with the last answer only while there is a head.
             self.last_answer = self.last_answer.take().filter(|_| mutant!("answers-outlive-their-head"));
         }
     }

@@ -88,12 +88,12 @@ impl Finalization {
             return None;
         }
         if self.step == FinalizeStep::Ask {
-            let is_silent = |node: &NodeReadiness| node.readiness == Readiness::Silent;
-            if self.reply.nodes.iter().all(is_silent) {
+            let is_unreachable = |node: &NodeReadiness| node.readiness == Readiness::Silent;
+            if self.reply.nodes.iter().all(is_unreachable) {
                 return None;
             }
             self.step = FinalizeStep::Adopt;
-            self.lost = self.reply.nodes.iter().filter(|node| is_silent(node)).map(|node| node.node).collect();
+            self.lost = self.reply.nodes.iter().filter(|node| is_unreachable(node)).map(|node| node.node).collect();
             self.reply.nodes.iter_mut().for_each(|node| node.readiness = Readiness::Silent);
         } else {
             self.step = FinalizeStep::Raise;

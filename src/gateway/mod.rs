@@ -99,7 +99,7 @@ pub struct GatewayConfig {
     pub requires_login: bool,
     /// Age at which sessions expire. Clients are told it when they open one.
     pub session_age_micros: u64,
-    /// A TopK first asks each shard for its even share of the keys, and for a margin of so many standard deviations. It
+    /// A TopK first asks each shard for its even share of the keys, and for a margin of this many standard deviations. It
     /// is [`TOP_FIRST_MARGIN`](crate::types::limits::TOP_FIRST_MARGIN) except in simulations.
     pub top_margin: usize,
     /// The format level that the cluster was founded with.

@@ -80,7 +80,7 @@ fn order(a: &Ranked<'_>, b: &Ranked<'_>) -> Ordering {
 }
 
 impl TopKMerge {
-    /// For the first `k` keys of so many shards. The margin is in standard deviations of a shard's share,
+    /// For the first `k` keys of this many shards. The margin is in standard deviations of a shard's share,
     /// approximately.
     pub(super) fn new(k: usize, shards: usize, margin: usize) -> TopKMerge {
         let share = k.div_ceil(shards.max(1));
@@ -152,7 +152,7 @@ impl TopKMerge {
         ranked
     }
 
-    /// What holds for all shards of a window, if one was asked about. So many keys of each are in the answer.
+    /// What holds for all shards of a window, if one was asked about. This many keys of each are in the answer.
     fn window(&self, own: &[u32]) -> Option<TopWindow> {
         let mut merged = TopWindow::default();
         for ((list, _), own) in self.lists.iter().zip(own) {

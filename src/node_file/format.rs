@@ -106,8 +106,9 @@ impl Content {
         if !(segment_is_valid && stores_are_valid && shards_are_valid) {
             return Err("a number is out of range");
         }
-        let copies_are_valid = (1..=GROUP_VOTERS_MAX.min(self.nodes.len().max(1))).contains(&usize::from(self.copies));
-        if !(copies_are_valid && self.has_valid_nodes()) {
+        let replication_factor_is_valid =
+            (1..=GROUP_VOTERS_MAX.min(self.nodes.len().max(1))).contains(&usize::from(self.copies));
+        if !(replication_factor_is_valid && self.has_valid_nodes()) {
             return Err("the list of nodes or the number of replicas is invalid");
         }
         let awaits_secret = self.join.as_ref().is_some_and(|join| join.number == 0 && join.pending.is_some());

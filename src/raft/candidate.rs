@@ -112,7 +112,7 @@ impl Group {
         }
     }
 
-    /// Another replica asks for pre-votes for the next term. If this one does too, the better log goes on, or else the
+    /// Another replica asks for pre-votes for the next term. If this replica does too, the better log goes on, or else the
     /// lower id. Only the present pre-vote is given up, so a rival that cannot win blocks nobody.
     fn break_tie(&mut self, rival: ReplicaId, last: EntryId, effects: &mut Effects) {
         let own = self.log.last();

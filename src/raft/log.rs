@@ -15,7 +15,7 @@ use super::message::Entry;
 use crate::types::ids::{EntryId, Index, Term};
 use crate::types::limits::RAFT_ENTRY_OVERHEAD_BYTES;
 
-/// When a replica applies an entry, it removes up to so many old ones from memory, or more if the new one needs the
+/// When a replica applies an entry, it removes up to this many old ones from memory, or more if the new one needs the
 /// space. There can be many, because a leader keeps entries for a follower that lags.
 const RAFT_TRIM_ENTRIES_MAX: usize = 64;
 

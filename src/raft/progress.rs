@@ -73,7 +73,7 @@ pub(super) struct Progress {
     /// The flow-control window: appends with entries that are not acknowledged yet, with their last index and size.
     window: VecDeque<(Index, usize)>,
     window_bytes: usize,
-    /// As a learner it may be sent so many bytes without waiting for an answer.
+    /// As a learner it may be sent this many bytes without waiting for an answer.
     credit_bytes: usize,
     /// When it last answered, in this term.
     pub(super) last_contact: Micros,

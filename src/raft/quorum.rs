@@ -25,7 +25,7 @@ pub enum VoteCount {
     Open,
     /// A quorum has granted its votes.
     Won,
-    /// So many voters have refused that there can be no quorum.
+    /// This many voters have refused that there can be no quorum.
     Lost,
 }
 

@@ -108,7 +108,7 @@ impl Group {
         self.term
     }
 
-    /// The replica that this one has voted for in the current term.
+    /// The replica that this replica has voted for in the current term.
     #[must_use]
     pub fn vote(&self) -> ReplicaId {
         self.vote

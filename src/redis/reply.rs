@@ -101,7 +101,7 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
             "UNKNOWN it may have been counted: the session has ended; DKC.SESSION opens another one"
         }
         ErrorCode::OtherContent => {
-            "ERR the session has used this number for another increment; this one was not counted"
+            "ERR the session has used this number for another increment; the new increment was not counted"
         }
         ErrorCode::Fenced => "ERR the number was resolved as not applied; use the next one",
         ErrorCode::BadSession => "ERR no such session; DKC.SESSION opens one",

@@ -483,7 +483,7 @@ impl Server {
                 // It connects to this node, too, which then learns why it is refused.
                 Some(ServerEvent::PeerRefuses | ServerEvent::NewPeer(..)) => deadline = since.plus(MET_MICROS_MAX),
                 Some(ServerEvent::Signal(signal)) => {
-                    tracing::info!(signal, "stopped before another node accepted this one");
+                    tracing::info!(signal, "stopped before another node accepted this node");
                     return Ok(false);
                 }
                 Some(ServerEvent::NodeRemoved(why)) => {

@@ -322,7 +322,7 @@ impl SessionRegistry {
         self.former_openings.push_back(opening);
     }
 
-    /// Expires all sessions up to this one, as far as their ids are in use. Expired sessions never come back.
+    /// Expires all sessions up to this id, as far as their ids are in use. Expired sessions never come back.
     pub fn expire(&mut self, up_to: SessionId) {
         self.expired_up_to = up_to.min(self.last).max(self.expired_up_to);
         while let Some((&first, _)) = self.opened.first_key_value().filter(|(first, _)| **first <= self.expired_up_to) {
@@ -333,7 +333,7 @@ impl SessionRegistry {
         }
     }
 
-    /// All sessions up to this one have expired or ended.
+    /// All sessions up to this id have expired or ended.
     #[must_use]
     pub fn expired_up_to(&self) -> SessionId {
         self.expired_up_to
@@ -369,7 +369,7 @@ impl SessionRegistry {
         self.names.contains_key(name)
     }
 
-    /// Up to `most` names after this one, in order. The second value says whether these are the last ones.
+    /// Up to `most` names after this name, in order. The second value says whether these are the last ones.
     #[must_use]
     pub fn names_after(&self, after: &[u8], most: usize) -> (Vec<NamedSession>, bool) {
         use std::ops::Bound;

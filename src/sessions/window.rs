@@ -362,7 +362,7 @@ impl DedupTable {
         }
     }
 
-    /// Expires all sessions up to this one: drops their windows and refuses their requests from now on.
+    /// Expires all sessions up to this id: drops their windows and refuses their requests from now on.
     pub fn expire(&mut self, expired_up_to: SessionId) {
         if expired_up_to <= self.expired_up_to {
             return;
@@ -424,7 +424,7 @@ impl DedupTable {
         self.windows.get(session).is_some()
     }
 
-    /// All sessions up to this one have expired.
+    /// All sessions up to this id have expired.
     #[must_use]
     pub fn expired_up_to(&self) -> SessionId {
         self.expired_up_to

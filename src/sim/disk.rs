@@ -425,7 +425,7 @@ impl SimDisk {
         self.flipped.is_some()
     }
 
-    /// Plans a crash within recovery, after so many calls.
+    /// Plans a crash within recovery, after this many calls.
     pub(super) fn crash_after_calls(&mut self, calls: u32) {
         self.calls_until_crash = Some(calls);
     }

@@ -13,13 +13,13 @@ use crate::types::ids::UnixSeconds;
 use crate::types::totals::TopWindow;
 use crate::wire::client::TopKReply;
 
-/// An entry that is earlier than the one before by so many seconds at most counts as of the same time.
+/// An entry that is earlier than the one before by this many seconds at most counts as of the same time.
 const SKEW_SECONDS: u64 = 60;
-/// A shard keeps at least so many slices before the present one.
+/// A shard keeps at least this many slices before the present one.
 const SLICES_KEPT: usize = 60;
-/// A window of whole hours goes back at least so many. Each may have a single slice.
+/// A window of whole hours goes back at least this many. Each may have a single slice.
 const HOURS_KEPT: usize = 24;
-/// A window of whole days goes back at least so many. A shard keeps 30, but a clock that jumps can use up two for a day.
+/// A window of whole days goes back at least this many. A shard keeps 30, but a clock that jumps can use up two for a day.
 const DAYS_KEPT: usize = 15;
 const HOUR_SECONDS: u64 = 3_600;
 const DAY_SECONDS: u64 = 86_400;
@@ -40,7 +40,7 @@ pub(super) struct WindowAsked {
 pub(super) struct ShardWindow {
     pub(super) asked: WindowAsked,
     pub(super) reply: TopKReply,
-    /// The sketch has room for so many keys in every slice. If the table never had more, the answer must be exact.
+    /// The sketch has room for this many keys in every slice. If the table never had more, the answer must be exact.
     pub(super) exact_keys_max: usize,
     pub(super) checked: bool,
 }

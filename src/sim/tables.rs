@@ -13,9 +13,9 @@ pub(super) type TableKey = (NamespaceId, u64);
 /// The counters of the default namespace.
 pub(super) const DEFAULT_TABLE: TableKey = (NamespaceId::DEFAULT, 0);
 
-/// So many seconds before its log entry a period may have begun by the clock of a gateway.
+/// This many seconds before its log entry a period may have begun by the clock of a gateway.
 const SKEW_SECONDS: u64 = 60;
-/// So many seconds after a period could last be read, an entry still counts in it.
+/// This many seconds after a period could last be read, an entry still counts in it.
 const LATE_SECONDS: u64 = 40;
 /// So many seconds after that moment an entry deletes it.
 const GRACE_SECONDS: u64 = 50;

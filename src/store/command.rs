@@ -118,7 +118,7 @@ pub enum Command<'a> {
     NoOp,
     /// Requests of clients to a counting shard.
     Batch(Batch<'a>),
-    /// Sessions up to this one have expired.
+    /// Sessions up to this id have expired.
     Expire(SessionId),
     /// Sessions in these ranges have ended.
     Ended(Vec<SessionRange>),
@@ -181,7 +181,7 @@ pub fn map(encoded: &[u8]) -> Vec<u8> {
     entry
 }
 
-/// The entry by which a counting shard expires all sessions up to this one.
+/// The entry by which a counting shard expires all sessions up to this id.
 #[must_use]
 pub fn expire(expired_up_to: SessionId) -> Vec<u8> {
     let mut entry = vec![COMMAND_FORMAT, KIND_EXPIRE];

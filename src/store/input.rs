@@ -28,7 +28,7 @@ pub enum Input {
     Disk(DiskDone),
     /// An operation on a checkpoint's file has finished.
     Checkpoint(FileDone),
-    /// The meta shard has expired all sessions up to this one. May be late, repeated or lost: a later one includes it.
+    /// The meta shard has expired all sessions up to this id. May be late, repeated or lost: a later one includes it.
     SessionsExpired(SessionId),
     /// Sessions in these ranges, which are ascending, have ended. May be late, repeated or lost: it is sent again.
     SessionsEnded(Arc<[SessionRange]>),

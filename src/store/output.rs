@@ -121,7 +121,7 @@ pub enum Broadcast {
     Cluster(Arc<ClusterState>),
     /// The node has saved a cluster state with this revision of the users. The runtime sends it.
     UsersSaved(Revision),
-    /// All sessions up to this one have expired.
+    /// All sessions up to this id have expired.
     SessionsExpired(SessionId),
     /// Sessions in these ranges have ended.
     SessionsEnded(Arc<[SessionRange]>),

@@ -107,7 +107,7 @@ pub enum PartBody {
     },
     /// List the names of sessions. Asked of the meta shard.
     ListSessions {
-        /// Names after this one.
+        /// Names after this name.
         after: Vec<u8>,
         /// At most this many.
         limit: u32,

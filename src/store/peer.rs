@@ -33,7 +33,7 @@ pub enum PeerMessage {
         /// The sender has no memory for new keys.
         memory_full: bool,
     },
-    /// The meta shard has expired all sessions up to this one. The receiving node tells all its stores.
+    /// The meta shard has expired all sessions up to this id. The receiving node tells all its stores.
     SessionsExpired(SessionId),
     /// Sessions in these ranges, which are ascending, have ended. The receiving node tells all its stores. Needs format
     /// level 1.

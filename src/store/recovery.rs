@@ -27,7 +27,7 @@ use crate::types::ids::{CheckpointNumber, EntryId, Index, KeyHash, Micros, Repli
 use crate::types::limits::{RAFT_ENTRY_OVERHEAD_BYTES, REPLICA_CACHE_BYTES_MIN};
 use crate::wal::{CheckpointFile, CheckpointPair, CheckpointRef, GroupState, LogSummary, Record, Recovered};
 
-/// While a store starts, it reports the progress of the log replay each time after so many records.
+/// While a store starts, it reports the progress of the log replay each time after this many records.
 const REPLAY_PROGRESS_RECORDS: u64 = 1_024;
 
 /// What recovery has found in a store.

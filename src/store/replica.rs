@@ -258,7 +258,7 @@ impl Replica {
         self.known_senders.insert(0, (replica, location));
     }
 
-    /// Where another replica of the group is, as far as this one knows: where it last sent a message from, if it has.
+    /// Where another replica of the group is, as far as this replica knows: where it last sent a message from, if it has.
     /// The configuration is less reliable, because it may never be committed, and the same id may then belong to a
     /// replica elsewhere.
     pub(super) fn locate(&self, replica: ReplicaId) -> Option<StoreLocation> {
@@ -271,7 +271,7 @@ impl Replica {
         self.known_senders.iter().copied()
     }
 
-    /// Where the group's replicas are, as far as this one knows.
+    /// Where the group's replicas are, as far as this replica knows.
     pub(super) fn members(&self) -> Vec<StoreLocation> {
         let members = self.group.configuration().1.members().iter().map(|member| member.location);
         if members.len() > 0 {
@@ -506,7 +506,7 @@ impl Replica {
         Ok(())
     }
 
-    /// All sessions up to this one have expired, as far as this shard knows.
+    /// All sessions up to this id have expired, as far as this shard knows.
     pub(super) fn expired_up_to(&self) -> SessionId {
         match &self.machine {
             StateMachine::Counters(shard) => shard.windows.expired_up_to(),

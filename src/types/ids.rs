@@ -190,7 +190,7 @@ impl ShardId {
 }
 
 impl Term {
-    /// The term after this one.
+    /// The next term.
     #[must_use]
     pub fn next(self) -> Term {
         Term(self.0 + 1)
@@ -198,7 +198,7 @@ impl Term {
 }
 
 impl Index {
-    /// The index after this one.
+    /// The next index.
     #[must_use]
     pub fn next(self) -> Index {
         Index(self.0 + 1)
@@ -206,7 +206,7 @@ impl Index {
 }
 
 impl Sequence {
-    /// The sequence after this one.
+    /// The next sequence.
     #[must_use]
     pub fn next(self) -> Sequence {
         Sequence(self.0 + 1)
@@ -219,7 +219,7 @@ impl SessionId {
 }
 
 impl CheckpointNumber {
-    /// The number after this one.
+    /// The next number.
     #[must_use]
     pub fn next(self) -> CheckpointNumber {
         CheckpointNumber(self.0 + 1)
@@ -227,7 +227,7 @@ impl CheckpointNumber {
 }
 
 impl Round {
-    /// The round after this one.
+    /// The next round.
     #[must_use]
     pub fn next(self) -> Round {
         Round(self.0 + 1)
@@ -235,7 +235,7 @@ impl Round {
 }
 
 impl ReadNumber {
-    /// The number after this one. The first one is random, so it may wrap around; 0 is left out.
+    /// The next number. The first one is random, so it may wrap around; 0 is left out.
     #[must_use]
     pub fn next(self) -> ReadNumber {
         ReadNumber(self.0.wrapping_add(1).max(1))
@@ -243,7 +243,7 @@ impl ReadNumber {
 }
 
 impl AppendNumber {
-    /// The number after this one.
+    /// The next number.
     #[must_use]
     pub fn next(self) -> AppendNumber {
         AppendNumber(self.0 + 1)
@@ -254,7 +254,7 @@ impl ReplicaId {
     /// No replica.
     pub const NONE: ReplicaId = ReplicaId(0);
 
-    /// The id after this one.
+    /// The next id.
     #[must_use]
     pub fn next(self) -> ReplicaId {
         ReplicaId(self.0 + 1)
@@ -262,7 +262,7 @@ impl ReplicaId {
 }
 
 impl SegmentEpoch {
-    /// The epoch after this one.
+    /// The next epoch.
     #[must_use]
     pub fn next(self) -> SegmentEpoch {
         SegmentEpoch(self.0 + 1)

@@ -78,16 +78,16 @@ pub const CLIENT_NAME_BYTES_MAX: usize = 64;
 /// Maximum size of the text in an error reply, bytes.
 pub const ERROR_TEXT_BYTES_MAX: usize = 512;
 
-/// Backpressure: when so many requests of a connection wait for answers, the server stops reading from it.
+/// Backpressure: when this many requests of a connection wait for answers, the server stops reading from it.
 pub const CONNECTION_REQUESTS_MAX: usize = 1_024;
-/// Backpressure: when the waiting requests of a connection and the largest answers that they may get have so many
+/// Backpressure: when the waiting requests of a connection and the largest answers that they may get have this many
 /// bytes, the server stops reading from it. One request may exceed the limit; otherwise a large one could never be
 /// accepted.
 pub const CONNECTION_REQUEST_BYTES_MAX: usize = 32 << 20;
-/// Backpressure: when so many bytes of replies are queued for a connection, the server stops reading from it. Requests
+/// Backpressure: when this many bytes of replies are queued for a connection, the server stops reading from it. Requests
 /// that it has already read are still answered.
 pub const CONNECTION_REPLY_BYTES_MAX: usize = 1 << 20;
-/// A partial frame of at most so many bytes is copied to a small buffer until the rest arrives. A larger one keeps its
+/// A partial frame of at most this many bytes is copied to a small buffer until the rest arrives. A larger one keeps its
 /// receive buffer.
 pub const PARTIAL_FRAME_BYTES_COPIED: usize = 4 << 10;
 /// Memory of a store for partial frames, bytes. When it is used up, the connections with the oldest partial frames get
@@ -134,14 +134,14 @@ pub const CLIENT_RETRY_DOUBLINGS_MAX: u32 = 3;
 /// A client sends a hedged request, to another server, when an answer takes much longer than usual, but never sooner
 /// than this.
 pub const CLIENT_HEDGE_MICROS_MIN: u64 = 100_000;
-/// Budget for hedged requests: a client may send one for so many answers.
+/// Budget for hedged requests: a client may send one for this many answers.
 pub const CLIENT_ANSWERS_PER_HEDGE: u32 = 16;
 /// Budget for hedged requests: how many a client may send in a row.
 pub const CLIENT_HEDGES_MAX: u32 = 16;
-/// When requests wait and a server sends nothing at all for so long, a client closes the connection. A healthy server
+/// When requests wait and a server sends nothing at all for this long, a client closes the connection. A healthy server
 /// answers every request sooner, if only with an error.
 pub const CLIENT_SILENCE_MICROS_MAX: u64 = REQUEST_WAIT_MICROS_MAX + 2_000_000;
-/// When a client avoids all nodes that it is connected to, it connects to further ones until it has so many.
+/// When a client avoids all nodes that it is connected to, it connects to further ones until it has this many.
 pub const CLIENT_AVOIDED_NODES_MAX: usize = 8;
 /// How long a client avoids a server that was slow or could not serve a request. It doubles each time the server fails
 /// again.
@@ -185,7 +185,7 @@ pub const LEADER_WAIT_MICROS_MAX: u64 = 2_000_000;
 pub const CLOCK_SKEW_MICROS_MAX: u64 = 1_000_000;
 /// After a start or a step of the clock, no period is deleted until the new time has held for this long.
 pub const CLOCK_HOLD_MICROS: u64 = 15 * 60 * 1_000_000;
-/// When a leader has answered none of a gateway's parts for so long, the gateway asks another replica who leads.
+/// When a leader has answered none of a gateway's parts for this long, the gateway asks another replica who leads.
 pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 /// Fairness: for how long after a light request a store limits heavy clients.
 pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
@@ -330,7 +330,7 @@ pub const RAFT_CACHE_PINNED_BYTES_MAX: usize = 256 << 20;
 pub const RAFT_ENTRY_OVERHEAD_BYTES: usize = 128;
 /// Maximum size of the piece of a checkpoint in one message, bytes.
 pub const CHECKPOINT_CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Timeout of a snapshot transfer that makes no progress. When a follower has been silent for so long, the leader keeps
+/// Timeout of a snapshot transfer that makes no progress. When a follower has been silent for this long, the leader keeps
 /// no entries and makes no checkpoint for it.
 pub const TRANSFER_IDLE_MICROS_MAX: u64 = 2_000_000;
 /// How long a checkpoint that is being sent to a follower is kept although there are newer ones.
@@ -342,7 +342,7 @@ pub const STORE_CACHE_BYTES_MAX: usize = 64 << 20;
 pub const STORE_CACHE_PINNED_FACTOR: usize = 8;
 /// The smallest share of a replica in that memory, however many replicas there are, bytes.
 pub const REPLICA_CACHE_BYTES_MIN: usize = 256 << 10;
-/// If something waits for a store's log and the log makes no progress for so long, the store's replicas stop leading
+/// If something waits for a store's log and the log makes no progress for this long, the store's replicas stop leading
 /// and campaigning.
 pub const LOG_STALL_MICROS_MAX: u64 = 1_000_000;
 /// Interval of a replica's maintenance: whether it still belongs to its group, whether another replica should lead,
@@ -415,7 +415,7 @@ pub const CHECKPOINT_LOG_BYTES_MIN: u64 = 16 << 20;
 pub const CHECKPOINT_RATE_DEFAULT: u64 = 64 << 20;
 /// Lowest rate limit of checkpoints that can be configured, bytes per second.
 pub const CHECKPOINT_RATE_MIN: u64 = 1 << 20;
-/// Write amplification: for each byte of the log, checkpoints write at most so many bytes, even if shards are large.
+/// Write amplification: for each byte of the log, checkpoints write at most this many bytes, even if shards are large.
 pub const CHECKPOINTS_PER_LOG: u64 = 8;
 /// First pause before a failed checkpoint is tried again. It doubles with each failure.
 pub const CHECKPOINT_RETRY_MICROS_MIN: u64 = 1_000_000;
@@ -434,7 +434,7 @@ pub const PAGE_KEYS_MAX: usize = 3_584;
 /// By how many bits the depth of a table's directory may exceed log2(keys / `PAGE_KEYS_MAX`). So the directory has at
 /// most 64 slots for as many keys as fill a page, even if the keys were chosen for their hashes.
 pub const DIRECTORY_DEPTH_SLACK: u32 = 6;
-/// A TopK first asks each shard for its even share of the keys, and for a margin of so many standard deviations. A
+/// A TopK first asks each shard for its even share of the keys, and for a margin of this many standard deviations. A
 /// shard that may have more is asked again.
 pub const TOP_FIRST_MARGIN: usize = 4;
 /// How many candidates the top-k set of a cluster's only shard certifies. With more shards, each certifies fewer. A set

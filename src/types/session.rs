@@ -74,7 +74,7 @@ pub struct RequestSeq {
 pub struct NamedSession {
     /// The name.
     pub name: Vec<u8>,
-    /// Acknowledged up to: when the session was last closed, all requests up to this one were over.
+    /// Acknowledged up to: when the session was last closed, all requests up to this number were over.
     pub progress: Sequence,
     /// Its state.
     pub state: NamedState,

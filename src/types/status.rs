@@ -155,7 +155,7 @@ pub struct ShardStatus {
     pub sessions_max: u64,
     /// Meta shard only: the cluster's format level, as far as this replica knows.
     pub level: FormatLevel,
-    /// Expired up to: sessions up to this one have expired in this shard.
+    /// Expired up to: sessions up to this id have expired in this shard.
     pub session_mark: SessionId,
     /// Index of the newest checkpoint, 0 if there is none. After a restart the log is replayed from here.
     pub checkpoint_index: Index,

@@ -19,7 +19,7 @@ pub struct Totals {
 pub struct TopWindow {
     /// When the window begins.
     pub since: UnixSeconds,
-    /// For each key: it may have risen by so much more than the answer says.
+    /// For each key: it may have risen by this much more than the answer says.
     pub errors: Vec<u64>,
     /// No key that is not listed rose by more.
     pub unlisted_max: u64,

@@ -379,7 +379,7 @@ impl<'a> LogReader<'a> {
                 None => above.is_none_or(|above| epoch.next() == above),
             };
             if !is_next {
-                let what = "the segment after this one is missing".to_string();
+                let what = "the next segment is missing".to_string();
                 return Err(refusal(RecoveryCase::SegmentMissing, epoch, 0, what));
             }
             above = Some(epoch);
@@ -495,7 +495,7 @@ impl<'a> LogReader<'a> {
         let load = fixed_end.map_or(self.config.segment_bytes, |end| end.offset);
         let (mut offset, crc) = segment.after_header;
         if load < offset || load > self.config.segment_bytes || !load.is_multiple_of(WAL_BLOCK_BYTES as u64) {
-            return Err(end_moved(load, "the next segment names an impossible end of this one"));
+            return Err(end_moved(load, "the next segment names an impossible end of this segment"));
         }
         self.load(epoch, load)?;
         let mut chain = Chain { store: self.identity.store, epoch, crc };

@@ -107,14 +107,14 @@ pub enum Request<'a> {
     CloseSession {
         /// The session.
         credentials: Credentials,
-        /// Acknowledged up to: the results of all requests up to this one are known, and no later request was sent.
+        /// Acknowledged up to: the results of all requests up to this number are known, and no later request was sent.
         progress: Sequence,
         /// The input up to `progress`, if the session tracks its input.
         input: Option<InputProgress>,
     },
     /// List the names of sessions.
     ListSessions {
-        /// Only names after this one. Empty: from the first one.
+        /// Only names after this name. Empty: from the first one.
         after: &'a [u8],
         /// From 1 to [`SESSIONS_LISTED_MAX`].
         limit: u32,

@@ -24,7 +24,7 @@ const SHARDS: u32 = 4;
 const BATCH: u64 = 10_000;
 /// A period is long enough to be filled at this rate, or at that in the variable `DKC_FILL_RATE`.
 const KEYS_PER_SECOND: u64 = 300_000;
-/// So many keys are counted in each later period. Then every shard has some.
+/// This many keys are counted in each later period. Then every shard has some.
 const FEW_KEYS: u64 = 100;
 /// So long after its end a period that is not kept is deleted.
 const GRACE: Duration = Duration::from_secs(50);

@@ -31,7 +31,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// When its queued requests have so many bytes, a client sends them without being told to.
+/// When its queued requests have this many bytes, a client sends them without being told to.
 const CLIENT_FLUSH_BYTES: usize = 256 << 10;
 
 /// A connection to one server. It never retries: applications should use [`Client`](super::Client).

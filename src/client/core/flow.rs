@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// How many copies of one request may wait for an answer. When there are more, the connection of the oldest copy is
 /// closed.
-const CLIENT_COPIES_MAX: usize = 4;
+const CLIENT_ATTEMPTS_MAX: usize = 4;
 /// Pause before a client retries when a server's memory or disk is full. It is long because every copy is written once
 /// more to the logs of the shards that have space.
 const CLIENT_FULL_BACK_OFF_MICROS: u64 = 2_000_000;
@@ -283,7 +283,7 @@ impl Client {
         if now < in_full {
             // Not to the same server: it would only do the same work twice.
             let has_untried =
-                pending.unanswered.len() < CLIENT_COPIES_MAX && self.links.has_untried(now, &pending.unanswered);
+                pending.unanswered.len() < CLIENT_ATTEMPTS_MAX && self.links.has_untried(now, &pending.unanswered);
             if !(has_untried && self.hedging.take_hedge()) {
                 return self.set_timer(id, in_full);
             }
@@ -296,7 +296,7 @@ impl Client {
             attempt.sent.plus(silence_timeout) <= now
                 && last_progress.is_some_and(|last_progress| last_progress <= attempt.sent)
         };
-        let oldest = pending.unanswered.first().filter(|_| pending.unanswered.len() >= CLIENT_COPIES_MAX);
+        let oldest = pending.unanswered.first().filter(|_| pending.unanswered.len() >= CLIENT_ATTEMPTS_MAX);
         let dead: BTreeSet<LinkId> =
             pending.unanswered.iter().filter(is_silent).chain(oldest).map(|attempt| attempt.link).collect();
         self.hedging.dead_links = self.hedging.dead_links.saturating_add(u32::from(!dead.is_empty()));

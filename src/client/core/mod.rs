@@ -208,7 +208,7 @@ pub enum Op {
     },
     /// List named sessions. Answered by [`Answer::Sessions`].
     ListSessions {
-        /// Only names after this one, in byte order; if empty, all names.
+        /// Only names after this name, in byte order; if empty, all names.
         after: Vec<u8>,
         /// Names in the answer, at most: from 1 to [`SESSIONS_LISTED_MAX`].
         limit: u32,

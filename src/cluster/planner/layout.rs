@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use super::problems::{Obstacle, Problem, Problems};
 use super::{
-    ANSWER_MICROS_MAX, FULL_PERCENT, NODE_SILENT_MICROS_MAX, Observed, PLACEMENTS_MAX, RECEIVED_BYTES_MAX,
-    RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, SHARD_BYTES_MAX, TARGET_SILENT_MICROS_MAX, meta_copies, meta_nodes,
-    slow_move_micros,
+    ANSWER_MICROS_MAX, FULL_PERCENT, NODE_UNREACHABLE_MICROS_MAX, Observed, PLACEMENTS_MAX, RECEIVED_BYTES_MAX,
+    RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, SHARD_BYTES_MAX, TARGET_UNREACHABLE_MICROS_MAX, meta_nodes,
+    meta_replicas, slow_move_micros,
 };
 use crate::cluster::ClusterMap;
 use crate::cluster::state::ClusterState;
@@ -67,7 +67,7 @@ pub(super) struct StoreEntry {
 /// How well a replica does. Ascending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Health {
-    /// It has been silent for so long that another one is needed.
+    /// It has been unreachable for so long that another one is needed.
     Dead,
     /// It does not answer at the moment.
     Silent,
@@ -192,7 +192,7 @@ impl Layout {
         let is_present = |node: &&NodeEntry| {
             node.state == NodeState::Active && (node.is_drained || node.silent_micros <= settings.dead_after_micros)
         };
-        layout.copies[0] = meta_copies(
+        layout.copies[0] = meta_replicas(
             layout.copies[1],
             meta_nodes(layout.nodes.iter().filter(is_present).map(|node| node.zone).collect()),
         );
@@ -236,9 +236,9 @@ impl Layout {
             }));
             let silent_micros = observed.silent_micros.get(&described.node).copied().unwrap_or(u64::MAX);
             let is_drained = record.drain_micros > 0;
-            // A node must not be chosen again as soon as it was given up, so it has to be silent for less time than that.
-            let is_heard = silent_micros <= NODE_SILENT_MICROS_MAX.min(self.dead_after_micros / 2)
-                && !observed.unheard.contains(&described.node);
+            // A node must not be chosen again as soon as it was given up, so it has to be unreachable for less time than that.
+            let is_seen = silent_micros <= NODE_UNREACHABLE_MICROS_MAX.min(self.dead_after_micros / 2)
+                && !observed.unseen.contains(&described.node);
             self.nodes.push(NodeEntry {
                 id: described.node,
                 number,
@@ -251,7 +251,7 @@ impl Layout {
                 stores: first..self.stores.len(),
                 is_drained,
                 silent_micros,
-                is_usable: record.state == NodeState::Active && !is_drained && is_heard,
+                is_usable: record.state == NodeState::Active && !is_drained && is_seen,
                 is_disk_full: observed.disk_full.contains(&described.node),
                 peer_address: described.peers.clone(),
                 leaders: 0,
@@ -335,8 +335,8 @@ impl Layout {
             let problem = match self.silent_micros(members, store) {
                 // A replica that has lost its log has an alarm of its own.
                 u64::MAX => continue,
-                _ if node.silent_micros > NODE_SILENT_MICROS_MAX => continue,
-                silent if silent > NODE_SILENT_MICROS_MAX => {
+                _ if node.silent_micros > NODE_UNREACHABLE_MICROS_MAX => continue,
+                silent if silent > NODE_UNREACHABLE_MICROS_MAX => {
                     Problem::PortClosed(node.number, node.peer_address.clone())
                 }
                 _ if !missing.contains(&store) => continue,
@@ -360,14 +360,15 @@ impl Layout {
         let votes = |store: &usize| voters.iter().any(|voter| voter.store == *store);
         // If a shard only drops replicas, nothing was copied for it, so another choice costs nothing.
         let shrinks = wanted.len() < voters.len() && wanted.iter().all(votes);
-        let patience = if shrinks { ANSWER_MICROS_MAX } else { TARGET_SILENT_MICROS_MAX };
+        let patience = if shrinks { ANSWER_MICROS_MAX } else { TARGET_UNREACHABLE_MICROS_MAX };
         let is_lost = |store| self.silent_micros(members, store) >= patience.min(self.dead_after_of(store));
         let lost = awaited(&wanted, &voters, is_lost);
         let can_change = is_stable && !voters.is_empty();
         if can_change && !lost.is_empty() {
             return self.stuck.push(Stuck { shard, voters, lost });
         }
-        let silent = awaited(&wanted, &voters, |store| self.silent_micros(members, store) > NODE_SILENT_MICROS_MAX);
+        let silent =
+            awaited(&wanted, &voters, |store| self.silent_micros(members, store) > NODE_UNREACHABLE_MICROS_MAX);
         if !self.is_forecast {
             silent.into_iter().for_each(|store| self.note_waiting(shard, store, Problem::Waiting));
         }
@@ -380,7 +381,7 @@ impl Layout {
     /// Notes that a shard waits for a store's node, unless that node runs: then the advice to start it would mislead.
     pub(super) fn note_waiting(&mut self, shard: usize, store: usize, problem: impl FnOnce(NodeNumber) -> Problem) {
         let node = self.node_of(store);
-        if node.silent_micros > NODE_SILENT_MICROS_MAX {
+        if node.silent_micros > NODE_UNREACHABLE_MICROS_MAX {
             self.problems.add(problem(node.number), self.shards[shard].id);
         }
     }
@@ -391,9 +392,9 @@ impl Layout {
         if is_leaving { ANSWER_MICROS_MAX } else { self.dead_after_micros }
     }
 
-    /// How long a store that should get a replica may be silent. A dead node gets none, however short `dead-after` is.
-    fn target_silent_max(&self) -> u64 {
-        TARGET_SILENT_MICROS_MAX.min(self.dead_after_micros)
+    /// How long a store that should get a replica may be unreachable. A dead node gets none, however short `dead-after` is.
+    fn target_unreachable_max(&self) -> u64 {
+        TARGET_UNREACHABLE_MICROS_MAX.min(self.dead_after_micros)
     }
 
     /// The replicas that a shard has, if the report is not outdated.
@@ -408,12 +409,12 @@ impl Layout {
             self.nodes[node].has_replicas = true;
         }
         let leader = self.node_of(self.position_of(*leader)?);
-        if leader.silent_micros > NODE_SILENT_MICROS_MAX {
+        if leader.silent_micros > NODE_UNREACHABLE_MICROS_MAX {
             return None;
         }
-        let silent_max = self.target_silent_max();
+        let unreachable_max = self.target_unreachable_max();
         for (store, member) in &known {
-            self.stores[*store].is_suspect |= member.silent_micros >= silent_max;
+            self.stores[*store].is_suspect |= member.silent_micros >= unreachable_max;
         }
         (known.len() == load.members.len()).then_some(known)
     }
@@ -487,7 +488,7 @@ impl Layout {
         self.weight(shard) / self.stores[store].capacity
     }
 
-    /// Replicas on silent and drained nodes stay there, so they are left out.
+    /// Replicas on unreachable and drained nodes stay there, so they are left out.
     fn mean_share(&self) -> f64 {
         let (mut weight, mut capacity) = (0.0, 0.0);
         for store in &self.stores {
@@ -511,7 +512,7 @@ impl Layout {
         store.bytes_max == 0 || sum < max || mutant!("placed-where-it-does-not-fit")
     }
 
-    /// How many bytes a store has above 85 % of its memory. Its replicas alone must have so many, because other memory
+    /// How many bytes a store has above 85 % of its memory. Its replicas alone must have this many, because other memory
     /// does not become free when they leave.
     pub(super) fn excess_bytes(&self, store: usize) -> u64 {
         let store = &self.stores[store];
@@ -628,12 +629,12 @@ impl Layout {
     pub(super) fn is_healthy(&self, shard: usize) -> bool {
         let ShardEntry { replicas, is_settled, .. } = &self.shards[shard];
         *is_settled
-            && replicas.len() == self.copies_of(shard)
+            && replicas.len() == self.replication_factor_of(shard)
             && replicas.iter().all(|replica| replica.health == Health::Ready)
     }
 
     /// How many replicas a shard should have.
-    pub(super) fn copies_of(&self, shard: usize) -> usize {
+    pub(super) fn replication_factor_of(&self, shard: usize) -> usize {
         self.copies[usize::from(shard != 0)]
     }
 

@@ -20,7 +20,7 @@ impl Layout {
             let mut replicas = self.shards[shard].replicas.clone();
             let is_active = |voter: &ReplicaEntry| self.node_of(voter.store).state == NodeState::Active;
             let is_lost = |voter: &ReplicaEntry| lost.contains(&voter.store);
-            let has_enough = voters.len() >= replicas.len().min(self.copies_of(shard));
+            let has_enough = voters.len() >= replicas.len().min(self.replication_factor_of(shard));
             if (has_enough || voters.iter().any(is_lost)) && voters.iter().all(is_active) {
                 // In the middle of a change their number can be even.
                 if voters.len().is_multiple_of(2)
@@ -43,7 +43,7 @@ impl Layout {
                 match self.target(shard, &others.collect::<Vec<_>>(), true) {
                     Ok(found) => replicas[at].store = found,
                     // A shard that was to have more replicas than before needs no other one.
-                    Err(_) if replicas.len() > self.copies_of(shard) => _ = replicas.remove(at),
+                    Err(_) if replicas.len() > self.replication_factor_of(shard) => _ = replicas.remove(at),
                     Err(why) => self.note_waiting(shard, store, |node| Problem::Awaited(node, why)),
                 }
             }
@@ -74,18 +74,18 @@ impl Layout {
         }
     }
 
-    /// Replaces replicas that have been silent for too long. Shards that have the fewest left come first.
+    /// Replaces replicas that have been unreachable for too long. Shards that have the fewest left come first.
     pub(super) fn replace_dead(&mut self) {
         let is_dead = |replica: &&ReplicaEntry| replica.health == Health::Dead;
         let lacking = (0..self.shards.len()).filter_map(|shard| {
             let replicas = &self.shards[shard].replicas;
             let dead = replicas.iter().filter(is_dead).count();
-            let is_lacking = dead > 0 && replicas.len() <= self.copies_of(shard) && self.is_open(shard);
+            let is_lacking = dead > 0 && replicas.len() <= self.replication_factor_of(shard) && self.is_open(shard);
             is_lacking.then_some((replicas.len() - dead, shard))
         });
         let mut lacking: Vec<(usize, usize)> = lacking.collect();
         lacking.sort_unstable();
-        let paused = if lacking.is_empty() { None } else { self.silent_nodes() };
+        let paused = if lacking.is_empty() { None } else { self.unreachable_nodes() };
         for (_, shard) in lacking {
             let replicas = self.shards[shard].replicas.iter().enumerate().filter(|(_, replica)| is_dead(replica));
             let replicas = replicas.map(|(at, replica)| (at, self.node_of(replica.store)));
@@ -105,26 +105,26 @@ impl Layout {
     /// Whether a dead voter may be replaced: its node is leaving, or it is neither drained nor one of many.
     fn may_replace(&self, voter: &ReplicaEntry) -> bool {
         let node = self.node_of(voter.store);
-        let is_wanted = node.state == NodeState::Active && (node.is_drained || self.silent_nodes().is_some());
+        let is_wanted = node.state == NodeState::Active && (node.is_drained || self.unreachable_nodes().is_some());
         voter.health == Health::Dead && !is_wanted
     }
 
-    /// The number of nodes that are silent, if these are so many that it may be a failure of the network: all nodes of
+    /// The number of nodes that are unreachable, if these are this many that it may be a failure of the network: all nodes of
     /// a zone with several, or more than a tenth of all, but at least two. Nodes without replicas do not count, and
     /// neither do those that are leaving or drained.
-    fn silent_nodes(&self) -> Option<usize> {
+    fn unreachable_nodes(&self) -> Option<usize> {
         let concerned = self.nodes.iter().filter(|node| node.has_replicas && node.state == NodeState::Active);
-        let (mut all, mut all_silent) = (0, 0);
+        let (mut all, mut all_unreachable) = (0, 0);
         let mut zones: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
         for node in concerned {
             let silent = usize::from(!node.is_drained && node.silent_micros > self.dead_after_micros);
             let zone = zones.entry(node.zone).or_default();
             *zone = (zone.0 + 1, zone.1 + silent);
-            (all, all_silent) = (all + 1, all_silent + silent);
+            (all, all_unreachable) = (all + 1, all_unreachable + silent);
         }
-        let is_zone_silent = zones.values().any(|(nodes, silent)| *nodes > 1 && nodes == silent);
-        let is_paused = is_zone_silent || all_silent > (all / 10).max(1);
-        (is_paused && !mutant!("replaced-whatever-is-silent")).then_some(all_silent)
+        let is_zone_unreachable = zones.values().any(|(nodes, silent)| *nodes > 1 && nodes == silent);
+        let is_paused = is_zone_unreachable || all_unreachable > (all / 10).max(1);
+        (is_paused && !mutant!("replaced-whatever-is-silent")).then_some(all_unreachable)
     }
 
     /// Moves replicas away from leaving nodes. The preferred leader goes last.
@@ -134,7 +134,7 @@ impl Layout {
         }
         for shard in 0..self.shards.len() {
             let replicas = &self.shards[shard].replicas;
-            if !self.is_open(shard) || replicas.len() > self.copies_of(shard) {
+            if !self.is_open(shard) || replicas.len() > self.replication_factor_of(shard) {
                 continue;
             }
             let leaves = |replica: &ReplicaEntry| {
@@ -149,18 +149,18 @@ impl Layout {
     }
 
     /// Adds or removes replicas where the number is not the one that was set. Shards with the fewest come first.
-    pub(super) fn set_copies(&mut self) {
+    pub(super) fn set_replication_factor(&mut self) {
         let count = |shard: usize| self.shards[shard].replicas.len();
-        let wrong = (0..self.shards.len()).filter(|shard| count(*shard) != self.copies_of(*shard));
+        let wrong = (0..self.shards.len()).filter(|shard| count(*shard) != self.replication_factor_of(*shard));
         let mut wrong: Vec<(usize, usize)> = wrong.map(|shard| (count(shard), shard)).collect();
         wrong.sort_unstable();
         for (count, shard) in wrong {
             if !self.is_open(shard) {
                 continue;
             }
-            if count > self.copies_of(shard) {
-                self.remove_copies(shard);
-            } else if let Err(why) = self.add_copies(shard) {
+            if count > self.replication_factor_of(shard) {
+                self.remove_replicas(shard);
+            } else if let Err(why) = self.add_replicas(shard) {
                 self.problems.add(Problem::Copies(count, why), self.shards[shard].id);
             }
         }
@@ -168,10 +168,10 @@ impl Layout {
 
     /// From an odd number to the next one in a single step. An even number of voters tolerates no more failures than
     /// one voter less, and two voters none at all.
-    fn add_copies(&mut self, shard: usize) -> Result<(), Obstacle> {
+    fn add_replicas(&mut self, shard: usize) -> Result<(), Obstacle> {
         let before = &self.shards[shard].replicas;
         let step = if mutant!("second-replica-votes-alone") { 1 } else { 1 + before.len() % 2 };
-        let count = (before.len() + step).min(self.copies_of(shard));
+        let count = (before.len() + step).min(self.replication_factor_of(shard));
         let mut replicas = before.clone();
         while replicas.len() < count {
             let others: Vec<usize> = replicas.iter().map(|replica| replica.store).collect();
@@ -185,10 +185,10 @@ impl Layout {
     }
 
     /// The replicas stay that do best, on nodes that stay and are not drained, in different zones, and in the emptiest stores.
-    fn remove_copies(&mut self, shard: usize) {
+    fn remove_replicas(&mut self, shard: usize) {
         let before = &self.shards[shard].replicas;
         let mut replicas = before.clone();
-        while replicas.len() > self.copies_of(shard) {
+        while replicas.len() > self.replication_factor_of(shard) {
             let value = |at: &usize| {
                 let ReplicaEntry { store, health } = replicas[*at];
                 let others = replicas.iter().map(|replica| replica.store).filter(|other| *other != store);

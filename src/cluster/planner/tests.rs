@@ -17,7 +17,7 @@ const STEP_MICROS: u64 = 20_000_000;
 const DEAD_AFTER_MICROS: u64 = 120_000_000;
 /// How many random clusters are tried.
 const RANDOM_CLUSTERS: u64 = 200;
-/// After so many steps in which nothing happens, nothing will.
+/// After this many steps in which nothing happens, nothing will.
 const QUIET_STEPS: usize = 8;
 
 /// A shard as it is.
@@ -62,7 +62,7 @@ struct World {
 struct Shape {
     stores: u16,
     memory_bytes_max: u64,
-    /// Nodes are in so many zones in turn; 0: in none.
+    /// Nodes are in this many zones in turn; 0: in none.
     zones: u64,
 }
 
@@ -119,7 +119,7 @@ impl World {
         self.silent_micros.insert(NodeId(node), 0);
     }
 
-    fn set_copies(&mut self, copies: u8) -> bool {
+    fn set_replication_factor(&mut self, copies: u8) -> bool {
         self.change(ClusterChange::Configure(ClusterSettings { copies, ..*self.state.settings() }))
     }
 
@@ -239,10 +239,10 @@ impl World {
             assert!(placed.insert(*shard), "one placement a shard: {context}");
             let (revision, wanted) = self.wanted(*shard);
             let shrinks = wanted.len() < group.voters.len() && wanted.iter().all(|at| group.voters.contains(at));
-            let silent_max = if shrinks { ANSWER_MICROS_MAX } else { TARGET_SILENT_MICROS_MAX };
-            let silent_max = silent_max.min(self.state.settings().dead_after_micros);
+            let unreachable_max = if shrinks { ANSWER_MICROS_MAX } else { TARGET_UNREACHABLE_MICROS_MAX };
+            let unreachable_max = unreachable_max.min(self.state.settings().dead_after_micros);
             let is_lost = |at: &StoreLocation| {
-                self.silent_micros[&at.node] >= silent_max || !(self.is_up(at) || self.is_active(at))
+                self.silent_micros[&at.node] >= unreachable_max || !(self.is_up(at) || self.is_active(at))
             };
             let is_reached = wanted.len() == group.voters.len() && wanted.iter().all(|at| group.voters.contains(at));
             let is_there = group.revision == revision && is_reached && group.learners.is_empty();
@@ -263,8 +263,8 @@ impl World {
             assert!(answering >= staying.min(stores.len() / 2 + 1), "no majority stays: {context}");
             for at in added.into_iter().filter(|at| !group.learners.contains(at) && !wanted.contains(at)) {
                 assert!(received.insert(*at), "one new replica a store: {context}");
-                let is_heard = self.silent_micros[&at.node] <= NODE_SILENT_MICROS_MAX;
-                assert!(self.is_active(at) && is_heard && !self.is_drained(at), "{context}");
+                let is_seen = self.silent_micros[&at.node] <= NODE_UNREACHABLE_MICROS_MAX;
+                assert!(self.is_active(at) && is_seen && !self.is_drained(at), "{context}");
                 let max = self.state.find(at.node).expect("known").1.description.memory_bytes_max;
                 let used = observed.stores.get(at).copied().unwrap_or(0) + group.bytes;
                 assert!(max == 0 || group.bytes == 0 || used < max / 100 * 85 + 100, "it does not fit: {context}");
@@ -331,7 +331,7 @@ impl World {
             "" => node.to_string(),
             zone => zone.to_owned(),
         };
-        let meta = meta_copies(copies, meta_nodes(self.leaders().into_keys().map(zone).collect()));
+        let meta = meta_replicas(copies, meta_nodes(self.leaders().into_keys().map(zone).collect()));
         for (shard, group) in &self.groups {
             let wanted = if *shard == ShardId::META { meta } else { copies };
             assert!(group.voters.len() == wanted || !self.problems.is_empty(), "{shard}: {:?}", group.voters);
@@ -383,7 +383,7 @@ fn random_cluster(seed: u64) {
             }
             3 => _ = world.change(ClusterChange::Decommission(number)),
             4 => _ = world.change(ClusterChange::Drain { node: number, micros: prng.below(2) }),
-            5 => _ = world.set_copies([1, 3, 3, 5][prng.below(4) as usize]),
+            5 => _ = world.set_replication_factor([1, 3, 3, 5][prng.below(4) as usize]),
             6 => _ = world.change(ClusterChange::Recommission(number)),
             _ if !is_gone => _ = world.silent_micros.insert(NodeId(node), STEP_MICROS),
             _ => {}
@@ -516,7 +516,7 @@ fn copies_change_in_steps_that_never_need_two_of_two() {
             world.settle(false);
             copied = world.copied.len();
         }
-        assert!(world.set_copies(copies));
+        assert!(world.set_replication_factor(copies));
         world.settle(false);
         for (shard, group) in &world.groups {
             assert_eq!(group.voters.len(), if *shard == ShardId::META { meta } else { usize::from(copies) });
@@ -637,7 +637,7 @@ fn a_voter_that_dies_while_its_shard_moves_is_replaced() {
     for copies in [3, 5] {
         let mut world = World::new(1, 6, PLAIN, 24, 3, 1 << 20);
         world.join(7, PLAIN);
-        assert!(world.set_copies(copies));
+        assert!(world.set_replication_factor(copies));
         for _ in 0..3 {
             assert!(world.step(false));
         }
@@ -747,7 +747,7 @@ fn a_single_server_becomes_three_and_never_depends_on_one_new_node() {
             assert_eq!(world.copied, []);
             assert!(world.problems[0].contains("--replication-factor 3"), "{:?}", world.problems);
         }
-        assert!(world.set_copies(3));
+        assert!(world.set_replication_factor(3));
         (0..steps).for_each(|_| _ = world.step(false));
         world.silent_micros.insert(NodeId(2), STEP_MICROS);
         world.settle(false);
@@ -795,7 +795,7 @@ fn waiting_for_a_leaving_node_is_noticed() {
 #[test]
 fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
     let mut world = World::new(1, 3, PLAIN, 6, 3, 1 << 20);
-    assert!(world.set_copies(1));
+    assert!(world.set_replication_factor(1));
     assert!(world.step(false));
     world.silent_micros.insert(world.wanted(ShardId(1)).1[0].node, STEP_MICROS);
     world.settle(false);

@@ -113,7 +113,7 @@ impl Admin {
                     return;
                 }
                 Some(wrong) if !std::mem::replace(&mut was_logged, true) => {
-                    tracing::warn!(wrong, "not ready yet; check that the other nodes run and accept this one");
+                    tracing::warn!(wrong, "not ready yet; check that the other nodes run and accept this node");
                 }
                 Some(_) => {}
             }

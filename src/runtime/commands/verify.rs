@@ -38,7 +38,7 @@ use crate::types::status::StoreStatus;
 use crate::wal::recovery::RecoveryCase;
 use crate::wal::{CheckpointFile, DiskAction, DiskDone};
 
-/// `dkc-server --verify` runs a store on a simulated disk until it is open. It gives up after so many loop iterations;
+/// `dkc-server --verify` runs a store on a simulated disk until it is open. It gives up after this many loop iterations;
 /// a few are enough.
 const VERIFY_TURNS_MAX: usize = 10_000;
 

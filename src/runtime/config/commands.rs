@@ -21,9 +21,9 @@ pub enum ServerCommand {
     NewCluster(NewCluster),
     /// Format a node's data directory from the cluster file. Then start the node with `dkc-server --data-dir DIR`
     Format(Format),
-    /// Run a whole cluster on this machine, to try it: one process per node, all of which end with this one
+    /// Run a whole cluster on this machine, to try it: one process per node, all of which end with this command
     Local(Local),
-    /// Invite a new node to the cluster of this one: print a file, which is secret. On the new machine: `dkc-server join
+    /// Invite a new node to this node's cluster: print a file, which is secret. On the new machine: `dkc-server join
     /// FILE --at HOST:PORT`. Works while the server runs
     Invite(Invite),
     /// Join a cluster as a new node, and serve. The same command line also starts the node later, without the file

@@ -93,10 +93,10 @@ impl ClusterContent {
             return Err("it was written by a newer version".into());
         }
         self.nodes.iter().try_for_each(ClusterMember::check)?;
-        let copies_max = self.nodes.len().min(GROUP_VOTERS_MAX);
-        if !(1..=copies_max).contains(&usize::from(self.copies)) {
+        let replication_factor_max = self.nodes.len().min(GROUP_VOTERS_MAX);
+        if !(1..=replication_factor_max).contains(&usize::from(self.copies)) {
             return Err(format!(
-                "{} nodes can hold 1 to {copies_max} replicas of a shard, not {}",
+                "{} nodes can hold 1 to {replication_factor_max} replicas of a shard, not {}",
                 self.nodes.len(),
                 self.copies
             ));

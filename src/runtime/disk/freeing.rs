@@ -25,7 +25,7 @@ use rustix::fs::FallocateFlags;
 use super::fill_pace::IDLE_AFTER;
 use super::log_ops::has_room;
 
-/// So many files wait to be freed, at most. Further ones are freed at once.
+/// This many files wait to be freed, at most. Further ones are freed at once.
 const WAITING_FILES_MAX: usize = 32;
 /// Disk space counts as short unless this much is free, and as much again as waits to be freed.
 const ROOM_BYTES_MIN: u64 = 1 << 30;
@@ -35,7 +35,7 @@ const PIECE_BYTES_MIN: u64 = 512 << 10;
 const PIECE_BYTES_MAX: u64 = 16 << 20;
 /// Bytes that are freed without a pause for each byte of log.
 const FREED_PER_LOG_BYTE: u64 = 8;
-/// A pause is so many times as long as the piece before it took.
+/// A pause is this many times as long as the piece before it took.
 const PAUSE_FACTOR: u32 = 15;
 /// The longest pause. So at least 30 MiB are freed in a second, if the disk can.
 const PAUSE_MAX: Duration = Duration::from_millis(16);

@@ -49,7 +49,7 @@ pub(super) struct Incoming {
     is_held: bool,
     since: Micros,
     /// When it last sent something.
-    heard_at: Micros,
+    last_seen_at: Micros,
 }
 
 impl Incoming {
@@ -64,7 +64,7 @@ impl Incoming {
             start_confirmed: false,
             is_held: false,
             since: now,
-            heard_at: now,
+            last_seen_at: now,
         }
     }
 
@@ -85,8 +85,8 @@ impl Incoming {
         self.is_held = false;
     }
 
-    pub(super) fn heard_at(&self) -> Micros {
-        self.heard_at
+    pub(super) fn last_seen_at(&self) -> Micros {
+        self.last_seen_at
     }
 
     pub(super) fn is_flushed(&self) -> bool {
@@ -140,7 +140,7 @@ impl Incoming {
                 }
             };
             allowance.spend(frame.payload.len());
-            self.heard_at = now;
+            self.last_seen_at = now;
             let asker = self.from.unwrap_or_default().0;
             let frame = decode(frame.kind, frame.payload, asker).map_err(|error| error.text)?;
             if let Some((from, start)) = self.from

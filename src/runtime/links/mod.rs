@@ -90,7 +90,7 @@ const LINKS_OF_STORE_MAX: usize = 3;
 /// round trip on a network for which the election timeout fits.
 const FORMER_LEADER_WAIT_MICROS_MAX: u64 = 20_000;
 /// A node that has sent something within this time is known to run.
-const HEARD_MICROS_MAX: u64 = 1_000_000;
+const LAST_SEEN_MICROS_MAX: u64 = 1_000_000;
 
 /// Parts that were sent to the former leader of a shard.
 struct Superseded {
@@ -264,8 +264,10 @@ impl Links {
     /// Whether the node at the end of a route has sent something a moment ago.
     fn has_heard(&self, now: Micros, route: Route) -> bool {
         let is_from_there = |link: &&Incoming| link.from().is_some_and(|(from, _)| from.node == route.to.node);
-        let incoming = self.incoming.values().filter(is_from_there).map(Incoming::heard_at);
-        incoming.chain(self.outgoing.get(&route).map(Outgoing::heard_at)).any(|at| now <= at.plus(HEARD_MICROS_MAX))
+        let incoming = self.incoming.values().filter(is_from_there).map(Incoming::last_seen_at);
+        incoming
+            .chain(self.outgoing.get(&route).map(Outgoing::last_seen_at))
+            .any(|at| now <= at.plus(LAST_SEEN_MICROS_MAX))
     }
 
     /// A shard has a new leader. The former one still answers what it can, if it can be reached at all, so parts that
@@ -378,7 +380,7 @@ impl Links {
             }
             RefusalKind::Permanent | RefusalKind::TlsRequired => {
                 if link.note_refusal(&why) {
-                    tracing::warn!(node, store, why, "another store refuses connections from this one");
+                    tracing::warn!(node, store, why, "another store refuses connections from this store");
                     self.greeter.notify(ServerEvent::PeerRefuses);
                 }
                 // The wrong store may have answered, so a detour may help.
@@ -557,7 +559,7 @@ impl Links {
         }
         let of_store = |link: &Incoming| link.from().is_some_and(|(location, _)| location == from);
         let links = self.incoming.iter().filter(|(_, link)| of_store(link));
-        let silent = links.clone().min_by_key(|(id, link)| (link.heard_at(), **id)).map(|(id, _)| *id);
+        let silent = links.clone().min_by_key(|(id, link)| (link.last_seen_at(), **id)).map(|(id, _)| *id);
         if links.count() > LINKS_OF_STORE_MAX
             && let Some(silent) = silent
         {

@@ -65,7 +65,7 @@ pub(super) struct Outgoing {
     immediate_retries: u8,
     opened_at: Micros,
     /// When the other store last sent something on this link.
-    heard_at: Micros,
+    last_seen_at: Micros,
     /// Whether it was open, and its node has not been reported as down since.
     was_open: bool,
     /// The address of the last connection.
@@ -139,8 +139,8 @@ impl Outgoing {
         if self.is_open() { self.level } else { FormatLevel::NEWEST }
     }
 
-    pub(super) fn heard_at(&self) -> Micros {
-        self.heard_at
+    pub(super) fn last_seen_at(&self) -> Micros {
+        self.last_seen_at
     }
 
     /// The queue for parts of requests. `None` if they cannot be sent.
@@ -233,7 +233,7 @@ impl Outgoing {
         self.state = State::Resting(now.plus(wait.min(LINK_BACK_OFF_MICROS_MAX)));
     }
 
-    /// The other store has connected to this one. If it was restarted, the backoff ends: until the link is open, votes for
+    /// The other store has connected to this store. If it was restarted, the backoff ends: until the link is open, votes for
     /// it are lost. That happens once for each start, so two stores cannot keep each other connecting.
     /// Returns whether the link starts over, so that it should try the direct path first.
     pub(super) fn note_hello(&mut self, now: Micros, start: Start) -> bool {
@@ -356,7 +356,7 @@ impl Outgoing {
                 }
             };
             allowance.spend(frame.payload.len());
-            self.heard_at = now;
+            self.last_seen_at = now;
             match decode(frame.kind, frame.payload, greeter.handshake.here.from).map_err(|error| error.text)? {
                 PeerFrame::Reply(reply) => take(reply),
                 PeerFrame::Welcome(welcome) if !self.is_open() => self.welcomed(now, greeter, route, &welcome)?,
@@ -398,7 +398,7 @@ impl Outgoing {
         matches!(self.state, State::Open(_))
     }
 
-    /// The other store has welcomed this one: sends the queued messages.
+    /// The other store has welcomed this store: sends the queued messages.
     fn open(&mut self, now: Micros, lane: Lane, level: FormatLevel) {
         let State::Greeting { mut stream, .. } = std::mem::take(&mut self.state) else { return };
         stream.socket.queue().append(&mut self.waiting);

@@ -343,7 +343,7 @@ fn linked_after_a_restart() -> (Peer, Peer, Micros) {
     (follower, leader, now)
 }
 
-/// Lets a process end as the kernel may do it: first its connections, then its port. Until then it resets so many new
+/// Lets a process end as the kernel may do it: first its connections, then its port. Until then it resets this many new
 /// connections. Returns how long the other node, which sends nothing, needs to notice.
 fn micros_to_notice_the_end(resets: usize) -> u64 {
     let (mut follower, mut leader, began) = linked_after_a_restart();

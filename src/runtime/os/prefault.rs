@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use crate::counters::BlockBytes;
 
-/// So many chunks are touched ahead of their use.
+/// This many chunks are touched ahead of their use.
 const CHUNKS_AHEAD_MAX: usize = 2;
 /// The smallest page size of the kernel.
 const SMALL_PAGE_BYTES: usize = 4 << 10;

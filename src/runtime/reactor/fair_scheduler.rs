@@ -26,10 +26,10 @@ use crate::types::limits::LIGHT_CLIENT_MICROS;
 const TURN_MICROS_MAX: u64 = 200;
 /// A loop iteration with TopK or scans counts as a long one if it lasts longer than this.
 const LONG_READ_MICROS: u64 = 2_000;
-/// Fairness: after a loop iteration with long reads, a store does other work for so many times as long before the next
+/// Fairness: after a loop iteration with long reads, a store does other work for this many times as long before the next
 /// one.
 const LONG_READ_PAUSE: u64 = 9;
-/// After a slice of background work, a store does none for so many times as long.
+/// After a slice of background work, a store does none for this many times as long.
 const BACKGROUND_PAUSE: u64 = 2;
 /// The longest such pause. Slices are long only under a heavy load, which checkpoints have to keep up with.
 const BACKGROUND_PAUSE_MICROS_MAX: u64 = 1_500;

@@ -68,7 +68,7 @@ impl Inbox {
         self.ready.borrow_mut().pop_front()
     }
 
-    /// Shows the first sources that [`Inbox::next`] will return, at most so many. A lone one is not shown.
+    /// Shows the first sources that [`Inbox::next`] will return, at most this many. A lone one is not shown.
     pub fn peek(&self, count: usize, show: impl FnMut(Source)) {
         let ready = self.ready.borrow();
         ready.iter().take(if ready.len() > 1 { count } else { 0 }).copied().for_each(show);

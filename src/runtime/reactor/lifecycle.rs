@@ -26,7 +26,7 @@ pub enum ServerEvent {
     Damaged(StoreId, String),
     /// Another node connected for the first time, with this incarnation.
     NewPeer(NodeId, u64),
-    /// Another node refuses connections from this one.
+    /// Another node refuses connections from this store.
     PeerRefuses,
     /// Another node has accepted a connection from this one.
     PeerWelcomes,

@@ -189,7 +189,7 @@ pub(crate) fn own_addresses(
     };
     let follow = (0..).zip(&bound).all(|(store, address)| first.port().checked_add(store) == Some(address.port()));
     if !follow || clients.is_empty() {
-        let what = "other nodes find the stores of this one at ports that follow each other; choose other ports than 0";
+        let what = "other nodes find the stores of this node at consecutive ports; choose other ports than 0";
         return Err(NodeError::Impossible(what.into()).into());
     }
     Ok(Some(ClusterMember { node: node.node, stores: node.shape.stores, clients, peers, met: None }))

@@ -51,7 +51,7 @@ impl SessionRegistry {
         restores.any(|(_, record)| record.complete_answer().is_none())
     }
 
-    /// The names after this one, in ascending order.
+    /// The names after this name, in ascending order.
     pub fn saved_names(&self, after: &[u8]) -> impl Iterator<Item = SavedName> + use<'_> {
         self.names.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded)).map(|(name, record)| SavedName {
             name: name.clone(),

@@ -77,7 +77,7 @@ impl<T: Clone> CowMap<T> {
         &mut block[position].1
     }
 
-    /// Removes all sessions up to this one, and calls `visit` for each.
+    /// Removes all sessions up to this id, and calls `visit` for each.
     pub(super) fn remove_up_to(&mut self, session: SessionId, mut visit: impl FnMut(&T)) {
         while let Some(mut first) = self.blocks.first_entry().filter(|first| first.get()[0].0 <= session) {
             let removed = first.get().partition_point(|(one, _)| *one <= session);

@@ -24,7 +24,7 @@ pub struct Odometer {
 }
 
 impl Entropy {
-    /// So many bytes, made from a seed.
+    /// This many bytes, made from a seed.
     #[must_use]
     pub fn of_seed(seed: u64, bytes: usize) -> Entropy {
         let mut prng = Prng::new(seed);

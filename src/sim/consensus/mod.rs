@@ -83,7 +83,7 @@ pub fn run_bytes(bytes: Vec<u8>, tracer: Option<Tracer>) -> Result<Report, Viola
     run_world(World::new(Entropy::Bytes(bytes, 0), tracer))
 }
 
-/// Runs *every* sequence of so many choices, and returns how many there were. Each run begins with three stores, a
+/// Runs *every* sequence of this many choices, and returns how many there were. Each run begins with three stores, a
 /// leader, and an entry that it has just proposed. The possible events: a packet arrives or is lost, a disk completes a
 /// write, a store crashes or starts, time passes, an entry is proposed. A step takes one or two choices.
 ///

@@ -54,7 +54,7 @@ impl World {
         }
         // So some node has no replica of the shard. Its gateway learns the present leader from a request.
         let settings = ClusterSettings { copies: 3, ..ClusterSettings::default() };
-        self.copies_least = self.copies_least.min(3);
+        self.replication_factor_min = self.replication_factor_min.min(3);
         self.ask_and_wait(Some(ClusterChange::Configure(settings)))?;
         self.settle()?;
         self.come_to_rest()?;

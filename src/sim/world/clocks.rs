@@ -170,7 +170,7 @@ impl World {
 
     /// Nodes with replicas always vote on the time. Others may not.
     fn note_clock_majority(&mut self) {
-        let voters_min = self.config.founding_map.meta.len().min(self.copies_least);
+        let voters_min = self.config.founding_map.meta.len().min(self.replication_factor_min);
         self.clocks.may_be_wrong |= 2 * self.clocks.faulty.len() >= voters_min;
     }
 

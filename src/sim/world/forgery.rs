@@ -117,7 +117,7 @@ impl World {
             self.read_all_tables()?;
         }
         if self.active_nodes().len() > 3 {
-            self.copies_least = self.copies_least.min(3);
+            self.replication_factor_min = self.replication_factor_min.min(3);
             self.ask_and_wait(Some(ClusterChange::Configure(ClusterSettings {
                 copies: 3,
                 ..ClusterSettings::default()

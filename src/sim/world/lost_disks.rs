@@ -14,7 +14,7 @@ impl World {
         let is_founder = node < self.config.founding_map.meta.len() && !self.nodes[node].is_removed;
         // Two nodes with new addresses may need a third one to find each other.
         let moved = (0..self.nodes.len()).filter(|other| *other != node && self.nodes[*other].moves > 0).count();
-        let has_majority = self.lost.is_none() && self.copies_least >= 3 && moved <= 1;
+        let has_majority = self.lost.is_none() && self.replication_factor_min >= 3 && moved <= 1;
         // An upgrade needs every node.
         if !is_founder || !has_majority || self.levels.is_upgrading() || self.has_old_disks(node) {
             return Ok(());

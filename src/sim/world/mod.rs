@@ -155,13 +155,13 @@ pub struct World {
     /// Nodes that are not started.
     away: BTreeSet<usize>,
     disk_pace: u64,
-    /// The network is partitioned once in so many chances, and groups are moved once in so many.
+    /// The network is partitioned once in this many chances, and groups are moved once in this many.
     partition_odds: u64,
     move_odds: u64,
     /// What an operator has asked the controller for, and has no answer to.
     asked_change: Option<ClusterChange>,
     /// The smallest number of replicas that an operator has asked for.
-    copies_least: usize,
+    replication_factor_min: usize,
     applications_first: bool,
     levels: Levels,
     /// The newest nodes and settings that any store has known.
@@ -285,7 +285,7 @@ impl World {
             partition_odds: 10,
             move_odds: 4,
             asked_change: None,
-            copies_least: GROUP_VOTERS_MAX,
+            replication_factor_min: GROUP_VOTERS_MAX,
             applications_first: false,
             levels,
             roster: Arc::default(),
@@ -401,7 +401,7 @@ impl World {
         self.check_at_end()
     }
 
-    /// If this world is upgraded: runs so many events at the old level, and then until the level has risen, or for long.
+    /// If this world is upgraded: runs this many events at the old level, and then until the level has risen, or for long.
     fn upgrade_during_faults(&mut self, events: u64) -> Result<(), String> {
         if self.levels.is_upgrading() && self.prng.chance(3, 4) {
             self.is_healed = true;
@@ -467,7 +467,7 @@ impl World {
         Ok(())
     }
 
-    /// Every group has its replicas on different nodes. So it can do without so many nodes as are a minority of its
+    /// Every group has its replicas on different nodes. So it can do without this many nodes as are a minority of its
     /// replicas, whichever they are, and also while it is being moved.
     fn choose_nodes_that_stay_away(&mut self) {
         self.away.extend(self.lost);
@@ -479,7 +479,7 @@ impl World {
         if !self.are_addresses_known() {
             return;
         }
-        let minority = (self.config.founding_map.meta.len().min(self.copies_least) - 1) / 2;
+        let minority = (self.config.founding_map.meta.len().min(self.replication_factor_min) - 1) / 2;
         for _ in 0..self.prng.below(minority as u64 + 1) {
             self.away.insert(self.prng.below(self.nodes.len() as u64) as usize);
         }
@@ -704,7 +704,7 @@ impl World {
     }
 }
 
-/// What the stores of so many nodes, with so many stores each, have in common.
+/// What the stores of this many nodes, with this many stores each, have in common.
 fn store_config(
     prng: &mut Prng,
     map: Arc<ClusterMap>,

@@ -178,7 +178,7 @@ impl World {
         self.turn_with(site, take, idle_steps)
     }
 
-    /// A loop iteration that takes so many inputs at most, and does so many pieces of background work.
+    /// A loop iteration that takes this many inputs at most, and does this many pieces of background work.
     pub(super) fn turn_with(&mut self, site: usize, take: usize, idle_steps: u64) -> Result<(), String> {
         let now = self.now;
         if !self.is_healed && self.process_of(site).is_some_and(|process| now < process.suspended_until) {

@@ -56,7 +56,7 @@ impl World {
             return if self.prng.chance(1, 8) { self.lose_disks(node) } else { Ok(()) };
         }
         // A sole voter asks nobody.
-        if self.copies_least < 3 || self.nodes[node].is_removed {
+        if self.replication_factor_min < 3 || self.nodes[node].is_removed {
             return Ok(());
         }
         self.crash(node, false)?;

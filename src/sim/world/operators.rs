@@ -14,7 +14,7 @@ use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement};
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId};
 
-/// The slot in the tickets of operators. No gateway has so many.
+/// The slot in the tickets of operators. No gateway has this many.
 pub(super) const OPERATOR_SLOT: u32 = u32::MAX;
 
 impl World {
@@ -121,7 +121,7 @@ impl World {
                 // A sole replica on a full or lost disk could not be replaced.
                 let least = if self.has_disk_to_fill() || self.mistakes_disks || self.lost.is_some() { 3 } else { 1 };
                 let copies = least + 2 * self.prng.below(2) as u8;
-                self.copies_least = self.copies_least.min(usize::from(copies));
+                self.replication_factor_min = self.replication_factor_min.min(usize::from(copies));
                 ClusterChange::Configure(ClusterSettings { copies, ..ClusterSettings::default() })
             }
         }

@@ -8,7 +8,7 @@ use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::types::ids::FormatLevel;
 use crate::wire::client::{Part, TopKReply};
 
-/// A sketch of the usual size has room for at least so many keys in every slice.
+/// A sketch of the usual size has room for at least this many keys in every slice.
 const USUAL_EXACT_KEYS: usize = 24;
 
 impl World {

@@ -24,7 +24,7 @@ use crate::types::limits::{ARCHIVE_PIECE_BYTES, CHECKPOINT_WRITE_BYTES, WAL_BLOC
 use crate::types::namespace::Periods;
 use crate::wal::{AlignedBuffer, CheckpointRef};
 
-/// A write has at most so many times [`CHECKPOINT_WRITE_BYTES`].
+/// A write has at most this many times [`CHECKPOINT_WRITE_BYTES`].
 const WRITE_UNITS_MAX: usize = 4;
 
 /// A checkpoint that is being written.

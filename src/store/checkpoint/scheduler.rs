@@ -29,12 +29,12 @@ use crate::types::limits::{
 use crate::types::status::CheckpointStatus;
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, DiskError, WalIdentity};
 
-/// When so many bytes of a checkpoint wait to be written, no further pages are added.
+/// When this many bytes of a checkpoint wait to be written, no further pages are added.
 const CHECKPOINT_PENDING_BYTES: usize = 1 << 20;
 /// Requests wait while pages are added to a checkpoint. So a loop iteration adds one, and more only if iterations are
-/// long anyway: a page for so many bytes of log since the last one.
+/// long anyway: a page for this many bytes of log since the last one.
 const CHECKPOINT_LOG_BYTES_PER_PAGE: u64 = 20 << 10;
-/// Or a page for so much time.
+/// Or a page for this much time.
 const CHECKPOINT_MICROS_PER_PAGE: u64 = 2_000;
 /// It adds no more pages than this for these reasons.
 const CHECKPOINT_TURN_PAGES_MAX: u64 = 32;
@@ -43,7 +43,7 @@ const CHECKPOINT_SLACK_DIVISOR: u64 = 8;
 /// The next checkpoint of a shard is due after this fraction of its last one's size in log, or later. A restart replays
 /// about twice as much log, and a counter from the log takes several times as long as one from a checkpoint.
 const CHECKPOINT_GROWTH_DIVISOR: u64 = 2;
-/// Checkpoints of ordinary keys are about so many times smaller than the same counters in memory.
+/// Checkpoints of ordinary keys are about this many times smaller than the same counters in memory.
 const CHECKPOINT_COMPRESSION: u64 = 2;
 /// The disk space that is kept free for a checkpoint is the memory of the largest shard, a quarter more, and this.
 const CHECKPOINT_RESERVE_BYTES_MIN: u64 = 64 << 10;

@@ -41,7 +41,7 @@ pub enum MetaPart<'a> {
         /// The client has had all answers up to this request.
         progress: Sequence,
     },
-    /// Expires all sessions up to this one.
+    /// Expires all sessions up to this id.
     Expire(SessionId),
     /// Raises the format level.
     Level(FormatLevel),
@@ -163,7 +163,7 @@ pub fn close_part(session: SessionId, epoch: SessionEpoch, progress: Sequence) -
     part
 }
 
-/// A part that expires all sessions up to this one.
+/// A part that expires all sessions up to this id.
 #[must_use]
 pub fn expire_part(expired_up_to: SessionId) -> Vec<u8> {
     let mut part = vec![EXPIRE];

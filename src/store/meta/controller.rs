@@ -11,7 +11,7 @@
 //!
 //! What has to survive is in the [`ClusterState`]. Everything else comes from reports, so a new controller knows it a
 //! few seconds after it has begun to lead. It does not use what it knew as an earlier controller: otherwise one that
-//! stood still for minutes would take all others for dead. Nodes that it has never heard are silent for as long as the
+//! stood still for minutes would take all others for dead. Nodes that it has never heard are unreachable for as long as the
 //! leaders of shards say.
 //!
 //! [`Controller`] only decides. `control` feeds it, and sends and proposes what it returns.
@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
-use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_SILENT_MICROS_MAX, Observed, plan};
+use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_UNREACHABLE_MICROS_MAX, Observed, plan};
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::mutant;
 use crate::types::cluster::{LoadReport, NodeDescription, NodeState, ShardLoad, since};
@@ -39,11 +39,11 @@ use warnings::Problems;
 
 /// How often the controller asks for reports, except in simulations.
 pub const CONTROLLER_POLL_MICROS: u64 = 2_000_000;
-/// So many times in this interval the controller looks at what is to be done.
+/// This many times in this interval the controller looks at what is to be done.
 const RUNS_PER_POLL: u64 = 4;
-/// A report counts for so many intervals. A shard of which there is no younger one has no leader.
+/// A report counts for this many intervals. A shard of which there is no younger one has no leader.
 const REPORT_POLLS_MAX: u64 = 5;
-/// A new controller waits for reports of all stores before it plans, for so many intervals at most. Nodes that it has not
+/// A new controller waits for reports of all stores before it plans, for this many intervals at most. Nodes that it has not
 /// heard by then get no replicas and no leaders.
 const FIRST_PLAN_POLLS_MAX: u64 = 1;
 /// After a process pause of this number of intervals, the controller restarts its failure timers.
@@ -105,7 +105,7 @@ impl Controller {
         self.reports.range(of_node).map(|(_, (at, _))| *at).max()
     }
 
-    /// How long a node has been silent.
+    /// How long a node has been unreachable.
     fn silent_micros(&self, now: Micros, node: NodeId) -> u64 {
         let reported = |(at, silent): &(Micros, u64)| silent.saturating_add(since(now, *at));
         match self.heard(node) {
@@ -136,7 +136,7 @@ impl Controller {
         for (_, node) in state.nodes() {
             let node = node.description.node;
             observed.silent_micros.insert(node, self.silent_micros(now, node));
-            observed.unheard.extend(self.heard(node).is_none().then_some(node));
+            observed.unseen.extend(self.heard(node).is_none().then_some(node));
         }
         let full = self.disk_full.iter().filter(|(_, at)| since(now, **at) <= DISK_FULL_POLLS * self.poll_micros);
         observed.disk_full.extend(full.map(|(node, _)| *node));
@@ -157,10 +157,10 @@ impl Controller {
     }
 
     fn answers(&self, now: Micros, node: NodeId) -> bool {
-        self.silent_micros(now, node) <= NODE_SILENT_MICROS_MAX
+        self.silent_micros(now, node) <= NODE_UNREACHABLE_MICROS_MAX
     }
 
-    /// The nodes with the voters of a shard, as they were reported last. If that leader is silent, the shard may have
+    /// The nodes with the voters of a shard, as they were reported last. If that leader is unreachable, the shard may have
     /// reached its placement since, which is then a second possibility.
     fn possible_voters(&self, now: Micros, state: &ClusterState, map: &ClusterMap, shard: ShardId) -> Vec<Vec<NodeId>> {
         let report = self.shards.get(&shard);
@@ -175,7 +175,7 @@ impl Controller {
         possible
     }
 
-    /// Whether it knows enough to plan: all stores have reported or are known to be silent, or it has waited long enough.
+    /// Whether it knows enough to plan: all stores have reported or are known to be unreachable, or it has waited long enough.
     fn may_plan(&self, now: Micros, state: &ClusterState) -> bool {
         let is_known = |store: &StoreLocation| {
             self.reports.contains_key(store) || self.silent_micros(now, store.node) > ANSWER_MICROS_MAX

@@ -37,7 +37,7 @@ pub(crate) fn reachable_from(known: SessionId) -> SessionId {
 /// What the leader of the meta shard has said about sessions, or has to say.
 #[derive(Default)]
 pub(crate) struct SessionExpiry {
-    /// Sessions have expired up to this one.
+    /// Sessions have expired up to this id.
     pub(crate) expired_up_to: SessionId,
     /// When all nodes were last told which sessions have expired or ended.
     announced_at: Micros,
@@ -46,7 +46,7 @@ pub(crate) struct SessionExpiry {
 }
 
 impl Store {
-    /// The meta shard has expired all sessions up to this one. That goes into the log of every shard that is led here.
+    /// The meta shard has expired all sessions up to this id. That goes into the log of every shard that is led here.
     pub(crate) fn expire_sessions(&mut self, expired_up_to: SessionId) {
         let known = self.replicas.iter().map(Replica::expired_up_to).fold(self.sessions.expired_up_to, SessionId::max);
         let expired_up_to = expired_up_to.min(reachable_from(known));

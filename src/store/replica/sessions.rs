@@ -20,7 +20,7 @@ use crate::types::limits::{
 use crate::types::session::{NamedSession, RequestSeq};
 use crate::wire::client::SessionList;
 
-/// From format level 1 on, so many slots are kept free for new sessions: the oldest sessions without a name are ended
+/// From format level 1 on, this many slots are kept free for new sessions: the oldest sessions without a name are ended
 /// for that.
 const SESSION_SLOTS_FREE: usize = 4_096;
 
@@ -47,7 +47,7 @@ pub struct SessionLimits {
 }
 
 impl SessionLimits {
-    /// The limits of a store that may use so much memory.
+    /// The limits of a store that may use this much memory.
     #[must_use]
     pub fn of_store(memory_bytes_max: u64) -> SessionLimits {
         let reserve_bytes = (memory_bytes_max / SESSION_RESERVE_DIVISOR).max(SESSION_RESERVE_BYTES_MIN);
@@ -276,7 +276,7 @@ impl Replica {
         ranges
     }
 
-    /// Names of sessions after this one. `None` if this is no replica of the meta shard.
+    /// Names of sessions after this name. `None` if this is no replica of the meta shard.
     pub(crate) fn sessions(&self, after: &[u8], limit: u32) -> Option<SessionList> {
         let registry = self.registry()?;
         let (names, last): (Vec<NamedSession>, bool) = registry.names_after(after, limit as usize);

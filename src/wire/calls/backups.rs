@@ -78,7 +78,7 @@ impl RangeReply {
 /// Reads what a backup needs from the meta shard, with some of the session names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadCatalog {
-    /// Only names after this one.
+    /// Only names after this name.
     pub after: Vec<u8>,
 }
 

@@ -193,7 +193,7 @@ pub struct TopKReply {
 pub struct AttachReply {
     /// For each shard, the log entry from which on it refuses them.
     pub parts: Vec<Part>,
-    /// Acknowledged up to: an earlier holder had the answers to all requests up to this one.
+    /// Acknowledged up to: an earlier holder had the answers to all requests up to this number.
     pub floor: Sequence,
     /// The highest request number that any shard has decided. No later request of an earlier holder will be applied.
     pub reached: Sequence,

@@ -24,7 +24,7 @@ const CLIENTS: u64 = 64;
 const MAXIMUM: i64 = 100;
 /// So that every key gets far more attempts than can succeed.
 const ATTEMPTS_PER_KEY: u64 = 1_000;
-/// With periods, a key gets so many attempts in a row. So it reaches its limit within a period on slow machines, too.
+/// With periods, a key gets this many attempts in a row. So it reaches its limit within a period on slow machines, too.
 const ATTEMPTS_IN_A_ROW: u64 = 150;
 
 /// The number of attempts and of keys.
@@ -135,7 +135,7 @@ fn check_periods(key: usize, attempts: &[Attempt]) -> (usize, usize) {
 fn every_key_reaches_the_maximum_of_a_period_and_none_passes_it() {
     let (attempts, keys) = size();
     let periods = Periods { seconds: variable("DKC_PERIOD_SECONDS", 4) as u32, kept: 0 };
-    // The time of a node may differ from that of this test by so much. It lags by the delay of the message that sets it.
+    // The time of a node may differ from that of this test by this much. It lags by the delay of the message that sets it.
     let [behind, ahead] = [2, 8].map(|part| Duration::from_secs(periods.seconds.into()) / part);
     let mut cluster = start();
     let bounds = Bounds { maximum: MAXIMUM, ..Bounds::NONE };

@@ -62,7 +62,7 @@ fn p99(times: &Mutex<Vec<Duration>>) -> f64 {
     times.get(times.len() * 99 / 100).map_or(0.0, |time| time.as_secs_f64() * 1_000.0)
 }
 
-/// Keeps a node down for at least `down` and until so many batches were written, then waits until it has caught up.
+/// Keeps a node down for at least `down` and until this many batches were written, then waits until it has caught up.
 /// Returns whether it needed checkpoints.
 fn catch_up(what: &str, down: Duration, batches: u32) -> bool {
     let mut cluster = Cluster::start(Setup::default());

@@ -44,11 +44,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The least time between two reads of a window by one client. The check of each one goes through the whole log.
 const WINDOW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// So many nodes more than at first a cluster has at most.
+/// This many nodes more than at first a cluster has at most.
 const JOINED_MAX: usize = 2;
-/// The shortest time after which a silent node can count as dead.
+/// The shortest time after which an unreachable node can count as dead.
 const DEAD_AFTER_MICROS: u64 = 5_000_000;
-/// A node can be replaced after it was silent for so long.
+/// A node can be replaced after it was unreachable for this long.
 const REPLACED_AFTER_MICROS: u64 = 10_000_000;
 
 /// The path of libfaketime.
@@ -251,7 +251,7 @@ impl Operator {
         }
     }
 
-    /// Invites a node that replaces a lost one, if that was silent for long enough; or decommissions the lost one.
+    /// Invites a node that replaces a lost one, if that was unreachable for long enough; or decommissions the lost one.
     fn replace(&mut self, cluster: &mut Cluster, lost: usize, invited_by: usize, prng: &mut Prng, report: &mut Report) {
         let node = &self.status().nodes[lost];
         if node.state != NodeState::Active {
@@ -460,7 +460,7 @@ fn change_program(cluster: &mut Cluster, node: usize, prng: &mut Prng, report: &
     cluster.change_program(node, to_older);
 }
 
-/// Upgrades and downgrades nodes between faults for so long. Then upgrades the rest, and finalizes.
+/// Upgrades and downgrades nodes between faults for this long. Then upgrades the rest, and finalizes.
 fn upgrade(cluster: &mut Cluster, lasts: Duration, prng: &mut Prng, report: &mut Report) {
     let (began, nodes) = (Instant::now(), cluster.len());
     while began.elapsed() < lasts {

@@ -18,7 +18,7 @@ use crate::harness::writers::{KEYS, Writers};
 /// Longer than a leader waits for its disk before it steps down.
 const STANDS_STILL: Duration = Duration::from_secs(3);
 
-/// Injects a fault into the node that leads most shards, and removes it, so many times. Prints how long clients had to
+/// Injects a fault into the node that leads most shards, and removes it, this many times. Prints how long clients had to
 /// wait, and returns the shortest of these times. `None` if faulty disks are needed and cannot be mounted here.
 fn measure_outage(
     what: &str,

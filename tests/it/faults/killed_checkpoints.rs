@@ -44,7 +44,7 @@ fn delta(number: u64) -> i64 {
     1 + (number % 3) as i64
 }
 
-/// The count of each key of a group after so many batches.
+/// The count of each key of a group after this many batches.
 fn expected(group: u64, batches: u64) -> i64 {
     (0..batches).filter(|number| number % GROUPS == group).map(delta).sum()
 }

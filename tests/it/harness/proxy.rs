@@ -20,7 +20,7 @@ use dkc::wire::frame::Decoder;
 /// A fault of the link from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkFault {
-    /// Every piece of data is delayed by so many milliseconds.
+    /// Every piece of data is delayed by this many milliseconds.
     Late(u64),
     /// Data is held back until the fault is removed.
     Stalled,

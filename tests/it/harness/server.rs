@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Timeout for everything that a test waits for. It only ends tests that hang, so it is long.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// When a test fails, the end of each server's log is shown, up to so many lines.
+/// When a test fails, the end of each server's log is shown, up to this many lines.
 const LOG_LINES_SHOWN: usize = 40;
 
 /// The number in an environment variable, which sets the length of a test; or the default.

@@ -21,7 +21,7 @@ use crate::resizing::moves::{Moves, StatusWatch};
 const SHARDS: u32 = 12;
 /// Their replicas and those of the meta shard, with three copies.
 const REPLICAS: u32 = 3 * (SHARDS + 1);
-/// A node can be replaced after it was silent for so long.
+/// A node can be replaced after it was unreachable for this long.
 const REPLACED_AFTER_MICROS: u64 = 10_000_000;
 /// For how long latencies are measured before and after each step, at least.
 const CALM_MIN: Duration = Duration::from_millis(200);
@@ -107,7 +107,7 @@ impl Operator {
         self.await_status("nothing moves", is_settled).nodes[node].replicas
     }
 
-    /// Decommissions a node, and waits until it has at most so many replicas. Returns how many it has.
+    /// Decommissions a node, and waits until it has at most this many replicas. Returns how many it has.
     fn decommission_until(&mut self, node: usize, replicas: u32) -> u32 {
         self.change(ClusterChange::Decommission(NodeNumber(node as u32 + 1)));
         // The leaders know it sooner than the controller.
@@ -170,7 +170,7 @@ fn calm_time() -> Duration {
     Duration::from_secs(variable("DKC_GROW_SECONDS", 0)).max(CALM_MIN)
 }
 
-/// After this time a silent node counts as dead. By default the shortest that is possible.
+/// After this time an unreachable node counts as dead. By default the shortest that is possible.
 fn dead_after() -> Duration {
     Duration::from_secs(variable("DKC_GROW_DEAD_AFTER", 5))
 }
@@ -295,8 +295,8 @@ fn a_node_that_is_lost_is_made_up_for_and_replaced() {
         let has_none = |status: &ClusterStatus| is_settled(status) && status.nodes[lost].replicas == 0;
         operator.await_status("all shards have three replicas again", has_none);
     });
-    let is_silent = |status: &ClusterStatus| status.nodes[lost].silent_micros > REPLACED_AFTER_MICROS;
-    operator.await_status("it can be replaced", is_silent);
+    let is_unreachable = |status: &ClusterStatus| status.nodes[lost].silent_micros > REPLACED_AFTER_MICROS;
+    operator.await_status("it can be replaced", is_unreachable);
     step(&writers, &mut operator, "a new node replaces it, with its address", Some(Needed::quarter()), |operator| {
         assert_eq!(operator.cluster.join(operator.cluster.present()[0], Some(lost)), 4);
         let status = operator.await_quarters();

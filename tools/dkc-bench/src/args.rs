@@ -232,7 +232,7 @@ pub(crate) struct RunArgs {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ClustersArgs {
-    /// The server's binary [default: dkc-server beside this one]
+    /// The server's binary [default: dkc-server beside dkc-bench]
     #[arg(long, value_name = "PATH")]
     pub(crate) server: Option<PathBuf>,
 

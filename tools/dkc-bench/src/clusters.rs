@@ -28,7 +28,7 @@ const LOADS: [(&str, &str); 7] = [
     ("gets, 50 connections", "--connections 50 --depth 1 --batch 1 --op get"),
     ("local gets, 50 connections", "--connections 50 --depth 1 --batch 1 --op get --local"),
     ("top 100", "--connections 1 --depth 1 --op top --k 100"),
-    ("so many increments a second", "--connections 50 --batch 1 --rate"),
+    ("a fixed rate of increments", "--connections 50 --batch 1 --rate"),
 ];
 /// How long the nodes may take to end after their parent process was killed.
 const END_MAX: Duration = Duration::from_secs(5);

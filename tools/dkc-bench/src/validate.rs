@@ -97,7 +97,7 @@ fn expected(plan: &Plan, records: &[Record]) -> anyhow::Result<Vec<Expected>> {
     }
     let count = usize::try_from(plan.keys).context("too many keys to validate")?;
     let mut expected: Vec<Expected> = Vec::new();
-    expected.try_reserve_exact(count).context("not enough memory to validate so many keys")?;
+    expected.try_reserve_exact(count).context("not enough memory to validate this many keys")?;
     expected.resize(count, Expected::default());
     let mut numbers = Vec::with_capacity(plan.batch);
     for (connection, record) in records.iter().enumerate() {

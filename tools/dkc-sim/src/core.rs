@@ -45,7 +45,7 @@ fn one(seed: u64, shrink: bool) -> bool {
     }
 }
 
-/// Tries every sequence of so many choices.
+/// Tries every sequence of this many choices.
 fn every(choices: usize) -> bool {
     match consensus::run_every(choices) {
         Ok(runs) => {

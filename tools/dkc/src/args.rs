@@ -389,7 +389,7 @@ pub enum SessionCommand {
     /// requests when the session was last closed, seconds since an open session was opened. With -o json, each line is
     /// an object.
     List {
-        /// Print only the names after this one
+        /// Print only the names after this name
         #[arg(long, value_name = "NAME")]
         after: Option<OsString>,
         /// The name is in escaped form: \xNN for a byte, \\ for a backslash

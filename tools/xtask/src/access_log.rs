@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 const PATHS: u32 = 20_000;
 const ZIPF_EXPONENT: f64 = 0.99;
-/// So many paths rise. Together they get a tenth of the requests.
+/// This many paths rise. Together they get a tenth of the requests.
 const RISING_PATHS: u64 = 10;
-/// They rise for so long, but at most for half of the time.
+/// They rise for this long, but at most for half of the time.
 const RISING_SECONDS: u64 = 300;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -72,12 +72,12 @@ fn load(nginx: &Server, flags: &Flags) -> Result<()> {
         total += f64::from(rank).powf(-ZIPF_EXPONENT);
         sums.push(total);
     }
-    let (begun, rising_from) = (Instant::now(), flags.seconds - RISING_SECONDS.min(flags.seconds / 2));
+    let (begun, trending_from) = (Instant::now(), flags.seconds - RISING_SECONDS.min(flags.seconds / 2));
     for number in 0..flags.seconds * flags.rate {
         let second = number / flags.rate;
         std::thread::sleep(Duration::from_secs(second).saturating_sub(begun.elapsed()));
         let random = BuildHasherDefault::<DefaultHasher>::default().hash_one(number);
-        let path = if second >= rising_from && number % 10 == 0 {
+        let path = if second >= trending_from && number % 10 == 0 {
             u64::from(PATHS) / 2 + random % RISING_PATHS
         } else {
             sums.partition_point(|sum| *sum < random as f64 / u64::MAX as f64 * total) as u64

@@ -104,7 +104,7 @@ impl Fuzzer<'_> {
         Ok(folder)
     }
 
-    /// Fuzzes for so many seconds. The error names the input that shows a bug.
+    /// Fuzzes for this many seconds. The error names the input that shows a bug.
     fn fuzz(&self, seconds: u64) -> Result<()> {
         let (found, artifacts) = (self.folder("corpus")?, self.folder("artifacts")?);
         println!("\n== {} for {seconds} seconds", self.target);

@@ -134,7 +134,7 @@ fn the_meta_shard_survives_the_loss_of_one_of_three_zones() {
 #[test]
 fn a_shard_that_shrinks_does_not_wait_a_minute_for_a_dead_node() {
     let mut world = World::new(1, 3, PLAIN, 6, 3, 1 << 20);
-    assert!(world.set_copies(1));
+    assert!(world.set_replication_factor(1));
     assert!(world.step(false));
     let dead = world.wanted(ShardId(1)).1[0].node;
     world.silent_micros.insert(dead, ANSWER_MICROS_MAX);

@@ -2,7 +2,7 @@
 //!
 //! The planner places only a few replicas at a time. So the rest is estimated, or the time left would be far too short.
 
-use crate::cluster::planner::{NODE_SILENT_MICROS_MAX, Observed};
+use crate::cluster::planner::{NODE_UNREACHABLE_MICROS_MAX, Observed};
 use crate::cluster::state::ClusterState;
 use crate::types::cluster::{NodeDescription, NodeState, NodeStatus};
 
@@ -33,11 +33,11 @@ pub(super) fn count_replicas(state: &ClusterState, observed: &Observed, status: 
     status.pending_bytes = status.pending_bytes.max(estimate);
 }
 
-/// What a node has in a balanced cluster whose shards have so many bytes together.
+/// What a node has in a balanced cluster whose shards have this many bytes together.
 fn share(state: &ClusterState, observed: &Observed, node: &NodeDescription, bytes: u64) -> u64 {
     let memory = |node: &NodeDescription| f64::from(node.stores) * node.memory_bytes_max.max(1) as f64;
     let answers = |node: &&NodeDescription| {
-        observed.silent_micros.get(&node.node).is_some_and(|silent| *silent <= NODE_SILENT_MICROS_MAX)
+        observed.silent_micros.get(&node.node).is_some_and(|silent| *silent <= NODE_UNREACHABLE_MICROS_MAX)
     };
     let active = state.nodes().filter(|(_, node)| node.state == NodeState::Active);
     let all: f64 = active.map(|(_, node)| &node.description).filter(answers).map(memory).sum();

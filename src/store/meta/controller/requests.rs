@@ -13,7 +13,7 @@ use crate::types::ids::{Micros, NodeId, NodeNumber};
 use crate::types::operator::{ClusterPlan, limit_problems};
 
 /// A node that was seen within this number of intervals cannot be replaced, unless it counts as dead already.
-const HEARD_POLLS: u64 = 5;
+const LAST_SEEN_POLLS: u64 = 5;
 
 /// The reply that makes the gateway repeat the request.
 const NOT_YET: PartAnswer = PartAnswer::Refused { code: ErrorCode::Unavailable };
@@ -57,22 +57,22 @@ impl Controller {
     ) -> Option<PartAnswer> {
         let node = state.node(replaced).filter(|node| node.state != NodeState::Removed)?;
         let heard = self.heard(node.description.node);
-        let heard_max = (HEARD_POLLS * self.poll_micros).min(state.settings().dead_after_micros);
-        if since(now, heard.unwrap_or(self.since)) >= heard_max {
+        let last_seen_max = (LAST_SEEN_POLLS * self.poll_micros).min(state.settings().dead_after_micros);
+        if since(now, heard.unwrap_or(self.since)) >= last_seen_max {
             return self.why_irreplaceable(now, state, map, replaced).map(PartAnswer::ChangeRefused);
         }
         // A new controller does not know yet.
         if heard.is_none() {
             return Some(NOT_YET);
         }
-        let seconds = heard_max.div_ceil(1_000_000);
+        let seconds = last_seen_max.div_ceil(1_000_000);
         Some(PartAnswer::ChangeRefused(format!(
             "node {replaced} was seen in the last {seconds} seconds; if it still runs, stop it. Then wait for {seconds} \
              seconds, and run this command again"
         )))
     }
 
-    /// Why a silent node cannot be replaced: a shard has no majority without it, so a successor would get no replica.
+    /// Why an unreachable node cannot be replaced: a shard has no majority without it, so a successor would get no replica.
     pub(super) fn why_irreplaceable(
         &self,
         now: Micros,
@@ -118,10 +118,10 @@ impl Controller {
     }
 
     /// Why a node that answers has to stay: the others that answer are too few for the replicas. Its own ones could not
-    /// leave, and those of silent nodes could not be re-replicated to it.
+    /// leave, and those of unreachable nodes could not be re-replicated to it.
     pub(super) fn removal_blocker(&self, now: Micros, state: &ClusterState, number: NodeNumber) -> Option<String> {
         let answers = |node: &NodeRecord| node.state == NodeState::Active && self.answers(now, node.description.node);
-        // If none is silent, the cluster state decides, and has the better advice.
+        // If none is unreachable, the cluster state decides, and has the better advice.
         state.nodes().find(|(_, node)| node.state == NodeState::Active && !answers(node))?;
         state.node(number).filter(|node| answers(node))?;
         let left = state.nodes().filter(|(_, node)| answers(node)).count() - 1;
@@ -147,7 +147,7 @@ impl Controller {
         let mut problems = apply_hypothetical(&mut hypothetical, without, with);
         let mut observed = self.observed(now, state);
         // Nodes that a new controller has not heard yet may answer in a moment. Hypothetical nodes answer.
-        observed.unheard.clear();
+        observed.unseen.clear();
         for (_, node) in hypothetical.nodes() {
             observed.silent_micros.entry(node.description.node).or_insert(0);
         }

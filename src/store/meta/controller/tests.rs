@@ -14,7 +14,7 @@ fn at(node: u64) -> StoreLocation {
     StoreLocation { node: NodeId(node), store: StoreId(0) }
 }
 
-/// The leader of shard 1 reports how long its replicas on nodes 1 to 4 are silent, in seconds.
+/// The leader of shard 1 reports how long its replicas on nodes 1 to 4 are unreachable, in seconds.
 fn report(silent_seconds: [u64; 4]) -> LoadReport {
     let member = |(node, silent): (u64, u64)| MemberLoad {
         location: at(node),

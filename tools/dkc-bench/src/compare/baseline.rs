@@ -119,7 +119,7 @@ impl Echo {
             message[..8].copy_from_slice(&number.to_le_bytes());
             followers.iter_mut().try_for_each(|follower| follower.write_all(message))?;
             file.write()?;
-            await_copies(&mut followers, number, replicas / 2)
+            await_replication_factor(&mut followers, number, replicas / 2)
         })
     }
 
@@ -168,7 +168,7 @@ impl Echo {
 }
 
 /// Waits until `needed` followers have sent back the message with this number. The others may do so later.
-fn await_copies(followers: &mut [TcpStream], number: u64, needed: u32) -> anyhow::Result<()> {
+fn await_replication_factor(followers: &mut [TcpStream], number: u64, needed: u32) -> anyhow::Result<()> {
     let mut copies = 0;
     while copies < needed {
         let mut ready: Vec<PollFd<'_>> =

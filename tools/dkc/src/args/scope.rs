@@ -53,7 +53,7 @@ pub enum NamespaceCommand {
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         min: Option<i64>,
         /// Highest count of a key. With --every, this is a rate limit: `dkc incr` fails with exit code 4 when it is reached.
-        /// An increment with a --max of its own has that one instead
+        /// An increment with a --max of its own uses its own limit instead
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
     },

@@ -358,7 +358,7 @@ fn explain_session_error(name: &str, error: &ClientError) -> Option<String> {
     let name = escape(name.as_bytes());
     Some(match error.code()? {
         ErrorCode::OtherContent => format!(
-            "the input is not what it was when session {name} began; use the original input, or count this one under another name"
+            "the input is not what it was when session {name} began; use the original input, or count the new input under another name"
         ),
         ErrorCode::SessionExpired => format!(
             "session {name} expired before it was complete: some of the input was counted under it, but it is unknown \

@@ -30,7 +30,7 @@ pub(crate) struct Tracked<'a> {
     is_line_begun: bool,
     /// The last request that this run has sent or that is known from earlier runs, and its digest.
     last: (Sequence, Digest),
-    /// Every request up to this one was sent by this run, or answered in earlier ones.
+    /// Every request up to this number was sent by this run, or answered in earlier ones.
     sent: Sequence,
     /// Earlier runs have counted everything, so no session was opened.
     is_complete: bool,

@@ -44,7 +44,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Begins a group, which is sent in so many requests.
+    /// Begins a group, which is sent in this many requests.
     pub(super) fn begin(&mut self, start: ReadState, requests: usize) -> GroupNumber {
         self.groups.push_back(Group { start, unanswered: requests, tally: Tally::default() });
         GroupNumber(self.first + self.groups.len() as u64 - 1)

@@ -15,7 +15,7 @@ pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {
     }
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
     let why = match digits {
-        [] => "this one is empty".to_owned(),
+        [] => "the field is empty".to_owned(),
         _ if digits.iter().all(u8::is_ascii_digit) => format!("{} is too large", excerpt(cell)),
         _ if !digits[0].is_ascii_digit() => format!("not {}", excerpt(cell)),
         _ if digits.iter().all(|byte| byte.is_ascii_digit() || b"eE+-.,".contains(byte))
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn what_may_be_another_number_is_refused_with_the_reason() {
         for (cell, why) in [
-            ("", "this one is empty"),
+            ("", "the field is empty"),
             ("1,200", "in \"1,200\" a separator of thousands"),
             ("1.200", "in \"1.200\" a separator"),
             ("1 200", "a separator"),
