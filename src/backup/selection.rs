@@ -1,7 +1,7 @@
 //! Decides what a restore takes from one or more files of a cluster.
 //!
 //! Each hash has one source: the newest range that contains it, by term and index. An older one wins only if the newest has
-//! lost this much to damage that it certainly has less. Two sources are never added. Ranges are compared by their hashes and
+//! lost so much to damage that it certainly has less. Two sources are never added. Ranges are compared by their hashes and
 //! not by their shards, so files may divide the hashes differently.
 //!
 //! Session names and settings come from the newest catalog. A salvaged replica of the meta shard may lag behind the

@@ -25,7 +25,7 @@ pub enum VoteCount {
     Open,
     /// A quorum has granted its votes.
     Won,
-    /// This many voters have refused that there can be no quorum.
+    /// Too many voters have refused for a quorum.
     Lost,
 }
 

@@ -29,7 +29,8 @@ fn every_flag_of_the_server_is_on_the_page_for_operators() {
 fn alarms_are_about_metrics_that_exist() {
     let is_name = |letter: char| letter.is_ascii_lowercase() || letter == '_';
     let names = OPERATIONS.match_indices("dkc_").map(|(start, _)| OPERATIONS[start..].split(|c| !is_name(c)).next());
-    let names: Vec<&str> = names.flatten().collect();
+    // The file of the package begins like a metric.
+    let names: Vec<&str> = names.flatten().filter(|name| *name != "dkc_").collect();
     assert!(names.len() > 10, "the alarms are where they are looked for");
     for name in names {
         assert!(METRICS.contains(&format!("\"{name}\"")), "there is no metric {name}");

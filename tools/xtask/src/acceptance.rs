@@ -11,7 +11,7 @@ pub(crate) struct Flags {
     #[arg(default_value = "", value_name = "NAME")]
     name: String,
     /// The cargo profile of the programs. `dev` needs no further build, and is slower.
-    #[arg(long, default_value = "bench")]
+    #[arg(long, default_value = "release")]
     profile: String,
 }
 

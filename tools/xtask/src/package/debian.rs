@@ -56,7 +56,7 @@ pub(super) fn build(programs: &Path, manual: &Path, root: &Path, folder: &Path) 
     Ok(package)
 }
 
-/// Debian's usual variables, or else whoever made the last commit.
+/// Debian's usual variables, or else the committer of the last commit.
 fn maintainer() -> Result<String> {
     match (std::env::var("DEBFULLNAME"), std::env::var("DEBEMAIL")) {
         (Ok(name), Ok(address)) => Ok(format!("{name} <{address}>")),
