@@ -53,7 +53,7 @@ impl Transport {
     pub fn new(options: &Options) -> Result<Transport, ClientError> {
         #[cfg(feature = "tls")]
         if let Some(ca) = &options.ca {
-            return Transport::encrypted(&ca.connector).map_err(explain);
+            return Transport::encrypted(&ca.connector).map_err(|error| explain(&error));
         }
         Ok(Transport::plain())
     }
@@ -177,7 +177,7 @@ impl Transport {
             };
             let opened = tls.tunnel.open_with(&tls.ciphertext[..count], take, &mut self.wire);
             tls.failure = tls.failure.take().or(opened.err());
-            return tls.failure.clone().map_or(Ok(()), |error| Err(explain(error)));
+            return tls.failure.as_ref().map_or(Ok(()), |error| Err(explain(error)));
         }
         self.received.filled(count);
         Ok(())
@@ -208,7 +208,7 @@ impl std::fmt::Debug for Transport {
 
 /// What a failure of TLS means for a client, and what to do.
 #[cfg(feature = "tls")]
-fn explain(error: TlsError) -> ClientError {
+fn explain(error: &TlsError) -> ClientError {
     let reason = match error {
         // Bytes were damaged on their way. Another connection may work.
         TlsError::Protocol(_) => return ClientError::Unreachable { reason: error.to_string() },

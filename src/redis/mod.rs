@@ -479,6 +479,12 @@ impl Session {
         }
     }
 
+    /// Whether the port requires a login, and the connection has none.
+    #[must_use]
+    pub fn lacks_login(&self) -> bool {
+        self.connection.lacks_login
+    }
+
     /// When to call [`Session::time_out`].
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {

@@ -42,7 +42,7 @@ impl Failure {
     /// The user lacks a right in a sorted set. The text is the same whether the set exists or not.
     pub(super) fn lacks(right: Right) -> Failure {
         Failure::Forbidden(format!(
-            "the user lacks the right `{}` for this key; `dkc user list` shows all rights",
+            "the user lacks the right `{}` for this key; an admin can create a user that has it",
             right.name()
         ))
     }

@@ -133,7 +133,7 @@ impl StateMachine {
         let command = command::decode(&entry.payload)?;
         match self {
             StateMachine::Counters(shard) => shard.apply(routing_seed, entry.index, command, results),
-            StateMachine::Meta(meta) => meta.apply(command, results),
+            StateMachine::Meta(meta) => meta.apply(&command, results),
         }
     }
 

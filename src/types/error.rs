@@ -220,7 +220,7 @@ impl ErrorCode {
             ErrorCode::NoKey => "there is no such key; nothing was deleted",
             ErrorCode::NoNamespace => "there is no such namespace any more; `dkc namespace list` shows all",
             ErrorCode::NoPeriod => "the period is not kept any more, or has not begun",
-            ErrorCode::Forbidden => "the user lacks the right for this; `dkc user list` shows all rights",
+            ErrorCode::Forbidden => "the user lacks the right for this; an admin can create a user that has it",
             ErrorCode::Unauthenticated => {
                 "the token is missing or wrong, or its user was dropped; check the credentials"
             }

@@ -283,7 +283,7 @@ impl Recovered {
     pub fn junk_notes(&self) -> impl Iterator<Item = String> {
         let note = |epoch: &SegmentEpoch| {
             let name = segment_file_name(*epoch);
-            format!("{name} has damaged bytes in unused space. Nothing is lost, but check the disk")
+            format!("{name} has damaged bytes in unused space, as far as the log shows; check the disk")
         };
         self.junk.iter().map(note)
     }

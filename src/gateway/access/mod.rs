@@ -41,8 +41,11 @@ impl Denial {
 
     /// It does not name the namespace: the user may know only its number.
     fn forbidden(user: &Identity, right: Right, place: &str) -> Denial {
-        let text =
-            format!("user {} lacks the right `{}`{place}; `dkc user list` shows all rights", user.name, right.name());
+        let text = format!(
+            "user {} lacks the right `{}`{place}; an admin can create a user that has it",
+            user.name,
+            right.name()
+        );
         Denial::new(ErrorCode::Forbidden, text)
     }
 }
@@ -197,7 +200,8 @@ impl Gateway {
 
     fn check_invitation(&self, invitation: &Invitation) -> Result<(), Denial> {
         // Such a code never expires, and it has crossed the network in clear.
-        if self.level() >= FormatLevel::CALLS && !mutant!("old-invitations-accepted") {
+        // A node that has lost its cluster state still knows the level that it has adopted.
+        if self.level().max(self.config.adopted_level) >= FormatLevel::CALLS && !mutant!("old-invitations-accepted") {
             let text = "this invitation is from before the upgrade; make another one with `dkc-server invite`";
             return Err(Denial::new(ErrorCode::Refused, text));
         }

@@ -61,7 +61,7 @@ fn dropping_the_operator_replaces_its_token() {
     let mut open = gateway(&after, false);
     log_in(&mut open, None);
     open.send(|encoder, out| {
-        encoder.change_cluster(out, 1, old.operator_key(), &ClusterChange::Decommission(NodeNumber(2)))
+        encoder.change_cluster(out, 1, old.operator_key(), &ClusterChange::Decommission(NodeNumber(2)));
     });
     assert_eq!(code_of(&open.output().0[0].1), Some(ErrorCode::Refused), "nor is it a key any more");
 }

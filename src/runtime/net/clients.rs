@@ -231,7 +231,10 @@ impl Clients {
     pub fn admit_redis(&mut self, now: Micros, socket: MovedSocket, received: Vec<u8>, gateway: &mut Gateway) {
         let Some(id) = self.add(now, socket, gateway) else { return };
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
+        // At the connection limit, this queues a refusal.
+        let before = connection.reply_bytes();
         connection.begin(id, true);
+        self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
         connection.unfinished = PartialFrame::Small(received.into());
         if !connection.awaits_login {
             self.evictable.remove(&(now, id));
@@ -336,6 +339,12 @@ impl Clients {
         }
         if visit.asked && !visit.is_light {
             connection.heavy_until = now.plus(LIGHT_CLIENT_MICROS);
+        }
+        // After `RESET`, the limits before a login hold again.
+        if !connection.awaits_login && matches!(&connection.protocol, Protocol::Redis(session) if session.lacks_login())
+        {
+            (connection.awaits_login, connection.accepted_at) = (true, now);
+            self.evictable.insert((now, id));
         }
         self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
         self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);

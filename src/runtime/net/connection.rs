@@ -11,7 +11,8 @@ use crate::tls::Acceptor;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::{
-    CONNECTION_REPLY_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX, CONNECTION_REQUESTS_MAX, CONNECTION_SEND_BYTES_MAX,
+    BEFORE_LOGIN_BYTES_MAX, CONNECTION_REPLY_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX, CONNECTION_REQUESTS_MAX,
+    CONNECTION_SEND_BYTES_MAX,
 };
 use crate::wire::client::{Encoder, IncrementReply};
 use crate::wire::frame::Decoder;
@@ -146,8 +147,10 @@ impl Connection {
 
     /// Whether another request may be taken.
     pub(super) fn has_room(&self) -> bool {
-        // Many Redis libraries read nothing until they have sent their whole pipeline.
-        let reply_bytes_max = if matches!(self.protocol, Protocol::Redis(_)) {
+        let reply_bytes_max = if self.awaits_login {
+            BEFORE_LOGIN_BYTES_MAX
+        } else if matches!(self.protocol, Protocol::Redis(_)) {
+            // Many Redis libraries read nothing until they have sent their whole pipeline.
             REDIS_REPLY_BYTES_MAX
         } else {
             CONNECTION_REPLY_BYTES_MAX

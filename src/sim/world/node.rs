@@ -276,12 +276,12 @@ impl World {
         output.scrub.iter().try_for_each(|notice| self.check_scrub_notice(site, notice))?;
         for event in output.events {
             self.handle_store_event(site, event)?;
-            event.broadcast().into_iter().for_each(|broadcast| self.broadcast(site, broadcast));
+            event.broadcast().into_iter().for_each(|broadcast| self.broadcast(site, &broadcast));
         }
         for (to, message) in output.peers {
             self.send_to_peer(site, to, message);
         }
-        output.broadcasts.iter().for_each(|broadcast| self.broadcast(site, broadcast.clone()));
+        output.broadcasts.iter().for_each(|broadcast| self.broadcast(site, broadcast));
         let id = self.nodes[node].id;
         let Some(process) = self.process_of(site) else { return Ok(()) };
         for (to, message) in output.neighbours {
@@ -321,11 +321,11 @@ impl World {
     }
 
     /// Delivers a broadcast as the driver does: at once on the sender's core, and to the others by their inboxes.
-    fn broadcast(&mut self, site: usize, broadcast: Broadcast) {
+    fn broadcast(&mut self, site: usize, broadcast: &Broadcast) {
         let (now, sender, sabotage) = (self.now, site % self.stores, self.sabotage);
         let Some(process) = self.process_of(site) else { return };
         let mut is_shared = true;
-        match &broadcast {
+        match broadcast {
             Broadcast::SessionsExpired(_) if sabotage == Sabotage::ExpiryNotShared => return,
             Broadcast::Cluster(state) => {
                 is_shared = sabotage != Sabotage::NodesNotShared;

@@ -183,7 +183,7 @@ impl CheckpointBuilder {
                 (None, None) => self.stage = Stage::Pages(PageCursor::START),
                 // All state of the meta shard was captured when the checkpoint began.
                 (None, Some(meta)) => {
-                    self.stage = Stage::Ending(Box::new(iter::empty()), meta.registry.expired_up_to().0)
+                    self.stage = Stage::Ending(Box::new(iter::empty()), meta.registry.expired_up_to().0);
                 }
             },
             Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index),

@@ -198,7 +198,7 @@ impl CountingShard {
             }
             match (&mut self.replay, &*applied) {
                 (Some(replay), Some(applied)) => {
-                    replay.apply(applied, update, increments, chunk.index, counters, outcomes)
+                    replay.apply(applied, update, increments, chunk.index, counters, outcomes);
                 }
                 _ => counters.update(update, increments, outcomes),
             }
@@ -212,7 +212,7 @@ impl CountingShard {
                     let ahead =
                         if mutant!("steps-towards-bounds-refused") { bounds } else { bounds.ahead_of(run[0].delta) };
                     apply(Update::AddWithin(ahead), run);
-                })
+                });
             }
         }
         chunk.increments.clear();

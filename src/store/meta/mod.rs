@@ -48,11 +48,11 @@ impl MetaShard {
     }
 
     /// Applies one committed entry.
-    pub(crate) fn apply(&mut self, command: Command<'_>, results: &mut EntryResults) -> Result<(), ApplyError> {
+    pub(crate) fn apply(&mut self, command: &Command<'_>, results: &mut EntryResults) -> Result<(), ApplyError> {
         match command {
             Command::NoOp | Command::Configuration => {}
             Command::Map(encoded) => self.map = Some(ClusterMap::decode(encoded).map_err(ApplyError::Map)?),
-            Command::Meta(batch) => self.apply_batch(batch, results)?,
+            Command::Meta(batch) => self.apply_batch(batch.clone(), results)?,
             Command::Batch(_) | Command::Expire(_) | Command::Ended(_) | Command::Periods(_) | Command::Check(_) => {
                 return Err(ApplyError::WrongShard);
             }

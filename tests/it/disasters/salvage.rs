@@ -215,7 +215,9 @@ fn check_flipped_bits(flips: usize) {
     let counts = exported(&server);
     await_that("a segment is prepared", || {
         let segments = listing(original.path()).into_keys().filter(|path| path.extension().is_some_and(|e| e == "wal"));
-        segments.map(|path| File::open(path).and_then(first_byte)).any(|byte| byte.is_ok_and(|byte| byte == 0))
+        segments
+            .map(|path| File::open(path).and_then(|file| first_byte(&file)))
+            .any(|byte| byte.is_ok_and(|byte| byte == 0))
     });
     server.kill();
     let places = [Place::NewestRecords, Place::Log, Place::Checkpoint, Place::NodeFile, Place::PreparedSegment];
@@ -256,7 +258,7 @@ fn check_flipped_bits(flips: usize) {
     assert!(outcomes.len() > 1, "some flips stop the server");
 }
 
-fn first_byte(file: File) -> std::io::Result<u8> {
+fn first_byte(file: &File) -> std::io::Result<u8> {
     let mut byte = [0];
     file.read_exact_at(&mut byte, 0).map(|()| byte[0])
 }

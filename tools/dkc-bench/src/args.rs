@@ -49,7 +49,7 @@ pub(crate) enum Command {
     /// time is a durable write of 4 KiB in --dir and an echo over TCP on loopback. The counted keys stay in the
     /// servers: use servers of their own.
     #[command(after_help = EXIT_CODES)]
-    Compare(CompareArgs),
+    Compare(Box<CompareArgs>),
     /// Start local clusters with different numbers of shards, and measure CPU use when idle and performance under load
     ///
     /// Each cluster is a `dkc-server local` in a folder of its own, which is removed afterwards.

@@ -10,6 +10,7 @@ const PAGES: &str = concat!(
     include_str!("../../../USAGE.md"),
     include_str!("../../../src/redis/README.md"),
     include_str!("../../../OPERATIONS.md"),
+    include_str!("../../../SECURITY.md"),
     include_str!("../../../tests/README.md"),
     include_str!("../../../benches/README.md"),
 );
@@ -32,7 +33,8 @@ fn the_commands_in_the_documents_exist() {
     let lines = PAGES.lines().filter_map(|line| line.strip_prefix("$ ").or(is_bare(line).then_some(line)));
     for command in lines.flat_map(|line| line.split("  #").next().unwrap_or_default().trim().split(" && ")) {
         let command = command.split(" > ").next().unwrap_or_default();
-        let words: Vec<&str> = command.split(' ').collect();
+        let is_prefix = |word: &&str| *word == "sudo" || word.starts_with("REDISCLI_AUTH=");
+        let words: Vec<&str> = command.split(' ').skip_while(is_prefix).collect();
         match words[..] {
             ["cargo", "run", "--release", "-p", program, "--", ..] => check(&[&[program], &words[6..]].concat()),
             ["cargo", "run", "--release"] => check(&["dkc-server"]),
@@ -53,6 +55,7 @@ fn the_commands_in_the_documents_exist() {
             ["cargo", "build" | "test" | "xtask", ..] | ["kill", "-9", _] | ["redis-cli", ..] | ["rm", "-r", _] => {
                 continue;
             }
+            ["apt-get" | "echo" | "export" | "sed" | "systemctl" | "umask" | "{", ..] => continue,
             _ => panic!("nobody checks `{command}`"),
         }
         checked += 1;

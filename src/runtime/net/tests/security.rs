@@ -145,6 +145,15 @@ fn a_client_without_a_login_is_the_first_to_lose_its_place() {
 }
 
 #[test]
+fn a_client_that_logs_out_loses_its_place_like_a_new_one() {
+    let mut store = SecureStore::new(ClientLimits { connections: 1, ..PATIENT });
+    let mut former_user = store.log_in();
+    assert_eq!(store.request(&mut former_user, "RESET\r\n"), "+RESET\r\n");
+    let _user = store.log_in();
+    assert_eq!(store.request(&mut former_user, ""), "");
+}
+
+#[test]
 fn a_connection_that_comes_from_another_store_sends_its_unsent_bytes_first() {
     let (mut store, (mut client, server)) = (SecureStore::new(PATIENT), sockets());
     let socket = MovedSocket { unsent: b"first ".to_vec(), ..moved(server) };

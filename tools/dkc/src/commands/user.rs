@@ -135,7 +135,7 @@ fn write_users(out: &mut impl Write, format: Format, users: &[User]) -> io::Resu
         }
         write!(out, "{name}\t{}", may.join(", "))?;
         if rights.namespaces.is_some() {
-            let mut places: Vec<String> = patterns.map(String::from).collect();
+            let mut places: Vec<String> = patterns.collect();
             places.extend(has_default.then(|| "the default namespace".to_owned()));
             write!(out, "\tin {}", places.join(", "))?;
         }

@@ -103,10 +103,10 @@ impl Target {
     /// Creates the namespaces that do not exist.
     pub(super) fn create_namespaces(&mut self, client: &mut Client, part: &Part) -> anyhow::Result<()> {
         for saved in &part.namespaces {
-            if !self.namespaces.contains_key(&saved.id) {
+            if let std::collections::btree_map::Entry::Vacant(entry) = self.namespaces.entry(saved.id) {
                 let created = client.create_namespace(saved.clone());
                 let created = created.with_context(|| format!("namespace {}", escape(saved.name.as_bytes())))?;
-                self.namespaces.insert(saved.id, created);
+                entry.insert(created);
             }
         }
         Ok(())
