@@ -52,7 +52,7 @@ impl MetaShard {
         match command {
             Command::NoOp | Command::Configuration => {}
             Command::Map(encoded) => self.map = Some(ClusterMap::decode(encoded).map_err(ApplyError::Map)?),
-            Command::Meta(batch) => self.apply_batch(batch.clone(), results)?,
+            Command::Meta(batch) => self.apply_batch(*batch, results)?,
             Command::Batch(_) | Command::Expire(_) | Command::Ended(_) | Command::Periods(_) | Command::Check(_) => {
                 return Err(ApplyError::WrongShard);
             }
