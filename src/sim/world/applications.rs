@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::World;
-use super::backups::BackupCall;
+use super::damage::backups::BackupCall;
 use crate::client::ClientError;
 use crate::client::core::{Answer, Client, Config, Delivery, Event, Named, Op, OpId, SubmitError};
 use crate::client::request_id::RequestId;

@@ -14,15 +14,15 @@
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
 //! | `users` | an admin creates and drops users; which nodes accept their tokens |
 //! | `windows` | what shards answer about windows of time; a phase that fills their sketches |
-//! | `backups` | applications read by hash range, restore session names, and reset time windows |
+//! | `damage/backups` | applications read by hash range, restore session names, and reset time windows |
 //! | `clocks` | the true time, wrong clocks, and checks of the time that each store uses |
 //! | `levels` | format levels: older programs, and upgrades node by node |
 //! | `old_disks` | nodes that are started from wiped disks or old images |
-//! | `lost_disks` | a node that is lost for ever during other faults |
-//! | `drills` | when the disks of some nodes are salvaged, as if the other nodes were lost |
-//! | `scrubbing` | bits that flip in the files of running stores, and their repair |
-//! | `forgery` | replica checks: no false alarms, and a forged replica at the end of some runs |
-//! | `rebuilds` | a phase of some runs: a node gives up its data, and returns as a new node |
+//! | `damage/lost_disks` | a node that is lost for ever during other faults |
+//! | `damage/drills` | when the disks of some nodes are salvaged, as if the other nodes were lost |
+//! | `damage/scrubbing` | bits that flip in the files of running stores, and their repair |
+//! | `damage/forgery` | replica checks: no false alarms, and a forged replica at the end of some runs |
+//! | `damage/rebuilds` | a phase of some runs: a node gives up its data, and returns as a new node |
 //! | `at_rest` | what must hold at the end: equal lists of nodes, no leftover sessions or replicas |
 //! | `fast_forward` | long steps of time, for a healed world that waits |
 //! | `applications` | clients with the library's own logic: deadlines, retries, sessions, crashes |
@@ -39,16 +39,13 @@
 
 mod applications;
 mod at_rest;
-mod backups;
 mod broken_links;
 mod clocks;
-mod drills;
+mod damage;
 mod fast_forward;
-mod forgery;
 mod full_disk;
 mod handshakes;
 mod levels;
-mod lost_disks;
 mod namespaces;
 mod network;
 mod node;
@@ -56,9 +53,7 @@ mod old_disks;
 mod operators;
 mod peers;
 mod raw_clients;
-mod rebuilds;
 mod resizing;
-mod scrubbing;
 mod users;
 mod windows;
 
@@ -92,9 +87,9 @@ use crate::types::prng::{Prng, mix};
 use crate::wal::WalConfig;
 use crate::wire::client::Encoder;
 use applications::Application;
-use backups::Backups;
 use clocks::Clocks;
-use forgery::Forgery;
+use damage::backups::Backups;
+use damage::forgery::Forgery;
 use handshakes::StartFiles;
 use levels::{Levels, NodeLevels};
 use network::Network;

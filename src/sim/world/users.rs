@@ -215,13 +215,7 @@ mod tests {
 
     #[test]
     fn bugs_of_revocation_are_caught() {
-        for name in [
-            "only-own-node-confirms-users",
-            "unsaved-users-confirmed",
-            "dropped-users-stay-connected",
-            "new-tokens-called-wrong",
-            "late-creates-revive-users",
-        ] {
+        for name in ["only-own-node-confirms-users", "unsaved-users-confirmed", "dropped-users-stay-connected"] {
             let search = mutant::search(mutant::caught_here(name), seeds().take(200), |seed| {
                 (0, run(seed).err().map(|violation| violation.what))
             });

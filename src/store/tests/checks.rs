@@ -307,8 +307,13 @@ fn a_replica_that_applies_many_entries_at_once_raises_no_alarm() {
     let test = || {
         let mut cluster = Cluster::new(|config| config);
         let [_, lagging, _] = cluster.roles();
+        cluster.run_passes(1);
         cluster.down.insert(lagging);
-        SCOPES.into_iter().cycle().take(24).for_each(|scope| cluster.count(scope));
+        // Checks and increments take turns in the log.
+        for scope in SCOPES.into_iter().cycle().take(48) {
+            cluster.count(scope);
+            cluster.run_for(5 * STEP_MICROS);
+        }
         cluster.down.clear();
         cluster.run_passes(2);
         assert_eq!(cluster.mismatches(), []);

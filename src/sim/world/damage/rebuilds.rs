@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 
-use super::World;
-use super::handshakes::StartFiles;
-use super::levels::NodeLevels;
-use super::node::SimNode;
 use crate::cluster::rebuild::{Rebuild, Step};
 use crate::sim::disk::{Faults, SimDisk};
+use crate::sim::world::World;
+use crate::sim::world::handshakes::StartFiles;
+use crate::sim::world::levels::NodeLevels;
+use crate::sim::world::node::SimNode;
 use crate::types::cluster::{ClusterChange, NodeState};
 use crate::types::ids::{NodeId, ShardId};
 
@@ -25,7 +25,7 @@ const RETRY_MICROS: u64 = 250_000;
 
 impl World {
     /// Rebuilds a node in some of the worlds that can.
-    pub(super) fn rebuild_sometimes(&mut self) -> Result<(), String> {
+    pub(in crate::sim::world) fn rebuild_sometimes(&mut self) -> Result<(), String> {
         if !self.has_controller() || self.has_disk_to_fill() || !self.prng.chance(1, 4) {
             return Ok(());
         }
@@ -187,7 +187,7 @@ impl World {
 mod tests {
     use crate::mutant::assert_caught;
     use crate::sim::sabotage::Sabotage;
-    use crate::sim::world::rebuilds::*;
+    use crate::sim::world::damage::rebuilds::*;
 
     /// Rebuilds a node in the first worlds that can, after a short time of faults.
     fn rebuild_nodes(worlds: usize, is_majority_lost: bool) {

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use super::World;
 use crate::sim::workload::{ClientRequest, CountersAsked};
+use crate::sim::world::World;
 use crate::store::Store;
 use crate::store::output::ReplicaEvent;
 use crate::types::cluster::{ClusterChange, ClusterSettings};
@@ -25,7 +25,7 @@ const FORGED_PASS_MICROS: u64 = 200_000;
 const PASSES_MAX: u64 = 4;
 
 /// The replica checks of a world.
-pub(super) struct Forgery {
+pub(in crate::sim::world) struct Forgery {
     /// The time of a pass during the faults; 0 if the world has no checks.
     pass_micros: u64,
     is_searched: bool,
@@ -36,7 +36,7 @@ pub(super) struct Forgery {
 }
 
 impl Forgery {
-    pub(super) fn new(seed: u64) -> Forgery {
+    pub(in crate::sim::world) fn new(seed: u64) -> Forgery {
         let mut prng = Prng::new(mix(seed ^ 0xc4ec));
         let pass_micros = if seed % 4 == 1 { 10_000 << prng.below(6) } else { 0 };
         Forgery { pass_micros, is_searched: false, forged: None, passes: BTreeMap::new() }
@@ -45,7 +45,7 @@ impl Forgery {
 
 impl World {
     /// The present value of `--scrub-every`.
-    pub(super) fn pass_micros(&self) -> u64 {
+    pub(in crate::sim::world) fn pass_micros(&self) -> u64 {
         match self.forgery.pass_micros {
             0 => 0,
             _ if self.forgery.is_searched => FORGED_PASS_MICROS,
@@ -56,12 +56,12 @@ impl World {
     }
 
     /// Whether this world ends with a forgery.
-    pub(super) fn will_forge(&self) -> bool {
+    pub(in crate::sim::world) fn will_forge(&self) -> bool {
         self.seed % 16 == 5 && self.levels.present >= FormatLevel::CALLS
     }
 
     /// Only a forged replica may cause a mismatch.
-    pub(super) fn note_check_event(&mut self, event: ReplicaEvent) -> Result<(), String> {
+    pub(in crate::sim::world) fn note_check_event(&mut self, event: ReplicaEvent) -> Result<(), String> {
         match (event, self.forgery.forged) {
             (ReplicaEvent::CheckPassEnded { shard }, _) => {
                 self.report.check_passes += 1;
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// The last phase of a world that [will forge](World::will_forge).
-    pub(super) fn forge_replica(&mut self) -> Result<(), String> {
+    pub(in crate::sim::world) fn forge_replica(&mut self) -> Result<(), String> {
         self.come_to_rest()?;
         let shard = ShardId(1 + self.prng.below(self.shards) as u32);
         let Some((store, group)) = self.leader_of(shard) else { return Ok(()) };

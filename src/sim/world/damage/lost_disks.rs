@@ -1,7 +1,7 @@
 //! A node is lost with its disks in the middle of other faults. The healed world must answer without it. Then an operator
 //! replaces it, if there are enough nodes.
 
-use super::World;
+use crate::sim::world::World;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeState};
 use crate::types::limits::DEAD_AFTER_MICROS_MIN;
 
@@ -10,7 +10,7 @@ const DECOMMISSIONS_MAX: usize = 250;
 
 impl World {
     /// Loses a node for ever, if a majority of every shard survives that.
-    pub(super) fn lose_disks(&mut self, node: usize) -> Result<(), String> {
+    pub(in crate::sim::world) fn lose_disks(&mut self, node: usize) -> Result<(), String> {
         let is_founder = node < self.config.founding_map.meta.len() && !self.nodes[node].is_removed;
         // Two nodes with new addresses may need a third one to find each other.
         let moved = (0..self.nodes.len()).filter(|other| *other != node && self.nodes[*other].moves > 0).count();
@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Makes all other nodes active members, and decommissions the lost one. All replicas must be rebuilt.
-    pub(super) fn replace_lost(&mut self, lost: usize) -> Result<(), String> {
+    pub(in crate::sim::world) fn replace_lost(&mut self, lost: usize) -> Result<(), String> {
         if !self.has_controller() {
             return Ok(());
         }

@@ -1,9 +1,9 @@
 //! When a world runs a disaster drill ([`crate::sim::disasters`]). A drill works on copies of the disks, with random
 //! numbers of its own, so the world goes on as it would without it.
 
-use super::World;
 use crate::sim::disasters::{Drill, Survivor};
 use crate::sim::sabotage::Sabotage;
+use crate::sim::world::World;
 use crate::types::ids::ShardId;
 use crate::types::prng::{Prng, mix};
 use crate::wal::Record;
@@ -15,7 +15,7 @@ const DRILLS_MAX: u64 = 3;
 
 impl World {
     /// Sometimes runs a drill.
-    pub(super) fn drill_sometimes(&mut self) -> Result<(), String> {
+    pub(in crate::sim::world) fn drill_sometimes(&mut self) -> Result<(), String> {
         let is_due = self.report.events.is_multiple_of(DRILL_INTERVAL_EVENTS) && self.report.drills < DRILLS_MAX;
         // Wrong disks, forged counts and a broken runtime leave no trace in a store's own files.
         if !is_due || self.mistakes_disks || self.will_forge() || self.sabotage != Sabotage::None {

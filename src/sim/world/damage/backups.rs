@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::World;
 use crate::backup::Walk;
 use crate::client::ClientError;
 use crate::client::core::{Answer, Named, Op};
 use crate::sim::ranges::RangeAnswer;
+use crate::sim::world::World;
 use crate::types::ids::{FormatLevel, Index, NamespaceId, Sequence, SessionId, ShardId};
 use crate::types::session::{ClosedSession, SavedName};
 use crate::wire::calls::Payload;
@@ -17,7 +17,7 @@ use crate::wire::calls::backups::{RangeReply, ResetWindows, RestoreNames};
 
 /// Which call an application has sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum BackupCall {
+pub(in crate::sim::world) enum BackupCall {
     Range,
     /// The number of the name.
     Name(usize),
@@ -26,7 +26,7 @@ pub(super) enum BackupCall {
 
 /// What all applications know of their backups and restores.
 #[derive(Default)]
-pub(super) struct Backups {
+pub(in crate::sim::world) struct Backups {
     /// The walk of each application, and what had been acknowledged when it sent its last read.
     walks: BTreeMap<usize, (Walk, BTreeMap<ShardId, Index>)>,
     /// The names that were sent to be restored, and whether that was acknowledged.
@@ -36,7 +36,7 @@ pub(super) struct Backups {
 impl World {
     /// Sometimes chooses a call for an application. `session` is its named session. `is_reading` says whether it waits for
     /// a range read.
-    pub(super) fn choose_backup_call(
+    pub(in crate::sim::world) fn choose_backup_call(
         &mut self,
         position: usize,
         session: Option<SessionId>,
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// A call has ended. Returns a name that was restored.
-    pub(super) fn backup_call_ended(
+    pub(in crate::sim::world) fn backup_call_ended(
         &mut self,
         position: usize,
         call: BackupCall,
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// A restored name continues after its progress, and one in doubt is refused.
-    pub(super) fn check_opening(&self, name: &[u8], named: &Named) -> Result<(), String> {
+    pub(in crate::sim::world) fn check_opening(&self, name: &[u8], named: &Named) -> Result<(), String> {
         let restored = self.backups.names.iter().find(|(saved, is_restored)| *is_restored && saved.name == name);
         match restored.map(|(saved, _)| saved.closed) {
             Some(None) => Err(format!("a name that is in doubt was opened: {named:?}")),

@@ -5,9 +5,9 @@
 //! - when it reports a repair, it can start from its disk without the damaged bytes;
 //! - a healed store repairs all damage, without any request.
 
-use super::World;
 use crate::counters::Pool;
 use crate::sim::disk::SimDisk;
+use crate::sim::world::World;
 use crate::sim::world::node::Event;
 use crate::store::Store;
 use crate::store::input::Input;
@@ -17,12 +17,12 @@ use crate::types::prng::mix;
 
 impl World {
     /// Whether this run has scrubbers, and flipped bits for them to find.
-    pub(super) fn is_scrubbed(&self) -> bool {
+    pub(in crate::sim::world) fn is_scrubbed(&self) -> bool {
         mix(self.seed).is_multiple_of(4)
     }
 
     /// A bit may flip, and the scrubber of a store takes a step.
-    pub(super) fn scrub_event(&mut self, site: usize) {
+    pub(in crate::sim::world) fn scrub_event(&mut self, site: usize) {
         if !self.is_healed && self.prng.chance(1, 4) {
             let targets = self.core(site).map(|core| core.store.scrub_targets()).unwrap_or_default();
             if !targets.is_empty() {
@@ -34,7 +34,7 @@ impl World {
     }
 
     /// In a healed world, bits flip in most files of one store. Runs until all stores have repaired all damage.
-    pub(super) fn repair_all_damage(&mut self) -> Result<(), String> {
+    pub(in crate::sim::world) fn repair_all_damage(&mut self) -> Result<(), String> {
         let site = self.prng.below(self.sites() as u64) as usize;
         for target in self.core(site).map(|core| core.store.scrub_targets()).unwrap_or_default() {
             if self.prng.chance(3, 4) {
@@ -51,7 +51,11 @@ impl World {
     }
 
     /// Checks what a store says about damage.
-    pub(super) fn check_scrub_notice(&mut self, site: usize, notice: &ScrubNotice) -> Result<(), String> {
+    pub(in crate::sim::world) fn check_scrub_notice(
+        &mut self,
+        site: usize,
+        notice: &ScrubNotice,
+    ) -> Result<(), String> {
         let (node, store) = (site / self.stores, site % self.stores);
         let disk = &mut self.nodes[node].disks[store];
         match notice {
