@@ -14,7 +14,7 @@ Rights:
 
 Examples:
   dkc user create web --may count --namespace views > web.pem
-  dkc user create shop --may manage --namespace 'shop:*' --default-namespace > shop.pem
+  dkc user create shop --may manage --namespace 'shop:*' > shop.pem
   dkc user create prometheus --may monitor > prometheus.pem";
 
 /// Commands for users. They need the credentials of an admin, also on loopback.
