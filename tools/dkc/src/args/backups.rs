@@ -11,10 +11,10 @@ Examples:
 
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
-  dkc restore night.dkc                        into an empty cluster
-  dkc restore night.dkc -n shop                after a mistaken drop or clear
-  dkc restore night.dkc --prefix user:7: --add     after a mistaken delete
-  dkc restore db1.dkc db4.dkc night.dkc        the newest of several sources";
+  dkc restore night.dkc                         into an empty cluster
+  dkc restore night.dkc -n shop                 after a mistaken drop or clear
+  dkc restore night.dkc --prefix user:7: --add  after a mistaken delete
+  dkc restore db1.dkc db4.dkc night.dkc         the newest of several sources";
 
 #[derive(clap::Args, Debug)]
 pub struct BackupArgs {
