@@ -87,11 +87,15 @@ impl MemoryUse {
     /// pool, unless that is no more than the pool always has free. Short keys need larger indexes than the deleted ones may
     /// have left, so the pool can grow although blocks are free. That ends a little above the limit.
     pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
+        let bytes = self.bytes();
+        if bytes < bytes_max {
+            return false;
+        }
         let pool_is_used_up = (self.pool.reusable_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
-        let is_overgrown = self.bytes() >= bytes_max.saturating_add(bytes_max / OVERGROWTH_DIVISOR)
+        let is_overgrown = bytes >= bytes_max.saturating_add(bytes_max / OVERGROWTH_DIVISOR)
             && self.replicas.bytes >= bytes_max / 4
             && self.pool.lacks_pieces();
-        self.replicas.bytes >= bytes_max || (self.bytes() >= bytes_max && pool_is_used_up) || is_overgrown
+        self.replicas.bytes >= bytes_max || pool_is_used_up || is_overgrown
     }
 
     /// Another store says whether it has memory for new keys.
