@@ -71,7 +71,6 @@ pub const NODE: &[Mutant] = &[
         what: "a file that was recycled while it was scrubbed counts as damaged",
     },
     Mutant { name: "rotation-taken-for-repair", what: "a damaged segment counts as repaired once the next one begins" },
-    Mutant { name: "dead-files-recycled", what: "a file of a dead process is reused, and a late write lands in it" },
     Mutant { name: "header-not-awaited", what: "a store counts as open before its first log header is durable" },
     Mutant {
         name: "overflow-refuses-others",
@@ -313,6 +312,7 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "dead-files-recycled", what: "a file of a dead process is reused, and a late write lands in it" },
     Mutant {
         name: "sums-include-later-entries",
         what: "a replica sums a checked range after it has applied later entries",

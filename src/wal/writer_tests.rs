@@ -124,6 +124,11 @@ fn released_segments_are_recycled_and_votes_survive_them() {
     assert_eq!(records.len() as u64, busy.last - base.0, "the log goes on exactly where its header says");
 }
 
+#[test]
+fn a_recycled_file_of_a_dead_process_is_noticed() {
+    crate::mutant::assert_caught("dead-files-recycled", files_of_a_dead_process_are_removed_and_never_used_again);
+}
+
 /// A segment that was empty when its process died must not be recycled by the next process: a write that was in flight
 /// could still reach it.
 #[test]

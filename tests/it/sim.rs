@@ -23,7 +23,7 @@ fn every_broken_guarantee_is_noticed() {
     }
 }
 
-/// Other tests find these bugs, too. Here they show that the checks of windows, levels, clears and old disks work.
+/// Other tests find these bugs, too. Here they show that the checks of windows, levels and old disks work.
 #[test]
 fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
     for name in [
@@ -35,7 +35,6 @@ fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
         "positions-compared-as-they-are",
         "positions-told-too-early",
         "starts-remembered-at-once",
-        "clears-seen-before-they-are-settled",
     ] {
         let mutant = mutant::all().find(|mutant| mutant.name == name).expect("the bug is listed");
         let Search { found, runs, .. } = search(mutant, 0, 6_000);

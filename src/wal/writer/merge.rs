@@ -38,10 +38,6 @@ impl Wal {
     /// # Errors
     /// The log cannot be read again, or a disk operation fails. A full disk is no error: then the log stays as it is.
     pub fn merge_segments(&mut self, dir: &mut dyn SegmentDir, may_leave_gap: bool) -> Result<(), RecoveryError> {
-        // Merging removes almost every file of dead processes, which would hide this injected bug.
-        if mutant!("dead-files-recycled") {
-            return Ok(());
-        }
         let epoch = self.next_epoch;
         let unneeded = self.segments.iter().take_while(|segment| !self.is_needed(segment)).count();
         let mut reader = LogReader::new(dir, self.identity, self.config);
