@@ -470,7 +470,7 @@ impl Store {
             log_in_memory: false,
             ports: PortsStatus::default(),
             secret_fingerprints: Vec::new(),
-            has_users: !self.known_cluster().users().is_empty(),
+            has_users: !self.cluster.state.users().is_empty(),
             connections: 0,
             memory_bytes: self.memory.used_bytes(),
             memory_bytes_max: self.config.memory_bytes_max,
