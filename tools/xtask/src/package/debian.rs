@@ -38,7 +38,7 @@ pub(super) fn build(programs: &Path, manual: &Path, root: &Path, folder: &Path) 
     let fixed = fs::read_to_string(sources.join("control")).context("cannot read the control file")?;
     let control = format!(
         "{fixed}Version: {VERSION}\nArchitecture: {architecture}\nMaintainer: {maintainer}\nInstalled-Size: {size}\n\
-         Depends: {}, init-system-helpers, systemd | systemd-standalone-sysusers | systemd-sysusers\n",
+         Depends: {}, systemd | systemd-standalone-sysusers | systemd-sysusers\n",
         shared_libraries(root, folder)?
     );
     write(&root.join("DEBIAN/control"), &control)?;
