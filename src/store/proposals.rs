@@ -78,7 +78,7 @@ impl Store {
         let target = ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 2);
         let mut blocked = VecDeque::new();
         // Nothing is applied within this loop, so it stays true.
-        let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
+        let own_memory_full = !self.proposing.is_empty() && self.memory.is_full(self.config.memory_bytes_max);
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
         let routing_seed = self.cluster.map().routing_seed;
         let time = self.entry_time();
