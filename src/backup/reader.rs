@@ -55,7 +55,7 @@ impl<R: Read> Reader<R> {
         self.header
     }
 
-    /// Reads the next item. There is none after [`Item::End`].
+    /// Reads the next item. [`Item::End`] is the last item.
     ///
     /// # Errors
     /// The input fails, or is not a valid backup file.

@@ -562,7 +562,7 @@ impl Driver {
         Some(long_reads_from)
     }
 
-    /// Sends a broadcast to all stores of the node, including this one.
+    /// Sends a broadcast to all stores of the node, including the sender.
     fn broadcast(&mut self, now: Micros, broadcast: Broadcast) {
         self.mesh.broadcast(&broadcast);
         self.deliver(now, broadcast);

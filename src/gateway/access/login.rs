@@ -39,7 +39,7 @@ pub struct ClientOrigin {
     pub is_encrypted: bool,
 }
 
-/// Whom a connection belongs to.
+/// The login state of a connection.
 #[derive(Clone, Debug, Default)]
 pub(in crate::gateway) enum Login {
     #[default]

@@ -2,7 +2,7 @@
 //!
 //! | file | what it decides |
 //! |---|---|
-//! | this one | whether a connection may send a request, by the request's row in `wire::spec` |
+//! | `mod` | whether a connection may send a request, by the request's row in `wire::spec` |
 //! | `login` | whose token it is, and when a login ends |
 //! | `listing` | which names of sessions a user sees |
 //! | `users` | when a change of the users has reached every node |

@@ -345,7 +345,7 @@ impl Node {
 
 /// Repairs one copy of the node file from the other, in a locked directory. Warns if other users can read one of them.
 ///
-/// Nothing here stops a server: one copy is enough, and opening the node reports if there is none.
+/// Nothing here stops a server: one copy is enough, and opening the node reports a missing file.
 pub(crate) fn check_node_file(directory: &Path) {
     let Ok(Some((node, copies))) = node_file::read_copies(directory) else { return };
     let repaired = match &copies {

@@ -68,7 +68,7 @@ impl RebuildFile {
         Ok(RebuildFile { rebuild, proof, invitation: random_id()?, number: NodeNumber(0), changed: now })
     }
 
-    /// Reads the file; `None` if there is none. A damaged file counts as none, with a warning. That is safe: a directory
+    /// Reads the file; `None` if it is missing or damaged. Damage is logged as a warning. That is safe: a directory
     /// without its stores does not start, and `replaced` is never overwritten.
     pub(crate) fn read(directory: &Path) -> Option<RebuildFile> {
         let path = directory.join(FILE);
