@@ -166,8 +166,12 @@ impl FormatLevel {
     /// From this level on, control requests travel as calls. They bring users, range reads, replica checks and invitations
     /// without the cluster's secret.
     pub const CALLS: FormatLevel = FormatLevel(5);
+    /// From this level on, shards can split, and idle Raft groups send fewer heartbeats.
+    pub const SPLITS: FormatLevel = FormatLevel(6);
+    /// From this level on, keys can have deadlines, and there are conditional operations. It is the level of splits.
+    pub const DEADLINES: FormatLevel = FormatLevel::SPLITS;
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel::CALLS;
+    pub const NEWEST: FormatLevel = FormatLevel::SPLITS;
 }
 
 impl NamespaceId {
