@@ -416,7 +416,8 @@ impl Store {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let ready = |replica: &Replica| {
-            replica.has_peers() || (replica.group.read_index().is_some() && !replica.machine.lacks_map())
+            let lacks_state = replica.machine.lacks_map() || (replica.shard == ShardId::META && self.awaits_users());
+            replica.has_peers() || (replica.group.read_index().is_some() && !lacks_state)
         };
         self.wal.poisoned().is_none() && self.replicas.iter().all(ready)
     }

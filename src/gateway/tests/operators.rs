@@ -98,6 +98,17 @@ fn an_invitation_from_before_the_upgrade_is_refused() {
     mutant::assert_caught("old-invitations-accepted", check);
 }
 
+#[test]
+fn a_node_that_has_lost_its_cluster_state_refuses_old_invitations_too() {
+    let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
+    let mut subject = Subject::greeted(2);
+    (subject.gateway.config.level, subject.gateway.config.adopted_level) = (FormatLevel::FIRST, FormatLevel::CALLS);
+    subject.send(|encoder, out| encoder.join_cluster(out, 1, &invitation, &Default::default()));
+    let (replies, parts) = subject.output();
+    assert!(matches!(&replies[..], [(1, Reply::Error { text, .. })] if text.contains("before the upgrade")));
+    assert!(parts.is_empty());
+}
+
 /// A valid request for admission.
 pub(super) fn admit(purpose: InvitationPurpose) -> Admit {
     let (proof, (node, incarnation)) = (JoinProof(1), identity_of(JoinProof(1)));

@@ -52,6 +52,6 @@ fn read_state(data_dir: &Path, node: &Node) -> Result<ClusterState, NodeError> {
     match nodes_file::read(data_dir) {
         Ok(state) => Ok(state),
         Err(_) if node.level < FormatLevel::CALLS => Ok(ClusterState::default()),
-        Err(why) => Err(NodeError::Impossible(format!("{why}; use another node, or restart this one"))),
+        Err(why) => Err(NodeError::Impossible(format!("{why}; restart this node, or use another node"))),
     }
 }

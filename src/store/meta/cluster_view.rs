@@ -115,6 +115,12 @@ impl Store {
         }
     }
 
+    /// Whether logins have to wait for the cluster state, which a new cluster gets with the controller's first entry.
+    pub(crate) fn awaits_users(&self) -> bool {
+        let has_users = self.config.adopted_level >= FormatLevel::CALLS && !self.config.founders.is_empty();
+        has_users && self.cluster.state.is_empty()
+    }
+
     /// Notes a newer cluster state, and passes it on to the whole node.
     pub(crate) fn learn_cluster(&mut self, state: Arc<ClusterState>) {
         if state.nodes_revision() <= self.cluster.state.nodes_revision() {

@@ -12,10 +12,12 @@ use crate::store::command::{self, Original};
 use crate::store::input::Input;
 use crate::store::part::{PartAnswer, PartBody, PartReply};
 use crate::store::{OpenError, Store, StoreConfig};
+use crate::types::cluster::NodeDescription;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    Index, KeyHash, Micros, NodeId, OpeningId, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId, StoreId, Term,
+    FormatLevel, Index, KeyHash, Micros, NodeId, OpeningId, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId,
+    StoreId, Term,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{PAGE_KEYS_MAX, SESSION_SLACK_DIVISOR, TURN_LONG_READ_KEYS_MAX};
@@ -310,6 +312,22 @@ fn draining_finishes_what_was_accepted() {
     let replies = subject.settle();
     assert_eq!(refusals(&replies), [ErrorCode::ShuttingDown]);
     assert_eq!((subject.count("a"), subject.store.is_quiet()), (Some(1), true));
+}
+
+/// Without the cluster state a node accepts no login.
+#[test]
+fn a_new_single_server_is_ready_only_with_its_cluster_state() {
+    let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
+    let (founders, level) = (Arc::from([description.clone()]), FormatLevel::NEWEST);
+    let config = StoreConfig { founders, description, level, adopted_level: level, ..config() };
+    let mut subject = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), NOW).expect("it is empty");
+    let is_ready = (0..100).any(|_| {
+        subject.now = subject.now.plus(1_000);
+        subject.step(Input::Tick);
+        subject.turn();
+        subject.store.is_ready()
+    });
+    assert!(is_ready && !subject.store.cluster.state.is_empty());
 }
 
 #[test]

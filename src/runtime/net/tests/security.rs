@@ -165,3 +165,27 @@ fn a_connection_that_comes_from_another_store_sends_its_unsent_bytes_first() {
     client.read_to_string(&mut text).expect("text");
     assert!(text.starts_with("first -NOAUTH"), "{text}");
 }
+
+#[test]
+fn a_client_without_a_login_cannot_pile_up_replies() {
+    let (mut store, (_client, server)) = (SecureStore::new(PATIENT), sockets());
+    let commands = b"PING\r\n".repeat(BEFORE_LOGIN_BYTES_MAX / 6);
+    store.clients.admit_redis(store.now, moved(server), commands.clone(), &mut store.gateway);
+    let Some(Source::Connection(id)) = store.inbox.next() else { panic!("it has commands") };
+    // Nothing is flushed, as if the client read nothing.
+    for _ in 0..commands.len() {
+        store.clients.visit(store.now, id, &mut store.gateway, &mut TurnBudget::of_a_turn());
+    }
+    let queued = store.clients.queued_bytes();
+    assert!((BEFORE_LOGIN_BYTES_MAX / 2..2 * BEFORE_LOGIN_BYTES_MAX).contains(&queued), "{queued} bytes");
+}
+
+#[test]
+fn the_refusal_of_a_connection_that_comes_to_a_full_store_counts_as_queued() {
+    let mut store = SecureStore::new(ClientLimits { connections: 1, ..PATIENT });
+    let (_user, (_client, server)) = (store.log_in(), sockets());
+    store.clients.admit_redis(store.now, moved(server), b"PING\r\n".to_vec(), &mut store.gateway);
+    assert!(!store.clients.is_flushed());
+    store.turn();
+    assert!(store.clients.is_flushed());
+}
