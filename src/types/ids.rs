@@ -136,6 +136,10 @@ id! {
     UnixSeconds(u64)
 }
 id! {
+    /// Milliseconds since 1970, UTC.
+    UnixMillis(u64)
+}
+id! {
     /// Microseconds of a monotonic clock with an arbitrary start. The runtime passes the time in.
     Micros(u64)
 }

@@ -36,6 +36,14 @@ pub const DEAD_AFTER_MICROS_MAX: u64 = 30 * 86_400_000_000;
 pub const KEY_BYTES_MAX: usize = 1_024;
 /// Maximum number of keys in one request (increments or gets).
 pub const BATCH_KEYS_MAX: usize = 16_384;
+/// Maximum number of cases of one operation.
+pub const OPERATION_CASES_MAX: usize = 64;
+/// Size of one case in a request, bytes.
+pub const OPERATION_CASE_BYTES: usize = 64;
+/// Maximum size of the operations of one request, bytes. The rest of the payload is for the other fields.
+pub const OPERATIONS_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
+/// The latest deadline of a key, in milliseconds since 1970: the year 10889. It has 48 bits.
+pub const DEADLINE_MILLIS_MAX: u64 = (1 << 48) - 1;
 /// Maximum `k` of a TopK.
 pub const TOP_KEYS_MAX: usize = 10_000;
 /// Maximum length of a namespace's name, bytes.

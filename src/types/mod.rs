@@ -9,6 +9,7 @@ pub mod keys;
 pub mod limits;
 pub mod location;
 pub mod namespace;
+pub mod operation;
 pub mod operator;
 pub mod prng;
 pub mod session;

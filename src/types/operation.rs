@@ -1,0 +1,325 @@
+//! The conditional operation on one key.
+//!
+//! ```text
+//! operation   a key and its cases; the first case whose guard holds is applied
+//! guard       always │ the key is missing │ it exists, with a count and a deadline in given ranges
+//! effect      count: keep, add, set, delete │ deadline: keep, clear, in n ms, at a time
+//! outcome     the state before, the time of the log entry, and which case was applied
+//! ```
+//!
+//! A key is *due* once its deadline is reached, and then counts as missing. [`evaluate`] is the only definition of what an
+//! operation does: shards apply it, and gateways and clients derive their replies from it.
+
+use crate::types::ids::UnixMillis;
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{DEADLINE_MILLIS_MAX, OPERATION_CASE_BYTES};
+use crate::types::update::Bounds;
+
+/// What is stored for a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyState {
+    /// Its count.
+    pub count: i64,
+    /// When it expires. `None`: never.
+    pub deadline: Option<UnixMillis>,
+}
+
+impl KeyState {
+    /// Whether its deadline is reached at `time`.
+    #[must_use]
+    pub fn is_due(self, time: UnixMillis) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= time)
+    }
+
+    /// Milliseconds from `time` to its deadline, if it has one.
+    #[must_use]
+    pub fn millis_left(self, time: UnixMillis) -> Option<u64> {
+        self.deadline.map(|deadline| deadline.0.saturating_sub(time.0))
+    }
+}
+
+/// The states of a key in which a case applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Guard {
+    /// All states.
+    Always,
+    /// The key does not exist.
+    Missing,
+    /// The key exists, its count is within the bounds, and its deadline passes the guard.
+    Exists(Bounds, DeadlineGuard),
+}
+
+/// The deadlines with which a case applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeadlineGuard {
+    /// Any deadline, or none.
+    Any,
+    /// The key has no deadline.
+    Never,
+    /// The key has a deadline, and the milliseconds left are within the bounds. At least 1 is left.
+    Left(Bounds),
+    /// The key has a deadline within the bounds, in milliseconds since 1970.
+    At(Bounds),
+}
+
+/// What a case does to the count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CountEffect {
+    /// Nothing. A missing key stays missing.
+    Keep,
+    /// Adds to it. A missing key is created.
+    Add(i64),
+    /// Replaces it. A missing key is created.
+    Set(i64),
+    /// Deletes the key.
+    Delete,
+}
+
+/// What a case does to the deadline. A deadline that is reached already deletes the key. One after
+/// [`DEADLINE_MILLIS_MAX`] is lowered to that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeadlineEffect {
+    /// Nothing. A new key has no deadline.
+    Keep,
+    /// Removes it.
+    Clear,
+    /// Sets it to this many milliseconds after the time of the log entry.
+    In(u64),
+    /// Sets it to a time.
+    At(UnixMillis),
+}
+
+/// A guard, and the effects that apply if it holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Case {
+    /// The states in which the case applies.
+    pub guard: Guard,
+    /// The case applies only before this time.
+    pub until: Option<UnixMillis>,
+    /// What it does to the count.
+    pub count: CountEffect,
+    /// What it does to the deadline.
+    pub deadline: DeadlineEffect,
+}
+
+impl Case {
+    /// A case that applies at any time.
+    #[must_use]
+    pub fn new(guard: Guard, count: CountEffect, deadline: DeadlineEffect) -> Case {
+        Case { guard, until: None, count, deadline }
+    }
+
+    /// Whether it leaves every key as it is.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        self.count == CountEffect::Keep && self.deadline == DeadlineEffect::Keep
+    }
+
+    /// Whether it can give a key a deadline.
+    #[must_use]
+    pub fn sets_deadline(&self) -> bool {
+        matches!(self.deadline, DeadlineEffect::In(_) | DeadlineEffect::At(_))
+    }
+
+    /// Whether it can create a key.
+    #[must_use]
+    pub fn creates(&self) -> bool {
+        matches!(self.count, CountEffect::Add(_) | CountEffect::Set(_)) && !matches!(self.guard, Guard::Exists(..))
+    }
+
+    fn holds(&self, state: Option<KeyState>, time: UnixMillis) -> bool {
+        let within = |bounds: Bounds, millis: u64| bounds.contains(millis.cast_signed());
+        let fits = match (self.guard, state) {
+            (Guard::Always, _) | (Guard::Missing, None) => true,
+            (Guard::Missing, Some(_)) | (Guard::Exists(..), None) => false,
+            (Guard::Exists(counts, deadlines), Some(state)) => {
+                counts.contains(state.count)
+                    && match deadlines {
+                        DeadlineGuard::Any => true,
+                        DeadlineGuard::Never => state.deadline.is_none(),
+                        DeadlineGuard::Left(bounds) => state.millis_left(time).is_some_and(|left| within(bounds, left)),
+                        DeadlineGuard::At(bounds) => state.deadline.is_some_and(|at| within(bounds, at.0)),
+                    }
+            }
+        };
+        fits && self.until.is_none_or(|until| time < until)
+    }
+
+    /// The state after its effects, or why they are refused.
+    fn apply(&self, state: Option<KeyState>, time: UnixMillis, bounds: Bounds) -> Result<Option<KeyState>, Verdict> {
+        let within = |bounds: Bounds, count| if bounds.contains(count) { Ok(count) } else { Err(Verdict::OutOfBounds) };
+        let count = match (self.count, state) {
+            (CountEffect::Delete, _) | (CountEffect::Keep, None) => return Ok(None),
+            (CountEffect::Keep, Some(state)) => state.count,
+            (CountEffect::Set(count), _) => within(bounds, count)?,
+            (CountEffect::Add(delta), _) => {
+                let sum = state.map_or(0, |state| state.count).checked_add(delta);
+                within(bounds.ahead_of(delta), sum.ok_or(Verdict::Overflow)?)?
+            }
+        };
+        let deadline = match self.deadline {
+            DeadlineEffect::Keep => state.and_then(|state| state.deadline),
+            DeadlineEffect::Clear => None,
+            DeadlineEffect::In(millis) => Some(UnixMillis(time.0.saturating_add(millis).min(DEADLINE_MILLIS_MAX))),
+            DeadlineEffect::At(at) => Some(UnixMillis(at.0.min(DEADLINE_MILLIS_MAX))),
+        };
+        Ok(Some(KeyState { count, deadline }).filter(|after| !after.is_due(time)))
+    }
+}
+
+/// What became of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The case at this position was applied.
+    Applied(u8),
+    /// No guard held. Nothing changed.
+    NoCase,
+    /// The count would have left the bounds of its namespace. Nothing changed.
+    OutOfBounds,
+    /// The count would have overflowed. Nothing changed.
+    Overflow,
+}
+
+/// The result of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The key before the operation. `None` if it was missing or due.
+    pub before: Option<KeyState>,
+    /// The time of the log entry.
+    pub time: UnixMillis,
+    /// What became of the operation.
+    pub verdict: Verdict,
+}
+
+impl Outcome {
+    /// How many numbers an outcome takes in the reply of a shard, and in the deduplication table.
+    pub const WORDS: usize = 3;
+
+    /// The key after the operation, which had these cases.
+    #[must_use]
+    pub fn after(&self, cases: &[Case]) -> Option<KeyState> {
+        let Verdict::Applied(position) = self.verdict else { return self.before };
+        let applied = cases.get(usize::from(position)).map(|case| case.apply(self.before, self.time, Bounds::NONE));
+        applied.and_then(Result::ok).unwrap_or(self.before)
+    }
+
+    /// Whether a guard held, but the new count was not allowed.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        matches!(self.verdict, Verdict::OutOfBounds | Verdict::Overflow)
+    }
+
+    /// The outcome as numbers.
+    ///
+    /// ```text
+    /// count │ bits 0 to 47 deadline (0: none), 48 to 55 verdict, 56 the key existed │ time
+    /// ```
+    #[must_use]
+    pub fn to_words(self) -> [i64; Outcome::WORDS] {
+        let KeyState { count, deadline } = self.before.unwrap_or_default();
+        let verdict = match self.verdict {
+            Verdict::Applied(position) => position,
+            Verdict::NoCase => 255,
+            Verdict::OutOfBounds => 254,
+            Verdict::Overflow => 253,
+        };
+        let packed = deadline.unwrap_or_default().0 | u64::from(verdict) << 48 | u64::from(self.before.is_some()) << 56;
+        [count, packed.cast_signed(), self.time.0.cast_signed()]
+    }
+
+    /// The opposite of [`Outcome::to_words`].
+    #[must_use]
+    pub fn of_words([count, packed, time]: [i64; Outcome::WORDS]) -> Outcome {
+        let packed = packed.cast_unsigned();
+        let deadline = Some(UnixMillis(packed & DEADLINE_MILLIS_MAX)).filter(|deadline| deadline.0 > 0);
+        let verdict = match (packed >> 48) as u8 {
+            255 => Verdict::NoCase,
+            254 => Verdict::OutOfBounds,
+            253 => Verdict::Overflow,
+            position => Verdict::Applied(position),
+        };
+        let before = (packed >> 56 & 1 == 1).then_some(KeyState { count, deadline });
+        Outcome { before, time: UnixMillis(time.cast_unsigned()), verdict }
+    }
+}
+
+/// What an operation does to a `stored` key at `time`, in a namespace with `bounds`: its outcome, and the state after it.
+#[must_use]
+pub fn evaluate(
+    cases: impl IntoIterator<Item = Case>,
+    stored: Option<KeyState>,
+    time: UnixMillis,
+    bounds: Bounds,
+) -> (Outcome, Option<KeyState>) {
+    let before = stored.filter(|state| !state.is_due(time));
+    let chosen = (0..=u8::MAX).zip(cases).find(|(_, case)| case.holds(before, time));
+    let (verdict, after) = match chosen.map(|(position, case)| (position, case.apply(before, time, bounds))) {
+        None => (Verdict::NoCase, before),
+        Some((position, Ok(after))) => (Verdict::Applied(position), after),
+        Some((_, Err(refusal))) => (refusal, before),
+    };
+    (Outcome { before, time, verdict }, after)
+}
+
+/// The operations of one request. Those of one key are applied in order, in one log entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Operations {
+    keys: PackedKeys,
+    cases: Vec<Case>,
+    /// Where the cases of each operation end.
+    case_ends: Vec<u32>,
+}
+
+impl Operations {
+    /// Bytes that an operation takes in a request.
+    #[must_use]
+    pub const fn bytes_of(key_bytes: usize, cases: usize) -> usize {
+        key_bytes + 2 * size_of::<u32>() + cases * OPERATION_CASE_BYTES
+    }
+
+    /// Adds an operation. One without cases only reads its key.
+    pub fn push(&mut self, key: &[u8], cases: &[Case]) {
+        self.keys.push(key);
+        self.cases.extend_from_slice(cases);
+        self.case_ends.push(self.cases.len() as u32);
+    }
+
+    /// Number of operations.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Bytes that they take in a request.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.keys.size_bytes() + size_of_val(self.case_ends.as_slice()) + self.cases.len() * OPERATION_CASE_BYTES
+    }
+
+    /// The key of each operation.
+    #[must_use]
+    pub fn keys(&self) -> &PackedKeys {
+        &self.keys
+    }
+
+    /// The cases of the operation at a position.
+    ///
+    /// # Panics
+    /// If there are not as many operations.
+    #[must_use]
+    pub fn cases(&self, position: usize) -> &[Case] {
+        let start = position.checked_sub(1).map_or(0, |before| self.case_ends[before]);
+        &self.cases[start as usize..self.case_ends[position] as usize]
+    }
+
+    /// The key and the cases of each operation.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[Case])> {
+        self.keys.iter().enumerate().map(|(position, key)| (key, self.cases(position)))
+    }
+}
