@@ -37,6 +37,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/runtime/disk", "hands buffers to io_uring and takes them back when it is done with them"),
     ("src/runtime/os/tasks.rs", "glommio takes a socket or file that is open already only as a raw descriptor"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),
+    ("benches/capacity/callgrind.rs", "valgrind takes requests only as a sequence of instructions"),
     ("benches/raw.rs", "measures the bare ring that src/runtime/disk is compared with"),
     ("tools/fuzz/src/allocator.rs", "counts what decoders allocate, so that fuzzing can demand a bound"),
 ];

@@ -2,6 +2,7 @@
 //!
 //! - [`acceptance`]: runs the tests that are too large for the default suite.
 //! - [`access_log`]: measures how exact windows of time are on the access log of an nginx.
+//! - [`capacity`]: counts the instructions of clusters of 3 to 100 nodes.
 //! - [`chaos`]: injects faults into clusters of real processes; also measures failover, catch-up and growth.
 //! - [`check`]: everything that a change must pass, the same on a developer's machine and in `.ci/run`.
 //! - [`codegen`]: generates the committed Rust code from the schema.
@@ -22,6 +23,7 @@
 
 mod acceptance;
 mod access_log;
+mod capacity;
 mod chaos;
 mod check;
 mod codegen;
@@ -56,6 +58,7 @@ struct Flags {
 enum Command {
     Acceptance(acceptance::Flags),
     AccessLog(access_log::Flags),
+    Capacity(capacity::Flags),
     Chaos(chaos::Chaos),
     Check(check::Flags),
     Codegen(codegen::Flags),
@@ -90,6 +93,7 @@ fn run(command: Command) -> Result<()> {
     match command {
         Command::Acceptance(flags) => acceptance::run(&flags),
         Command::AccessLog(flags) => access_log::run(&flags),
+        Command::Capacity(flags) => capacity::run(&flags),
         Command::Chaos(flags) => chaos::chaos(&flags),
         Command::Check(flags) => check::run(&flags),
         Command::Codegen(flags) => codegen::run(&flags),

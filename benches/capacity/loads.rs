@@ -1,0 +1,240 @@
+//! Clients and their loads. Each store has one client with a session. The clients send their requests in waves, with the
+//! same number of requests for each store, and wait for all replies of a wave.
+
+use std::collections::BTreeMap;
+
+use dkc::types::consistency::ReadConsistency;
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::{KeyHash, Sequence, ShardId};
+use dkc::types::keys::PackedKeys;
+use dkc::types::limits::{REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
+use dkc::types::prng::Prng;
+use dkc::types::session::Credentials;
+use dkc::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, SessionStamp, decode_reply};
+use dkc::wire::frame::Frame;
+
+use crate::callgrind;
+use crate::cluster::{Cluster, STEP_MICROS};
+
+/// Keys in a batch.
+pub(crate) const BATCH_KEYS: usize = 1_024;
+/// The `k` of a TopK.
+const TOP_KEYS: u32 = 100;
+/// Followers learn within this time that the last entries are committed, and apply them.
+const COMMIT_UPDATE_MICROS: u64 = 6_000;
+
+/// A kind of requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// Batches whose keys are all of one shard, sent to its leader.
+    BatchesByShard,
+    /// Batches of random keys, sent to any gateway.
+    RandomBatches,
+    /// Single increments, sent to the leader of their shard.
+    SingleIncrements,
+    /// Linearizable TopK, sent to any gateway.
+    TopK,
+    /// Batches with one key of each shard.
+    Parts,
+}
+
+impl Load {
+    fn name(self) -> &'static str {
+        match self {
+            Load::BatchesByShard => "batches-by-shard",
+            Load::RandomBatches => "random-batches",
+            Load::SingleIncrements => "single-increments",
+            Load::TopK => "top-k",
+            Load::Parts => "parts",
+        }
+    }
+
+    /// Requests in flight for each store, and the least number of requests in a measurement.
+    fn sizes(self) -> (usize, usize) {
+        match self {
+            Load::BatchesByShard | Load::RandomBatches => (4, 96),
+            Load::SingleIncrements => (16, 1_536),
+            Load::TopK | Load::Parts => (1, 24),
+        }
+    }
+}
+
+/// A shard, as clients see it.
+struct Shard {
+    /// The site of its leader.
+    leader: usize,
+    keys: Vec<[u8; 16]>,
+}
+
+/// Requests that are in flight together: for each the site of its gateway, and its frame.
+type Wave = Vec<(usize, Vec<u8>)>;
+
+/// The clients of a cluster whose shards and leaders do not change meanwhile.
+pub(crate) struct Clients {
+    /// For each client the site of its gateway, its session, and its last sequence number.
+    sessions: Vec<(usize, Credentials, Sequence)>,
+    shards: Vec<Shard>,
+    encoder: Encoder,
+    prng: Prng,
+}
+
+impl Clients {
+    /// Connects a client to each of these gateways, and chooses `keys` keys of each shard.
+    pub(crate) fn connect(cluster: &mut Cluster, sites: &[usize], keys: usize) -> Clients {
+        let mut encoder = Encoder::new();
+        let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
+        let (mut hello, mut open) = (Vec::new(), Vec::new());
+        encoder.hello(&mut hello, 1, &Hello { protocol_min, protocol_max, cluster_id: None, client_name: "capacity" });
+        encoder.open_session(&mut open, 2, None);
+        let to_all = |frame: &Vec<u8>| sites.iter().map(|site| (*site, frame.clone())).collect();
+        send(cluster, to_all(&hello));
+        let Some(Reply::Welcome(welcome)) = take_replies(cluster).pop() else { panic!("a hello is welcomed") };
+        send(cluster, to_all(&open));
+        let session = |(site, reply): (&usize, Reply)| match reply {
+            Reply::OpenSession(opened) => (*site, opened.credentials, Sequence(0)),
+            other => panic!("no session was opened: {other:?}"),
+        };
+        let sessions = sites.iter().zip(take_replies(cluster)).map(session).collect();
+        let leaders = cluster.leaders();
+        let shard = |shard| Shard { leader: cluster.site(leaders[&shard].0), keys: Vec::new() };
+        let mut shards: Vec<Shard> = welcome.shards.iter().map(|range| shard(range.shard)).collect();
+        let (mut missing, mut number) = (shards.len() * keys, 0u128);
+        while missing > 0 {
+            number += 1;
+            let hash = KeyHash::of(welcome.routing_seed, &number.to_be_bytes());
+            let shard = &mut shards[welcome.shards.partition_point(|range| range.start <= hash) - 1];
+            if shard.keys.len() < keys {
+                shard.keys.push(number.to_be_bytes());
+                missing -= 1;
+            }
+        }
+        Clients { sessions, shards, encoder, prng: Prng::new(1) }
+    }
+
+    /// Connects a client to each gateway, and creates `keys` keys in each shard.
+    pub(crate) fn prepare(cluster: &mut Cluster, keys: usize) -> Clients {
+        let sites: Vec<usize> = cluster.stores().map(|(site, _)| site).collect();
+        let mut clients = Clients::connect(cluster, &sites, keys);
+        clients.run(cluster, Load::BatchesByShard);
+        // Each gateway learns the leaders of all shards, and each shard the sessions.
+        clients.run(cluster, Load::Parts);
+        clients
+    }
+
+    /// Sends a load, and checks the replies.
+    pub(crate) fn run(&mut self, cluster: &mut Cluster, load: Load) {
+        self.waves(load).into_iter().for_each(|wave| send(cluster, wave));
+        cluster.pass(COMMIT_UPDATE_MICROS);
+        take_replies(cluster);
+    }
+
+    /// Sends a load twice, and has callgrind count the second time. Prints a line with the sizes of the measurement.
+    /// Clients encode their requests before it, and decode the replies after it.
+    pub(crate) fn measure(&mut self, cluster: &mut Cluster, load: Load) {
+        self.run(cluster, load);
+        let (waves, nodes, shards) = (self.waves(load), cluster.nodes(), self.shards.len());
+        let name = format!("{}/{nodes}/{shards}", load.name());
+        callgrind::profile(&name, || {
+            waves.into_iter().for_each(|wave| send(cluster, wave));
+            cluster.pass(COMMIT_UPDATE_MICROS);
+        });
+        let replies = take_replies(cluster);
+        let (mut keys, mut parts) = (BTreeMap::new(), 0);
+        for reply in &replies {
+            match reply {
+                Reply::Increment(reply) => {
+                    parts += reply.parts.len();
+                    reply.parts.iter().for_each(|part| *keys.entry(part.shard).or_default() += u64::from(part.keys));
+                }
+                _ => parts += shards,
+            }
+        }
+        println!(
+            "name={name} load={} nodes={nodes} stores={} shards={shards} requests={} parts={parts} keys={} busiest={:.2}",
+            load.name(),
+            self.sessions.len(),
+            replies.len(),
+            keys.values().sum::<u64>(),
+            busiest_store(cluster, &keys),
+        );
+    }
+
+    fn waves(&mut self, load: Load) -> Vec<Wave> {
+        let (in_flight, least) = load.sizes();
+        let in_wave = in_flight * self.sessions.len();
+        let requests = match load {
+            // All shards get the same number of keys.
+            Load::BatchesByShard | Load::SingleIncrements => least.max(in_wave).next_multiple_of(self.shards.len()),
+            _ => least.next_multiple_of(in_wave),
+        };
+        let mut waves = Vec::new();
+        for first in (0..requests).step_by(in_wave) {
+            let acked: Vec<Sequence> = self.sessions.iter().map(|(.., sequence)| *sequence).collect();
+            let numbers = first..requests.min(first + in_wave);
+            waves.push(numbers.map(|number| self.request(load, number, acked[number % acked.len()])).collect());
+        }
+        waves
+    }
+
+    fn request(&mut self, load: Load, number: usize, acked_up_to: Sequence) -> (usize, Vec<u8>) {
+        let Clients { sessions, shards, encoder, prng } = self;
+        let (client, shard) = (number % sessions.len(), &shards[number % shards.len()]);
+        let (gateway, credentials, sequence) = &mut sessions[client];
+        let (mut keys, mut frame) = (PackedKeys::default(), Vec::new());
+        let mut any = |count: usize| prng.below(count as u64) as usize;
+        match load {
+            Load::BatchesByShard => shard.keys.iter().for_each(|key| keys.push(key)),
+            Load::SingleIncrements => keys.push(&shard.keys[any(shard.keys.len())]),
+            Load::Parts => shards.iter().for_each(|shard| keys.push(&shard.keys[any(shard.keys.len())])),
+            Load::RandomBatches => {
+                (0..BATCH_KEYS).for_each(|_| keys.push(&shards[any(shards.len())].keys[any(shard.keys.len())]));
+            }
+            Load::TopK => {
+                encoder.top_k(&mut frame, number as u64 + 1, TOP_KEYS, ReadConsistency::Linearizable);
+                return (*gateway, frame);
+            }
+        }
+        sequence.0 += 1;
+        let stamp = SessionStamp { credentials: *credentials, sequence: *sequence, acked_up_to };
+        // Equal counts would make all keys of a shard candidates for a TopK.
+        let deltas: Vec<i64> = keys.ends.iter().map(|_| 1 + any(1_000) as i64).collect();
+        encoder.increment(&mut frame, number as u64 + 1, &keys, &deltas, false, Some(&stamp));
+        (if matches!(load, Load::BatchesByShard | Load::SingleIncrements) { shard.leader } else { *gateway }, frame)
+    }
+}
+
+/// Sends requests, and waits for their replies.
+fn send(cluster: &mut Cluster, wave: Wave) {
+    let (expected, deadline) = (cluster.replies.len() + wave.len(), cluster.now.plus(2 * REQUEST_WAIT_MICROS_MAX));
+    wave.into_iter().for_each(|(site, frame)| cluster.request(site, frame));
+    cluster.settle();
+    while cluster.replies.len() < expected {
+        assert!(cluster.now < deadline, "a gateway replies to each request");
+        cluster.pass(STEP_MICROS);
+    }
+}
+
+/// Decodes the replies so far. None of them may have an error.
+fn take_replies(cluster: &mut Cluster) -> Vec<Reply> {
+    let decode = |bytes: Vec<u8>| {
+        let frame = Frame::parse(&bytes, REPLY_BYTES_MAX).expect("a valid frame").expect("a whole frame");
+        match decode_reply(frame.kind, frame.payload).expect("a valid reply") {
+            Reply::Error { code, text } => panic!("a request has failed: {code:?}: {text}"),
+            Reply::Increment(reply) if reply.outcomes.iter().any(|outcome| *outcome != ErrorCode::Ok as u8) => {
+                panic!("an increment has failed: {:?}", reply.outcomes)
+            }
+            reply => reply,
+        }
+    };
+    cluster.replies.drain(..).map(decode).collect()
+}
+
+/// The keys that the busiest store has applied, divided by the mean of all stores. `keys` has those of each shard.
+fn busiest_store(cluster: &Cluster, keys: &BTreeMap<ShardId, u64>) -> f64 {
+    let applied: Vec<u64> = cluster
+        .stores()
+        .map(|(_, store)| keys.iter().filter(|(shard, _)| store.group(**shard).is_some()).map(|(_, keys)| keys).sum())
+        .collect();
+    let (most, all) = (applied.iter().max().copied().unwrap_or(0), applied.iter().sum::<u64>());
+    if all == 0 { 1.0 } else { (most * applied.len() as u64) as f64 / all as f64 }
+}
