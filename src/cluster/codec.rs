@@ -9,7 +9,9 @@ use crate::types::cluster::{
     ClusterChange, ClusterSettings, ClusterStatus, LoadReport, MemberLoad, NodeDescription, NodeState, NodeStatus,
     Placement, ShardLoad,
 };
-use crate::types::ids::{FormatLevel, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId, Term};
+use crate::types::ids::{
+    EntryId, FormatLevel, Index, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId, Term,
+};
 use crate::types::limits::{NODES_MAX, SHARDS_MAX};
 use crate::types::location::StoreLocation;
 
@@ -139,8 +141,9 @@ macro_rules! encode_structs {
 pub(super) use encode_structs;
 
 encode_small! { u8 u16 u32 }
-encode_ids! { FormatLevel NamespaceId NodeId NodeNumber Revision ShardId StoreId Term }
+encode_ids! { FormatLevel Index NamespaceId NodeId NodeNumber Revision ShardId StoreId Term }
 encode_structs! {
+    EntryId { index term }
     StoreLocation { node store }
     NodeDescription { node incarnation stores zone clients peers memory_bytes_max }
     ClusterSettings { copies dead_after_micros balance }
@@ -148,10 +151,42 @@ encode_structs! {
     LoadReport { revision description memory_bytes shards }
     ShardLoad { shard revision is_stable bytes members }
     MemberLoad { location is_voter is_caught_up silent_micros }
-    ClusterStatus { revision settings nodes shards shards_lacking_copies shards_without_leader problems }
     NodeStatus {
         number description state drained_micros silent_micros replicas leaders memory_bytes pending_bytes
         pending_replicas
+    }
+}
+
+impl Encode for ClusterStatus {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.revision, self.settings).put(out);
+        self.nodes.put(out);
+        (self.shards, (self.shards_lacking_copies, self.shards_without_leader)).put(out);
+        self.problems.put(out);
+        // These are 0 below `FormatLevel::SPLITS`, where older programs would refuse them.
+        let splits = (self.min_shards, (self.splits, self.splits_pending));
+        if splits != (0, (0, 0)) {
+            splits.put(out);
+        }
+    }
+
+    /// The status is always the last value.
+    fn take(rest: &mut Reader<'_>) -> Result<ClusterStatus, DecodeError> {
+        let ((revision, settings), nodes) = Encode::take(rest)?;
+        let ((shards, (shards_lacking_copies, shards_without_leader)), problems) = Encode::take(rest)?;
+        let (min_shards, (splits, splits_pending)) = if rest.is_empty() { (0, (0, 0)) } else { Encode::take(rest)? };
+        Ok(ClusterStatus {
+            revision,
+            settings,
+            nodes,
+            shards,
+            shards_lacking_copies,
+            shards_without_leader,
+            problems,
+            min_shards,
+            splits,
+            splits_pending,
+        })
     }
 }
 
@@ -243,6 +278,8 @@ const DROP_NAMESPACE: u8 = 7;
 const DROP_PLAIN_NAMESPACE: u8 = 8;
 const SET_NAMESPACE: u8 = 9;
 const SETTLE_NAMESPACES: u8 = 10;
+// From FormatLevel::SPLITS on.
+const SET_MIN_SHARDS: u8 = 11;
 
 impl Encode for ClusterChange {
     fn put(&self, out: &mut Vec<u8>) {
@@ -291,6 +328,7 @@ impl Encode for ClusterChange {
                 nonce.put(out);
             }
             ClusterChange::SettleNamespaces(revision) => (SETTLE_NAMESPACES, *revision).put(out),
+            ClusterChange::SetMinShards(shards) => (SET_MIN_SHARDS, *shards).put(out),
         }
     }
 
@@ -315,6 +353,7 @@ impl Encode for ClusterChange {
                 nonce: Encode::take(rest)?,
             },
             SETTLE_NAMESPACES => ClusterChange::SettleNamespaces(Encode::take(rest)?),
+            SET_MIN_SHARDS => ClusterChange::SetMinShards(Encode::take(rest)?),
             _ => return Err(DecodeError("unknown change of the cluster")),
         })
     }

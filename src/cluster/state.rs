@@ -1,6 +1,7 @@
-//! The cluster state: which nodes there are, the settings, and where the replicas of each shard should be.
+//! The cluster state: which nodes there are, the settings, which shards were split, and where the replicas of each shard
+//! should be.
 //!
-//! It is part of the meta shard, beside the cluster map. The map never changes; it says where replicas were *created*.
+//! It is part of the meta shard, beside the founding map. That map never changes; it says where replicas were *created*.
 //! The state only changes by log entries, and each change is checked when it is applied, against this state alone. So
 //! if two operators each decommission one of four nodes at the same time, the second one is refused.
 //!
@@ -13,6 +14,8 @@
 //! Each change has a [`Revision`]. That of a placement also goes into the log of the shard that follows it, so that a
 //! late copy of an older placement is recognized there.
 
+mod splits;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
@@ -20,7 +23,7 @@ use super::namespaces::Namespaces;
 use super::users::Users;
 use crate::mutant::mutant;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
-use crate::types::ids::{FormatLevel, NodeId, NodeNumber, Revision, ShardId, StoreId};
+use crate::types::ids::{EntryId, FormatLevel, NodeId, NodeNumber, Revision, ShardId, StoreId};
 use crate::types::limits::{
     ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX,
 };
@@ -47,12 +50,12 @@ pub struct NodeRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
     revision: Revision,
-    /// The last change of the nodes or the settings.
+    /// The last change other than a placement.
     nodes_revision: Revision,
     settings: ClusterSettings,
     /// Node 1 is the first. Removed nodes stay.
     nodes: Vec<NodeRecord>,
-    /// Only shards that were ever placed. The others are where they were created.
+    /// Only present shards that were ever placed, or whose ancestors were. The others are where they were created.
     placements: BTreeMap<ShardId, Placement>,
     /// The cluster's format level, from [`FormatLevel::UPDATES`] on; 0 below that, because older programs could not read
     /// it.
@@ -64,6 +67,10 @@ pub struct ClusterState {
     /// The invitations with which nodes have repeated their requests after their admission, and those nodes. Empty below
     /// [`FormatLevel::CALLS`].
     further_invitations: Vec<(u64, NodeNumber)>,
+    /// Empty below [`FormatLevel::SPLITS`].
+    splits: BTreeMap<ShardId, EntryId>,
+    /// 0 below [`FormatLevel::SPLITS`].
+    min_shards: u32,
 }
 
 encode_structs! {
@@ -92,6 +99,15 @@ pub enum ClusterCommand {
     Remove(NodeNumber, Revision),
     /// The time is over for which a node was drained by this change. Ignored if it was drained again since.
     EndDrain(NodeNumber, Revision),
+    /// A child has reported that its parent was split. Needs [`FormatLevel::SPLITS`].
+    Split {
+        /// The shard that was split.
+        parent: ShardId,
+        /// The split entry in its log.
+        entry: EntryId,
+        /// Its children. Each gets a copy of its placement.
+        children: [ShardId; 2],
+    },
 }
 
 /// Why a change was refused. Nothing was changed.
@@ -168,19 +184,20 @@ impl ClusterState {
         self.revision
     }
 
-    /// The revision of the last change of the nodes or the settings. All stores learn these. Placements are only needed
+    /// The revision of the last change other than a placement. All stores learn these. Placements are only needed
     /// where the meta shard is, and by the leaders of the shards.
     #[must_use]
     pub fn nodes_revision(&self) -> Revision {
         self.nodes_revision
     }
 
-    /// The nodes and the settings alone.
+    /// The state as all stores learn it.
     #[must_use]
     pub fn without_placements(&self) -> ClusterState {
         let (nodes, namespaces) = (self.nodes.clone(), self.namespaces.clone());
         let (users, further_invitations) = (self.users.clone(), self.further_invitations.clone());
-        ClusterState { placements: BTreeMap::new(), nodes, namespaces, users, further_invitations, ..*self }
+        let (placements, splits) = (BTreeMap::new(), self.splits.clone());
+        ClusterState { placements, nodes, namespaces, users, further_invitations, splits, ..*self }
     }
 
     /// The cluster's format level, if it is at least [`FormatLevel::UPDATES`].
@@ -312,12 +329,14 @@ impl ClusterState {
             ClusterCommand::Change(ClusterChange::Decommission(node)) => self.decommission(*node),
             ClusterCommand::Change(ClusterChange::Recommission(node)) => self.recommission(*node),
             ClusterCommand::Change(ClusterChange::Configure(settings)) => self.configure(*settings),
-            ClusterCommand::Change(change) if change.namespaces_level() > Some(self.level) => {
-                Err(ChangeError::BadSetting(
-                    "the cluster's format level is too low for this; finish the upgrade: `dkc cluster finalize`".into(),
-                ))
+            ClusterCommand::Change(ClusterChange::SetMinShards(shards)) => {
+                self.set_min_shards(*shards).map(|changes| (NodeNumber(0), changes))
+            }
+            ClusterCommand::Split { parent, entry, children } => {
+                self.split(*parent, *entry, *children).map(|changes| (NodeNumber(0), changes))
             }
             ClusterCommand::Change(change) => {
+                self.require_level(change.level())?;
                 self.namespaces.apply(self.revision, change).map(|changes| (NodeNumber(0), changes))
             }
             ClusterCommand::Found(nodes, copies) => {
@@ -356,6 +375,14 @@ impl ClusterState {
                 Ok((*node, std::mem::take(&mut record.drain_micros) > 0))
             }
         }
+    }
+
+    fn require_level(&self, level: FormatLevel) -> Result<(), ChangeError> {
+        if self.level >= level {
+            return Ok(());
+        }
+        let text = "the cluster's format level is too low for this; finish the upgrade: `dkc cluster finalize`";
+        Err(ChangeError::BadSetting(text.into()))
     }
 
     /// A node that was not removed.
@@ -520,7 +547,7 @@ impl ClusterState {
         after: Revision,
     ) -> Result<(NodeNumber, bool), ChangeError> {
         let before = self.placements.get(&shard);
-        if before.map_or(Revision(0), |placement| placement.revision) != after {
+        if before.map_or(Revision(0), |placement| placement.revision) != after || self.splits.contains_key(&shard) {
             return Err(ChangeError::Outdated);
         }
         let kept = before.map_or(&[][..], |placement| &placement.locations);
@@ -585,7 +612,8 @@ impl Encode for ClusterState {
         }
         if self.level >= FormatLevel::CALLS {
             let (users, further_invitations) = (self.users.list().clone(), self.further_invitations.clone());
-            out.extend(Payload::encode(&ClusterExtension { users, further_invitations }));
+            let (splits, min_shards) = (self.splits.clone(), self.min_shards);
+            out.extend(Payload::encode(&ClusterExtension { users, further_invitations, splits, min_shards }));
         }
     }
 
@@ -603,7 +631,7 @@ impl Encode for ClusterState {
         } else {
             Payload::decode(rest.take_rest())
         };
-        let ClusterExtension { users, further_invitations } =
+        let ClusterExtension { users, further_invitations, splits, min_shards } =
             extension.map_err(|_| DecodeError("its extension is invalid"))?;
         Ok(ClusterState {
             revision,
@@ -615,6 +643,8 @@ impl Encode for ClusterState {
             namespaces,
             users: Users::of(users),
             further_invitations,
+            splits,
+            min_shards,
         })
     }
 }
@@ -625,6 +655,7 @@ const DESCRIBE: u8 = 2;
 const PLACE: u8 = 3;
 const REMOVE: u8 = 4;
 const END_DRAIN: u8 = 5;
+const SPLIT: u8 = 6;
 
 impl Encode for ClusterCommand {
     fn put(&self, out: &mut Vec<u8>) {
@@ -653,6 +684,11 @@ impl Encode for ClusterCommand {
                 node.put(out);
                 after.put(out);
             }
+            ClusterCommand::Split { parent, entry, children: [lower, upper] } => {
+                out.push(SPLIT);
+                (*parent, *entry).put(out);
+                (*lower, *upper).put(out);
+            }
         }
     }
 
@@ -668,6 +704,11 @@ impl Encode for ClusterCommand {
             },
             REMOVE => ClusterCommand::Remove(Encode::take(rest)?, Encode::take(rest)?),
             END_DRAIN => ClusterCommand::EndDrain(Encode::take(rest)?, Encode::take(rest)?),
+            SPLIT => ClusterCommand::Split {
+                parent: Encode::take(rest)?,
+                entry: Encode::take(rest)?,
+                children: [Encode::take(rest)?, Encode::take(rest)?],
+            },
             _ => return Err(DecodeError("unknown kind of cluster command")),
         })
     }

@@ -58,7 +58,7 @@ impl Gateway {
             }
             PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, mut problems } => {
                 limit_problems(&mut problems);
-                let plan = ClusterPlan { replicas, bytes, busiest_bytes, problems };
+                let plan = ClusterPlan { replicas, bytes, busiest_bytes, problems, splits: 0 };
                 self.reply(connection, false, |encoder, out| encoder.plan_cluster_reply(out, id, &plan));
             }
             PartAnswer::ClusterChanged { node, state } => match asked {

@@ -152,13 +152,19 @@ pub enum ClusterChange {
     },
     /// All shards know the namespaces as of this revision, so the clears and drops up to it are complete.
     SettleNamespaces(Revision),
+    /// Split all shards until there are at least this many. 0 removes the setting; shards are never merged. Needs format
+    /// level 6.
+    SetMinShards(u32),
 }
 
 impl ClusterChange {
     /// The format level that it needs.
     #[must_use]
     pub fn level(&self) -> FormatLevel {
-        self.namespaces_level().unwrap_or(FormatLevel::CLUSTERS)
+        match self {
+            ClusterChange::SetMinShards(_) => FormatLevel::SPLITS,
+            _ => self.namespaces_level().unwrap_or(FormatLevel::CLUSTERS),
+        }
     }
 
     /// The format level that it needs, if it is about namespaces.
@@ -175,7 +181,8 @@ impl ClusterChange {
             | ClusterChange::Drain { .. }
             | ClusterChange::Decommission(_)
             | ClusterChange::Recommission(_)
-            | ClusterChange::Configure(_) => None,
+            | ClusterChange::Configure(_)
+            | ClusterChange::SetMinShards(_) => None,
         }
     }
 }
@@ -197,6 +204,12 @@ pub struct ClusterStatus {
     pub shards_without_leader: u32,
     /// What cannot be done at the moment, and why: one line for people each.
     pub problems: Vec<String>,
+    /// The setting of [`ClusterChange::SetMinShards`]; 0: not set.
+    pub min_shards: u32,
+    /// Number of splits since the cluster was created. Each adds one shard.
+    pub splits: u32,
+    /// Number of further splits that the planner wants.
+    pub splits_pending: u32,
 }
 
 /// The state of a node, as the controller sees it.

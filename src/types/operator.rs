@@ -114,6 +114,8 @@ pub struct ClusterPlan {
     pub busiest_bytes: u64,
     /// What would not be possible, and why: one line for people each.
     pub problems: Vec<String>,
+    /// Number of splits before the moves. Each adds one shard.
+    pub splits: u32,
 }
 
 #[cfg(test)]

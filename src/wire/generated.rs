@@ -893,14 +893,15 @@ impl ::flatbuffers::SimpleToVerifyInSlice for NodeState {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_CLUSTER_CHANGE_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_CLUSTER_CHANGE_KIND: u8 = 3;
+pub const ENUM_MAX_CLUSTER_CHANGE_KIND: u8 = 4;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_CLUSTER_CHANGE_KIND: [ClusterChangeKind; 4] = [
+pub const ENUM_VALUES_CLUSTER_CHANGE_KIND: [ClusterChangeKind; 5] = [
   ClusterChangeKind::Drain,
   ClusterChangeKind::Decommission,
   ClusterChangeKind::Recommission,
   ClusterChangeKind::Configure,
+  ClusterChangeKind::SetMinShards,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -916,14 +917,17 @@ impl ClusterChangeKind {
   pub const Recommission: Self = Self(2);
   /// Replace all settings by `settings`.
   pub const Configure: Self = Self(3);
+  /// Split all shards until there are at least `min_shards`. 0 removes the setting. Needs format level 6.
+  pub const SetMinShards: Self = Self(4);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_MAX: u8 = 4;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Drain,
     Self::Decommission,
     Self::Recommission,
     Self::Configure,
+    Self::SetMinShards,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -932,6 +936,7 @@ impl ClusterChangeKind {
       Self::Decommission => Some("Decommission"),
       Self::Recommission => Some("Recommission"),
       Self::Configure => Some("Configure"),
+      Self::SetMinShards => Some("SetMinShards"),
       _ => None,
     }
   }
@@ -3208,6 +3213,166 @@ impl<'a> FurtherInvitation {
       ::core::ptr::copy_nonoverlapping(
         &x_le as *const _ as *const u8,
         self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
+/// A shard that was split, and the id of the split entry in its log.
+// struct SplitShard, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct SplitShard(pub [u8; 24]);
+impl Default for SplitShard { 
+  fn default() -> Self { 
+    Self([0; 24])
+  }
+}
+impl ::core::fmt::Debug for SplitShard {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("SplitShard")
+      .field("index", &self.index())
+      .field("term", &self.term())
+      .field("shard", &self.shard())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for SplitShard {}
+impl<'a> ::flatbuffers::Follow<'a> for SplitShard {
+  type Inner = &'a SplitShard;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a SplitShard>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a SplitShard {
+  type Inner = &'a SplitShard;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<SplitShard>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for SplitShard {
+    type Output = SplitShard;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const SplitShard as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for SplitShard {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> SplitShard {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    index: u64,
+    term: u64,
+    shard: u32,
+  ) -> Self {
+    let mut s = Self([0; 24]);
+    s.set_index(index);
+    s.set_term(term);
+    s.set_shard(shard);
+    s
+  }
+
+  pub fn index(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_index(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn term(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_term(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn shard(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[16..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_shard(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[16..].as_mut_ptr(),
         ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
       );
     }
@@ -10398,6 +10563,9 @@ impl<'a> ClusterStatusReply<'a> {
   pub const VT_SHARDS_LACKING_COPIES: ::flatbuffers::VOffsetT = 12;
   pub const VT_SHARDS_WITHOUT_LEADER: ::flatbuffers::VOffsetT = 14;
   pub const VT_PROBLEMS: ::flatbuffers::VOffsetT = 16;
+  pub const VT_MIN_SHARDS: ::flatbuffers::VOffsetT = 18;
+  pub const VT_SPLITS: ::flatbuffers::VOffsetT = 20;
+  pub const VT_SPLITS_PENDING: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -10410,6 +10578,9 @@ impl<'a> ClusterStatusReply<'a> {
   ) -> ::flatbuffers::WIPOffset<ClusterStatusReply<'bldr>> {
     let mut builder = ClusterStatusReplyBuilder::new(_fbb);
     builder.add_revision(args.revision);
+    builder.add_splits_pending(args.splits_pending);
+    builder.add_splits(args.splits);
+    builder.add_min_shards(args.min_shards);
     if let Some(x) = args.problems { builder.add_problems(x); }
     builder.add_shards_without_leader(args.shards_without_leader);
     builder.add_shards_lacking_copies(args.shards_lacking_copies);
@@ -10474,6 +10645,29 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(ClusterStatusReply::VT_PROBLEMS, None)}
   }
+  /// The setting of `SetMinShards`; 0: not set.
+  #[inline]
+  pub fn min_shards(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_MIN_SHARDS, Some(0)).unwrap()}
+  }
+  /// Number of splits since the cluster was created, and of further ones that the planner wants. Each adds one shard.
+  #[inline]
+  pub fn splits(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_SPLITS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn splits_pending(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_SPLITS_PENDING, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
@@ -10489,6 +10683,9 @@ impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
      .visit_field::<u32>("shards_lacking_copies", Self::VT_SHARDS_LACKING_COPIES, false)?
      .visit_field::<u32>("shards_without_leader", Self::VT_SHARDS_WITHOUT_LEADER, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("problems", Self::VT_PROBLEMS, false)?
+     .visit_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
+     .visit_field::<u32>("splits", Self::VT_SPLITS, false)?
+     .visit_field::<u32>("splits_pending", Self::VT_SPLITS_PENDING, false)?
      .finish();
     Ok(())
   }
@@ -10501,6 +10698,9 @@ pub struct ClusterStatusReplyArgs<'a> {
     pub shards_lacking_copies: u32,
     pub shards_without_leader: u32,
     pub problems: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub min_shards: u32,
+    pub splits: u32,
+    pub splits_pending: u32,
 }
 impl<'a> Default for ClusterStatusReplyArgs<'a> {
   #[inline]
@@ -10513,6 +10713,9 @@ impl<'a> Default for ClusterStatusReplyArgs<'a> {
       shards_lacking_copies: 0,
       shards_without_leader: 0,
       problems: None,
+      min_shards: 0,
+      splits: 0,
+      splits_pending: 0,
     }
   }
 }
@@ -10551,6 +10754,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterStatusReplyBuilder<'a,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_PROBLEMS, problems);
   }
   #[inline]
+  pub fn add_min_shards(&mut self, min_shards: u32) {
+    self.fbb_.push_slot::<u32>(ClusterStatusReply::VT_MIN_SHARDS, min_shards, 0);
+  }
+  #[inline]
+  pub fn add_splits(&mut self, splits: u32) {
+    self.fbb_.push_slot::<u32>(ClusterStatusReply::VT_SPLITS, splits, 0);
+  }
+  #[inline]
+  pub fn add_splits_pending(&mut self, splits_pending: u32) {
+    self.fbb_.push_slot::<u32>(ClusterStatusReply::VT_SPLITS_PENDING, splits_pending, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterStatusReplyBuilder {
@@ -10577,6 +10792,9 @@ impl ::core::fmt::Debug for ClusterStatusReply<'_> {
       ds.field("shards_lacking_copies", &self.shards_lacking_copies());
       ds.field("shards_without_leader", &self.shards_without_leader());
       ds.field("problems", &self.problems());
+      ds.field("min_shards", &self.min_shards());
+      ds.field("splits", &self.splits());
+      ds.field("splits_pending", &self.splits_pending());
       ds.finish()
   }
 }
@@ -10603,6 +10821,7 @@ impl<'a> ChangeClusterRequest<'a> {
   pub const VT_NODE: ::flatbuffers::VOffsetT = 10;
   pub const VT_MICROS: ::flatbuffers::VOffsetT = 12;
   pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_MIN_SHARDS: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -10617,6 +10836,7 @@ impl<'a> ChangeClusterRequest<'a> {
     builder.add_micros(args.micros);
     builder.add_key_high(args.key_high);
     builder.add_key_low(args.key_low);
+    builder.add_min_shards(args.min_shards);
     if let Some(x) = args.settings { builder.add_settings(x); }
     builder.add_node(args.node);
     builder.add_kind(args.kind);
@@ -10668,6 +10888,13 @@ impl<'a> ChangeClusterRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<ClusterSettings>>(ChangeClusterRequest::VT_SETTINGS, None)}
   }
+  #[inline]
+  pub fn min_shards(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ChangeClusterRequest::VT_MIN_SHARDS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ChangeClusterRequest<'_> {
@@ -10682,6 +10909,7 @@ impl ::flatbuffers::Verifiable for ChangeClusterRequest<'_> {
      .visit_field::<u32>("node", Self::VT_NODE, false)?
      .visit_field::<u64>("micros", Self::VT_MICROS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, false)?
+     .visit_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
      .finish();
     Ok(())
   }
@@ -10693,6 +10921,7 @@ pub struct ChangeClusterRequestArgs<'a> {
     pub node: u32,
     pub micros: u64,
     pub settings: Option<::flatbuffers::WIPOffset<ClusterSettings<'a>>>,
+    pub min_shards: u32,
 }
 impl<'a> Default for ChangeClusterRequestArgs<'a> {
   #[inline]
@@ -10704,6 +10933,7 @@ impl<'a> Default for ChangeClusterRequestArgs<'a> {
       node: 0,
       micros: 0,
       settings: None,
+      min_shards: 0,
     }
   }
 }
@@ -10738,6 +10968,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ChangeClusterRequestBuilder<'
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<ClusterSettings>>(ChangeClusterRequest::VT_SETTINGS, settings);
   }
   #[inline]
+  pub fn add_min_shards(&mut self, min_shards: u32) {
+    self.fbb_.push_slot::<u32>(ChangeClusterRequest::VT_MIN_SHARDS, min_shards, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ChangeClusterRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ChangeClusterRequestBuilder {
@@ -10761,6 +10995,7 @@ impl ::core::fmt::Debug for ChangeClusterRequest<'_> {
       ds.field("node", &self.node());
       ds.field("micros", &self.micros());
       ds.field("settings", &self.settings());
+      ds.field("min_shards", &self.min_shards());
       ds.finish()
   }
 }
@@ -10999,6 +11234,7 @@ impl<'a> PlanClusterReply<'a> {
   pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
   pub const VT_BUSIEST_BYTES: ::flatbuffers::VOffsetT = 8;
   pub const VT_PROBLEMS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_SPLITS: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -11012,6 +11248,7 @@ impl<'a> PlanClusterReply<'a> {
     let mut builder = PlanClusterReplyBuilder::new(_fbb);
     builder.add_busiest_bytes(args.busiest_bytes);
     builder.add_bytes(args.bytes);
+    builder.add_splits(args.splits);
     if let Some(x) = args.problems { builder.add_problems(x); }
     builder.add_replicas(args.replicas);
     builder.finish()
@@ -11049,6 +11286,14 @@ impl<'a> PlanClusterReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(PlanClusterReply::VT_PROBLEMS, None)}
   }
+  /// Number of splits before the moves. Each adds one shard.
+  #[inline]
+  pub fn splits(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(PlanClusterReply::VT_SPLITS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PlanClusterReply<'_> {
@@ -11061,6 +11306,7 @@ impl ::flatbuffers::Verifiable for PlanClusterReply<'_> {
      .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
      .visit_field::<u64>("busiest_bytes", Self::VT_BUSIEST_BYTES, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("problems", Self::VT_PROBLEMS, false)?
+     .visit_field::<u32>("splits", Self::VT_SPLITS, false)?
      .finish();
     Ok(())
   }
@@ -11070,6 +11316,7 @@ pub struct PlanClusterReplyArgs<'a> {
     pub bytes: u64,
     pub busiest_bytes: u64,
     pub problems: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub splits: u32,
 }
 impl<'a> Default for PlanClusterReplyArgs<'a> {
   #[inline]
@@ -11079,6 +11326,7 @@ impl<'a> Default for PlanClusterReplyArgs<'a> {
       bytes: 0,
       busiest_bytes: 0,
       problems: None,
+      splits: 0,
     }
   }
 }
@@ -11105,6 +11353,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PlanClusterReplyBuilder<'a, '
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PlanClusterReply::VT_PROBLEMS, problems);
   }
   #[inline]
+  pub fn add_splits(&mut self, splits: u32) {
+    self.fbb_.push_slot::<u32>(PlanClusterReply::VT_SPLITS, splits, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PlanClusterReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PlanClusterReplyBuilder {
@@ -11126,6 +11378,7 @@ impl ::core::fmt::Debug for PlanClusterReply<'_> {
       ds.field("bytes", &self.bytes());
       ds.field("busiest_bytes", &self.busiest_bytes());
       ds.field("problems", &self.problems());
+      ds.field("splits", &self.splits());
       ds.finish()
   }
 }
@@ -13086,6 +13339,8 @@ impl<'a> ::flatbuffers::Follow<'a> for ClusterExtension<'a> {
 impl<'a> ClusterExtension<'a> {
   pub const VT_USERS: ::flatbuffers::VOffsetT = 4;
   pub const VT_FURTHER_INVITATIONS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_SPLITS: ::flatbuffers::VOffsetT = 8;
+  pub const VT_MIN_SHARDS: ::flatbuffers::VOffsetT = 10;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -13097,6 +13352,8 @@ impl<'a> ClusterExtension<'a> {
     args: &'args ClusterExtensionArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClusterExtension<'bldr>> {
     let mut builder = ClusterExtensionBuilder::new(_fbb);
+    builder.add_min_shards(args.min_shards);
+    if let Some(x) = args.splits { builder.add_splits(x); }
     if let Some(x) = args.further_invitations { builder.add_further_invitations(x); }
     if let Some(x) = args.users { builder.add_users(x); }
     builder.finish()
@@ -13117,6 +13374,21 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, FurtherInvitation>>>(ClusterExtension::VT_FURTHER_INVITATIONS, None)}
   }
+  /// These two are absent below format level 6.
+  #[inline]
+  pub fn splits(&self) -> Option<::flatbuffers::Vector<'a, SplitShard>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, SplitShard>>>(ClusterExtension::VT_SPLITS, None)}
+  }
+  #[inline]
+  pub fn min_shards(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ClusterExtension::VT_MIN_SHARDS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
@@ -13127,6 +13399,8 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
     v.visit_table(pos)?
      .visit_field::<::flatbuffers::ForwardsUOffset<UserList>>("users", Self::VT_USERS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FurtherInvitation>>>("further_invitations", Self::VT_FURTHER_INVITATIONS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, SplitShard>>>("splits", Self::VT_SPLITS, false)?
+     .visit_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
      .finish();
     Ok(())
   }
@@ -13134,6 +13408,8 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
 pub struct ClusterExtensionArgs<'a> {
     pub users: Option<::flatbuffers::WIPOffset<UserList<'a>>>,
     pub further_invitations: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, FurtherInvitation>>>,
+    pub splits: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, SplitShard>>>,
+    pub min_shards: u32,
 }
 impl<'a> Default for ClusterExtensionArgs<'a> {
   #[inline]
@@ -13141,6 +13417,8 @@ impl<'a> Default for ClusterExtensionArgs<'a> {
     ClusterExtensionArgs {
       users: None,
       further_invitations: None,
+      splits: None,
+      min_shards: 0,
     }
   }
 }
@@ -13157,6 +13435,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, '
   #[inline]
   pub fn add_further_invitations(&mut self, further_invitations: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , FurtherInvitation>>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterExtension::VT_FURTHER_INVITATIONS, further_invitations);
+  }
+  #[inline]
+  pub fn add_splits(&mut self, splits: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , SplitShard>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterExtension::VT_SPLITS, splits);
+  }
+  #[inline]
+  pub fn add_min_shards(&mut self, min_shards: u32) {
+    self.fbb_.push_slot::<u32>(ClusterExtension::VT_MIN_SHARDS, min_shards, 0);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
@@ -13178,6 +13464,8 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
     let mut ds = f.debug_struct("ClusterExtension");
       ds.field("users", &self.users());
       ds.field("further_invitations", &self.further_invitations());
+      ds.field("splits", &self.splits());
+      ds.field("min_shards", &self.min_shards());
       ds.finish()
   }
 }

@@ -2,6 +2,7 @@
 
 use crate::cluster::codec::Encode;
 use crate::cluster::state::*;
+use crate::types::ids::{Index, Term};
 
 fn description(node: u64) -> NodeDescription {
     NodeDescription {
@@ -146,6 +147,8 @@ fn states_and_commands_round_trip_and_truncated_ones_are_refused() {
         ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(1))),
         ClusterCommand::Change(ClusterChange::Recommission(NodeNumber(1))),
         ClusterCommand::Change(ClusterChange::Configure(ClusterSettings::default())),
+        ClusterCommand::Change(ClusterChange::SetMinShards(300)),
+        split_of_first_shard(),
         ClusterCommand::Change(ClusterChange::Join { invitation: 4, replaces: None, description: description(6) }),
     ] {
         let bytes = command.encode();
@@ -172,4 +175,49 @@ fn the_refusal_of_a_second_successor_at_one_address_names_a_way_that_works() {
         assert!(text.contains("other ports") && text.contains("--replaces 4"), "{text}");
     }
     assert_eq!(join(&mut state, 5, Some(4)), Ok(NodeNumber(5)));
+}
+
+const SPLIT_ENTRY: EntryId = EntryId { index: Index(900), term: Term(3) };
+
+fn split_of_first_shard() -> ClusterCommand {
+    ClusterCommand::Split { parent: ShardId(1), entry: SPLIT_ENTRY, children: [ShardId(5), ShardId(6)] }
+}
+
+#[test]
+fn children_inherit_the_placement_and_all_nodes_learn_the_split() {
+    let mut state = founded(3, 3);
+    state.raise_level(FormatLevel::SPLITS);
+    place(&mut state, 1, &[3, 1, 2], Revision(0)).expect("placed");
+    let (placement, revision) = (state.placement(ShardId(1)).cloned(), Revision(state.revision().0 + 1));
+    // Both children report.
+    for _ in 0..2 {
+        state.apply(&split_of_first_shard()).expect("applied");
+        assert_eq!((state.revision(), state.nodes_revision()), (revision, revision));
+    }
+    let placements = [1, 5, 6].map(|shard| state.placement(ShardId(shard)).cloned());
+    assert_eq!(placements, [None, placement.clone(), placement]);
+    assert_eq!(place(&mut state, 1, &[1, 2, 3], Revision(0)), Err(ChangeError::Outdated));
+
+    change(&mut state, ClusterChange::SetMinShards(16)).expect("set");
+    assert_eq!(ClusterState::decode(&state.encode()).as_ref(), Ok(&state));
+    let shared = state.without_placements();
+    assert_eq!((shared.splits().get(&ShardId(1)), shared.min_shards()), (Some(&SPLIT_ENTRY), 16));
+}
+
+#[test]
+fn a_lost_placement_of_children_is_noticed() {
+    crate::mutant::assert_caught(
+        "children-lose-the-placement",
+        children_inherit_the_placement_and_all_nodes_learn_the_split,
+    );
+}
+
+#[test]
+fn splits_need_their_format_level() {
+    let mut state = founded(3, 3);
+    state.raise_level(FormatLevel::CALLS);
+    let before = state.clone();
+    assert!(state.apply(&split_of_first_shard()).is_err());
+    assert!(change(&mut state, ClusterChange::SetMinShards(16)).is_err());
+    assert_eq!(state, before);
 }

@@ -158,7 +158,7 @@ fn planned_nodes_have_different_ids() {
     let nodes: Vec<_> = with.iter().map(|node| (node.stores, node.memory_bytes_max)).collect();
     assert_eq!(nodes, [(4, 1 << 33), (2, 0)]);
     assert_ne!(with[0].node, with[1].node);
-    assert_eq!(reply, Reply::PlanCluster(ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems }));
+    assert_eq!(reply, Reply::PlanCluster(ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems, splits: 0 }));
 }
 
 #[test]

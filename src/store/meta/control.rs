@@ -158,7 +158,7 @@ impl Store {
         match body {
             PartBody::DescribeCluster => Some(PartAnswer::Cluster(Box::new(self.controller.status(now, state, map)))),
             PartBody::PlanCluster { without, with } => {
-                let ClusterPlan { replicas, bytes, busiest_bytes, problems } =
+                let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } =
                     self.controller.plan_cluster(now, state, map, without, with);
                 Some(PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems })
             }

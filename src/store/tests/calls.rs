@@ -76,7 +76,7 @@ fn a_plan_is_the_same_as_a_call_and_as_the_older_part() {
     let leaving = vec![crate::types::ids::NodeNumber(1)];
     let older = PartBody::PlanCluster { without: leaving.clone(), with: PlannedNode::describe_all(&joining) };
     let older = answer(&mut host, ShardId::META, older);
-    let ClusterPlan { replicas, bytes, busiest_bytes, problems } =
+    let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } =
         call(&mut host, PlanCluster { leaving, joining }).expect("planned");
     assert!(replicas > 0, "{problems:?}");
     assert_eq!(older, PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems });

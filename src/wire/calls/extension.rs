@@ -1,12 +1,14 @@
-//! What calls have added to the cluster state. The rest of the state has an encoding that cannot gain fields
+//! The newer parts of the cluster state. The rest of the state has an encoding that cannot gain fields
 //! (`cluster/codec.rs`), so from format level 5 on this flatbuffer follows it.
+
+use std::collections::BTreeMap;
 
 use flatbuffers::FlatBufferBuilder;
 
 use super::users::UserList;
 use super::{Payload, fb, finish};
-use crate::types::ids::NodeNumber;
-use crate::types::limits::FLATBUFFER_TABLES_MAX;
+use crate::types::ids::{EntryId, Index, NodeNumber, ShardId, Term};
+use crate::types::limits::{FLATBUFFER_TABLES_MAX, SHARDS_MAX};
 use crate::wire::payload::{PayloadError, root};
 
 /// The part of the cluster state that is a flatbuffer.
@@ -16,6 +18,10 @@ pub struct ClusterExtension {
     pub users: UserList,
     /// The invitations with which nodes have repeated their requests after their admission, and those nodes.
     pub further_invitations: Vec<(u64, NodeNumber)>,
+    /// The shards that were split, each with the id of its split entry.
+    pub splits: BTreeMap<ShardId, EntryId>,
+    /// The lowest number of shards that operators want.
+    pub min_shards: u32,
 }
 
 impl Payload for ClusterExtension {
@@ -23,7 +29,10 @@ impl Payload for ClusterExtension {
         let mut builder = FlatBufferBuilder::new();
         let further = self.further_invitations.iter().map(|(number, node)| fb::FurtherInvitation::new(*number, node.0));
         let further_invitations = Some(builder.create_vector_from_iter(further));
-        let args = fb::ClusterExtensionArgs { users: Some(self.users.create(&mut builder)), further_invitations };
+        let splits = self.splits.iter().map(|(shard, entry)| fb::SplitShard::new(entry.index.0, entry.term.0, shard.0));
+        let splits = (!self.splits.is_empty()).then(|| builder.create_vector_from_iter(splits));
+        let users = Some(self.users.create(&mut builder));
+        let args = fb::ClusterExtensionArgs { users, further_invitations, splits, min_shards: self.min_shards };
         let table = fb::ClusterExtension::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -31,7 +40,14 @@ impl Payload for ClusterExtension {
     fn decode(bytes: &[u8]) -> Result<ClusterExtension, PayloadError> {
         let table: fb::ClusterExtension<'_> = root(bytes, FLATBUFFER_TABLES_MAX)?;
         let further = table.further_invitations().unwrap_or_default();
+        let splits = table.splits().unwrap_or_default();
+        if splits.len() > SHARDS_MAX {
+            return Err(PayloadError::too_large("split shards", splits.len(), SHARDS_MAX));
+        }
+        let entry = |split: &fb::SplitShard| EntryId { index: Index(split.index()), term: Term(split.term()) };
         Ok(ClusterExtension {
+            splits: splits.iter().map(|split| (ShardId(split.shard()), entry(split))).collect(),
+            min_shards: table.min_shards(),
             users: table.users().map(UserList::of_table).transpose()?.unwrap_or_default(),
             further_invitations: further.iter().map(|one| (one.invitation(), NodeNumber(one.node()))).collect(),
         })

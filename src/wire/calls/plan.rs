@@ -52,9 +52,9 @@ impl Payload for PlanCluster {
 impl Payload for ClusterPlan {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let ClusterPlan { replicas, bytes, busiest_bytes, .. } = *self;
+        let ClusterPlan { replicas, bytes, busiest_bytes, splits, .. } = *self;
         let problems = create_problems(&mut builder, &self.problems);
-        let args = fb::PlanClusterReplyArgs { replicas, bytes, busiest_bytes, problems };
+        let args = fb::PlanClusterReplyArgs { replicas, bytes, busiest_bytes, problems, splits };
         let table = fb::PlanClusterReply::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -62,6 +62,12 @@ impl Payload for ClusterPlan {
     fn decode(bytes: &[u8]) -> Result<ClusterPlan, PayloadError> {
         let table: fb::PlanClusterReply<'_> = root(bytes, 1)?;
         let (replicas, bytes, busiest_bytes) = (table.replicas(), table.bytes(), table.busiest_bytes());
-        Ok(ClusterPlan { replicas, bytes, busiest_bytes, problems: problems(table.problems())? })
+        Ok(ClusterPlan {
+            replicas,
+            bytes,
+            busiest_bytes,
+            problems: problems(table.problems())?,
+            splits: table.splits(),
+        })
     }
 }

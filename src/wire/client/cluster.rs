@@ -39,6 +39,11 @@ impl Encoder {
                 settings: Some(create_settings(&mut self.builder, settings)),
                 ..Default::default()
             },
+            ClusterChange::SetMinShards(shards) => fb::ChangeClusterRequestArgs {
+                kind: fb::ClusterChangeKind::SetMinShards,
+                min_shards: *shards,
+                ..Default::default()
+            },
             ClusterChange::Join { .. } => panic!("a node joins with an invitation"),
             ClusterChange::CreateNamespace(_)
             | ClusterChange::ClearNamespace { .. }
@@ -87,6 +92,9 @@ impl Encoder {
             shards_lacking_copies: status.shards_lacking_copies,
             shards_without_leader: status.shards_without_leader,
             problems: create_problems(&mut self.builder, &status.problems),
+            min_shards: status.min_shards,
+            splits: status.splits,
+            splits_pending: status.splits_pending,
         };
         let root = fb::ClusterStatusReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::ClusterStatusReply, request_id, root);
@@ -144,6 +152,7 @@ pub(super) fn decode_change(table: fb::ChangeClusterRequest<'_>) -> Result<Reque
             Some(settings) => ClusterChange::Configure(decode_settings(settings)),
             None => return Err(PayloadError::malformed("the settings are missing")),
         },
+        fb::ClusterChangeKind::SetMinShards => ClusterChange::SetMinShards(table.min_shards()),
         other => {
             let text = format!("the server does not know change {} of a cluster", other.0);
             return Err(PayloadError { code: ErrorCode::Unsupported, text });
@@ -226,6 +235,9 @@ pub(super) fn decode_status(table: fb::ClusterStatusReply<'_>) -> Result<Cluster
         shards_lacking_copies: table.shards_lacking_copies(),
         shards_without_leader: table.shards_without_leader(),
         problems: problems(table.problems())?,
+        min_shards: table.min_shards(),
+        splits: table.splits(),
+        splits_pending: table.splits_pending(),
     })
 }
 
@@ -308,7 +320,7 @@ mod tests {
         }
     }
 
-    fn changes() -> [ClusterChange; 4] {
+    fn changes() -> [ClusterChange; 5] {
         let node = NodeNumber(3);
         let settings = ClusterSettings { copies: 5, dead_after_micros: 1 << 40, balance: true };
         [
@@ -316,6 +328,7 @@ mod tests {
             ClusterChange::Decommission(node),
             ClusterChange::Recommission(node),
             ClusterChange::Configure(settings),
+            ClusterChange::SetMinShards(48),
         ]
     }
 
@@ -340,6 +353,9 @@ mod tests {
             shards_lacking_copies: 12,
             shards_without_leader: 13,
             problems: vec!["no room".into(), String::new()],
+            min_shards: 14,
+            splits: 15,
+            splits_pending: 16,
         }
     }
 
@@ -412,7 +428,7 @@ mod tests {
         }
         let reply = reply_of(|encoder, out| encoder.change_cluster_reply(out, 77, NodeNumber(5)));
         assert_eq!(reply, Ok(Reply::ChangeCluster(NodeNumber(5))));
-        let plan = ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems: vec!["no room".into()] };
+        let plan = ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems: vec!["no room".into()], splits: 4 };
         assert_eq!(reply_of(|encoder, out| encoder.plan_cluster_reply(out, 77, &plan)), Ok(Reply::PlanCluster(plan)));
         let reply = reply_of(|encoder, out| encoder.join_cluster_reply(out, 77, NodeNumber(4), &[1, 2]));
         assert_eq!(reply, Ok(Reply::JoinCluster { number: NodeNumber(4), state: vec![1, 2] }));

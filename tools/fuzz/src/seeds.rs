@@ -275,7 +275,7 @@ fn replies() -> Vec<Message> {
     let node = NodeStatus { number: NodeNumber(1), description: description(), ..NodeStatus::default() };
     let problems = vec!["no room".to_owned()];
     let cluster = ClusterStatus { nodes: vec![node; 2], problems: problems.clone(), ..ClusterStatus::default() };
-    let plan = ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems };
+    let plan = ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems, splits: 4 };
     let status = Status { stores: vec![StoreStatus { shards, ..StoreStatus::default() }], ..Status::default() };
     vec![
         message("welcome", |e, out| e.welcome(out, 1, &welcome)),

@@ -159,6 +159,7 @@ impl Controller {
             bytes: forecast.bytes,
             busiest_bytes: forecast.store_bytes_max,
             problems,
+            splits: 0,
         }
     }
 
@@ -178,6 +179,9 @@ impl Controller {
             shards_lacking_copies: observed.shards.values().filter(|(_, load)| live(load) < copies).count() as u32,
             shards_without_leader: shards.saturating_sub(observed.shards.len()) as u32,
             problems: self.problems.lines(),
+            min_shards: state.min_shards(),
+            splits: state.splits().len() as u32,
+            splits_pending: 0,
         };
         self.count_leaderless(now, state, map, &observed, &mut status);
         status

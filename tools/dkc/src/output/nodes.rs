@@ -258,7 +258,7 @@ pub(crate) fn write_settings(out: &mut impl Write, format: Format, settings: &Cl
 
 /// Prints what would move.
 pub(crate) fn write_plan(out: &mut impl Write, format: Format, plan: &ClusterPlan) -> io::Result<()> {
-    let ClusterPlan { replicas, bytes, busiest_bytes, problems } = plan;
+    let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } = plan;
     match format {
         Format::Text => {
             if *replicas == 0 {
@@ -316,6 +316,7 @@ mod tests {
             shards_lacking_copies: 24,
             shards_without_leader: 0,
             problems: vec!["shard 12 waits: no store has 1.2 GiB free\x1b[1m".into()],
+            ..ClusterStatus::default()
         }
     }
 
@@ -412,7 +413,7 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
     #[test]
     fn a_plan_says_how_long_it_takes() {
         let problems = vec!["shard 3: no room".to_owned()];
-        let plan = ClusterPlan { replicas: 12, bytes: 10 << 30, busiest_bytes: 5 << 30, problems };
+        let plan = ClusterPlan { replicas: 12, bytes: 10 << 30, busiest_bytes: 5 << 30, problems, splits: 0 };
         let text = printed(|out| write_plan(out, Format::Text, &plan));
         assert!(text.contains("12, 10.00 GiB") && text.contains("5.00 GiB: 80 s at 64.00 MiB/s"), "{text}");
         assert!(text.ends_with("shard 3: no room\n"), "{text}");
