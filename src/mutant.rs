@@ -312,6 +312,7 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "shards-split-without-end", what: "shards are split until clients refuse the map" },
     Mutant { name: "dead-files-recycled", what: "a file of a dead process is reused, and a late write lands in it" },
     Mutant {
         name: "sums-include-later-entries",

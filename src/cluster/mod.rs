@@ -6,6 +6,8 @@
 //!
 //! The map does not change when replicas move. Where they are *now* is in the configuration in each shard's own log,
 //! and leaders change at any time. So for routing requests the map is only a first guess.
+//!
+//! Nor does it change when shards split. It is the *founding* map; [`PresentMap`] has the shards that exist now.
 
 pub mod codec;
 pub mod control;
@@ -14,11 +16,13 @@ pub mod namespaces;
 mod placement;
 pub mod planner;
 pub mod rebuild;
+mod splits;
 pub mod state;
 pub mod users;
 
 pub use membership::{is_at_target, next_membership_change};
 pub use placement::{place_in_ring, place_replicas};
+pub use splits::{PresentMap, PresentShard};
 
 use std::collections::BTreeSet;
 
@@ -43,16 +47,16 @@ pub struct ShardPlacement {
     pub locations: Vec<StoreLocation>,
 }
 
-/// The cluster map: which shard owns which hashes, and where its replicas were created.
+/// The founding map: the first shards, their hashes, and where their replicas were created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterMap {
-    /// The version of the map. It is 1, because nothing changes a map yet.
+    /// The version of the map. It is always 1; [`PresentMap::epoch`] also counts splits.
     pub epoch: u64,
     /// Seed of the hash that assigns keys to shards. It is chosen when the cluster is created.
     pub routing_seed: u64,
     /// Where the replicas of the meta shard were created.
     pub meta: Vec<StoreLocation>,
-    /// Sorted by `start`. The first shard starts at 0, so every hash belongs to exactly one.
+    /// Sorted by `start`, and numbered from 1. The first shard starts at 0, so every hash belongs to exactly one.
     pub shards: Vec<ShardPlacement>,
 }
 
@@ -104,12 +108,7 @@ impl ClusterMap {
     #[inline]
     #[must_use]
     pub fn position_of(&self, hash: KeyHash) -> usize {
-        // Ranges of equal size need no search.
-        let guess = ((u128::from(hash.0) * self.shards.len() as u128) >> 64) as usize;
-        if self.shards[guess].start <= hash && self.shards.get(guess + 1).is_none_or(|next| hash < next.start) {
-            return guess;
-        }
-        self.shards.partition_point(|range| range.start <= hash) - 1
+        position_in(&self.shards, hash, |home| home.start)
     }
 
     /// The first and last hash of the shard at a position in `shards`.
@@ -119,15 +118,6 @@ impl ClusterMap {
         (self.shards[position].start, KeyHash(last))
     }
 
-    /// The first and last hash of a shard, if the shard exists. The meta shard owns no keys; its range is only hash 0.
-    #[must_use]
-    pub fn range_of(&self, shard: ShardId) -> Option<(KeyHash, KeyHash)> {
-        if shard == ShardId::META {
-            return Some((KeyHash(0), KeyHash(0)));
-        }
-        self.shards.iter().position(|home| home.shard == shard).map(|position| self.range(position))
-    }
-
     /// All stores in which replicas were created, in ascending order.
     #[must_use]
     pub fn stores(&self) -> Vec<StoreLocation> {
@@ -135,13 +125,14 @@ impl ClusterMap {
         made.copied().collect::<BTreeSet<StoreLocation>>().into_iter().collect()
     }
 
-    /// Where the replicas of a shard, or of the meta shard, were created.
+    /// Where the replicas of the meta shard, or of a shard's founding ancestor, were created. Empty for a number that no
+    /// shard can have.
     #[must_use]
     pub fn locations_of(&self, shard: ShardId) -> &[StoreLocation] {
         if shard == ShardId::META {
             return &self.meta;
         }
-        self.shards.iter().find(|home| home.shard == shard).map_or(&[], |home| &home.locations)
+        self.founder_of(shard).map_or(&[], |founder| &self.shards[founder.0 as usize - 1].locations)
     }
 
     /// The shards that were created with a replica in a store, in ascending order.
@@ -209,13 +200,22 @@ impl ClusterMap {
         if shards[0].start != KeyHash(0) || !shards.is_sorted_by(|a, b| a.start < b.start) {
             return Err("the ranges of the cluster map have a gap or an overlap");
         }
-        let mut ids: Vec<ShardId> = shards.iter().map(|home| home.shard).collect();
-        ids.sort_unstable();
-        if ids[0] == ShardId::META || !ids.is_sorted_by(|a, b| a < b) {
-            return Err("the cluster map has two shards with the same number");
+        if !(1..).zip(&shards).all(|(number, home)| home.shard == ShardId(number)) {
+            return Err("the shards of the cluster map are not numbered in the order of their ranges");
         }
         Ok(ClusterMap { epoch, routing_seed, meta, shards })
     }
+}
+
+/// The position of the range that holds a hash. The ranges are sorted, and the first one starts at 0.
+#[inline]
+fn position_in<T>(ranges: &[T], hash: KeyHash, start: impl Fn(&T) -> KeyHash) -> usize {
+    // Ranges of equal size need no search.
+    let guess = ((u128::from(hash.0) * ranges.len() as u128) >> 64) as usize;
+    if start(&ranges[guess]) <= hash && ranges.get(guess + 1).is_none_or(|next| hash < start(next)) {
+        return guess;
+    }
+    ranges.partition_point(|range| start(range) <= hash) - 1
 }
 
 fn push_locations(bytes: &mut Vec<u8>, locations: &[StoreLocation]) {
@@ -328,6 +328,6 @@ mod tests {
         };
         assert_eq!((at(0), at(1), at(2)), (vec![0, 1, 3], vec![2, 4], vec![]));
         assert_eq!(map.locations_of(ShardId(2)), [StoreLocation { node: NodeId(1), store: StoreId(1) }]);
-        assert_eq!(map.range_of(ShardId(9)), None);
+        assert_eq!(map.range_of(ShardId(9_000)), None);
     }
 }

@@ -373,6 +373,9 @@ impl Encoder {
                 let (members, body) = (Some(members), Some(self.body(body)));
                 fb::PartReplyArgs { kind: fb::AnswerKind::Elsewhere, members, body, ..Default::default() }
             }
+            PartAnswer::Split { body } => {
+                fb::PartReplyArgs { kind: fb::AnswerKind::Split, body: Some(self.body(body)), ..Default::default() }
+            }
             other => self.answer(other),
         };
         let (slot, generation, part, shard) = (*slot, *generation, *part, shard.0);
@@ -454,8 +457,10 @@ impl Encoder {
                 let fields = self.content(fb::AnswerKind::CallRefused, truncate_text(text).as_bytes());
                 fb::PartReplyArgs { code: fb::ErrorCode(*code as u8), ..fields }
             }
-            // Other nodes never ask for a status; `reply` encodes redirects itself.
-            PartAnswer::Status(_) | PartAnswer::Redirect { .. } => refused(ErrorCode::Unsupported),
+            // Other nodes never ask for a status; `reply` encodes the parts that come back.
+            PartAnswer::Status(_) | PartAnswer::Redirect { .. } | PartAnswer::Split { .. } => {
+                refused(ErrorCode::Unsupported)
+            }
         }
     }
 

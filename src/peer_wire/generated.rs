@@ -734,10 +734,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for PartKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ANSWER_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ANSWER_KIND: u8 = 18;
+pub const ENUM_MAX_ANSWER_KIND: u8 = 19;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 19] = [
+pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 20] = [
   AnswerKind::Incremented,
   AnswerKind::Counts,
   AnswerKind::Top,
@@ -757,6 +757,7 @@ pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 19] = [
   AnswerKind::NamespacesLearned,
   AnswerKind::Called,
   AnswerKind::CallRefused,
+  AnswerKind::Split,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -796,9 +797,11 @@ impl AnswerKind {
   pub const Called: Self = Self(17);
   /// The handler of a call has refused it. `code` and the text in `content` say why.
   pub const CallRefused: Self = Self(18);
+  /// Nothing was done, because the shard was split. `body` is the part. From format level 6 on.
+  pub const Split: Self = Self(19);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 18;
+  pub const ENUM_MAX: u8 = 19;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Incremented,
     Self::Counts,
@@ -819,6 +822,7 @@ impl AnswerKind {
     Self::NamespacesLearned,
     Self::Called,
     Self::CallRefused,
+    Self::Split,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -842,6 +846,7 @@ impl AnswerKind {
       Self::NamespacesLearned => Some("NamespacesLearned"),
       Self::Called => Some("Called"),
       Self::CallRefused => Some("CallRefused"),
+      Self::Split => Some("Split"),
       _ => None,
     }
   }

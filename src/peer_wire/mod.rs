@@ -527,13 +527,13 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
             if members.len() > GROUP_MEMBERS_MAX {
                 return Err(PayloadError::too_large("replicas of a shard", members.len(), GROUP_MEMBERS_MAX));
             }
-            let body = table.body().ok_or_else(|| missing("the redirected part"))?;
             PartAnswer::Redirect {
                 leader: table.leader().map(location),
                 members: members.iter().map(location).collect(),
-                body: Box::new(part(ShardId(table.shard()), body)?),
+                body: returned_part(&table)?,
             }
         }
+        fb::AnswerKind::Split => PartAnswer::Split { body: returned_part(&table)? },
         fb::AnswerKind::Refused => PartAnswer::Refused { code: refusal_code(&table) },
         fb::AnswerKind::Called => PartAnswer::Called(table.content().unwrap_or_default().bytes().to_vec()),
         fb::AnswerKind::CallRefused => {
@@ -541,6 +541,11 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
         }
         other => return Err(unknown("an answer", other.0)),
     })
+}
+
+fn returned_part(table: &fb::PartReply<'_>) -> Result<Box<PartBody>, PayloadError> {
+    let body = table.body().ok_or_else(|| missing("the returned part"))?;
+    part(ShardId(table.shard()), body).map(Box::new)
 }
 
 fn refusal_code(table: &fb::PartReply<'_>) -> ErrorCode {

@@ -236,6 +236,7 @@ fn answers() -> Vec<PartAnswer> {
     ];
     answers.extend(cluster_answers());
     answers.extend(bodies().into_iter().map(|body| elsewhere(Some(THERE), vec![HERE, THERE], body)));
+    answers.extend(bodies().into_iter().map(|body| PartAnswer::Split { body: Box::new(body) }));
     answers
 }
 

@@ -6,6 +6,7 @@
 //!
 //! A replica that cannot answer because another one leads *redirects* the part: it sends it back with everything it
 //! knows about the leader and the members. Nothing of the part was proposed, so the gateway can safely ask there.
+//! A part for a shard that was split comes back in the same way.
 
 use std::sync::Arc;
 
@@ -416,6 +417,11 @@ pub enum PartAnswer {
         leader: Option<StoreLocation>,
         /// Where the shard's replicas are, as far as the replica knows.
         members: Vec<StoreLocation>,
+        /// The part.
+        body: Box<PartBody>,
+    },
+    /// The shard was split, and the part was never proposed. It comes back, to be sent to the children.
+    Split {
         /// The part.
         body: Box<PartBody>,
     },

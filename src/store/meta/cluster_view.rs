@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
+use crate::cluster::{ClusterMap, PresentMap};
 use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::output::Broadcast;
@@ -32,7 +32,8 @@ pub(crate) struct ClusterView {
     pub(crate) state: Arc<ClusterState>,
     /// The revision of the users that its node has saved.
     pub(crate) saved_users: Revision,
-    map: Arc<ClusterMap>,
+    /// The shards that exist, as far as the cluster state knows.
+    pub(crate) present: PresentMap,
     /// All stores, ascending.
     stores: Arc<[StoreLocation]>,
     /// The latest controller, and the term in which it leads the meta shard.
@@ -47,13 +48,14 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     pub(crate) fn new(now: Micros, config: &StoreConfig) -> ClusterView {
-        let (state, map) = (Arc::clone(&config.cluster_state), Arc::clone(&config.founding_map));
+        let state = Arc::clone(&config.cluster_state);
+        let present = PresentMap::new(Arc::clone(&config.founding_map));
         let stores = if state.is_empty() { Arc::clone(&config.stores) } else { state.stores().into() };
         let saved_users = state.users().revision();
         ClusterView {
             state,
             saved_users,
-            map,
+            present,
             stores,
             controller: None,
             polled_at: now,
@@ -62,10 +64,9 @@ impl ClusterView {
         }
     }
 
-    /// The present map: which shards exist, and which hashes they own. As long as shards cannot be split, it is the
-    /// founding map.
+    /// The founding map, which has the range and the first locations of every shard.
     pub(crate) fn map(&self) -> &ClusterMap {
-        &self.map
+        self.present.founding()
     }
 
     /// All stores of the cluster, ascending.

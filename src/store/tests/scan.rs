@@ -174,7 +174,7 @@ fn scans_end_on_restart_and_late_copies_begin_new_ones() {
     subject.pass(1);
     assert!(Reader::begin(&mut subject, 9).is_ok_and(|(begun, _)| begun.cursor != reader.cursor));
     assert_eq!(reader.piece(&mut subject, 1), Err(ErrorCode::ScanLost), "its pieces do not fit to those of before");
-    for shard in [ShardId::META, ShardId(9)] {
+    for shard in [ShardId::META, ShardId(9_000)] {
         let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
         let body = PartBody::Scan(ScanRequest { shard, scan: 1, piece: 0, cursor: 0 });
         subject.store.step(subject.now, Input::Part(PartRequest { ticket, shard, body }));

@@ -1,0 +1,298 @@
+//! Shard numbers, and the map of the shards that exist now.
+//!
+//! A split ends one shard and begins two. With N founding shards, the children of shard n are N + 2n − 1 (the lower half
+//! of its hashes) and N + 2n (the upper half):
+//!
+//! ```text
+//! founding   │       1       │       2       │
+//! one split  │   3   │   4   │   5   │   6   │
+//! two splits │ 7 │ 8 │ 9 │ 10│ 11│ 12│ 13│ 14│
+//! ```
+//!
+//! So a number means the same range for ever, and no node has to assign it. What changes is only the set of shards that
+//! were split. That set only grows, so two views of it merge by union, in any order.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::ClusterMap;
+use crate::mutant::mutant;
+use crate::types::ids::{KeyHash, ShardId};
+use crate::types::limits::SHARDS_MAX;
+
+impl ClusterMap {
+    /// The lower and the upper child of a shard. `None` if the shard cannot be split: it is the meta shard, there is no
+    /// such shard, or its children would own less than one [`SHARDS_MAX`]th of all hashes.
+    #[must_use]
+    pub fn children_of(&self, shard: ShardId) -> Option<[ShardId; 2]> {
+        let founders = self.shards.len() as u32;
+        self.founder_of(shard)?;
+        let upper = ShardId(founders + 2 * shard.0);
+        self.founder_of(upper).map(|_| [ShardId(upper.0 - 1), upper])
+    }
+
+    /// The shard whose split begins this shard. `None` for the meta shard and for founding shards.
+    #[must_use]
+    pub fn parent_of(&self, shard: ShardId) -> Option<ShardId> {
+        let beyond = shard.0.checked_sub(self.shards.len() as u32).filter(|beyond| *beyond > 0)?;
+        Some(ShardId(beyond.div_ceil(2)))
+    }
+
+    /// The parent of a shard, then its parent, and so on up to the founding shard.
+    pub fn ancestors_of(&self, shard: ShardId) -> impl Iterator<Item = ShardId> {
+        std::iter::successors(self.parent_of(shard), |parent| self.parent_of(*parent))
+    }
+
+    /// The number of splits between a shard and its founding ancestor.
+    #[must_use]
+    pub fn depth_of(&self, shard: ShardId) -> u32 {
+        // The shards of depth d have the numbers from N × (2^d − 1) + 1 to N × (2^(d + 1) − 1).
+        shard.0.div_ceil(self.shards.len() as u32).max(1).ilog2()
+    }
+
+    /// The founding shard that a shard descends from; a founding shard is its own. `None` for the meta shard, and for a
+    /// number that no shard can have.
+    #[must_use]
+    pub fn founder_of(&self, shard: ShardId) -> Option<ShardId> {
+        // Clients refuse a map with more shards.
+        let shards_max = if mutant!("shards-split-without-end") { 2 * SHARDS_MAX } else { SHARDS_MAX };
+        let can_exist =
+            shard != ShardId::META && (self.shards.len() as u64) << self.depth_of(shard) <= shards_max as u64;
+        can_exist.then(|| self.ancestors_of(shard).last().unwrap_or(shard))
+    }
+
+    /// Whether a shard got the upper half of its parent's hashes.
+    #[must_use]
+    pub fn is_upper_child(&self, shard: ShardId) -> bool {
+        self.parent_of(shard).is_some() && (shard.0 - self.shards.len() as u32).is_multiple_of(2)
+    }
+
+    /// The first and last hash of a shard, if a shard can have this number. It need not exist now. The meta shard owns no
+    /// keys; its range is only hash 0.
+    #[must_use]
+    pub fn range_of(&self, shard: ShardId) -> Option<(KeyHash, KeyHash)> {
+        if shard == ShardId::META {
+            return Some((KeyHash(0), KeyHash(0)));
+        }
+        self.founder_of(shard).map(|_| self.counting_range(shard))
+    }
+
+    fn counting_range(&self, shard: ShardId) -> (KeyHash, KeyHash) {
+        let Some(parent) = self.parent_of(shard) else { return self.range(shard.0 as usize - 1) };
+        let (first, last) = self.counting_range(parent);
+        let middle = first.0.midpoint(last.0);
+        if self.is_upper_child(shard) { (KeyHash(middle + 1), last) } else { (first, KeyHash(middle)) }
+    }
+}
+
+/// A shard that exists now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PresentShard {
+    /// The first hash of its range, which ends before the start of the next shard.
+    pub start: KeyHash,
+    /// The shard.
+    pub shard: ShardId,
+}
+
+/// The counting shards that exist now, as far as a node knows: the founding map, and the set of shards that were split.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PresentMap {
+    founding: Arc<ClusterMap>,
+    /// Contains the ancestors of each of its shards.
+    splits: BTreeSet<ShardId>,
+    /// Sorted by `start`.
+    shards: Vec<PresentShard>,
+}
+
+impl PresentMap {
+    /// The map before any split.
+    #[must_use]
+    pub fn new(founding: Arc<ClusterMap>) -> PresentMap {
+        let shards = founding.shards.iter().map(|home| PresentShard { start: home.start, shard: home.shard }).collect();
+        PresentMap { founding, splits: BTreeSet::new(), shards }
+    }
+
+    /// The map after these shards were split.
+    #[must_use]
+    pub fn with_splits(founding: Arc<ClusterMap>, splits: impl IntoIterator<Item = ShardId>) -> PresentMap {
+        let mut map = PresentMap::new(founding);
+        map.add_splits(splits);
+        map
+    }
+
+    /// Notes that these shards were split, and therefore their ancestors too. Shards that cannot be split are ignored.
+    /// Returns whether the map has changed.
+    pub fn add_splits(&mut self, splits: impl IntoIterator<Item = ShardId>) -> bool {
+        let known = self.splits.len();
+        for shard in splits {
+            if !self.is_split(shard) && self.founding.children_of(shard).is_some() {
+                self.splits.extend(self.founding.ancestors_of(shard).chain([shard]));
+            }
+        }
+        let has_changed = self.splits.len() > known;
+        if has_changed {
+            let mut shards = Vec::with_capacity(self.founding.shards.len() + self.splits.len());
+            self.shards.iter().for_each(|present| self.push_successors(*present, &mut shards));
+            self.shards = shards;
+        }
+        has_changed
+    }
+
+    fn push_successors(&self, present: PresentShard, out: &mut Vec<PresentShard>) {
+        let children = self.splits.get(&present.shard).and_then(|parent| self.founding.children_of(*parent));
+        let Some(children) = children else { return out.push(present) };
+        for shard in children {
+            self.push_successors(PresentShard { start: self.founding.counting_range(shard).0, shard }, out);
+        }
+    }
+
+    /// The founding map, which computes children, parents and ranges.
+    #[must_use]
+    pub fn founding(&self) -> &Arc<ClusterMap> {
+        &self.founding
+    }
+
+    /// The version of the map that clients see: 1, plus the number of splits.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.founding.epoch + self.splits.len() as u64
+    }
+
+    /// The shards that were split, in ascending order.
+    pub fn splits(&self) -> impl ExactSizeIterator<Item = ShardId> {
+        self.splits.iter().copied()
+    }
+
+    /// Whether a shard is known to be split.
+    #[must_use]
+    pub fn is_split(&self, shard: ShardId) -> bool {
+        self.splits.contains(&shard)
+    }
+
+    /// Whether a counting shard exists now: it has begun, and was not split.
+    #[must_use]
+    pub fn contains(&self, shard: ShardId) -> bool {
+        let has_begun = self.founding.parent_of(shard).is_none_or(|parent| self.is_split(parent));
+        shard != ShardId::META && has_begun && !self.is_split(shard)
+    }
+
+    /// The shards that exist now, in the order of their ranges.
+    #[inline]
+    #[must_use]
+    pub fn shards(&self) -> &[PresentShard] {
+        &self.shards
+    }
+
+    /// The numbers of [`PresentMap::shards`].
+    pub fn ids(&self) -> impl ExactSizeIterator<Item = ShardId> {
+        self.shards.iter().map(|present| present.shard)
+    }
+
+    /// The position in [`PresentMap::shards`] of the shard that owns a hash.
+    #[inline]
+    #[must_use]
+    pub fn position_of(&self, hash: KeyHash) -> usize {
+        super::position_in(&self.shards, hash, |present| present.start)
+    }
+
+    /// The shard that owns a hash.
+    #[must_use]
+    pub fn shard_of(&self, hash: KeyHash) -> ShardId {
+        self.shards[self.position_of(hash)].shard
+    }
+
+    /// The shards that own the hashes of a counting shard now, in the order of their ranges. A shard that was not split
+    /// is its own successor. One that has not begun has none.
+    #[must_use]
+    pub fn successors_of(&self, shard: ShardId) -> &[PresentShard] {
+        if !self.is_split(shard) && !self.contains(shard) {
+            return &[];
+        }
+        let (first, last) = self.founding.counting_range(shard);
+        &self.shards[self.position_of(first)..=self.position_of(last)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::splits::*;
+    use crate::mutant::assert_caught;
+    use crate::types::ids::NodeId;
+    use crate::types::prng::Prng;
+
+    fn founding(shards: u32) -> Arc<ClusterMap> {
+        Arc::new(ClusterMap::even(5, NodeId(1), 3, shards))
+    }
+
+    #[test]
+    fn children_divide_the_range_of_their_parent_and_inherit_its_locations() {
+        for map in [1, 2, 7, 12].map(founding) {
+            for parent in (1..500).map(ShardId) {
+                let [lower, upper] = map.children_of(parent).expect("it is wide enough");
+                let [whole, low, high] = [parent, lower, upper].map(|shard| map.range_of(shard).expect("a range"));
+                assert_eq!((low.0, low.1.0 + 1, high.1), (whole.0, high.0.0, whole.1));
+                assert!((low.1.0 - low.0.0).abs_diff(high.1.0 - high.0.0) <= 1);
+                assert_eq!([lower, upper].map(|child| map.is_upper_child(child)), [false, true]);
+                for child in [lower, upper] {
+                    assert_eq!(map.parent_of(child), Some(parent));
+                    assert_eq!(map.depth_of(child) as usize, map.ancestors_of(child).count());
+                    assert_eq!(map.locations_of(child), map.locations_of(parent));
+                }
+            }
+        }
+    }
+
+    /// Checkpoints and logs depend on these, so they must never change.
+    #[test]
+    fn numbers_and_ranges_are_stable() {
+        let map = founding(4);
+        assert_eq!(map.children_of(ShardId(1)), Some([ShardId(5), ShardId(6)]));
+        assert_eq!(map.children_of(ShardId(5)), Some([ShardId(13), ShardId(14)]));
+        assert_eq!(map.range_of(ShardId(14)), Some((KeyHash(1 << 60), KeyHash((1 << 61) - 1))));
+        assert_eq!(founding(3).range_of(ShardId(5)).map(|range| range.0), Some(KeyHash(0x2aaa_aaaa_aaaa_aaab)));
+    }
+
+    #[test]
+    fn splits_end_at_the_shard_limit() {
+        for (founders, shards) in [(1, 4_096), (12, 3_072), (2_048, 4_096), (2_049, 2_049)] {
+            let map = PresentMap::with_splits(founding(founders), (0..20_000).chain([u32::MAX]).map(ShardId));
+            assert_eq!(map.shards().len(), shards);
+            assert!(map.ids().all(|shard| map.founding().children_of(shard).is_none()));
+            assert_eq!(map.founding().range_of(ShardId(u32::MAX)), None);
+        }
+    }
+
+    #[test]
+    fn splits_beyond_the_shard_limit_are_caught() {
+        assert_caught("shards-split-without-end", splits_end_at_the_shard_limit);
+    }
+
+    #[test]
+    fn views_merge_in_any_order_and_cover_every_hash_once() {
+        let mut prng = Prng::new(3);
+        for _ in 0..100 {
+            let founding = founding(1 + prng.below(6) as u32);
+            let splits: Vec<_> = (0..prng.below(12)).map(|_| ShardId(prng.below(60) as u32)).collect();
+            let map = PresentMap::with_splits(Arc::clone(&founding), splits.iter().copied());
+            let mut other = PresentMap::new(Arc::clone(&founding));
+            for &shard in splits.iter().rev() {
+                other.add_splits([shard]);
+            }
+            assert_eq!(other, map);
+            assert!(!other.add_splits(map.splits()));
+            assert_eq!(map.epoch() as usize, 1 + map.shards().len() - founding.shards.len());
+            let mut next = 0;
+            for shard in map.ids() {
+                let (first, last) = founding.range_of(shard).expect("a range");
+                assert_eq!((first.0, map.shard_of(first), map.shard_of(last)), (next, shard, shard));
+                next = last.0.wrapping_add(1);
+            }
+            assert_eq!(next, 0, "the last range ends at the last hash");
+            for shard in (0..130).map(ShardId) {
+                let descends = |id: &ShardId| *id == shard || founding.ancestors_of(*id).any(|other| other == shard);
+                assert!(map.successors_of(shard).iter().map(|present| present.shard).eq(map.ids().filter(descends)));
+                assert_eq!(map.contains(shard), map.ids().any(|id| id == shard));
+            }
+        }
+    }
+}
