@@ -312,6 +312,27 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant {
+        name: "links-closed-before-their-replies",
+        what: "a link counts as idle while a part waits for its reply",
+    },
+    Mutant {
+        name: "idle-followers-never-campaign",
+        what: "the leader of an idle group is cut off, and is never replaced",
+    },
+    Mutant { name: "idle-followers-grant-pre-votes", what: "a restarted follower deposes the leader of an idle group" },
+    Mutant {
+        name: "woken-leader-checks-quorum-at-once",
+        what: "the first request to an idle group deposes its leader",
+    },
+    Mutant {
+        name: "heartbeats-slow-down-unannounced",
+        what: "one lost heartbeat deposes the leader of a group that becomes idle",
+    },
+    Mutant { name: "silent-members-keep-groups-active", what: "the groups of a dead node never become idle" },
+    Mutant { name: "lagging-members-wake-no-group", what: "a member catches up at the pace of an idle group" },
+    Mutant { name: "idle-followers-taken-for-late", what: "the leader of an idle group finds no successor" },
+    Mutant { name: "local-reads-wake-no-group", what: "steady local reads report the age of an idle group" },
     Mutant { name: "shards-split-without-end", what: "shards are split until clients refuse the map" },
     Mutant { name: "dead-files-recycled", what: "a file of a dead process is reused, and a late write lands in it" },
     Mutant {

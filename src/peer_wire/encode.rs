@@ -87,6 +87,7 @@ impl Encoder {
             level: welcome.level.0,
             start: Some(&start(welcome.start)),
             remembered: Some(&start(welcome.remembered)),
+            revision: welcome.revision.0,
         };
         let root = fb::PeerWelcome::create(&mut self.builder, &args);
         self.finish(out, FrameKind::PeerWelcome, root);
@@ -248,7 +249,17 @@ impl Encoder {
     fn beats(&mut self, out: &mut Vec<u8>, beats: &[Beat], (disk_full, memory_full): (bool, bool), durable: Lsn) {
         let beat = |beat: &Beat| {
             let (from, to, term) = (beat.from.0, beat.to.0, beat.term.0);
-            fb::Beat::new(from, to, term, beat.round.0, beat.index.0, beat.shard.0, beat.is_reply.into(), 0, 0)
+            fb::Beat::new(
+                from,
+                to,
+                term,
+                beat.round.0,
+                beat.index.0,
+                beat.shard.0,
+                beat.is_reply.into(),
+                beat.is_idle.into(),
+                0,
+            )
         };
         let questions = self.builder.create_vector_from_iter(beats.iter().map(|beat| beat.question.0));
         let beats = self.builder.create_vector_from_iter(beats.iter().map(beat));

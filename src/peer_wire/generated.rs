@@ -1996,7 +1996,7 @@ impl ::core::fmt::Debug for Beat {
       .field("index", &self.index())
       .field("shard", &self.shard())
       .field("is_reply", &self.is_reply())
-      .field("reserved_1", &self.reserved_1())
+      .field("is_idle", &self.is_idle())
       .field("reserved_2", &self.reserved_2())
       .finish()
   }
@@ -2049,7 +2049,7 @@ impl<'a> Beat {
     index: u64,
     shard: u32,
     is_reply: u8,
-    reserved_1: u8,
+    is_idle: u8,
     reserved_2: u16,
   ) -> Self {
     let mut s = Self([0; 48]);
@@ -2060,7 +2060,7 @@ impl<'a> Beat {
     s.set_index(index);
     s.set_shard(shard);
     s.set_is_reply(is_reply);
-    s.set_reserved_1(reserved_1);
+    s.set_is_idle(is_idle);
     s.set_reserved_2(reserved_2);
     s
   }
@@ -2270,7 +2270,8 @@ impl<'a> Beat {
     }
   }
 
-  pub fn reserved_1(&self) -> u8 {
+  /// 1 if the group is idle: the next heartbeat may take ten times as long. From format level 6 on.
+  pub fn is_idle(&self) -> u8 {
     let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
     // Created from a valid Table for this object
@@ -2285,7 +2286,7 @@ impl<'a> Beat {
     })
   }
 
-  pub fn set_reserved_1(&mut self, x: u8) {
+  pub fn set_is_idle(&mut self, x: u8) {
     let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
     // Safety:
     // Created from a valid Table for this object
@@ -2857,6 +2858,7 @@ impl<'a> PeerWelcome<'a> {
   pub const VT_LEVEL: ::flatbuffers::VOffsetT = 8;
   pub const VT_START: ::flatbuffers::VOffsetT = 10;
   pub const VT_REMEMBERED: ::flatbuffers::VOffsetT = 12;
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2868,6 +2870,7 @@ impl<'a> PeerWelcome<'a> {
     args: &'args PeerWelcomeArgs<'args>
   ) -> ::flatbuffers::WIPOffset<PeerWelcome<'bldr>> {
     let mut builder = PeerWelcomeBuilder::new(_fbb);
+    builder.add_revision(args.revision);
     builder.add_incarnation(args.incarnation);
     if let Some(x) = args.remembered { builder.add_remembered(x); }
     if let Some(x) = args.start { builder.add_start(x); }
@@ -2915,6 +2918,14 @@ impl<'a> PeerWelcome<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Start>(PeerWelcome::VT_REMEMBERED, None)}
   }
+  /// The revision of the cluster state that its node knows. The other store sends its own state only if that is newer.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(PeerWelcome::VT_REVISION, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PeerWelcome<'_> {
@@ -2928,6 +2939,7 @@ impl ::flatbuffers::Verifiable for PeerWelcome<'_> {
      .visit_field::<u32>("level", Self::VT_LEVEL, false)?
      .visit_field::<Start>("start", Self::VT_START, false)?
      .visit_field::<Start>("remembered", Self::VT_REMEMBERED, false)?
+     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
      .finish();
     Ok(())
   }
@@ -2938,6 +2950,7 @@ pub struct PeerWelcomeArgs<'a> {
     pub level: u32,
     pub start: Option<&'a Start>,
     pub remembered: Option<&'a Start>,
+    pub revision: u64,
 }
 impl<'a> Default for PeerWelcomeArgs<'a> {
   #[inline]
@@ -2948,6 +2961,7 @@ impl<'a> Default for PeerWelcomeArgs<'a> {
       level: 0,
       start: None,
       remembered: None,
+      revision: 0,
     }
   }
 }
@@ -2978,6 +2992,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PeerWelcomeBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<&Start>(PeerWelcome::VT_REMEMBERED, remembered);
   }
   #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(PeerWelcome::VT_REVISION, revision, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PeerWelcomeBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PeerWelcomeBuilder {
@@ -3000,6 +3018,7 @@ impl ::core::fmt::Debug for PeerWelcome<'_> {
       ds.field("level", &self.level());
       ds.field("start", &self.start());
       ds.field("remembered", &self.remembered());
+      ds.field("revision", &self.revision());
       ds.finish()
   }
 }

@@ -36,7 +36,8 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     AppendNumber, CheckpointNumber, EntryId, FormatLevel, Index, Lsn, NameVersion, NamespaceId, NodeId, NodeNumber,
-    OpeningId, ReadNumber, ReplicaId, Round, Sequence, SessionEpoch, SessionId, ShardId, StoreId, Term, UnixSeconds,
+    OpeningId, ReadNumber, ReplicaId, Revision, Round, Sequence, SessionEpoch, SessionId, ShardId, StoreId, Term,
+    UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -105,6 +106,7 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
                 level: FormatLevel(table.level()),
                 start: start(table.start())?,
                 remembered: start(table.remembered())?,
+                revision: Revision(number(table.revision())?),
             }))
         }
         Some(FrameKind::Error) => refusal(root(payload, 1)?),
@@ -301,6 +303,7 @@ fn beats(table: fb::Beats<'_>) -> Result<Vec<Beat>, PayloadError> {
             index: index(beat.index())?,
             question: ReadNumber(if questions.is_empty() { 0 } else { questions.get(place) }),
             is_reply: beat.is_reply() != 0,
+            is_idle: beat.is_idle() != 0,
         })
     };
     beats.iter().enumerate().map(beat).collect()

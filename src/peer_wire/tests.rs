@@ -73,6 +73,7 @@ fn messages() -> Vec<PeerMessage> {
         index: Index(6),
         question: ReadNumber(u64::MAX - 1),
         is_reply,
+        is_idle: !is_reply,
     };
     let others = [
         PeerMessage::Heartbeats { beats: vec![beat(1, false), beat(2, true)], disk_full: true, memory_full: true },
@@ -262,7 +263,13 @@ fn frames() -> Vec<(Vec<u8>, PeerFrame)> {
         remembered: Start::default(),
         remembered_incarnation: 6,
     };
-    let welcome = PeerWelcome { incarnation: 8, level: FormatLevel(2), start: Start::default(), remembered: start };
+    let welcome = PeerWelcome {
+        incarnation: 8,
+        level: FormatLevel(2),
+        start: Start::default(),
+        remembered: start,
+        revision: Revision(3),
+    };
     let mut frames = vec![
         frame(&mut |encoder, out| encoder.hello(out, &hello), PeerFrame::Hello(hello)),
         frame(&mut |encoder, out| encoder.welcome(out, &welcome), PeerFrame::Welcome(welcome)),

@@ -34,7 +34,7 @@ impl Group {
         if self.history.latest().1.is_sole_voter(self.me) {
             return self.campaign(now, false, effects);
         }
-        self.leader = None;
+        (self.leader, self.is_leader_idle) = (None, false);
         self.role = Role::PreCandidate(vec![(self.me, true)]);
         self.reset_election_timer(now);
         let message = Message::PreVoteRequest { campaign: self.term.next(), last: self.log.last() };
@@ -47,7 +47,7 @@ impl Group {
         self.term = self.term.next();
         self.vote = self.me;
         self.unsaved = true;
-        self.leader = None;
+        (self.leader, self.is_leader_idle) = (None, false);
         (self.verified, self.round) = (Index(0), Round(0));
         self.role = Role::Candidate(Votes::new());
         self.reset_election_timer(now);
@@ -105,6 +105,9 @@ impl Group {
         last: EntryId,
         effects: &mut Effects,
     ) {
+        if self.is_idle() {
+            self.on_idle_pre_vote(now, from, campaign, effects);
+        }
         let granted = campaign > self.term && self.is_up_to_date(last) && !self.has_active_leader(now);
         self.send_now(from, Message::PreVoteReply { campaign, granted }, effects);
         if campaign == self.term.next() {

@@ -35,6 +35,8 @@ pub struct Beat {
     pub question: ReadNumber,
     /// Whether it is the answer to a heartbeat.
     pub is_reply: bool,
+    /// Whether the leader says that the group is idle. False in an answer.
+    pub is_idle: bool,
 }
 
 /// Heartbeats from one store to another.
@@ -87,20 +89,20 @@ impl Beat {
     #[must_use]
     pub fn of(envelope: &Envelope) -> Option<Beat> {
         let &Envelope { shard, from, to, term, ref message } = envelope;
-        let (round, index, question, is_reply) = match *message {
-            Message::Heartbeat { round, commit, answered } => (round, commit, answered, false),
-            Message::HeartbeatReply { round, verified, question } => (round, verified, question, true),
+        let (round, index, question, is_reply, is_idle) = match *message {
+            Message::Heartbeat { round, commit, answered, is_idle } => (round, commit, answered, false, is_idle),
+            Message::HeartbeatReply { round, verified, question } => (round, verified, question, true, false),
             _ => return None,
         };
-        Some(Beat { shard, from, to, term, round, index, question, is_reply })
+        Some(Beat { shard, from, to, term, round, index, question, is_reply, is_idle })
     }
 
     fn envelope(self) -> Envelope {
-        let Beat { shard, from, to, term, round, index, question, is_reply } = self;
+        let Beat { shard, from, to, term, round, index, question, is_reply, is_idle } = self;
         let message = if is_reply {
             Message::HeartbeatReply { round, verified: index, question }
         } else {
-            Message::Heartbeat { round, commit: index, answered: question }
+            Message::Heartbeat { round, commit: index, answered: question, is_idle }
         };
         Envelope { shard, from, to, term, message }
     }
@@ -119,7 +121,12 @@ mod tests {
             from: ReplicaId(1),
             to: ReplicaId(to),
             term: Term(u64::from(shard) + 10),
-            message: Message::Heartbeat { round: Round(3), commit: Index(shard.into()), answered: ReadNumber(7) },
+            message: Message::Heartbeat {
+                round: Round(3),
+                commit: Index(shard.into()),
+                answered: ReadNumber(7),
+                is_idle: shard == 2,
+            },
         };
         let mut bundle = HeartbeatBatch::default();
         for shard in 0..5 {
@@ -142,7 +149,8 @@ mod tests {
     fn a_frame_is_bounded() {
         let mut bundle = HeartbeatBatch::default();
         for shard in 0..=HEARTBEATS_FRAME_MAX as u32 {
-            let message = Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0) };
+            let message =
+                Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0), is_idle: false };
             let envelope =
                 Envelope { shard: ShardId(shard), from: ReplicaId(1), to: ReplicaId(2), term: Term(1), message };
             bundle.gather(StoreLocation::default(), envelope).expect("a heartbeat");

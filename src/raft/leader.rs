@@ -5,6 +5,7 @@
 //! when a configuration without it is committed.
 
 use super::configuration::{Change, Configuration, ConfigurationError};
+use super::idle::Activity;
 use super::progress::{Flow, Progress};
 use super::reads::ReadRounds;
 use super::snapshot_transfer::{CheckpointSender, Offer};
@@ -26,7 +27,8 @@ pub(super) struct Leader {
     durable: Index,
     /// It has sent itself an acknowledgement up to here, which arrives when the entries are durable.
     acknowledging: Index,
-    heartbeat_at: Micros,
+    pub(super) heartbeat_at: Micros,
+    pub(super) activity: Activity,
     /// Payload bytes of the entries after `released`.
     uncommitted_bytes: usize,
     /// The entries up to here are committed, and durable in this replica's own log.
@@ -58,6 +60,7 @@ impl Leader {
             durable: Index(0),
             acknowledging: Index(0),
             heartbeat_at: now,
+            activity: Activity::new(now),
             // Inherited entries count too. Otherwise each new leader could accept the full limit again.
             uncommitted_bytes: group.log.payload_bytes_behind(group.commit),
             released: group.commit,
@@ -284,11 +287,11 @@ impl Group {
         if leader.peers.is_empty() || now < leader.heartbeat_at {
             return;
         }
-        let (me, election) = (self.me, self.timing.election_micros);
+        let (me, timeout) = (self.me, leader.activity.timeout_micros(now, self.timing));
         let configuration = self.history.latest().1;
         let sole = configuration.is_sole_voter(me);
         let heard = leader.reached_by(me, now, |peer| peer.last_contact);
-        let cut_off = quorum::reached(configuration, heard).plus(election) < now && !mutant!("leads-without-a-quorum");
+        let cut_off = quorum::reached(configuration, heard).plus(timeout) < now && !mutant!("leads-without-a-quorum");
         if !sole && (cut_off || (conditions.log_stalled && !mutant!("leads-with-a-stalled-log"))) {
             return self.become_follower(now, None, effects);
         }
@@ -300,10 +303,10 @@ impl Group {
             // The request may have been lost. A second one changes nothing: its receiver is no follower any more.
             transfer.told = false;
         }
+        leader.count_interval(now, self.timing);
+        leader.update_activity(now, self.timing, self.log.last().index, conditions.may_idle);
         // All groups of a store send heartbeats at the same moments, so that the heartbeats can share frames.
-        let interval = self.timing.heartbeat_micros;
-        leader.heartbeat_at = Micros((now.0 / interval + 1) * interval);
-        leader.peers.iter_mut().for_each(|peer| peer.on_interval(peer.last_contact.plus(election) < now));
+        leader.heartbeat_at = now.next_tick(leader.activity.interval_micros(now, self.timing));
         leader.offer_wanted = false;
         if leader.needs_leadership_check(self.commit) {
             self.next_round(now);
@@ -313,11 +316,16 @@ impl Group {
 
     /// Sends a heartbeat with the current round to all peers.
     pub(super) fn send_heartbeats(&self, effects: &mut Effects) {
+        self.send_heartbeats_to(|_| true, effects);
+    }
+
+    /// Sends a heartbeat with the current round to some peers.
+    pub(super) fn send_heartbeats_to(&self, is_chosen: impl Fn(ReplicaId) -> bool, effects: &mut Effects) {
         let Role::Leader(leader) = &self.role else { return };
         let hears = |peer: &&Progress| !matches!(peer.flow, Flow::Lost) && peer.added_at <= self.commit;
-        for peer in leader.peers.iter().filter(hears) {
-            let (round, answered) = (leader.reads.round(), peer.questions.answered);
-            self.send_now(peer.replica, Message::Heartbeat { round, commit: self.commit, answered }, effects);
+        for peer in leader.peers.iter().filter(hears).filter(|peer| is_chosen(peer.replica)) {
+            let (round, answered, is_idle) = (leader.reads.round(), peer.questions.answered, leader.activity.is_idle());
+            self.send_now(peer.replica, Message::Heartbeat { round, commit: self.commit, answered, is_idle }, effects);
         }
     }
 
@@ -325,7 +333,13 @@ impl Group {
     pub(super) fn flush_leader(&mut self, now: Micros, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let last = self.log.last();
+        if leader.activity.is_idle()
+            && (leader.is_transferring() || leader.has_lagging_peer(now, self.timing, last.index))
+        {
+            leader.note_work(now, self.timing);
+        }
         if leader.acknowledging < last.index {
+            leader.note_work(now, self.timing);
             leader.acknowledging = last.index;
             if mutant!("leader-counts-what-is-not-durable") {
                 self.own_durable(last.index);

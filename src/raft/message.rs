@@ -111,6 +111,8 @@ pub enum Message {
         /// The last question of the receiver (see `age.rs`) that had arrived before a round which a quorum has
         /// answered. When the receiver asked it, no entry after `commit` was committed.
         answered: ReadNumber,
+        /// The group is idle: the next heartbeat may take long (see `idle.rs`).
+        is_idle: bool,
     },
     /// The answer to a heartbeat.
     HeartbeatReply {

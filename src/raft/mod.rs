@@ -79,8 +79,8 @@
 //! - **Leader leases** (D5). A linearizable read costs a round of heartbeats, which it shares with other waiting reads.
 //! - **Witnesses** (E10): voters that store no data.
 //! - **Repair of single records from other replicas** (G4). A damaged node is rebuilt as a new one.
-//! - **One failure detector per node** (I2), and **quiescence**: idle groups still send heartbeats (I3). Those between
-//!   two stores share frames; see [`heartbeats`].
+//! - **One failure detector per node** (I2), and **quiescence**: idle groups send fewer heartbeats, but never none
+//!   (`idle.rs`). Heartbeats between two stores share frames; see [`heartbeats`].
 //! - **Reading old log entries from disk.** A follower that needs entries which are no longer in memory gets a
 //!   checkpoint.
 
@@ -90,6 +90,7 @@ pub mod commit_coalescer;
 pub mod configuration;
 mod follower;
 pub mod heartbeats;
+mod idle;
 mod leader;
 mod log;
 mod message;
@@ -196,6 +197,8 @@ pub struct Conditions {
     pub campaigns_full: bool,
     /// The replica campaigns only if no other one does: its store's disk is full, or its state has diverged.
     pub leads_last: bool,
+    /// A group without work may slow its heartbeats down: all replicas run a version that knows idle groups.
+    pub may_idle: bool,
 }
 
 /// Why a request was refused. It has no effect, now or later.
@@ -260,6 +263,8 @@ pub struct Group {
     leader: Option<ReplicaId>,
     /// When the last message of that leader arrived.
     last_contact: Micros,
+    /// That leader has said that the group is idle.
+    is_leader_idle: bool,
     age: Age,
     /// When the election timeout ends.
     election_at: Micros,
@@ -325,6 +330,7 @@ impl Group {
             unsaved: false,
             leader: None,
             last_contact: Micros(0),
+            is_leader_idle: false,
             age: Age::default(),
             election_at: now,
             failed_elections: 0,
@@ -355,6 +361,7 @@ impl Group {
         match self.role {
             Role::Leader(_) => self.tick_leader(now, conditions, effects),
             _ if now < self.election_at || !self.is_promotable() => {}
+            _ if self.is_leader_idle && mutant!("idle-followers-never-campaign") => self.reset_election_timer(now),
             _ if conditions.leads_last && !self.has_deferred => self.defer_to_others(now),
             _ if self.awaits_disk(conditions) => self.reset_election_timer(now),
             _ if conditions.campaigns_full && mutant!("lost-campaigns-keep-their-turn") => {
@@ -428,11 +435,15 @@ impl Group {
             Message::VoteReply { granted } => self.on_vote_reply(now, from, granted, effects),
             Message::Append { number, previous, commit, entries } => {
                 if self.accept_leader(now, from, effects) {
+                    if !entries.is_empty() {
+                        self.set_leader_idle(now, false);
+                    }
                     self.on_append(from, number, previous, commit, entries, effects);
                 }
             }
-            Message::Heartbeat { round, commit, answered } => {
+            Message::Heartbeat { round, commit, answered, is_idle } => {
                 if self.accept_leader(now, from, effects) {
+                    self.set_leader_idle(now, is_idle);
                     self.on_heartbeat(now, from, (round, commit, answered), effects);
                 }
             }
@@ -580,6 +591,7 @@ impl Group {
         }
         self.role = Role::Follower;
         self.leader = leader;
+        self.is_leader_idle = false;
         self.reset_election_timer(now);
     }
 
@@ -589,7 +601,7 @@ impl Group {
         let doublings =
             if mutant!("elections-never-slow-down") { 0 } else { self.failed_elections.min(ELECTION_DOUBLINGS_MAX) };
         let election = self.timing.election_micros << doublings;
-        self.election_at = now.plus(election + self.prng.below(election));
+        self.election_at = now.plus(self.idle_extension_micros() + election + self.prng.below(election));
     }
 
     /// Skips one election, so that a fitter replica can lead. It skips only one, because no other replica may be
@@ -603,9 +615,10 @@ impl Group {
     /// Whether there is a leader that others should not depose: this replica leads, or has had contact with the leader
     /// within the election timeout.
     fn has_active_leader(&self, now: Micros) -> bool {
+        let extension = if mutant!("idle-followers-grant-pre-votes") { 0 } else { self.idle_extension_micros() };
         match self.role {
             Role::Leader(_) => true,
-            _ => self.leader.is_some() && now < self.last_contact.plus(self.timing.election_micros),
+            _ => self.leader.is_some() && now < self.last_contact.plus(self.timing.election_micros + extension),
         }
     }
 

@@ -100,7 +100,7 @@
 //! | H7 | sessions of shards that were split or moved | waits |
 //! | I1 | heartbeats of a store share a frame, and each has the term of its own group | `frames-carry-one-term` `beats_of_many_groups_share_a_frame_and_keep_their_terms` |
 //! | I2 | one failure detector per node | waits |
-//! | I3 | idle groups without heartbeats (quiescence) | waits |
+//! | I3 | idle groups send fewer heartbeats, and still replace a leader that is cut off | `idle-followers-never-campaign` `idle-followers-grant-pre-votes` `woken-leader-checks-quorum-at-once` `silent-members-keep-groups-active` `a_leader_that_is_cut_off_is_replaced_in_time` `a_restarted_follower_changes_no_leader` |
 //! | I4 | the work of one loop iteration is limited | `tops_take_turns_with_everything_else` `a_lone_voter_leads_only_once_its_vote_is_durable` |
 //! | I5 | groups share log writes (group commit) | `one_write_is_under_way_and_the_rest_gathers` |
 //! | I6 | all groups on a stalled disk stop leading | `leads-with-a-stalled-log` `a_sole_voter_with_a_slow_disk_goes_on` |

@@ -203,6 +203,7 @@ impl Group {
             return;
         }
         let askers = std::mem::take(&mut reads.gathered);
+        leader.note_work(now, self.timing);
         self.next_round(now);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.reads.under_way = Some((leader.reads.round, self.commit, askers));

@@ -25,7 +25,7 @@ use crate::store::meta::sessions::may_know_sessions;
 use crate::store::output::{Broadcast, ReplicaEvent};
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
-use crate::types::ids::{Micros, NodeId, ReplicaId, ShardId};
+use crate::types::ids::{FormatLevel, Micros, NodeId, ReplicaId, ShardId};
 use crate::types::limits::{
     APPEND_BYTES_TARGET, APPEND_ENTRIES_MAX, MAINTENANCE_MICROS, RAFT_CACHE_BYTES_MAX, RAFT_CACHE_PINNED_BYTES_MAX,
     REPLICA_CACHE_BYTES_MIN, STORE_CACHE_PINNED_FACTOR,
@@ -230,18 +230,23 @@ impl Store {
         }
         let log_stalled = self.disk_health.log_stalls(self.now);
         let disk_full = self.disk_health.was_full_lately(self.now);
+        let may_idle = self.level() >= FormatLevel::SPLITS;
         while let Some(shard) = self.schedule.next_due(self.now) {
             let Some(position) = self.position_of(shard) else { continue };
             let campaigns_full = self.schedule.campaigns_besides(shard) >= STORE_CAMPAIGNS_MAX;
             let replica = &mut self.replicas[position];
-            let conditions =
-                Conditions { log_stalled, campaigns_full, leads_last: disk_full || replica.checks.is_quarantined };
+            let leads_last = disk_full || replica.checks.is_quarantined;
+            let conditions = Conditions { log_stalled, campaigns_full, leads_last, may_idle };
             replica.timer = None;
             if replica.group.deadline().is_some_and(|deadline| deadline <= self.now) {
                 replica.group.tick(self.now, conditions, &mut self.effects);
             }
             if replica.needs_maintenance() && replica.maintenance_at <= self.now {
-                replica.maintenance_at = self.now.plus(MAINTENANCE_MICROS);
+                // All idle groups of a store use the same tick, which is also that of their heartbeats.
+                replica.maintenance_at = match replica.group.is_idle() {
+                    true => self.now.next_tick(MAINTENANCE_MICROS),
+                    false => self.now.plus(MAINTENANCE_MICROS),
+                };
                 self.run_maintenance(position);
             }
             self.handle_effects(position);

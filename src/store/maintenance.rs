@@ -155,7 +155,9 @@ impl Store {
     }
 
     pub(super) fn is_close(&self, replica: &Replica, peer: &PeerView) -> bool {
-        let heard = peer.last_contact.plus(MAINTENANCE_MICROS / 2) >= self.now;
+        let slack =
+            if mutant!("idle-followers-taken-for-late") { 0 } else { replica.group.idle_slack_micros(self.now) };
+        let heard = peer.last_contact.plus(MAINTENANCE_MICROS / 2 + slack) >= self.now;
         heard && !peer.is_lost && peer.matched.0 + APPEND_ENTRIES_MAX as u64 >= replica.group.last().0
     }
 

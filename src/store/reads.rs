@@ -97,6 +97,11 @@ impl Store {
         let is_local = body.is_local() || matches!(body.question(), PartBody::Scan(scan) if scan.piece > 0);
         let is_readable = replica.is_readable() || mutant!("unfinished-states-are-read");
         if (is_local || mutant!("every-read-is-local")) && is_readable {
+            // The age of the state stays low for as long as it is read.
+            if replica.group.is_idle() && !mutant!("local-reads-wake-no-group") {
+                replica.group.wake(self.now);
+                self.schedule.touch(replica);
+            }
             return self.read_state(position, ticket, body, ReadConsistency::Local);
         }
         if replica.group.read_index().is_some() {

@@ -283,6 +283,12 @@ impl Micros {
     pub fn plus(self, micros: u64) -> Micros {
         Micros(self.0.saturating_add(micros))
     }
+
+    /// The first multiple of an interval after this time. Timers that use it fire together.
+    #[must_use]
+    pub fn next_tick(self, interval_micros: u64) -> Micros {
+        Micros((self.0 / interval_micros + 1) * interval_micros)
+    }
 }
 
 impl KeyHash {

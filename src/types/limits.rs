@@ -70,6 +70,8 @@ pub const PEER_FRAME_BYTES_MAX: usize = REPLY_BYTES_MAX;
 pub const NUMBER_MAX: u64 = 1 << 62;
 /// Timeout for connecting to another store, and for each side's first message.
 pub const LINK_HANDSHAKE_MICROS_MAX: u64 = 2_000_000;
+/// A store closes its connection to another store when it has had nothing to send for this long.
+pub const LINK_IDLE_MICROS_MAX: u64 = 60_000_000;
 /// First pause before a store reconnects to another one that it could not reach. It doubles with each failure.
 pub const LINK_BACK_OFF_MICROS_MIN: u64 = 10_000;
 /// Longest pause before a store reconnects to another one.
@@ -185,8 +187,8 @@ pub const STORE_REQUESTS_MAX: usize = 65_536;
 pub const STORE_REQUEST_BYTES_MAX: usize = 256 << 20;
 /// Timeout of a request in a gateway. After that it is answered with `Unknown`, a read with `Unavailable`.
 pub const REQUEST_WAIT_MICROS_MAX: u64 = 10_000_000;
-/// How long a request waits in a gateway while its shard has no leader, before it is refused. An election takes a
-/// fraction of that.
+/// How long a request waits in a gateway while its shard has no leader, before it is refused. A failover takes
+/// less, also that of an idle group.
 pub const LEADER_WAIT_MICROS_MAX: u64 = 2_000_000;
 /// A node's clock that differs from the cluster's by more than this gets a warning. A store takes a first time only if it is known
 /// this exactly.
@@ -320,6 +322,10 @@ pub const AGE_QUESTION_MICROS_MAX: u64 = 1_000_000;
 /// long, drawn at random. It is also how long a leader keeps leading without contact to a quorum, and the timeout of a
 /// leadership transfer.
 pub const RAFT_ELECTION_MICROS: u64 = 150_000;
+/// A Raft group is idle after this time without work.
+pub const RAFT_IDLE_AFTER_MICROS: u64 = 2_000_000;
+/// In an idle group, the heartbeat interval and the fixed part of the election timeout are longer by this factor.
+pub const RAFT_IDLE_FACTOR: u64 = 10;
 /// Size of the entries in one append message, bytes, give or take one entry.
 pub const APPEND_BYTES_TARGET: usize = 256 << 10;
 /// Maximum number of entries in one append message.
@@ -479,6 +485,11 @@ const _: () = {
     assert!(2 * GROUP_VOTERS_MAX <= GROUP_MEMBERS_MAX);
     // Two heartbeats in a row may be lost before a follower campaigns.
     assert!(3 * RAFT_HEARTBEAT_MICROS <= RAFT_ELECTION_MICROS);
+    // Waits for a leader outlast the failover of an idle group: the long timeout, its random part, and an election.
+    assert!((RAFT_IDLE_FACTOR + 2) * RAFT_ELECTION_MICROS <= LEADER_WAIT_MICROS_MAX);
+    assert!((RAFT_IDLE_FACTOR + 2) * RAFT_ELECTION_MICROS <= READY_LEADER_CONTACT_MICROS_MAX);
+    // A follower learns the age of its state with every second heartbeat.
+    assert!(4 * RAFT_IDLE_FACTOR * RAFT_HEARTBEAT_MICROS < CAUGHT_UP_MICROS_MAX);
     assert!(RAFT_CACHE_BYTES_MAX < RAFT_CACHE_PINNED_BYTES_MAX);
     // A few connections alone cannot use up the limits of a whole store: requests in flight, queued replies, partial
     // frames.

@@ -78,6 +78,7 @@ fn requests_of_an_earlier_term_are_refused() {
             round: dkc::types::ids::Round(0),
             commit: Index(1),
             answered: dkc::types::ids::ReadNumber(0),
+            is_idle: false,
         },
     );
     assert_eq!(cluster.out, "1→2 term 4: does not vote\n1→2 term 4: your term is over\n");
@@ -172,6 +173,7 @@ fn a_candidate_follows_a_leader_of_its_term() {
             round: dkc::types::ids::Round(0),
             commit: Index(0),
             answered: dkc::types::ids::ReadNumber(0),
+            is_idle: false,
         },
     );
     assert_eq!((cluster.group(1).role_name(), cluster.group(1).leader()), ("follower", Some(ReplicaId(2))));

@@ -247,7 +247,7 @@ fn a_follower_that_has_less_than_it_acknowledged_counts_no_more() {
 fn a_leader_of_an_earlier_version_is_asked_for_a_read_index() {
     let mut one = One::new(&[1, 2, 3], &[1]);
     let mut asked = Vec::new();
-    let beat = Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0) };
+    let beat = Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0), is_idle: false };
     while asked.len() < 2 {
         assert!(one.now < START.plus(10 * AGE_QUESTION_MICROS_MAX), "it never asks");
         one.now = one.now.plus(RAFT_HEARTBEAT_MICROS);
@@ -270,7 +270,11 @@ fn a_leader_of_an_earlier_version_is_asked_for_a_read_index() {
 fn a_candidate_does_not_depose_a_leader_that_is_heard() {
     notices("candidates-depose-a-heard-leader", || {
         let mut one = One::new(&[1, 2, 3], &[]);
-        one.receive(2, 1, Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0) });
+        one.receive(
+            2,
+            1,
+            Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0), is_idle: false },
+        );
         one.receive(3, 5, Message::VoteRequest { last: entry_id(9, 4), transfer: false });
         assert_eq!((one.group.term(), one.group.leader()), (Term(1), Some(ReplicaId(2))));
         one.receive(3, 5, Message::VoteRequest { last: entry_id(9, 4), transfer: true });
@@ -283,7 +287,11 @@ fn a_candidate_does_not_depose_a_leader_that_is_heard() {
 fn a_request_to_lead_is_followed_in_time_only() {
     notices("late-timeouts-heeded", || {
         let mut one = One::new(&[1, 2, 3], &[1]);
-        one.receive(2, 1, Message::Heartbeat { round: Round(4), commit: Index(0), answered: ReadNumber(0) });
+        one.receive(
+            2,
+            1,
+            Message::Heartbeat { round: Round(4), commit: Index(0), answered: ReadNumber(0), is_idle: false },
+        );
         one.receive(2, 1, Message::TimeoutNow { last: entry_id(1, 1), round: Round(3) });
         assert!(!one.group.campaigns(), "the leader has given it up since");
         one.receive(2, 1, Message::TimeoutNow { last: entry_id(2, 1), round: Round(4) });

@@ -10,6 +10,8 @@
 //! - **One connection per direction.** A store connects to another one when it has something to send. So there is never
 //!   a question of which of two connections counts. Answers to parts return on the connection that the parts came by:
 //!   if it breaks, its owner knows which of them will never be answered.
+//! - **Idle links are closed** by the store that has connected (`timers.rs`). So only stores that share a shard, or that
+//!   have requests for each other, stay connected. The controller stays connected with all.
 //! - **Bounded queues.** What cannot be sent is queued up to a limit. Beyond it, messages are dropped, which Raft
 //!   tolerates; parts are refused, and their gateway learns that at once; and a store that does not read the answers to
 //!   its own parts is disconnected.
@@ -30,7 +32,7 @@
 //!   (`store/peer/admission/encryption.rs`).
 //! - **Nodes come, move and go.** The cluster state says who belongs to the cluster, and where. Every connection begins
 //!   with the address of this node, which may be newer than the other side's state, and with the state that this node
-//!   knows, because the other one may have been off while a third one moved. A node that has joined may be unknown to one
+//!   knows, if the welcome names an older one: the other node may have been off while a third one moved. A node that has joined may be unknown to one
 //!   that was off meanwhile. It is refused, connects again, and sends its cluster state behind its hello. The links of a
 //!   node that was removed are closed. When it connects again, it is told, and its process ends.
 
@@ -44,6 +46,7 @@ mod peer_identities;
 mod probes;
 mod relay;
 pub(crate) mod starts_file;
+mod timers;
 mod transport;
 
 pub use handshake::Greeter;
@@ -54,6 +57,7 @@ pub use transport::LinkEvent;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::TcpStream;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -71,7 +75,7 @@ use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{Lsn, Micros, ShardId};
+use crate::types::ids::{Lsn, Micros, ShardId, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
@@ -79,6 +83,7 @@ use handshake::LinkError;
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
 use relay::{RELAYED_MAX, RelayedLink};
+use timers::Timer;
 use transport::set_options;
 
 /// Maximum number of incoming connections from other stores that have not sent `PeerHello` yet. When there are more,
@@ -114,6 +119,9 @@ pub struct Links {
     encoder: Encoder,
     outgoing: BTreeMap<Route, Outgoing>,
     incoming: BTreeMap<LinkId, Incoming>,
+    /// The incoming links that have not sent a hello yet, oldest first, and the others by their store.
+    strangers: BTreeSet<LinkId>,
+    incoming_by_store: BTreeSet<(StoreLocation, LinkId)>,
     last_id: u64,
     /// The cluster state, as far as this store knows.
     nodes: Arc<ClusterState>,
@@ -131,8 +139,10 @@ pub struct Links {
     answer_links: BTreeMap<StoreLocation, LinkId>,
     forwarded: ForwardedParts,
     superseded: VecDeque<Superseded>,
-    /// When a handshake or a part times out, or earlier.
-    deadline: Option<Micros>,
+    /// When links have to be looked at.
+    timers: BTreeSet<(Micros, Timer)>,
+    /// When the first of the other waits ends, or earlier.
+    wait_deadline: Option<Micros>,
     arrived: Vec<LinkEvent>,
     /// Links with bytes to send at the end of the turn.
     dirty_outgoing: BTreeSet<Route>,
@@ -164,13 +174,16 @@ impl Links {
             encoder: Encoder::default(),
             outgoing: BTreeMap::new(),
             incoming: BTreeMap::new(),
+            strangers: BTreeSet::new(),
+            incoming_by_store: BTreeSet::new(),
             last_id: 0,
             probes: BTreeMap::new(),
             next_copy_warning: Micros(0),
             answer_links: BTreeMap::new(),
             forwarded: ForwardedParts::default(),
             superseded: VecDeque::new(),
-            deadline: None,
+            timers: BTreeSet::new(),
+            wait_deadline: None,
             arrived: Vec::new(),
             dirty_outgoing: BTreeSet::new(),
             dirty_incoming: BTreeSet::new(),
@@ -263,11 +276,17 @@ impl Links {
 
     /// Whether the node at the end of a route has sent something a moment ago.
     fn has_heard(&self, now: Micros, route: Route) -> bool {
-        let is_from_there = |link: &&Incoming| link.from().is_some_and(|(from, _)| from.node == route.to.node);
-        let incoming = self.incoming.values().filter(is_from_there).map(Incoming::last_seen_at);
-        incoming
+        let at = |store| StoreLocation { node: route.to.node, store: StoreId(store) };
+        self.incoming_from(at(0)..=at(u16::MAX))
+            .map(|(_, link)| link.last_seen_at())
             .chain(self.outgoing.get(&route).map(Outgoing::last_seen_at))
             .any(|at| now <= at.plus(LAST_SEEN_MICROS_MAX))
+    }
+
+    /// The links from some stores.
+    fn incoming_from(&self, stores: RangeInclusive<StoreLocation>) -> impl Iterator<Item = (LinkId, &Incoming)> {
+        let ids = self.incoming_by_store.range((*stores.start(), LinkId(0))..=(*stores.end(), LinkId(u64::MAX)));
+        ids.filter_map(|(_, id)| Some((*id, self.incoming.get(id)?)))
     }
 
     /// A shard has a new leader. The former one still answers what it can, if it can be reached at all, so parts that
@@ -401,7 +420,8 @@ impl Links {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         let here = Some(&self.description).filter(|here| !here.peers.is_empty());
         let here = here.map(|here| ControlMessage::Describe(here.clone()));
-        let others = (!nodes.is_empty()).then_some(ControlMessage::Cluster(nodes));
+        let is_newer = !nodes.is_empty() && nodes.nodes_revision() > link.revision();
+        let others = is_newer.then_some(ControlMessage::Cluster(nodes));
         for message in here.into_iter().chain(others).map(PeerMessage::Control) {
             if let Some(queue) = link.queue_for_messages(message.level(), self.nodes.level()) {
                 self.encoder.message(queue, &message);
@@ -444,20 +464,12 @@ impl Links {
         }
     }
 
-    /// Lets [`Links::tick`] be called at the deadline of a link.
-    fn watch(&mut self, route: Route) {
-        if let Some(until) = self.outgoing.get(&route).and_then(Outgoing::deadline) {
-            self.schedule_tick(until);
-        }
-    }
-
     /// Accepts a connection from another store, which has yet to introduce itself.
     pub fn admit(&mut self, now: Micros, stream: TcpStream) {
-        let strangers = || self.incoming.iter().filter(|(_, link)| link.from().is_none());
-        if strangers().count() >= LINK_HANDSHAKES_MAX
-            && let Some((&oldest, _)) = strangers().next()
+        if self.strangers.len() >= LINK_HANDSHAKES_MAX
+            && let Some(&oldest) = self.strangers.first()
         {
-            self.incoming.remove(&oldest);
+            self.end(oldest);
         }
         self.last_id += 1;
         let id = LinkId(self.last_id);
@@ -469,6 +481,7 @@ impl Links {
                 return;
             }
         }
+        self.strangers.insert(id);
         self.schedule_tick(now.plus(LINK_HANDSHAKE_MICROS_MAX));
     }
 
@@ -499,12 +512,13 @@ impl Links {
         }
         let (from, is_held) = (link.from(), link.is_held());
         if let Some((from, start)) = from {
-            if !was_known && !self.has_place_for(from) {
+            if !was_known && !self.register(id, from) {
                 return self.end(id);
             }
             let route = Route { to: from, lane: Lane::Messages };
             if !was_known && self.outgoing.get_mut(&route).is_some_and(|link| link.note_hello(now, start)) {
                 self.detours.note_direct(from);
+                self.watch(route);
             }
             if is_held {
                 self.begin_probe(now, from);
@@ -523,6 +537,7 @@ impl Links {
 
     /// An incoming connection has asked to be relayed: it keeps its id.
     fn begin_relay(&mut self, now: Micros, id: LinkId, hello: &PeerHello) {
+        self.strangers.remove(&id);
         let Some((origin, received)) = self.incoming.remove(&id).map(Incoming::into_parts) else { return };
         if self.relayed.len() >= RELAYED_MAX {
             return tracing::debug!(link = id.0, limit = RELAYED_MAX, "cannot relay more connections");
@@ -542,7 +557,7 @@ impl Links {
         let source = Source::LinkFrom(id);
         match link.visit(now, (&self.inbox, source), &mut self.relay_buffer, allowance) {
             Ok(true) => self.inbox.wake(source),
-            Ok(false) => link.deadline().into_iter().for_each(|until| self.schedule_tick(until)),
+            Ok(false) => self.timers.extend(link.deadline().map(|until| (until, Timer::Relayed(id)))),
             Err(error) => {
                 tracing::debug!(link = id.0, %error, "relayed connection closed");
                 self.relayed.remove(&id);
@@ -553,15 +568,15 @@ impl Links {
     /// Another store has introduced itself on a new connection. If it now has too many, it has given up an earlier one,
     /// whose end has not arrived here. So the one that has been silent for longest is closed. False if its node has no
     /// such store.
-    fn has_place_for(&mut self, from: StoreLocation) -> bool {
+    fn register(&mut self, id: LinkId, from: StoreLocation) -> bool {
+        self.strangers.remove(&id);
+        self.incoming_by_store.insert((from, id));
         if mutant!("links-not-counted") {
             return true;
         }
-        let of_store = |link: &Incoming| link.from().is_some_and(|(location, _)| location == from);
-        let links = self.incoming.iter().filter(|(_, link)| of_store(link));
-        let silent = links.clone().min_by_key(|(id, link)| (link.last_seen_at(), **id)).map(|(id, _)| *id);
-        if links.count() > LINKS_OF_STORE_MAX
-            && let Some(silent) = silent
+        let silent = self.incoming_from(from..=from).map(|(id, link)| (link.last_seen_at(), id)).min();
+        if self.incoming_from(from..=from).count() > LINKS_OF_STORE_MAX
+            && let Some((_, silent)) = silent
         {
             self.end(silent);
         }
@@ -607,48 +622,11 @@ impl Links {
 
     /// A connection from another store has ended.
     fn end(&mut self, id: LinkId) {
+        self.strangers.remove(&id);
         if let Some((from, start)) = self.incoming.remove(&id).and_then(|link| link.from()) {
+            self.incoming_by_store.remove(&(from, id));
             self.greeter.handshake.note_closed(from, start);
         }
-    }
-
-    /// When to call [`Links::tick`] at the latest.
-    #[must_use]
-    pub fn deadline(&self) -> Option<Micros> {
-        self.deadline
-    }
-
-    fn schedule_tick(&mut self, at: Micros) {
-        self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
-    }
-
-    /// Gives up handshakes and parts that have timed out, and connects broken links again.
-    pub fn tick(&mut self, now: Micros) {
-        if self.deadline.is_none_or(|deadline| now < deadline) {
-            return;
-        }
-        while let Some(Superseded { parts, new_leader, .. }) = self.superseded.pop_front_if(|one| one.until <= now) {
-            self.arrived.extend(self.forwarded.give_up(&parts, new_leader).into_iter().map(LinkEvent::Reply));
-        }
-        let is_late = |deadline: Option<Micros>| deadline.is_some_and(|deadline| deadline <= now);
-        self.incoming.retain(|_, link| !is_late(link.deadline()));
-        let late = self.outgoing.iter().filter(|(_, link)| is_late(link.deadline()));
-        let late: Vec<Route> = late.map(|(&route, _)| route).collect();
-        for route in late {
-            match self.outgoing.get(&route) {
-                Some(link) if link.may_dial(now) => self.dial(now, route),
-                Some(link) if link.is_open() => self.check_detour(now, route),
-                Some(link) if link.is_dialling() => self.visit_outgoing(now, route, &mut TurnBudget::of_a_turn()),
-                _ => self.reconnect(now, route),
-            }
-        }
-        let late = self.relayed.iter().filter(|(_, link)| is_late(link.deadline()));
-        late.for_each(|(id, _)| self.inbox.wake(Source::LinkFrom(*id)));
-        let outgoing = self.outgoing.values().filter_map(Outgoing::deadline);
-        let incoming = self.incoming.values().filter_map(Incoming::deadline);
-        let relayed = self.relayed.values().filter_map(RelayedLink::deadline);
-        let waits = self.superseded.front().map(|one| one.until).into_iter().chain(self.draining.values().copied());
-        self.deadline = outgoing.chain(incoming).chain(relayed).chain(waits).min();
     }
 }
 
@@ -664,6 +642,7 @@ fn link_to<'a>(
         addresses.address(route.to)?;
     }
     let link = outgoing.entry(route).or_default();
+    link.note_use(now);
     if link.may_dial(now) {
         link.dial(now, (route, path), addresses, inbox);
     }

@@ -25,9 +25,10 @@ use crate::store::peer::admission::{PeerWelcome, PortSecurity, RefusalKind, TlsC
 use crate::store::peer::detours::{Path, RELAY_LEVEL};
 use crate::store::peer::starts::Start;
 use crate::tls::TlsError;
-use crate::types::ids::{FormatLevel, Micros};
+use crate::types::ids::{FormatLevel, Micros, Revision};
 use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX,
+    LINK_IDLE_MICROS_MAX,
 };
 
 /// Maximum send queue of a connection to another store, bytes. When it is full, messages are dropped and parts of
@@ -55,6 +56,10 @@ pub(super) struct Outgoing {
     waiting: Vec<u8>,
     /// The format level that the program at the other end knows. After an upgrade it may be another one.
     level: FormatLevel,
+    /// The revision of the cluster state that the other node had when the link was opened.
+    revision: Revision,
+    /// When this store last had something to send.
+    used_at: Micros,
     /// The start of the other store, as of the last open connection.
     start: Start,
     /// The start of the other store, as of the last connection that came from it.
@@ -137,6 +142,21 @@ impl Outgoing {
     /// As [`Outgoing::level`] while the link is open. Otherwise any program may come to answer.
     pub(super) fn open_level(&self) -> FormatLevel {
         if self.is_open() { self.level } else { FormatLevel::NEWEST }
+    }
+
+    /// The revision of the cluster state that the other node has named in its welcome.
+    pub(super) fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The link is needed, so it is not idle.
+    pub(super) fn note_use(&mut self, now: Micros) {
+        self.used_at = now;
+    }
+
+    /// When it is closed, unless it is used before.
+    pub(super) fn idle_at(&self) -> Micros {
+        self.used_at.plus(LINK_IDLE_MICROS_MAX)
     }
 
     pub(super) fn last_seen_at(&self) -> Micros {
@@ -385,6 +405,7 @@ impl Outgoing {
         if std::mem::replace(&mut self.start, welcome.start).id != welcome.start.id {
             self.failures = 0;
         }
+        self.revision = welcome.revision;
         self.open(now, route.lane, welcome.level);
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
-use crate::runtime::reactor::source::{Lane, Route, Source};
+use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
 use crate::store::peer::starts::Start;
 use crate::types::ids::Micros;
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX};
@@ -45,8 +45,9 @@ impl Links {
             return;
         }
         let mut copies = Vec::new();
-        for (&id, link) in self.incoming.iter_mut().filter(|(_, link)| link.is_held()) {
-            let Some((from, start)) = link.from().filter(|(from, _)| *from == route.to) else { continue };
+        for &(_, id) in self.incoming_by_store.range((route.to, LinkId(0))..=(route.to, LinkId(u64::MAX))) {
+            let Some(link) = self.incoming.get_mut(&id).filter(|link| link.is_held()) else { continue };
+            let Some((from, start)) = link.from() else { continue };
             match self.greeter.handshake.probed(now, from, start, found) {
                 Ok(()) => {
                     link.release();

@@ -2,6 +2,7 @@
 
 mod detours;
 mod encryption;
+mod idle;
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -338,7 +338,7 @@ impl World {
                     continue;
                 }
                 let campaigns_full = campaigns >= CAMPAIGNS_MAX;
-                let conditions = Conditions { log_stalled, campaigns_full, leads_last: false };
+                let conditions = Conditions { log_stalled, campaigns_full, ..Conditions::default() };
                 self.report.ticks += 1;
                 self.with(at, group, |raft, effects| raft.tick(now, conditions, effects))?;
                 let stalled_long = self.stores[at].progress_at.plus(STALL_MICROS + RAFT_HEARTBEAT_MICROS) < now;

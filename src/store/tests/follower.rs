@@ -663,7 +663,11 @@ fn written_to_on_a_full_disk() {
     assert!((1..1_000).contains(&taken), "{taken} times");
     // What must be logged in any case still fits.
     for term in 2..10 {
-        follower.hear(2, term, Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0) });
+        follower.hear(
+            2,
+            term,
+            Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0), is_idle: false },
+        );
     }
     follower.now = follower.now.plus(STEP_MICROS);
     follower.step(Input::Tick);

@@ -166,7 +166,11 @@ impl Follower {
         let begun = self.store.status().segment;
         while self.store.status().segment < begun + 4 {
             term += 1;
-            self.hear(to, term, Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0) });
+            self.hear(
+                to,
+                term,
+                Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0), is_idle: false },
+            );
         }
     }
 }
@@ -421,7 +425,11 @@ fn readers_do_not_wait_for_a_checkpoint_to_arrive() {
         while follower.replies.len() < 2 {
             follower.now = follower.now.plus(STEP_MICROS);
             assert!(follower.now < began.plus(REQUEST_WAIT_MICROS_MAX / 4), "their gateway gives them up soon");
-            follower.hear(2, 9, Message::Heartbeat { round: Round(1), commit: Index(1), answered: ReadNumber(0) });
+            follower.hear(
+                2,
+                9,
+                Message::Heartbeat { round: Round(1), commit: Index(1), answered: ReadNumber(0), is_idle: false },
+            );
             follower.step(Input::Tick);
             follower.step(Input::RunLongReads);
         }

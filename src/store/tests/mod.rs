@@ -4,6 +4,7 @@ mod calls;
 mod checkpoint;
 mod checks;
 mod follower;
+mod idle;
 mod install;
 mod moved_node;
 mod scan;

@@ -36,7 +36,7 @@ pub use known_peers::KnownPeers;
 pub use refusal::{Refusal, RefusalKind};
 
 use crate::store::peer::starts::{Start, StartHistory};
-use crate::types::ids::{ClusterId, FormatLevel, Micros};
+use crate::types::ids::{ClusterId, FormatLevel, Micros, Revision};
 use crate::types::location::StoreLocation;
 
 /// The version of the peer protocol that this program speaks.
@@ -103,6 +103,8 @@ pub struct PeerWelcome {
     pub start: Start,
     /// The last start that it remembers of the store that has connected.
     pub remembered: Start,
+    /// The revision of the cluster state that its node knows. 0 from an older version.
+    pub revision: Revision,
 }
 
 /// One store's side of all its handshakes.
@@ -140,7 +142,7 @@ impl Handshake {
         self.check_own(hello.from, hello.remembered, hello.remembered_incarnation)?;
         let remembered = self.check_duplicate(now, known, hello.from, hello.start)?;
         let PeerHello { incarnation, level, start, .. } = self.here;
-        Ok(PeerWelcome { incarnation, level, start, remembered })
+        Ok(PeerWelcome { incarnation, level, start, remembered, revision: known.cluster().nodes_revision() })
     }
 
     /// Checks the welcome of a store that this store has connected to. The hello has told it which start is remembered,

@@ -7,7 +7,7 @@ use crate::mutant::assert_caught;
 use crate::store::peer::admission::*;
 use crate::store::peer::starts::KnownStarts;
 use crate::types::cluster::{ClusterChange, NodeDescription};
-use crate::types::ids::{Lsn, NodeId, NodeNumber, StoreId};
+use crate::types::ids::{Lsn, NodeId, NodeNumber, Revision, StoreId};
 
 const NOW: Micros = Micros(0);
 
@@ -64,7 +64,13 @@ fn only_known_nodes_are_relayed_and_only_to_a_third_node() {
 fn a_node_that_missed_the_upgrade_is_refused_until_it_has_the_new_program() {
     let (handshake, mut known) = second_node();
     let old = PeerHello { level: FormatLevel::TIMES, ..hello() };
-    let welcome = PeerWelcome { incarnation: 10, level: old.level, start: old.start, remembered: old.remembered };
+    let welcome = PeerWelcome {
+        incarnation: 10,
+        level: old.level,
+        start: old.start,
+        remembered: old.remembered,
+        revision: Revision(0),
+    };
     assert!(handshake.admit(NOW, &mut known, &old).is_ok());
     assert!(handshake.welcomed(NOW, &mut known, old.from, &welcome).is_ok() && known.keeps_link(NodeId(1), old.level));
     let mut cluster = ClusterState::default();

@@ -1,0 +1,98 @@
+//! The timers of links: handshakes that time out, reconnects, pings, and the close of idle links.
+//!
+//! A store may have thousands of links, so a tick visits only those that are due. A timer may be out of date. Then its
+//! link only gets a new one.
+
+use super::relay::RelayedLink;
+use super::{LinkEvent, Links, Superseded};
+use crate::mutant::mutant;
+use crate::runtime::net::TurnBudget;
+use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
+use crate::types::ids::Micros;
+
+/// The link that a timer belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Timer {
+    Outgoing(Route),
+    Relayed(LinkId),
+}
+
+impl Links {
+    /// When to call [`Links::tick`] at the latest.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Micros> {
+        self.timers.first().map(|(at, _)| *at).into_iter().chain(self.wait_deadline).min()
+    }
+
+    /// Lets [`Links::tick`] be called for a wait that has no timer of its own.
+    pub(super) fn schedule_tick(&mut self, at: Micros) {
+        self.wait_deadline = Some(self.wait_deadline.map_or(at, |deadline| deadline.min(at)));
+    }
+
+    /// Sets the timer of an outgoing link.
+    pub(super) fn watch(&mut self, route: Route) {
+        if let Some(link) = self.outgoing.get(&route) {
+            let at = link.deadline().map_or(link.idle_at(), |deadline| deadline.min(link.idle_at()));
+            self.timers.insert((at, Timer::Outgoing(route)));
+        }
+    }
+
+    /// Gives up handshakes and parts that have timed out, connects broken links again, and closes idle ones.
+    pub fn tick(&mut self, now: Micros) {
+        if self.wait_deadline.is_some_and(|deadline| deadline <= now) {
+            self.end_waits(now);
+        }
+        let mut due = Vec::new();
+        while self.timers.first().is_some_and(|(at, _)| *at <= now) {
+            due.extend(self.timers.pop_first());
+        }
+        for (_, timer) in due {
+            match timer {
+                Timer::Outgoing(route) => self.tick_outgoing(now, route),
+                Timer::Relayed(id) => {
+                    if self.relayed.get(&id).and_then(RelayedLink::deadline).is_some_and(|at| at <= now) {
+                        self.inbox.wake(Source::LinkFrom(id));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Ends the waits for former leaders and for hellos that have timed out.
+    fn end_waits(&mut self, now: Micros) {
+        while let Some(Superseded { parts, new_leader, .. }) = self.superseded.pop_front_if(|one| one.until <= now) {
+            self.arrived.extend(self.forwarded.give_up(&parts, new_leader).into_iter().map(LinkEvent::Reply));
+        }
+        let deadline_of = |id: &LinkId| self.incoming.get(id)?.deadline();
+        let late = self.strangers.iter().filter(|id| deadline_of(id).is_none_or(|at| at <= now));
+        late.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.end(id));
+        let hello = self.strangers.first().and_then(|id| self.incoming.get(id)?.deadline());
+        let superseded = self.superseded.front().map(|one| one.until);
+        self.wait_deadline = hello.into_iter().chain(superseded).chain(self.draining.values().copied()).min();
+    }
+
+    fn tick_outgoing(&mut self, now: Micros, route: Route) {
+        let Some(link) = self.outgoing.get_mut(&route) else { return };
+        if link.idle_at() <= now {
+            let is_awaited = route.lane == Lane::Messages && self.forwarded.waits_for(route.to);
+            if !is_awaited || mutant!("links-closed-before-their-replies") {
+                // This is no failure: nothing connects again, and no node is reported as down.
+                self.outgoing.remove(&route);
+                return;
+            }
+            link.note_use(now);
+        }
+        if link.deadline().is_some_and(|deadline| deadline <= now) {
+            if link.may_dial(now) {
+                self.dial(now, route);
+            } else if link.is_open() {
+                self.check_detour(now, route);
+            } else if link.is_dialling() {
+                self.visit_outgoing(now, route, &mut TurnBudget::of_a_turn());
+            } else {
+                self.reconnect(now, route);
+            }
+        }
+        self.watch(route);
+    }
+}
