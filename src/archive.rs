@@ -10,6 +10,9 @@
 use rkyv::rancor::Error;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::types::ids::UnixMillis;
+use crate::types::operation::KeyState;
+
 /// The first archive of a checkpoint: where replay begins (A), and all small values as of A.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointHeader {
@@ -99,6 +102,18 @@ pub struct PagePiece {
     /// The counts.
     pub counts: Vec<i64>,
 }
+
+/// A page in which a key has a deadline. From format level 6 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeadlinePagePiece {
+    /// The page without its deadlines.
+    pub page: PagePiece,
+    /// By counter: its deadline in milliseconds since 1970, or [`NO_DEADLINE`].
+    pub deadlines: Vec<u64>,
+}
+
+/// Stands for a key without a deadline in [`DeadlinePagePiece::deadlines`].
+pub const NO_DEADLINE: u64 = u64::MAX;
 
 /// Sessions and session names of the meta shard.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -277,7 +292,7 @@ macro_rules! archived {
 
 archived! {
     CheckpointHeader DedupPiece PagePiece RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
-    NamespacesPiece TablePiece ChecksPiece CheckpointFooter
+    NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece CheckpointFooter
 }
 
 const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";
@@ -288,6 +303,30 @@ const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";
 /// The bytes are not an archive of a page.
 pub fn page(bytes: &[u8]) -> Result<&ArchivedPagePiece, &'static str> {
     rkyv::access::<ArchivedPagePiece, Error>(bytes).map_err(|_| NOT_AN_ARCHIVE)
+}
+
+/// Like [`page`], for a page with deadlines.
+///
+/// # Errors
+/// The bytes are not an archive of such a page.
+pub fn deadline_page(bytes: &[u8]) -> Result<&ArchivedDeadlinePagePiece, &'static str> {
+    rkyv::access::<ArchivedDeadlinePagePiece, Error>(bytes).map_err(|_| NOT_AN_ARCHIVE)
+}
+
+impl ArchivedDeadlinePagePiece {
+    /// The counters, as keys and states.
+    ///
+    /// # Errors
+    /// The columns have contradictory lengths.
+    pub fn counters(&self) -> Result<impl Iterator<Item = (&[u8], KeyState)>, &'static str> {
+        if self.deadlines.len() != self.page.counts.len() {
+            return Err("the columns of a page have contradictory lengths");
+        }
+        Ok(self.page.counters()?.zip(self.deadlines.iter()).map(|((key, count), deadline)| {
+            let deadline = Some(deadline.to_native()).filter(|deadline| *deadline != NO_DEADLINE);
+            (key, KeyState { count, deadline: deadline.map(UnixMillis) })
+        }))
+    }
 }
 
 impl ArchivedPagePiece {
@@ -343,6 +382,8 @@ mod tests {
     fn the_layout_is_pinned() {
         let bytes = sample().archive();
         assert_eq!(format!("{:08x} {}", crc32fast::hash(&bytes), bytes.len()), "e7d2b6e2 88");
+        let bytes = DeadlinePagePiece { page: sample(), deadlines: vec![NO_DEADLINE, 5] }.archive();
+        assert_eq!(format!("{:08x} {}", crc32fast::hash(&bytes), bytes.len()), "PIN");
     }
 
     #[test]
@@ -373,5 +414,7 @@ mod tests {
             let bytes = changed.archive();
             assert!(page(&bytes).expect("an archive").counters().is_err());
         }
+        let bytes = DeadlinePagePiece { page: sample(), deadlines: vec![5] }.archive();
+        assert!(deadline_page(&bytes).expect("an archive").counters().is_err());
     }
 }

@@ -390,6 +390,10 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "only-gateways-settle", what: "a clear or a drop never ends if its gateway fails" },
     Mutant { name: "dropped-namespaces-come-back", what: "a late increment creates a dropped namespace again" },
     Mutant { name: "delay-of-the-time-ignored", what: "a late reply about the time is taken for the present" },
+    Mutant { name: "due-keys-are-incremented", what: "an increment adds to the count of a key that is due" },
+    Mutant { name: "bound-without-due-keys", what: "a page looks clean although its due keys were not deleted" },
+    Mutant { name: "deadlines-not-saved", what: "a checkpoint lacks the deadlines of its keys" },
+    Mutant { name: "set-not-reported", what: "the candidate set and the sketch miss a count that was set" },
     Mutant { name: "scan-lacks-deleted-keys", what: "a scan lacks a key that was deleted since it began" },
     Mutant {
         name: "deletes-refused-when-memory-is-full",

@@ -4,23 +4,29 @@
 //!   offset    16 bits: number of the block in the page (6), position in the block (10)
 //!   block     table entries one after another; none crosses the end of the block; the unused rest begins with a gap
 //!
-//!   entry     ┌────────┬──────────┬─────────────────┬────────────────────┐
-//!             │ header │ (length) │ count           │ key                │
-//!             │ 1      │ 0 or 1   │ 1, 2, 4 or 8    │ its bytes, or 2    │
-//!             └────────┴──────────┴─────────────────┴────────────────────┘
+//!   entry     ┌────────┬──────────┬─────────────────┬────────────┬────────────────────┐
+//!             │ header │ (length) │ count           │ (deadline) │ key                │
+//!             │ 1      │ 0 or 1   │ 1, 2, 4 or 8    │ 0 or 6     │ its bytes, or 2    │
+//!             └────────┴──────────┴─────────────────┴────────────┴────────────────────┘
 //!   header    bit 7      1 if the key is in the candidate set
 //!             bits 6–5   n: the count has 1 << n bytes, in two's complement, little-endian
 //!             bits 4–0   1 to 30: the length of the key
-//!                        31: the next byte is the length. If it is 255, the key is stored out of line,
-//!                            and the two key bytes are its number in `long_keys`
+//!                        31: a length byte follows
 //!                        0: a gap, not an entry; the next byte is the length of the gap,
 //!                           or the gap reaches to the end of the block if that byte is 0 or missing
+//!   length    1 to 126     the length of the key
+//!             255          the key is stored out of line, and the two key bytes are its number in `long_keys`
+//!             129 to 254   128 + the length of a key that has a deadline
+//!             128          the key is stored out of line, and has a deadline
+//!   deadline  milliseconds since 1970, little-endian
 //! ```
 //!
-//! A 16-byte key with a count below 128 takes 18 bytes. A block holds 56 of them and a gap of 16 bytes.
+//! A 16-byte key with a count below 128 takes 18 bytes. A block holds 56 of them and a gap of 16 bytes. With a deadline it
+//! takes 25 bytes.
 //!
 //! **Growing.** Table entries are only appended. When a count outgrows its width, its table entry is appended again
-//! with a wider count, and the old one becomes a gap. So does a deleted one. When gaps make up an eighth of the arena,
+//! with a wider count, and the old one becomes a gap. The same happens when a key gains or loses a deadline, and a
+//! deleted entry becomes a gap too. When gaps make up an eighth of the arena,
 //! the page is repacked, and counts become as narrow as possible again. Table entries move only then and when the page
 //! splits.
 //!
@@ -30,7 +36,9 @@
 use super::long_keys::LongKeys;
 use super::pool::{Block, Pool};
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
-use crate::types::limits::{BLOCK_BYTES, KEY_BYTES_MAX, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
+use crate::types::ids::UnixMillis;
+use crate::types::limits::{BLOCK_BYTES, DEADLINE_MILLIS_MAX, KEY_BYTES_MAX, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
+use crate::types::operation::KeyState;
 
 const MEMBER: u8 = 0x80;
 const WIDTH_SHIFT: u32 = 5;
@@ -39,6 +47,9 @@ const LENGTH_MASK: u8 = 0x1f;
 const LENGTH_FOLLOWS: u8 = 0x1f;
 /// Value of the length byte if the key is stored out of line.
 const OUT_OF_LINE: u8 = 0xff;
+/// Bit of any other length byte if the entry has a deadline.
+const HAS_DEADLINE: u8 = 0x80;
+const DEADLINE_BYTES: usize = 6;
 /// Size of the fixed-size copy from one arena to another.
 const COPY_BYTES: usize = 32;
 /// Size of the index of a key that is stored out of line.
@@ -49,7 +60,9 @@ const _: () = {
     assert!(BLOCK_BYTES.is_power_of_two() && PAGE_BLOCKS_MAX << POSITION_BITS <= 1 << u16::BITS);
     assert!(KEY_BYTES_MAX <= BLOCK_BYTES);
     // The length of a gap fits into one byte, and so does that of a key.
-    assert!(2 + 8 + KEY_INLINE_BYTES_MAX <= u8::MAX as usize && KEY_INLINE_BYTES_MAX < OUT_OF_LINE as usize);
+    assert!(2 + 8 + DEADLINE_BYTES + KEY_INLINE_BYTES_MAX <= u8::MAX as usize);
+    assert!(HAS_DEADLINE as usize + KEY_INLINE_BYTES_MAX < OUT_OF_LINE as usize);
+    assert!(DEADLINE_MILLIS_MAX < 1 << (8 * DEADLINE_BYTES));
 };
 
 /// A counter in an arena, decoded.
@@ -59,6 +72,20 @@ pub(super) struct TableEntry<'a> {
     /// Whether the key is in the candidate set. Owned by [`super::top`].
     pub(super) member: bool,
     pub(super) key: &'a [u8],
+    pub(super) deadline: Option<UnixMillis>,
+}
+
+impl<'a> TableEntry<'a> {
+    /// The entry of a key that is not in the candidate set.
+    #[inline]
+    pub(super) fn new(key: &'a [u8], KeyState { count, deadline }: KeyState) -> TableEntry<'a> {
+        TableEntry { count, member: false, key, deadline }
+    }
+
+    #[inline]
+    pub(super) fn state(self) -> KeyState {
+        KeyState { count: self.count, deadline: self.deadline }
+    }
 }
 
 /// The result of [`Arena::add`], with the old and the new count, and whether the key is in the candidate set.
@@ -81,6 +108,8 @@ pub(super) enum AddResult {
 /// Where the parts of a table entry are in its block.
 struct EntryLayout {
     count: usize,
+    /// Equal to `key` if there is no deadline.
+    deadline: usize,
     key: usize,
     key_bytes: usize,
     out_of_line: bool,
@@ -94,13 +123,20 @@ impl EntryLayout {
         let width = width(header);
         let length = header & LENGTH_MASK;
         if length != LENGTH_FOLLOWS {
-            let count = position + 1;
-            return EntryLayout { count, key: count + width, key_bytes: usize::from(length), out_of_line: false };
+            let (count, key) = (position + 1, position + 1 + width);
+            return EntryLayout { count, deadline: key, key, key_bytes: usize::from(length), out_of_line: false };
         }
         let (count, length) = (position + 2, block[position + 1]);
-        let out_of_line = length == OUT_OF_LINE;
-        let key_bytes = if out_of_line { NUMBER_BYTES } else { usize::from(length) };
-        EntryLayout { count, key: count + width, key_bytes, out_of_line }
+        let out_of_line = matches!(length, OUT_OF_LINE | HAS_DEADLINE);
+        let key_bytes = if out_of_line { NUMBER_BYTES } else { usize::from(length & !HAS_DEADLINE) };
+        let deadline = count + width;
+        let key = deadline + if (HAS_DEADLINE..OUT_OF_LINE).contains(&length) { DEADLINE_BYTES } else { 0 };
+        EntryLayout { count, deadline, key, key_bytes, out_of_line }
+    }
+
+    #[inline]
+    fn has_deadline(&self) -> bool {
+        self.deadline != self.key
     }
 
     fn end(&self) -> usize {
@@ -133,6 +169,17 @@ fn read_count(bytes: &[u8]) -> i64 {
         [a, b, c, d, e, f, g, h] => i64::from_le_bytes([a, b, c, d, e, f, g, h]),
         _ => unreachable!("counts have four widths"),
     }
+}
+
+#[inline]
+fn read_deadline(bytes: &[u8]) -> Option<UnixMillis> {
+    let &[a, b, c, d, e, f] = bytes.first_chunk::<DEADLINE_BYTES>()?;
+    Some(UnixMillis(u64::from_le_bytes([a, b, c, d, e, f, 0, 0])))
+}
+
+fn write_deadline(bytes: &mut [u8], deadline: UnixMillis) {
+    debug_assert!(deadline.0 <= DEADLINE_MILLIS_MAX, "operations and the loader limit deadlines");
+    bytes.copy_from_slice(&deadline.0.to_le_bytes()[..DEADLINE_BYTES]);
 }
 
 /// Whether two keys of the same length are equal. Most have 8 to 16 bytes, and these are two words, which may overlap.
@@ -191,7 +238,7 @@ impl Arena {
         self.long_keys.as_ref().expect("an entry names a long key").key(number(bytes))
     }
 
-    /// The table entry at an offset that [`Arena::push`], [`Arena::widen`] or [`Arena::offsets`] returned.
+    /// The table entry at an offset that [`Arena::push`], [`Arena::rewrite`] or [`Arena::offsets`] returned.
     #[inline(always)]
     pub(super) fn entry(&self, offset: u16) -> TableEntry<'_> {
         let (block, position) = self.at(offset);
@@ -200,8 +247,9 @@ impl Arena {
         if layout.out_of_line {
             key = self.long_key(key);
         }
-        let count = read_count(&block[layout.count..layout.key]);
-        TableEntry { count, member: block[position] & MEMBER != 0, key }
+        let count = read_count(&block[layout.count..layout.deadline]);
+        let deadline = if layout.has_deadline() { block.get(layout.deadline..).and_then(read_deadline) } else { None };
+        TableEntry { count, member: block[position] & MEMBER != 0, key, deadline }
     }
 
     /// Whether the table entry at an offset has this key.
@@ -273,21 +321,36 @@ impl Arena {
         AddResult::Done { old, new, member }
     }
 
+    /// Replaces the count and the deadline of a table entry, if they fit into its layout. Returns whether they did.
+    pub(super) fn overwrite(&mut self, offset: u16, state: KeyState) -> bool {
+        let (block, position) = self.at_mut(offset);
+        let layout = EntryLayout::at(block, position);
+        if width(width_bits(state.count)) > width(block[position]) || state.deadline.is_some() != layout.has_deadline()
+        {
+            return false;
+        }
+        copy_short(&mut block[layout.count..layout.deadline], state.count.to_le_bytes());
+        if let Some(deadline) = state.deadline {
+            write_deadline(&mut block[layout.deadline..layout.key], deadline);
+        }
+        true
+    }
+
     /// Appends a table entry. `None` if that would need more blocks than a page may have.
     pub(super) fn push(&mut self, pool: &Pool, entry: TableEntry<'_>) -> Option<u16> {
         if (1..=KEY_INLINE_BYTES_MAX).contains(&entry.key.len()) {
-            return self.append(pool, &StoredKey::Inline(entry.key), entry.count, entry.member);
+            return self.append(pool, &StoredKey::Inline(entry.key), entry.state(), entry.member);
         }
         let number = self.long_keys.as_ref().map_or(0, |keys| keys.len());
         let number = u16::try_from(number).expect("a page has fewer entries than offsets");
-        let offset = self.append(pool, &StoredKey::OutOfLine(number), entry.count, entry.member)?;
+        let offset = self.append(pool, &StoredKey::OutOfLine(number), entry.state(), entry.member)?;
         self.long_keys.get_or_insert_default().push(pool, entry.key);
         Some(offset)
     }
 
-    /// Appends the table entry at an offset again, with another count, and leaves a gap where it was. `None` if
+    /// Appends the table entry at an offset again, with another state, and leaves a gap where it was. `None` if
     /// that would need more blocks than a page may have; then nothing has changed.
-    pub(super) fn widen(&mut self, pool: &Pool, offset: u16, count: i64) -> Option<u16> {
+    pub(super) fn rewrite(&mut self, pool: &Pool, offset: u16, state: KeyState) -> Option<u16> {
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
         let member = block[position] & MEMBER != 0;
@@ -295,7 +358,7 @@ impl Arena {
         let copy = &mut copy[..layout.key_bytes];
         copy.copy_from_slice(&block[layout.key..layout.end()]);
         let stored = if layout.out_of_line { StoredKey::OutOfLine(number(copy)) } else { StoredKey::Inline(copy) };
-        let new = self.append(pool, &stored, count, member)?;
+        let new = self.append(pool, &stored, state, member)?;
         let bytes = layout.end() - position;
         self.leave_gap(offset, bytes);
         Some(new)
@@ -317,26 +380,27 @@ impl Arena {
         self.gaps += bytes as u32;
     }
 
-    fn append(&mut self, pool: &Pool, key: &StoredKey<'_>, count: i64, member: bool) -> Option<u16> {
+    fn append(&mut self, pool: &Pool, key: &StoredKey<'_>, state: KeyState, member: bool) -> Option<u16> {
+        let KeyState { count, deadline } = state;
         let mut head = [width_bits(count) | if member { MEMBER } else { 0 }, 0];
         let number;
         let (head_bytes, key) = match *key {
-            StoredKey::Inline(key) if key.len() < usize::from(LENGTH_FOLLOWS) => {
+            StoredKey::Inline(key) if key.len() < usize::from(LENGTH_FOLLOWS) && deadline.is_none() => {
                 head[0] |= key.len() as u8;
                 (1, key)
             }
             StoredKey::Inline(key) => {
-                head = [head[0] | LENGTH_FOLLOWS, key.len() as u8];
+                head = [head[0] | LENGTH_FOLLOWS, key.len() as u8 | deadline.map_or(0, |_| HAS_DEADLINE)];
                 (2, key)
             }
             StoredKey::OutOfLine(value) => {
-                head = [head[0] | LENGTH_FOLLOWS, OUT_OF_LINE];
+                head = [head[0] | LENGTH_FOLLOWS, deadline.map_or(OUT_OF_LINE, |_| HAS_DEADLINE)];
                 number = value.to_le_bytes();
                 (2, number.as_slice())
             }
         };
         let count_bytes = width(head[0]);
-        let bytes = head_bytes + count_bytes + key.len();
+        let bytes = head_bytes + count_bytes + deadline.map_or(0, |_| DEADLINE_BYTES) + key.len();
         if self.blocks.is_empty() || usize::from(self.fill) + bytes > BLOCK_BYTES {
             self.begin_block(pool)?;
         }
@@ -344,8 +408,12 @@ impl Arena {
         let number = self.blocks.len() - 1;
         let (start, rest) = self.blocks[number][position..position + bytes].split_at_mut(head_bytes);
         copy_short(start, head);
-        let (start, rest) = rest.split_at_mut(count_bytes);
+        let (start, mut rest) = rest.split_at_mut(count_bytes);
         copy_short(start, count.to_le_bytes());
+        if let Some(deadline) = deadline {
+            write_deadline(&mut rest[..DEADLINE_BYTES], deadline);
+            rest = &mut rest[DEADLINE_BYTES..];
+        }
         rest.copy_from_slice(key);
         self.fill += bytes as u16;
         Some((number << POSITION_BITS | position) as u16)
@@ -493,6 +561,10 @@ mod tests {
         i64::MIN,
     ];
 
+    /// No deadline, the first, the last, and one with six different bytes.
+    const DEADLINES: [Option<UnixMillis>; 4] =
+        [None, Some(UnixMillis(0)), Some(UnixMillis(DEADLINE_MILLIS_MAX)), Some(UnixMillis(0x0102_0304_0506))];
+
     fn key(len: usize) -> Vec<u8> {
         (0..len).map(|i| (i * 7 + len) as u8).collect()
     }
@@ -503,8 +575,8 @@ mod tests {
         for len in (0..=KEY_INLINE_BYTES_MAX + 2).chain([1_024]) {
             let mut arena = Arena::default();
             let key = key(len);
-            let entries: Vec<TableEntry<'_>> =
-                COUNTS.iter().map(|&count| TableEntry { count, member: count % 3 == 0, key: &key }).collect();
+            let entry = |count, deadline| TableEntry { count, member: count % 3 == 0, key: &key, deadline };
+            let entries = COUNTS.map(|count| DEADLINES.map(|deadline| entry(count, deadline))).concat();
             let offsets: Vec<u16> =
                 entries.iter().map(|&entry| arena.push(&pool, entry).expect("there is room")).collect();
             assert_eq!(arena.offsets().collect::<Vec<_>>(), offsets);
@@ -527,7 +599,7 @@ mod tests {
             let mut expected: Vec<(u16, i64)> = Vec::new();
             let mut prng = Prng::new(len as u64);
             for _ in 0..200 {
-                let entry = TableEntry { count: 0, member: false, key: &key(len) };
+                let entry = TableEntry { count: 0, member: false, key: &key(len), deadline: None };
                 expected.push((arena.push(&pool, entry).expect("there is room"), 0));
             }
             for _ in 0..300 {
@@ -539,7 +611,7 @@ mod tests {
                     AddResult::Done { old, new, .. } => assert_eq!((old, Some(new)), (expected[at].1, sum)),
                     AddResult::NeedsWiderCount { old, new, .. } => {
                         assert_eq!((old, Some(new)), (expected[at].1, sum));
-                        expected[at].0 = arena.widen(&pool, before, new).expect("there is room");
+                        expected[at].0 = arena.rewrite(&pool, before, new.into()).expect("there is room");
                         assert_ne!(expected[at].0, before);
                     }
                     AddResult::Overflow => assert_eq!(sum, None),
@@ -547,7 +619,7 @@ mod tests {
                 expected[at].1 = sum.unwrap_or(expected[at].1);
             }
             for &(offset, count) in &expected {
-                assert_eq!(arena.entry(offset), TableEntry { count, member: false, key: &key(len) });
+                assert_eq!(arena.entry(offset), TableEntry::new(&key(len), count.into()));
             }
             let mut offsets: Vec<u16> = expected.iter().map(|(offset, _)| *offset).collect();
             offsets.sort_unstable();
@@ -566,7 +638,8 @@ mod tests {
             (1..=KEY_INLINE_BYTES_MAX + 2).chain((0..600).map(|number| 1 + number % 40)).map(key).collect();
         let entries = keys.iter().zip(COUNTS.iter().cycle());
         for (number, (key, &count)) in entries.enumerate() {
-            arena.push(&pool, TableEntry { count, member: number % 5 == 0, key }).expect("there is room");
+            let deadline = DEADLINES[number % 7 % DEADLINES.len()];
+            arena.push(&pool, TableEntry { count, member: number % 5 == 0, key, deadline }).expect("there is room");
         }
         // Skips the first ones, so that every copy has another offset than its original.
         let offsets: Vec<u16> = arena.offsets().skip(3).collect();
@@ -583,7 +656,7 @@ mod tests {
     fn a_full_arena_refuses_and_changes_nothing() {
         let pool = Pool::heap();
         let mut arena = Arena::default();
-        let entry = TableEntry { count: 5, member: true, key: &key(16) };
+        let entry = TableEntry { count: 5, member: true, key: &key(16), deadline: None };
         let mut pushed = 0;
         while arena.push(&pool, entry).is_some() {
             pushed += 1;
@@ -591,7 +664,7 @@ mod tests {
         assert_eq!(pushed, PAGE_BLOCKS_MAX * (BLOCK_BYTES / 18));
         let offset = arena.offsets().last().expect("it is full");
         assert!(matches!(arena.add(offset, 1 << 40), AddResult::NeedsWiderCount { old: 5, member: true, .. }));
-        assert_eq!(arena.widen(&pool, offset, 1 << 40), None);
+        assert_eq!(arena.rewrite(&pool, offset, (1 << 40).into()), None);
         assert_eq!(arena.entry(offset), entry);
         assert_eq!(arena.offsets().count(), pushed);
         arena.release(&pool);

@@ -14,10 +14,11 @@ use std::cmp::Ordering;
 use super::recent::Recent;
 use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
-use super::{CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, PageView};
-use crate::archive::SlicePiece;
+use super::{CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, PageView, RoutingHash};
+use crate::archive::{DeadlinePagePiece, NO_DEADLINE, SlicePiece};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash};
+use crate::types::operation::KeyState;
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
 
@@ -36,6 +37,28 @@ impl PageView<'_> {
         for offset in self.page.offsets() {
             let entry = self.page.entry(offset);
             each(entry.key, entry.count);
+        }
+    }
+
+    /// Copies the page into `piece`, whose buffers are used again. The column of deadlines stays empty if no key has one.
+    pub fn save(self, applied: Index, piece: &mut DeadlinePagePiece) {
+        let DeadlinePagePiece { page, deadlines } = piece;
+        let extent = self.extent();
+        (page.position, page.depth, page.applied) = (extent.position, extent.depth, applied.0);
+        page.crowded = u8::from(extent.second.is_some());
+        (page.second, page.second_depth) = extent.second.unwrap_or_default();
+        page.key_lengths.clear();
+        page.keys.clear();
+        page.counts.clear();
+        deadlines.clear();
+        self.for_each(|key, count| {
+            page.key_lengths.push(key.len() as u16);
+            page.keys.extend_from_slice(key);
+            page.counts.push(count);
+        });
+        if !self.page.deadlines().is_empty() && !mutant!("deadlines-not-saved") {
+            let deadline = |offset| self.page.entry(offset).deadline.map_or(NO_DEADLINE, |deadline| deadline.0);
+            deadlines.extend(self.page.offsets().map(deadline));
         }
     }
 }
@@ -72,13 +95,19 @@ impl Counters {
     ) {
         increments.iter().for_each(|increment| self.table.page_of(increment.hash, increment.key).prefetch());
         for (increment, includes) in increments.iter().zip(includes) {
-            // A restored page was last changed when it was saved. After that only later entries change it, in order.
-            *includes = match self.table.page_of(increment.hash, increment.key).changed().cmp(&index) {
-                Ordering::Less => false,
-                Ordering::Greater => true,
-                // Either it was saved then, or another increment of this entry has changed it.
-                Ordering::Equal => applied.at(self.table.cursor_of(increment.hash, increment.key)) >= index,
-            };
+            *includes = self.already_includes(applied, increment.hash, increment.key, index);
+        }
+    }
+
+    /// Like [`Counters::already_include`], for one key.
+    #[must_use]
+    pub fn already_includes(&self, applied: &AppliedUpTo, hash: KeyHash, key: &[u8], index: Index) -> bool {
+        // A restored page was last changed when it was saved. After that only later entries change it, in order.
+        match self.table.page_of(hash, key).changed().cmp(&index) {
+            Ordering::Less => false,
+            Ordering::Greater => true,
+            // Either it was saved then, or another increment of this entry has changed it.
+            Ordering::Equal => applied.at(self.table.cursor_of(hash, key)) >= index,
         }
     }
 
@@ -123,7 +152,11 @@ impl CountersRestore {
     /// Begins without pages. `setup` must have the secret with which the pages were saved.
     #[must_use]
     pub fn new(setup: CountersConfig) -> CountersRestore {
-        let hashing = Hashing::new(&setup.hashes, setup.routing_seed, setup.secret, KeyHash::of);
+        CountersRestore::hashed_by(setup, KeyHash::of)
+    }
+
+    pub(super) fn hashed_by(setup: CountersConfig, route: RoutingHash) -> CountersRestore {
+        let hashing = Hashing::new(&setup.hashes, setup.routing_seed, setup.secret, route);
         let pages = TableRestore::new(hashing, setup.pool.clone(), setup.page_keys_max);
         CountersRestore { setup, pages, applied: AppliedUpTo::default(), lowest: 0, slices: Vec::new() }
     }
@@ -132,15 +165,16 @@ impl CountersRestore {
     ///
     /// # Errors
     /// It is not the next page, or its counters cannot belong to it.
-    pub fn page<'a>(
+    pub fn page<'a, S: Into<KeyState>>(
         &mut self,
         extent: Extent,
         applied: Index,
         keys: usize,
-        counters: impl Iterator<Item = (&'a [u8], i64)>,
+        counters: impl Iterator<Item = (&'a [u8], S)>,
     ) -> Result<(), &'static str> {
         let lowest = &mut self.lowest;
-        let counters = counters.inspect(|(_, count)| *lowest = (*lowest).min(*count));
+        let counters = counters.map(|(key, state)| (key, state.into()));
+        let counters = counters.inspect(|(_, state): &(_, KeyState)| *lowest = (*lowest).min(state.count));
         let start = self.pages.push(extent, applied, keys, counters)?;
         self.applied.parts.push((start, applied));
         Ok(())
@@ -176,7 +210,8 @@ impl CountersRestore {
         let recent = Recent::paused(self.setup.sketch_members_max, self.lowest);
         let at_end = Recent::of_pieces(self.setup.sketch_members_max, &self.slices)?;
         let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
-        Ok((Counters { table, candidates, scans: Vec::new(), recent, recent_at_end }, self.applied))
+        let counters = Counters { table, candidates, scans: Vec::new(), recent, recent_at_end, entry_millis: None };
+        Ok((counters, self.applied))
     }
 
     /// The counters of a table of a namespace. Without pages if it was gone when its turn came.
@@ -378,7 +413,7 @@ mod tests {
         let mut pages = TableRestore::new(hashing, Pool::default(), 3);
         for page in live.pages() {
             let image = take(page, Index(1));
-            let counters = image.counters.iter().map(|(key, count)| (&key[..], *count));
+            let counters = image.counters.iter().map(|(key, count)| (&key[..], (*count).into()));
             pages.push(image.extent, image.applied, image.counters.len(), counters).expect("the next page");
         }
         let table = pages.finish().expect("whole");
@@ -392,7 +427,7 @@ mod tests {
         let fits = |key: u64| {
             let extent = Extent { position: 0, depth: 1, second: Some((0, 0)) };
             let key = key.to_be_bytes();
-            CountersRestore::new(setup(3)).page(extent, Index(1), 1, [(&key[..], 1)].into_iter()).is_ok()
+            CountersRestore::new(setup(3)).page(extent, Index(1), 1, [(&key[..], 1i64)].into_iter()).is_ok()
         };
         let fitting = (0..100).filter(|&key| fits(key)).count();
         assert!((20..80).contains(&fitting), "{fitting} of 100 keys belong to one half");
@@ -430,7 +465,7 @@ mod tests {
             let mut restoring = CountersRestore::new(setup(3));
             for extent in extents {
                 proportion.note(extent);
-                restoring.page(extent, Index(1), 0, std::iter::empty()).expect("the next page");
+                restoring.page(extent, Index(1), 0, std::iter::empty::<(&[u8], i64)>()).expect("the next page");
             }
             assert_eq!(
                 (proportion.is_within_limit(), restoring.finish().is_ok()),

@@ -11,6 +11,7 @@
 //! | `top` | the candidate set for top-k reads, its rules, and the proof that its answers are exact |
 //! | `compaction` | shrinks a large candidate set in slices |
 //! | `recent` | the keys whose counts rose most in the last minutes, hours or days |
+//! | `deadlines` | keys that expire, and the search for due keys |
 //! | `scan` | consistent snapshots that are read page by page while increments continue |
 //! | `range` | reads by hash range, which do not depend on the layout of pages |
 //! | `checkpoint` | saves pages to a checkpoint, and restores counters from one |
@@ -40,11 +41,13 @@
 //!   0.5    unused ends of blocks, the last block of each page, the page's list of blocks
 //!   5      index: 3 bytes per bucket, at a load of 0.44 to 0.88
 //!   0.1    page header, directory, candidate set
+//!   7      more if the key has a deadline
 //! ```
 
 mod arena;
 pub mod checkpoint;
 mod compaction;
+mod deadlines;
 mod hashing;
 mod index_memory;
 mod long_keys;
@@ -66,11 +69,12 @@ use std::ops::RangeInclusive;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::mutant::mutant;
-use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
 #[cfg(doc)]
 use crate::types::limits::KEY_INLINE_BYTES_MAX;
 use crate::types::limits::{KEY_BYTES_MAX, PAGE_KEYS_MAX, TOP_SLICE_MEMBERS};
+use crate::types::operation::KeyState;
 use crate::types::prng::mix;
 use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
@@ -83,6 +87,7 @@ use scan::Scan;
 use table::{CountChange, Cursor, EntryRef, Lookups, Table};
 use top::CandidateSet;
 
+pub use deadlines::DueSearch;
 pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{BlockBytes, Pool, REGION_BYTES_MIN};
 pub use range::RangeRead;
@@ -159,15 +164,18 @@ pub struct Counter<'a> {
     pub key: &'a [u8],
     /// Its count.
     pub count: i64,
+    /// When it expires; `None` if it never does.
+    pub deadline: Option<UnixMillis>,
 }
 
 impl Counter<'_> {
-    /// A hash of key and count. The wrapping sum of these is the digest of a set of counters. Replicas of different versions
+    /// A hash of key, count and deadline. The wrapping sum of these is the digest of a set of counters. Replicas of different versions
     /// compare such sums, so it must never change.
     #[must_use]
     pub fn digest(self) -> u64 {
         // The count is mixed separately: as a seed of the hash it would cancel against the bytes of short keys.
-        mix(xxh3_64(self.key) ^ mix(self.count as u64))
+        let digest = mix(xxh3_64(self.key) ^ mix(self.count as u64));
+        self.deadline.map_or(digest, |deadline| mix(digest ^ mix(!deadline.0)))
     }
 }
 
@@ -183,8 +191,8 @@ impl<'a> PageView<'a> {
     pub fn counters(self) -> impl Iterator<Item = Counter<'a>> {
         let PageView { table, page } = self;
         page.offsets().map(move |offset| {
-            let entry = page.entry(offset);
-            Counter { hash: table.hashing().hash(entry.key), key: entry.key, count: entry.count }
+            let TableEntry { key, count, deadline, .. } = page.entry(offset);
+            Counter { hash: table.hashing().hash(key), key, count, deadline }
         })
     }
 
@@ -270,6 +278,8 @@ pub struct Counters {
     recent: Recent,
     /// The sketch at the end of a checkpoint, until the entries up to there have been replayed.
     recent_at_end: Option<Recent>,
+    /// The time by which the present log entry deletes due keys.
+    entry_millis: Option<UnixMillis>,
 }
 
 impl Counters {
@@ -294,6 +304,7 @@ impl Counters {
             scans: Vec::new(),
             recent: Recent::new(setup.sketch_members_max),
             recent_at_end: None,
+            entry_millis: None,
         }
     }
 
@@ -301,18 +312,20 @@ impl Counters {
     /// for [`Counters::top_recent`]: entries without one are not in its answers.
     pub fn begin_entry(&mut self, index: Index, time: Option<UnixSeconds>) {
         self.table.set_applying(index);
+        self.entry_millis = None;
         if let Some(time) = time {
             self.recent.begin_entry(&self.table, time);
         }
     }
 
-    /// Does something to each key, in order, and appends an outcome for each. Whatever is done depends only on the count
-    /// of the key itself.
+    /// Does something to each key, in order, and appends an outcome for each. A due key is deleted first. Whatever is
+    /// done depends only on the key itself and on the time of the entry.
     pub fn update(&mut self, update: Update, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
         if update == Update::Add {
             return self.apply_batch(batch, outcomes);
         }
         self.candidates.note_increments(batch.len());
+        self.delete_due(batch);
         for increment in batch {
             let entry_ref = self.table.find(increment.hash, increment.key);
             outcomes.push(match update {
@@ -349,12 +362,16 @@ impl Counters {
     }
 
     fn delete(&mut self, increment: &Increment<'_>, entry_ref: Option<EntryRef>) -> IncrementOutcome {
-        let &Increment { hash, key, .. } = increment;
         let Some(entry_ref) = entry_ref else { return IncrementOutcome::NoKey };
-        let TableEntry { count, member, .. } = self.table.entry(entry_ref);
+        IncrementOutcome::Deleted(self.remove(increment.hash, increment.key, entry_ref))
+    }
+
+    /// Deletes a key, and returns its count.
+    fn remove(&mut self, hash: KeyHash, key: &[u8], entry_ref: EntryRef) -> i64 {
+        let TableEntry { count, member, deadline, .. } = self.table.entry(entry_ref);
         if !self.scans.is_empty() {
             let at = self.table.cursor_of(hash, key);
-            self.scans.iter_mut().for_each(|scan| scan.save_deleted(at, key, count));
+            self.scans.iter_mut().for_each(|scan| scan.save_deleted(at, key, KeyState { count, deadline }));
         }
         if member {
             self.candidates.delete(self.table.member(entry_ref));
@@ -363,12 +380,13 @@ impl Counters {
         if self.recent.concerns(count, 0) {
             self.recent.changed(&self.table, hash, key, count, 0);
         }
-        IncrementOutcome::Deleted(count)
+        count
     }
 
-    /// Applies increments in order and appends an outcome for each.
+    /// Applies increments in order and appends an outcome for each. A due key is deleted first.
     pub fn apply_batch(&mut self, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
         self.candidates.note_increments(batch.len());
+        self.delete_due(batch);
         if let [increment] = batch {
             outcomes.push(self.apply(increment, self.table.find(increment.hash, increment.key)));
             return;
@@ -386,15 +404,20 @@ impl Counters {
 
     /// Applies the first increment of a key.
     #[inline(never)]
-    fn insert(&mut self, &Increment { hash, key, delta }: &Increment<'_>) -> IncrementOutcome {
-        let entry_ref = self.table.insert(hash, key, delta);
-        if self.recent.concerns(0, delta) {
-            self.recent.changed(&self.table, hash, key, 0, delta);
+    fn create(&mut self, &Increment { hash, key, delta }: &Increment<'_>) -> IncrementOutcome {
+        self.insert(hash, key, delta.into());
+        IncrementOutcome::Applied(delta)
+    }
+
+    #[inline(always)]
+    fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) {
+        let (entry_ref, count) = (self.table.insert(hash, key, state), state.count);
+        if self.recent.concerns(0, count) {
+            self.recent.changed(&self.table, hash, key, 0, count);
         }
-        if self.candidates.may_admit(delta, key) && !(mutant!("birth-below-zero-not-tested") && delta < 0) {
+        if self.candidates.may_admit(count, key) && !(mutant!("birth-below-zero-not-tested") && count < 0) {
             self.candidates.consider(&mut self.table, entry_ref);
         }
-        IncrementOutcome::Applied(delta)
     }
 
     #[inline(always)]
@@ -403,18 +426,24 @@ impl Counters {
         debug_assert!(key.len() <= KEY_BYTES_MAX, "the wire refuses longer keys");
         debug_assert_eq!(hash, self.table.hashing().hash(key), "the hash is that of the key");
         if !self.scans.is_empty() {
-            self.save_old_count(hash, key, entry_ref);
+            self.save_old_state(hash, key, entry_ref);
         }
-        let Some(entry_ref) = entry_ref else { return self.insert(increment) };
-        let Some(CountChange { entry_ref, old, new, member }) = self.table.add(entry_ref, hash, delta) else {
-            return IncrementOutcome::Overflow;
-        };
+        let Some(entry_ref) = entry_ref else { return self.create(increment) };
+        let Some(change) = self.table.add(entry_ref, hash, delta) else { return IncrementOutcome::Overflow };
+        self.report(hash, key, change, delta >= 0);
+        IncrementOutcome::Applied(change.new)
+    }
+
+    /// Tells the sketch and the candidate set that a count has changed.
+    #[inline(always)]
+    fn report(&mut self, hash: KeyHash, key: &[u8], change: CountChange, has_risen: bool) {
+        let CountChange { entry_ref, old, new, member } = change;
         if self.recent.concerns(old, new) {
             self.recent.changed(&self.table, hash, key, old, new);
         }
         // Nearly every increment ends at one of these comparisons: a cold key in the first call, a hot key in the
         // second.
-        if delta >= 0 {
+        if has_risen {
             if !member {
                 if self.candidates.may_admit(new, key) {
                     self.candidates.consider(&mut self.table, entry_ref);
@@ -425,15 +454,14 @@ impl Counters {
         } else if member {
             self.candidates.lowered();
         }
-        IncrementOutcome::Applied(new)
     }
 
-    /// Saves the count of a key that is about to change, for the open scans that still have to return it.
+    /// Saves the state of a key that is about to change, for the open scans that still have to return it.
     #[cold]
-    fn save_old_count(&mut self, hash: KeyHash, key: &[u8], entry_ref: Option<EntryRef>) {
+    fn save_old_state(&mut self, hash: KeyHash, key: &[u8], entry_ref: Option<EntryRef>) {
         let at = [self.table.cursor_of(hash, key), self.table.cursor_in_page(hash)];
-        let count = entry_ref.map(|entry_ref| self.table.entry(entry_ref).count);
-        self.scans.iter_mut().for_each(|scan| scan.save_old_count(at, key, count));
+        let state = entry_ref.map(|entry_ref| self.table.entry(entry_ref).state());
+        self.scans.iter_mut().for_each(|scan| scan.save_old_state(at, key, state));
     }
 
     /// The count of a key; `None` if it was never incremented.
@@ -444,12 +472,18 @@ impl Counters {
 
     /// Appends the count of each key. Faster than calling [`Counters::count`] for each, because lookups are batched.
     pub fn counts(&self, keys: &[(KeyHash, &[u8])], counts: &mut Vec<Option<i64>>) {
+        self.look_up(keys, |entry| counts.push(entry.map(|entry| entry.count)));
+    }
+
+    /// Calls `each` with the table entry of each key, in order.
+    #[inline]
+    fn look_up(&self, keys: &[(KeyHash, &[u8])], mut each: impl FnMut(Option<TableEntry<'_>>)) {
         let mut lookups = Lookups::of(keys.len());
         for step in lookups.steps() {
             if let Some(number) = self.table.look_ahead_for(&mut lookups, step, |number| keys[number]) {
                 let (hash, key) = keys[number];
                 let entry_ref = self.table.finish(lookups.probe(number), hash, key);
-                counts.push(entry_ref.map(|entry_ref| self.table.entry(entry_ref).count));
+                each(entry_ref.map(|entry_ref| self.table.entry(entry_ref)));
             }
         }
     }
@@ -496,8 +530,23 @@ impl Counters {
     /// Appends the keys of the scan's next page, with their counts as of the beginning of the scan. A scan that is not
     /// open is reported as lost.
     pub fn scan_page(&mut self, id: u64, keys: &mut PackedKeys, counts: &mut Vec<i64>) -> ScanProgress {
+        self.scan_page_with_deadlines(id, keys, counts, &mut Vec::new())
+    }
+
+    /// Like [`Counters::scan_page`], and also appends the deadline of each key.
+    pub fn scan_page_with_deadlines(
+        &mut self,
+        id: u64,
+        keys: &mut PackedKeys,
+        counts: &mut Vec<i64>,
+        deadlines: &mut Vec<Option<UnixMillis>>,
+    ) -> ScanProgress {
         match self.scans.iter_mut().find(|scan| scan.id == id) {
-            Some(scan) => scan.page(&self.table, keys, counts),
+            Some(scan) => scan.page(&self.table, |key, state| {
+                keys.push(key);
+                counts.push(state.count);
+                deadlines.push(state.deadline);
+            }),
             None => ScanProgress::Lost,
         }
     }
@@ -552,7 +601,7 @@ impl Counters {
         std::iter::successors(Some(self.page(PageCursor::START)), |page| page.next().map(|cursor| self.page(cursor)))
     }
 
-    /// A hash of all keys and counts. It does not depend on their order or memory layout, so replicas can compare it.
+    /// A hash of all keys, counts and deadlines. It does not depend on their order or memory layout, so replicas can compare it.
     /// Visits all keys.
     #[must_use]
     pub fn digest(&self) -> u64 {

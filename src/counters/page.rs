@@ -13,11 +13,16 @@ mod checkpoint;
 use hashbrown::HashTable;
 
 use super::arena::{AddResult, Arena, Offsets, TableEntry};
+use super::deadlines::PageDeadlines;
 use super::hashing::{Bits, Hashing};
 use super::index_memory::IndexMemory;
 use super::pool::Pool;
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
-use crate::types::ids::Index;
+use crate::mutant::mutant;
+use crate::types::ids::{Index, UnixMillis};
+use crate::types::keys::PackedKeys;
+use crate::types::operation::KeyState;
+use crate::types::totals::Totals;
 
 /// What the pages of a table share.
 pub(super) struct TableContext {
@@ -43,21 +48,25 @@ pub(super) struct Page {
     tags: usize,
     index: HashTable<u16, IndexMemory>,
     arena: Arena,
+    /// The log index of the last change.
+    changed: Index,
+    /// The sum of the counts, so that a split of the shard need not read them.
+    sum: i128,
+    deadlines: PageDeadlines,
     prefix: u64,
     depth: u32,
     /// The subtable that the page belongs to, if any. Its positions are then secret hashes.
     subtable: Option<u32>,
-    /// The log index of the last change.
-    changed: Index,
 }
 
-const _: () = assert!(size_of::<Page>() <= 144);
+const _: () = assert!(size_of::<Page>() <= 176);
 
 impl Page {
     /// An empty page, without any allocation. Bits of `prefix` after the first `depth` are zero.
     pub(super) fn empty(pool: &Pool, subtable: Option<u32>, prefix: u64, depth: u32) -> Page {
         let index = HashTable::new_in(IndexMemory::of(pool));
-        Page { tags: 0, index, arena: Arena::default(), prefix, depth, subtable, changed: Index(0) }
+        let (arena, deadlines) = (Arena::default(), PageDeadlines::NONE);
+        Page { tags: 0, index, arena, changed: Index(0), sum: 0, deadlines, prefix, depth, subtable }
     }
 
     /// Returns the page's blocks to the pool.
@@ -101,6 +110,32 @@ impl Page {
         self.index.len()
     }
 
+    /// Number of counters in the page, and the sum of their counts.
+    pub(super) fn totals(&self) -> Totals {
+        Totals { keys: self.len() as u64, sum: self.sum }
+    }
+
+    /// The summary of the page's deadlines.
+    #[inline]
+    pub(super) fn deadlines(&self) -> PageDeadlines {
+        self.deadlines
+    }
+
+    /// Appends the keys that are due, and makes the bound of the deadlines exact.
+    pub(super) fn visit_deadlines(&mut self, now: UnixMillis, due: &mut PackedKeys) {
+        let mut earliest = UnixMillis(u64::MAX);
+        for entry in self.arena.offsets().map(|offset| self.arena.entry(offset)) {
+            let Some(deadline) = entry.deadline else { continue };
+            if deadline <= now {
+                due.push(entry.key);
+            }
+            if deadline > now || !mutant!("bound-without-due-keys") {
+                earliest = earliest.min(deadline);
+            }
+        }
+        self.deadlines.set_bound(earliest);
+    }
+
     /// Bytes allocated by the page, without its header.
     pub(super) fn heap_bytes(&self) -> usize {
         self.index.allocation_size() + self.arena.heap_bytes()
@@ -123,12 +158,13 @@ impl Page {
         self.index.find(index_hash, |&offset| self.arena.is_of(offset, key)).copied()
     }
 
-    /// Prefetches the fields that lookups use.
+    /// Prefetches the fields that lookups and increments use.
     #[inline]
     pub(super) fn prefetch(&self) {
         let address = std::ptr::from_ref(self).addr();
         prefetch(address);
         prefetch(address + CACHE_LINE_BYTES);
+        prefetch(std::ptr::from_ref(&self.sum).addr());
     }
 
     /// Prefetches where the search for a hash begins: tags, and the values of the buckets.
@@ -199,7 +235,19 @@ impl Page {
         }
         let offset = self.arena.push(&shared.pool, entry)?;
         self.add_to_index(shared, index_hash, offset);
+        self.add_to_sums(entry.state());
         Some(offset)
+    }
+
+    #[inline]
+    fn add_to_sums(&mut self, state: KeyState) {
+        self.sum += i128::from(state.count);
+        self.deadlines.add(state.deadline);
+    }
+
+    fn remove_from_sums(&mut self, state: KeyState) {
+        self.sum -= i128::from(state.count);
+        self.deadlines.remove(state.deadline);
     }
 
     /// Adds a table entry to the index.
@@ -219,7 +267,11 @@ impl Page {
     /// Adds to a count, if the sum fits into the current width.
     #[inline(always)]
     pub(super) fn add(&mut self, offset: u16, delta: i64) -> AddResult {
-        self.arena.add(offset, delta)
+        let result = self.arena.add(offset, delta);
+        if matches!(result, AddResult::Done { .. }) {
+            self.sum += i128::from(delta);
+        }
+        result
     }
 
     /// Whether the table entry at an offset has this key.
@@ -228,11 +280,18 @@ impl Page {
         self.arena.is_of(offset, key)
     }
 
-    /// Stores a count that needs more bytes, and returns the new offset. `None` if the arena is full.
-    pub(super) fn widen(&mut self, shared: &TableContext, index_hash: u64, offset: u16, count: i64) -> Option<u16> {
-        let new = self.arena.widen(&shared.pool, offset, count)?;
-        let slot = self.index.find_mut(index_hash, |&slot| slot == offset);
-        *slot.expect("an entry is in the index") = new;
+    /// Replaces the count and the deadline of a table entry, and returns its offset. It moves if they need another layout.
+    /// `None` if the arena is full; then nothing has changed.
+    pub(super) fn set(&mut self, shared: &TableContext, index_hash: u64, offset: u16, state: KeyState) -> Option<u16> {
+        let before = self.entry(offset).state();
+        let mut new = offset;
+        if !self.arena.overwrite(offset, state) {
+            new = self.arena.rewrite(&shared.pool, offset, state)?;
+            let slot = self.index.find_mut(index_hash, |&slot| slot == offset);
+            *slot.expect("an entry is in the index") = new;
+        }
+        self.remove_from_sums(before);
+        self.add_to_sums(state);
         Some(new)
     }
 
@@ -240,6 +299,7 @@ impl Page {
     pub(super) fn remove(&mut self, index_hash: u64, offset: u16) {
         let slot = self.index.find_entry(index_hash, |&slot| slot == offset);
         slot.expect("an entry is in the index").remove();
+        self.remove_from_sums(self.entry(offset).state());
         self.arena.remove(offset);
     }
 
@@ -279,10 +339,12 @@ impl Page {
         let mut lower = self.empty_like(shared, self.subtable, self.prefix, depth, keys);
         let mut upper = self.empty_like(shared, self.subtable, self.prefix | bit, depth, keys);
         for offset in self.arena.offsets() {
-            let bits = shared.hashing.bits(self.subtable.is_some(), self.arena.entry(offset).key);
+            let entry = self.arena.entry(offset);
+            let bits = shared.hashing.bits(self.subtable.is_some(), entry.key);
             let half = if bits.position & bit == 0 { &mut lower } else { &mut upper };
             let copied = half.arena.copy(&shared.pool, &self.arena, offset);
             half.add_to_index(shared, bits.index, copied.expect("some of the entries of a page fit into a page"));
+            half.add_to_sums(entry.state());
         }
         self.replace(shared, lower);
         upper
@@ -291,7 +353,7 @@ impl Page {
     /// An empty page with index capacity for `keys` keys and the same log index of the last change.
     fn empty_like(&self, shared: &TableContext, subtable: Option<u32>, prefix: u64, depth: u32, keys: usize) -> Page {
         let index = HashTable::with_capacity_in(keys, IndexMemory::of(&shared.pool));
-        Page { tags: 0, index, arena: Arena::default(), prefix, depth, subtable, changed: self.changed }
+        Page { index, changed: self.changed, ..Page::empty(&shared.pool, subtable, prefix, depth) }
     }
 
     /// Adds a table entry of the page that this one replaces or was split from. There is always room: blocks are filled
@@ -310,13 +372,18 @@ impl Page {
     pub(super) fn invariants(&self, shared: &TableContext) {
         self.arena.invariants();
         assert_eq!(self.index.len(), self.offsets().count(), "every entry is in the index once");
+        let (mut sum, mut deadlines) = (0, PageDeadlines::NONE);
         for offset in self.offsets() {
-            let key = self.entry(offset).key;
+            let TableEntry { key, count, deadline, .. } = self.entry(offset);
+            sum += i128::from(count);
+            deadlines.add(deadline);
             let bits = shared.hashing.bits(self.subtable.is_some(), key);
             assert_eq!(self.find(bits.index, key), Some(offset), "an entry is found under its key");
             let shared_bits = (bits.position ^ self.prefix).leading_zeros();
             assert!(shared_bits >= self.depth, "an entry lies in the page of its prefix");
         }
+        assert_eq!(self.sum, sum, "the sum is that of the counts");
+        assert!(self.deadlines.covers(deadlines), "no deadline is below the bound, and all are counted");
     }
 }
 

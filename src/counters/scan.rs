@@ -14,16 +14,18 @@
 //! changes do not matter.
 //!
 //! A deleted key is in no page, so its old count is saved with its position, and returned when the cursor passes that.
+//!
+//! All that is said here of a count also holds for a deadline.
 
 use std::collections::BTreeMap;
 
 use super::table::{Cursor, Table};
 use crate::mutant::mutant;
-use crate::types::keys::PackedKeys;
 use crate::types::limits::{KEY_BYTES_MAX, SCAN_CHANGES_BYTES_MAX};
+use crate::types::operation::KeyState;
 
 /// Approximate memory for a saved count, without the bytes of the key.
-const CHANGE_BYTES: usize = 64;
+const CHANGE_BYTES: usize = 80;
 
 /// The progress of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,10 +45,10 @@ pub(super) struct Scan {
     cursor: Option<Cursor>,
     /// Old counts of the keys ahead of the cursor that have changed since the beginning. `None` if the key did not
     /// exist.
-    before: BTreeMap<Box<[u8]>, Option<i64>>,
+    before: BTreeMap<Box<[u8]>, Option<KeyState>>,
     /// Positions and old counts of the keys ahead of the cursor that have been deleted since the beginning, and do not
     /// exist now.
-    deleted: BTreeMap<(Cursor, Box<[u8]>), i64>,
+    deleted: BTreeMap<(Cursor, Box<[u8]>), KeyState>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -70,25 +72,25 @@ impl Scan {
 
     /// Saves the count of a key that is about to change; `None` if it does not exist yet. The key is at the first of the
     /// positions. It was at the second one before its page became a subtable.
-    pub(super) fn save_old_count(&mut self, at: [Cursor; 2], key: &[u8], count: Option<i64>) {
+    pub(super) fn save_old_state(&mut self, at: [Cursor; 2], key: &[u8], state: Option<KeyState>) {
         if !self.is_ahead(at[0]) || self.before.contains_key(key) || mutant!("scan-shows-changes") {
             return;
         }
         // It may have been deleted, and is created again.
-        let deleted = if self.deleted.is_empty() || count.is_some() { None } else { self.take_deleted(at, key) };
+        let deleted = if self.deleted.is_empty() || state.is_some() { None } else { self.take_deleted(at, key) };
         self.bytes += key.len() + CHANGE_BYTES;
-        self.before.insert(key.into(), deleted.or(count));
+        self.before.insert(key.into(), deleted.or(state));
         self.forget_if_lost();
     }
 
     /// Saves the count of a key that is about to be deleted.
-    pub(super) fn save_deleted(&mut self, at: Cursor, key: &[u8], count: i64) {
+    pub(super) fn save_deleted(&mut self, at: Cursor, key: &[u8], state: KeyState) {
         if self.is_ahead(at)
-            && let Some(count) = self.take_old_count(key).unwrap_or(Some(count))
+            && let Some(state) = self.take_old_state(key).unwrap_or(Some(state))
             && !mutant!("scan-lacks-deleted-keys")
         {
             self.bytes += key.len() + CHANGE_BYTES;
-            self.deleted.insert((at, key.into()), count);
+            self.deleted.insert((at, key.into()), state);
             self.forget_if_lost();
         }
     }
@@ -97,10 +99,10 @@ impl Scan {
         self.cursor.is_some_and(|cursor| at >= cursor) && !self.is_lost()
     }
 
-    fn take_deleted(&mut self, at: [Cursor; 2], key: &[u8]) -> Option<i64> {
-        let count = at.into_iter().find_map(|at| self.deleted.remove(&(at, key.into())))?;
+    fn take_deleted(&mut self, at: [Cursor; 2], key: &[u8]) -> Option<KeyState> {
+        let state = at.into_iter().find_map(|at| self.deleted.remove(&(at, key.into())))?;
         self.bytes -= key.len() + CHANGE_BYTES;
-        Some(count)
+        Some(state)
     }
 
     /// Once the scan is lost, the saved counts are useless. `bytes` stays above the limit, which marks the scan as lost.
@@ -110,39 +112,37 @@ impl Scan {
         }
     }
 
-    /// Appends the keys of the next page, with their counts as of the beginning of the scan.
-    pub(super) fn page(&mut self, table: &Table, keys: &mut PackedKeys, counts: &mut Vec<i64>) -> ScanProgress {
+    /// Calls `each` for the keys of the next page, with their states as of the beginning of the scan.
+    pub(super) fn page(&mut self, table: &Table, mut each: impl FnMut(&[u8], KeyState)) -> ScanProgress {
         let Some(cursor) = self.cursor else { return ScanProgress::Whole };
         if self.is_lost() {
             return ScanProgress::Lost;
         }
         let page = table.page_at(cursor);
         for entry in page.offsets().map(|offset| page.entry(offset)) {
-            let count = match self.before.is_empty() {
-                true => Some(entry.count),
-                false => self.take_old_count(entry.key).unwrap_or(Some(entry.count)),
+            let state = match self.before.is_empty() {
+                true => Some(entry.state()),
+                false => self.take_old_state(entry.key).unwrap_or(Some(entry.state())),
             };
-            if let Some(count) = count {
-                keys.push(entry.key);
-                counts.push(count);
+            if let Some(state) = state {
+                each(entry.key, state);
             }
         }
         self.cursor = table.end_of(page);
         while let Some(first) = self.deleted.first_entry()
             && self.cursor.is_none_or(|cursor| first.key().0 < cursor)
         {
-            let ((_, key), count) = first.remove_entry();
+            let ((_, key), state) = first.remove_entry();
             self.bytes -= key.len() + CHANGE_BYTES;
-            keys.push(&key);
-            counts.push(count);
+            each(&key, state);
         }
         if self.cursor.is_some() { ScanProgress::Partly } else { ScanProgress::Whole }
     }
 
-    fn take_old_count(&mut self, key: &[u8]) -> Option<Option<i64>> {
-        let count = self.before.remove(key)?;
+    fn take_old_state(&mut self, key: &[u8]) -> Option<Option<KeyState>> {
+        let state = self.before.remove(key)?;
         self.bytes -= key.len() + CHANGE_BYTES;
-        Some(count)
+        Some(state)
     }
 
     fn is_lost(&self) -> bool {
@@ -157,6 +157,7 @@ mod tests {
     use crate::counters::scan::*;
     use crate::counters::{Counters, CountersConfig, HashSecret, Increment};
     use crate::types::ids::KeyHash;
+    use crate::types::keys::PackedKeys;
     use crate::types::prng::Prng;
     use crate::types::update::Update;
 

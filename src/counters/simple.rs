@@ -4,13 +4,20 @@
 //! It also uses extendible hashing over bounded pages, but nothing that saves memory or time: an entry has 48 bytes,
 //! with its hash, a 64-bit count and a pointer-sized key. There are no blocks, variable-width counts, subtables,
 //! batches or candidate set. A top-k read sorts all keys.
+//!
+//! [`SimpleStates`] is the reference for deadlines and for splits of a shard: a sorted map.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use hashbrown::HashTable;
 
 use super::{Increment, IncrementOutcome};
-use crate::types::ids::KeyHash;
+use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::limits::{DIRECTORY_DEPTH_SLACK, PAGE_KEYS_MAX};
+use crate::types::operation::KeyState;
 use crate::types::prng::mix;
+use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
 
 const KEY_INLINE_BYTES: usize = 22;
@@ -130,6 +137,59 @@ pub fn updated(update: Update, count: Option<i64>, delta: i64) -> (Option<i64>, 
     let sum = before as i64 + added;
     let is_whole = i128::from(added) == wanted;
     (Some(sum), if is_whole { IncrementOutcome::Applied(sum) } else { IncrementOutcome::Capped(added) })
+}
+
+/// Counts with deadlines, in a sorted map.
+#[derive(Clone, Debug, Default)]
+pub struct SimpleStates(BTreeMap<Vec<u8>, KeyState>);
+
+impl SimpleStates {
+    /// Replaces the state of a key at a time. Returns the state before; `None` if the key was missing or due.
+    pub fn operate(
+        &mut self,
+        key: &[u8],
+        now: UnixMillis,
+        change: impl FnOnce(Option<KeyState>) -> Option<KeyState>,
+    ) -> Option<KeyState> {
+        let before = self.0.remove(key).filter(|state| !state.is_due(now));
+        self.0.extend(change(before).map(|after| (key.to_vec(), after)));
+        before
+    }
+
+    /// Applies an update to a key at a time. The key keeps its deadline.
+    pub fn update(&mut self, update: Update, key: &[u8], delta: i64, now: UnixMillis) -> IncrementOutcome {
+        let before = self.operate(key, now, |state| state);
+        let (count, outcome) = updated(update, before.map(|state| state.count), delta);
+        self.operate(key, now, |_| Some(KeyState { count: count?, ..before.unwrap_or_default() }));
+        outcome
+    }
+
+    /// All keys in ascending order, including the due keys.
+    pub fn states(&self) -> impl Iterator<Item = (&[u8], KeyState)> {
+        self.0.iter().map(|(key, state)| (&key[..], *state))
+    }
+
+    /// Number of keys, and the sum of their counts.
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        Totals { keys: self.0.len() as u64, sum: self.0.values().map(|state| i128::from(state.count)).sum() }
+    }
+
+    /// The `k` highest keys, equal counts by ascending key.
+    #[must_use]
+    pub fn top(&self, k: usize) -> Vec<(&[u8], i64)> {
+        let mut ranking: Vec<_> = self.states().map(|(key, state)| (key, state.count)).collect();
+        ranking.sort_by_key(|(_, count)| Reverse(*count));
+        ranking.truncate(k);
+        ranking
+    }
+
+    /// The keys for which `is_upper` is false, and the other keys.
+    #[must_use]
+    pub fn divide(self, is_upper: impl Fn(&[u8]) -> bool) -> [SimpleStates; 2] {
+        let (upper, lower) = self.0.into_iter().partition(|(key, _)| is_upper(key));
+        [SimpleStates(lower), SimpleStates(upper)]
+    }
 }
 
 /// The counters of all hashes, in a simple implementation.

@@ -8,7 +8,7 @@
 //! Source: Fagin, Nievergelt, Pippenger, Strong, "Extendible Hashing" (ACM TODS 1979).
 //!
 //! **Growth.** A full page splits in two. No step rehashes more than one page. Only the directory (4 bytes per slot)
-//! and the vector of page headers (144 bytes per page, moved but not rehashed) double in size. Together they are a
+//! and the vector of page headers (176 bytes per page, moved but not rehashed) double in size. Together they are a
 //! thousandth of the table.
 //!
 //! **Depth limit and subtables.** The seed of the routing hash is public, so an attacker can choose keys that share a
@@ -33,15 +33,20 @@
 
 pub(super) mod checkpoint;
 pub(super) mod dropped;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 
 use super::arena::{AddResult, TableEntry};
+use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
 use super::page::{Page, TableContext, end};
 use super::pool::Pool;
-use crate::types::ids::{Index, KeyHash};
+use crate::types::ids::{Index, KeyHash, UnixMillis};
+use crate::types::keys::PackedKeys;
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
+use crate::types::operation::KeyState;
 use crate::types::totals::Totals;
 
 /// Where a table entry is stored. It becomes invalid when table entries move: after an insert, or when a count outgrows
@@ -98,7 +103,8 @@ impl MemberHashes {
     }
 }
 
-/// The result of [`Table::add`].
+/// The result of [`Table::add`] and [`Table::set`].
+#[derive(Clone, Copy)]
 pub(super) struct CountChange {
     pub(super) entry_ref: EntryRef,
     pub(super) old: i64,
@@ -209,6 +215,7 @@ pub(super) struct Table {
     pages: Vec<Page>,
     subtables: Vec<Subtable>,
     totals: Totals,
+    deadlines: TableDeadlines,
     /// The largest number of keys that the table has had.
     keys_max: u64,
     /// Total of [`Page::heap_bytes`] over all pages, and of the subtables' directories.
@@ -231,6 +238,7 @@ impl Table {
             pages: vec![first],
             subtables: Vec::new(),
             totals: Totals::default(),
+            deadlines: TableDeadlines::default(),
             keys_max: 0,
             page_bytes: 0,
             layout_version: 0,
@@ -251,6 +259,12 @@ impl Table {
     /// Number of keys, and the sum of their counts.
     pub(super) fn totals(&self) -> Totals {
         self.totals
+    }
+
+    /// The summary of all deadlines.
+    #[inline]
+    pub(super) fn deadlines(&self) -> &TableDeadlines {
+        &self.deadlines
     }
 
     /// The table's hash functions.
@@ -428,26 +442,45 @@ impl Table {
     }
 
     /// Adds a key that [`Table::find`] did not find. This makes every earlier [`EntryRef`] invalid.
-    pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], count: i64) -> EntryRef {
-        let entry = TableEntry { count, member: false, key };
+    pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) -> EntryRef {
+        let entry = TableEntry::new(key, state);
         loop {
             let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
-            let page = &mut self.pages[number as usize];
+            let page = &self.pages[number as usize];
             if page.subtable().is_none() && page.has_many_collisions(&self.shared, index_hash) {
                 self.split_or_convert(number);
                 continue;
             }
-            let bytes_before = page.heap_bytes();
-            if let Some(offset) = page.insert(&self.shared, index_hash, entry) {
-                page.set_changed(self.applying);
-                self.page_bytes = self.page_bytes + page.heap_bytes() - bytes_before;
+            if let Some(offset) = self.change_page(number, |page, shared| page.insert(shared, index_hash, entry)) {
+                self.pages[number as usize].set_changed(self.applying);
                 self.totals.keys += 1;
-                self.totals.sum += i128::from(count);
+                self.totals.sum += i128::from(state.count);
                 self.keys_max = self.keys_max.max(self.totals.keys);
                 return EntryRef { page: number, offset };
             }
             self.make_room(number);
         }
+    }
+
+    /// Changes a page, and keeps the table's sums of bytes and deadlines up to date.
+    #[inline(always)]
+    fn change_page<T>(&mut self, number: u32, change: impl FnOnce(&mut Page, &TableContext) -> T) -> T {
+        let page = &mut self.pages[number as usize];
+        let (bytes, deadlines) = (page.heap_bytes(), page.deadlines());
+        let result = change(page, &self.shared);
+        self.page_bytes = self.page_bytes + page.heap_bytes() - bytes;
+        self.deadlines.replace(deadlines, page.deadlines());
+        result
+    }
+
+    /// Appends a page that no directory names yet, and returns its number. Its keys are not added to the totals.
+    fn push_page(&mut self, page: Page) -> u32 {
+        let number = self.pages.len() as u32;
+        assert!(number < SUBTABLE, "2^31 page headers would be 352 GiB");
+        self.page_bytes += page.heap_bytes();
+        self.deadlines.replace(PageDeadlines::NONE, page.deadlines());
+        self.pages.push(page);
+        number
     }
 
     /// Adds to the count of a key and returns where it is stored now. If the count had to be widened, every earlier
@@ -462,8 +495,6 @@ impl Table {
                 Some(CountChange { entry_ref, old, new, member })
             }
             AddResult::NeedsWiderCount { old, new, member } => {
-                page.set_changed(self.applying);
-                self.totals.sum += i128::from(delta);
                 Some(CountChange { entry_ref: self.widen(entry_ref, hash, new), old, new, member })
             }
             AddResult::Overflow => None,
@@ -472,40 +503,47 @@ impl Table {
 
     #[cold]
     fn widen(&mut self, entry_ref: EntryRef, hash: KeyHash, count: i64) -> EntryRef {
-        let (key, mut entry_ref) = (self.entry(entry_ref).key.to_vec(), entry_ref);
-        loop {
-            let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(&key));
+        self.set(entry_ref, hash, KeyState { count, ..self.entry(entry_ref).state() }).entry_ref
+    }
+
+    /// Replaces the count and the deadline of a key. This makes every earlier [`EntryRef`] invalid.
+    pub(super) fn set(&mut self, mut entry_ref: EntryRef, hash: KeyHash, state: KeyState) -> CountChange {
+        let TableEntry { count: old, member, .. } = self.entry(entry_ref);
+        self.totals.sum += i128::from(state.count) - i128::from(old);
+        self.pages[entry_ref.page as usize].set_changed(self.applying);
+        let mut is_stored = false;
+        while !is_stored {
+            let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(self.entry(entry_ref).key));
             debug_assert_eq!(number, entry_ref.page, "the place is that of the key");
-            let page = &mut self.pages[number as usize];
-            let bytes_before = page.heap_bytes();
-            let offset = page.widen(&self.shared, index_hash, entry_ref.offset, count);
-            self.page_bytes = self.page_bytes + page.heap_bytes() - bytes_before;
-            match offset {
-                Some(offset) if !page.is_fragmented() => return EntryRef { page: number, offset },
-                Some(_) => self.pack(number),
-                None => self.make_room(number),
-            }
-            entry_ref = self.find(hash, &key).expect("packing and splitting lose no key");
-            if offset.is_some() {
-                return entry_ref;
+            let offset = self.change_page(number, |page, shared| page.set(shared, index_hash, entry_ref.offset, state));
+            is_stored = offset.is_some();
+            entry_ref.offset = offset.unwrap_or(entry_ref.offset);
+            if !is_stored || self.pages[number as usize].is_fragmented() {
+                let key = self.entry(entry_ref).key.to_vec();
+                self.make_room(number);
+                entry_ref = self.find(hash, &key).expect("packing and splitting lose no key");
             }
         }
+        CountChange { entry_ref, old, new: state.count, member }
     }
 
     /// Deletes a key. This makes every earlier [`EntryRef`] invalid.
     pub(super) fn remove(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
         let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
         debug_assert_eq!(number, entry_ref.page, "the place is that of the key");
-        let page = &mut self.pages[number as usize];
         self.totals.keys -= 1;
-        self.totals.sum -= i128::from(page.entry(entry_ref.offset).count);
-        let bytes_before = page.heap_bytes();
-        page.remove(index_hash, entry_ref.offset);
+        self.totals.sum -= i128::from(self.entry(entry_ref).count);
+        self.change_page(number, |page, _| page.remove(index_hash, entry_ref.offset));
+        let page = &mut self.pages[number as usize];
         page.set_changed(self.applying);
-        self.page_bytes = self.page_bytes + page.heap_bytes() - bytes_before;
         if page.is_fragmented() {
             self.pack(number);
         }
+    }
+
+    /// Appends the due keys of the page at a cursor, and makes its bound exact.
+    pub(super) fn visit_deadlines(&mut self, cursor: Cursor, now: UnixMillis, due: &mut PackedKeys) {
+        self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, due));
     }
 
     /// Makes room in a full page, by repacking or splitting it.
@@ -519,10 +557,7 @@ impl Table {
 
     fn pack(&mut self, number: u32) {
         self.layout_version += 1;
-        let page = &mut self.pages[number as usize];
-        let bytes_before = page.heap_bytes();
-        page.pack(&self.shared);
-        self.page_bytes = self.page_bytes + page.heap_bytes() - bytes_before;
+        self.change_page(number, Page::pack);
     }
 
     /// Splits a page, or makes it a subtable if the directory is at its depth limit. An insert of one of its keys must
@@ -532,25 +567,20 @@ impl Table {
         let depth_max = self.depth_max();
         let page = &mut self.pages[number as usize];
         page.set_changed(self.applying);
-        let bytes_before = page.heap_bytes();
         match page.subtable() {
             None if page.depth() >= depth_max => {
                 let subtable = self.subtables.len() as u32;
                 let (prefix, depth) = (page.prefix(), page.depth());
-                page.begin_subtable(&self.shared, subtable);
-                self.page_bytes = self.page_bytes + page.heap_bytes() - bytes_before;
+                self.change_page(number, |page, shared| page.begin_subtable(shared, subtable));
                 let directory = Directory::new(number);
                 self.page_bytes += directory.heap_bytes();
                 self.subtables.push(Subtable { prefix, depth, directory });
                 self.directory.set(prefix, depth, SUBTABLE | subtable);
             }
             subtable => {
-                let upper = page.split(&self.shared);
-                self.page_bytes = self.page_bytes + page.heap_bytes() + upper.heap_bytes() - bytes_before;
-                let upper_number = self.pages.len() as u32;
-                assert!(upper_number < SUBTABLE, "2^31 page headers would be 272 GiB");
+                let upper = self.change_page(number, Page::split);
                 let (prefix, depth) = (upper.prefix(), upper.depth());
-                self.pages.push(upper);
+                let upper_number = self.push_page(upper);
                 match subtable {
                     None => self.directory.set(prefix, depth, upper_number),
                     Some(subtable) => {
@@ -616,6 +646,7 @@ impl Table {
         assert_eq!(self.directory.slots.len(), 1 << self.directory.depth, "the directory has a slot for every prefix");
         assert!(self.directory.depth <= self.depth_max(), "the directory is in proportion to the keys");
         let (mut pages, mut totals, mut bytes) = (0, Totals::default(), 0);
+        let mut deadlines = TableDeadlines::default();
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
             let page = self.page_at(start);
@@ -628,14 +659,15 @@ impl Table {
             assert!(slots.iter().all(|&slot| slot == slots[0]), "the slots of a page name it");
             assert!(page.len() <= self.shared.keys_max, "no page outgrows the limit");
             pages += 1;
-            let sum = page.offsets().map(|offset| i128::from(page.entry(offset).count)).sum();
-            totals = totals + Totals { keys: page.len() as u64, sum };
+            totals = totals + page.totals();
+            deadlines.replace(PageDeadlines::NONE, page.deadlines());
             bytes += page.heap_bytes();
             cursor = self.end_of(page);
         }
         bytes += self.subtables.iter().map(|subtable| subtable.directory.heap_bytes()).sum::<usize>();
         assert_eq!(pages, self.pages.len(), "every page is in a directory");
         assert_eq!((totals, bytes), (self.totals, self.page_bytes), "the sums are those of the pages");
+        assert_eq!(deadlines, self.deadlines, "the deadlines are those of the pages");
     }
 }
 
@@ -651,199 +683,4 @@ impl Drop for Table {
 #[inline]
 fn top_bits(position: u64, count: u32) -> usize {
     position.checked_shr(u64::BITS - count).unwrap_or(0) as usize
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::counters::HashSecret;
-    use crate::counters::table::*;
-    use crate::types::prng::Prng;
-
-    /// A routing hash for tests: the first eight bytes of the key.
-    fn first_bytes(_: u64, key: &[u8]) -> KeyHash {
-        KeyHash(u64::from_be_bytes(key[..8].try_into().expect("test keys begin with their hash")))
-    }
-
-    fn empty(start: u64, last: u64, keys_max: usize) -> Table {
-        let secret = HashSecret([1, 2]);
-        let hashing = Hashing::new(&(KeyHash(start)..=KeyHash(last)), 0, secret, first_bytes);
-        Table::new(hashing, Pool::default(), keys_max)
-    }
-
-    fn key(hash: u64, number: u64) -> [u8; 16] {
-        let mut key = [0; 16];
-        key[..8].copy_from_slice(&hash.to_be_bytes());
-        key[8..].copy_from_slice(&number.to_be_bytes());
-        key
-    }
-
-    /// Inserts a key for each of the given hashes, checks the table after every insert, and returns it.
-    fn filled(start: u64, last: u64, keys_max: usize, hashes: impl Iterator<Item = u64>) -> Table {
-        let mut table = empty(start, last, keys_max);
-        for (number, hash) in (0u64..).zip(hashes) {
-            let key = key(hash, number);
-            assert_eq!(table.find(KeyHash(hash), &key), None);
-            let entry_ref = table.insert(KeyHash(hash), &key, number as i64);
-            assert_eq!(table.find(KeyHash(hash), &key), Some(entry_ref));
-            assert_eq!(table.entry(entry_ref), TableEntry { count: number as i64, member: false, key: &key });
-            table.invariants();
-        }
-        table
-    }
-
-    /// The hashes in the table, page by page in page order.
-    fn walk(table: &Table) -> Vec<Vec<u64>> {
-        std::iter::successors(Some(table.page_at(Cursor::START)), |page| table.end_of(page).map(|at| table.page_at(at)))
-            .map(|page| page.offsets().map(|offset| first_bytes(0, page.entry(offset).key).0).collect())
-            .collect()
-    }
-
-    #[test]
-    fn pages_split_at_every_limit() {
-        for keys_max in [1, 2, 3, 4, 7, 16, 28, 64] {
-            let mut prng = Prng::new(keys_max as u64);
-            let table = filled(0, u64::MAX, keys_max, (0..400).map(|_| prng.bits()));
-            assert!(table.pages.len() >= 400 / keys_max, "pages of {keys_max} keys");
-        }
-    }
-
-    #[test]
-    fn walks_in_hash_order_in_any_range() {
-        let ranges = [
-            (0, u64::MAX),
-            (0, 999),
-            (5, 5),
-            (7, 8),
-            (u64::MAX - 1_000, u64::MAX),
-            (u64::MAX, u64::MAX),
-            (3 << 61, (5 << 61) + 12_345),
-            (1 << 63, u64::MAX),
-            (0, 1 << 63),
-        ];
-        for (start, last) in ranges {
-            let mut prng = Prng::new(start ^ last);
-            let width = u128::from(last - start) + 1;
-            let hashes: Vec<u64> = [start, last]
-                .into_iter()
-                .chain((0..300).map(|_| start + ((u128::from(prng.bits()) * width) >> 64) as u64))
-                .collect();
-            let table = filled(start, last, 8, hashes.iter().copied());
-            let pages = walk(&table);
-            assert_eq!(pages.iter().map(Vec::len).sum::<usize>(), hashes.len());
-            if table.subtables.is_empty() {
-                let mut before = None;
-                for page in pages.iter().filter(|page| !page.is_empty()) {
-                    assert!(before < page.iter().min(), "pages are in hash order");
-                    before = page.iter().max();
-                }
-            }
-            if width > 300 {
-                let directory_max = 64 * hashes.len() / 8;
-                assert!(pages.len() > 20 && table.directory.slots.len() <= directory_max, "range {start}..={last}");
-                assert!(table.subtables.is_empty(), "range {start}..={last}");
-            }
-        }
-    }
-
-    #[test]
-    fn keys_that_share_a_prefix_become_a_subtable_of_bounded_pages() {
-        // All keys have the same hash, so no depth would separate them.
-        let table = filled(0, u64::MAX, 4, (0..300).map(|_| 0));
-        assert_eq!(walk(&table).concat().len(), 300);
-        assert_eq!(table.subtables.len(), 1);
-        assert!(table.directory.slots.len() <= 64, "the directory is no larger than that of a small table");
-        assert!(table.subtables[0].directory.slots.len() <= 64 * 300 / 4);
-
-        // Keys whose hashes differ only in the last bits, mixed with ordinary ones.
-        let mut prng = Prng::new(1);
-        let others = std::iter::repeat_with(|| prng.bits());
-        let mixed = (0..100).zip(others).flat_map(|(hash, other)| [hash, other]);
-        let table = filled(0, u64::MAX, 4, mixed);
-        assert_eq!(table.subtables.len(), 1);
-        assert!(table.directory.slots.len() <= 64 * 200 / 4);
-    }
-
-    #[test]
-    fn a_subtable_is_permanent_and_takes_ordinary_keys_too() {
-        let shared = (0..64u64).map(|i| i << 46);
-        let mut prng = Prng::new(2);
-        let others = (0..2_000).map(|_| prng.bits());
-        let table = filled(0, u64::MAX, 4, shared.chain(others));
-        let in_subtable = table.pages.iter().filter(|page| page.subtable().is_some());
-        assert!(table.subtables.len() == 1 && in_subtable.map(Page::len).sum::<usize>() > 64);
-    }
-
-    #[test]
-    fn wider_counts_move_and_pages_are_packed() {
-        let mut table = empty(0, u64::MAX, 64);
-        let mut prng = Prng::new(4);
-        let keys: Vec<[u8; 16]> = (0..500).map(|number| key(prng.bits(), number)).collect();
-        for key in &keys {
-            table.insert(first_bytes(0, key), key, 0);
-        }
-        let entry_ref = table.find(first_bytes(0, &keys[0]), &keys[0]).expect("it was inserted");
-        table.set_member(entry_ref, true);
-        let mut count = 0;
-        for delta in [1 << 7, 1 << 15, 1 << 31, 3 - (1 << 31), 1 << 7] {
-            count += delta;
-            for key in &keys {
-                let entry_ref = table.find(first_bytes(0, key), key).expect("it was inserted");
-                let entry_ref = table.add(entry_ref, first_bytes(0, key), delta).expect("it fits").entry_ref;
-                assert_eq!(table.entry(entry_ref), TableEntry { count, member: *key == keys[0], key });
-                assert_eq!(table.find(first_bytes(0, key), key), Some(entry_ref));
-            }
-            table.invariants();
-        }
-        assert!(table.layout_version > 0, "pages were packed");
-    }
-
-    #[test]
-    fn lookups_end_right_although_the_table_changes_meanwhile() {
-        let hash = |key: &[u8]| first_bytes(0, key);
-        let mut prng = Prng::new(5);
-        for count in [1, 2, 7, 8, 31, 32, 33, 500] {
-            let mut table = empty(0, u64::MAX, 16);
-            // Each key comes twice, so the second lookup may begin before the first one ends with an insert.
-            let keys: Vec<[u8; 16]> = (0..count).map(|number| key(prng.bits(), number)).collect();
-            let keys: Vec<[u8; 16]> = keys.iter().flat_map(|key| [*key, *key]).collect();
-            for round in 0..4 {
-                let (mut lookups, mut next) = (Lookups::of(keys.len()), 0);
-                for step in lookups.steps() {
-                    let key = |number: usize| (hash(&keys[number]), keys[number].as_slice());
-                    let Some(number) = table.look_ahead_for(&mut lookups, step, key) else { continue };
-                    assert_eq!(number, next, "lookups end in order");
-                    next += 1;
-                    let key = &keys[number];
-                    let found = table.finish(lookups.probe(number), hash(key), key);
-                    assert_eq!(found, table.find(hash(key), key));
-                    match found {
-                        // Pages are split.
-                        None => _ = table.insert(hash(key), key, 1),
-                        // Counts are widened, and pages are packed.
-                        Some(entry_ref) => assert!(table.add(entry_ref, hash(key), 1 << (7 * round)).is_some()),
-                    }
-                }
-                assert_eq!(next, keys.len());
-                table.invariants();
-            }
-            assert_eq!(table.len(), count);
-        }
-    }
-
-    #[test]
-    fn a_dropped_table_gives_its_blocks_back() {
-        let pool = Pool::heap();
-        let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret::default(), KeyHash::of);
-        for _ in 0..3 {
-            let mut table = Table::new(hashing.clone(), pool.clone(), 100);
-            for number in 0..5_000u64 {
-                let key = number.to_be_bytes();
-                table.insert(KeyHash::of(0, &key), &key, 1);
-            }
-            assert!(pool.free_bytes() < pool.regions_bytes());
-            let regions_bytes = pool.regions_bytes();
-            drop(table);
-            assert!(pool.free_bytes() >= regions_bytes && pool.regions_bytes() == regions_bytes);
-        }
-    }
 }

@@ -304,7 +304,7 @@ impl CandidateSet {
 
     /// Admits a non-member unless it is below the boundary, and returns whether it did. The set may then be too large.
     fn admit(&mut self, table: &mut Table, entry_ref: EntryRef) -> bool {
-        let TableEntry { count, key, member } = table.entry(entry_ref);
+        let TableEntry { count, key, member, .. } = table.entry(entry_ref);
         debug_assert!(!member, "only a non-member can be admitted");
         if self.admission.is_above(count, key) {
             return false;
@@ -621,7 +621,7 @@ impl CandidateSet {
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
             let visited = self.rebuild.is_none_or(|cursor| start < cursor);
-            for (entry_ref, TableEntry { count, key, member }) in table.entries_at(start) {
+            for (entry_ref, TableEntry { count, key, member, .. }) in table.entries_at(start) {
                 let below_certification = self.certification.is_above(count, key);
                 best.extend(last.iter().filter(|last| !last.is_above(count, key)).map(|_| (Reverse(count), key)));
                 if member {

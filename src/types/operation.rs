@@ -38,6 +38,13 @@ impl KeyState {
     }
 }
 
+impl From<i64> for KeyState {
+    /// A count without a deadline.
+    fn from(count: i64) -> KeyState {
+        KeyState { count, deadline: None }
+    }
+}
+
 /// The states of a key in which a case applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {

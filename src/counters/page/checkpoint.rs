@@ -6,7 +6,8 @@ use super::{Page, TableContext};
 use crate::counters::arena::TableEntry;
 use crate::counters::index_memory::IndexMemory;
 use crate::types::ids::Index;
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
+use crate::types::operation::KeyState;
 
 impl Page {
     /// Builds a page of `keys` counters that was last changed at `changed`. No key is marked as a candidate.
@@ -18,7 +19,7 @@ impl Page {
         (subtable, prefix, depth): (Option<u32>, u64, u32),
         changed: Index,
         keys: usize,
-        counters: impl Iterator<Item = (&'a [u8], i64)>,
+        counters: impl Iterator<Item = (&'a [u8], KeyState)>,
     ) -> Result<Page, &'static str> {
         if keys > shared.keys_max {
             return Err("a page has too many counters");
@@ -36,11 +37,14 @@ impl Page {
     fn fill<'a>(
         &mut self,
         shared: &TableContext,
-        counters: impl Iterator<Item = (&'a [u8], i64)>,
+        counters: impl Iterator<Item = (&'a [u8], KeyState)>,
     ) -> Result<(), &'static str> {
-        for (key, count) in counters {
+        for (key, state) in counters {
             if key.is_empty() || key.len() > KEY_BYTES_MAX {
                 return Err("a key is empty or too long");
+            }
+            if state.deadline.is_some_and(|deadline| deadline.0 > DEADLINE_MILLIS_MAX) {
+                return Err("a deadline is too late");
             }
             let bits = shared.hashing.bits(self.subtable.is_some(), key);
             if (bits.position ^ self.prefix).leading_zeros() < self.depth {
@@ -51,7 +55,7 @@ impl Page {
             }
             // Table entries come in their original order and are not longer than they were, so they need no more
             // blocks.
-            let entry = TableEntry { count, member: false, key };
+            let entry = TableEntry::new(key, state);
             self.insert(shared, bits.index, entry).ok_or("a page is too large")?;
         }
         Ok(())

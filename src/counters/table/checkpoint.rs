@@ -6,7 +6,7 @@ use crate::counters::page::{Page, end};
 use crate::counters::pool::Pool;
 use crate::types::ids::{Index, KeyHash};
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
-use crate::types::totals::Totals;
+use crate::types::operation::KeyState;
 
 /// By how many bits a table directory restored from a checkpoint may be deeper than that of a live table with as many
 /// pages. The table may have grown while its pages were saved.
@@ -161,7 +161,7 @@ impl TableRestore {
         extent: Extent,
         changed: Index,
         keys: usize,
-        counters: impl Iterator<Item = (&'a [u8], i64)>,
+        counters: impl Iterator<Item = (&'a [u8], KeyState)>,
     ) -> Result<Cursor, &'static str> {
         let start = extent.start();
         if !extent.is_valid() || self.next != Some(start) {
@@ -187,16 +187,13 @@ impl TableRestore {
         let mut strays = false;
         let subtable = extent.second.map(|_| (extent.position, extent.depth));
         let hashing = self.table.hashing().clone();
-        let mut sum = 0;
-        let counters = counters.inspect(|(key, count)| {
-            sum += i128::from(*count);
+        let counters = counters.inspect(|(key, _)| {
             let is_stray = |(prefix, depth)| !hashing.has_prefix(key, prefix, depth);
             strays |= subtable.is_some_and(is_stray);
         });
         let page = Page::of_counters(&self.table.shared, place, changed, keys, counters)?;
-        self.table.page_bytes += page.heap_bytes();
-        self.table.totals = self.table.totals + Totals { keys: page.len() as u64, sum };
-        self.table.pages.push(page);
+        self.table.totals = self.table.totals + page.totals();
+        self.table.push_page(page);
         self.proportion.note(extent);
         self.next = extent.end();
         if strays { Err("a key is in the wrong subtable") } else { Ok(start) }

@@ -1,5 +1,6 @@
 //! Random histories compared with a simple model: a sorted map, and a full sort for every top-k read.
 
+mod deadlines;
 mod differential;
 mod hostile;
 mod top_stream;

@@ -20,7 +20,7 @@ fn add(set: &mut CandidateSet, table: &mut Table, number: u64, delta: i64) {
             let change = table.add(entry_ref, hash, delta).expect("it fits");
             (change.entry_ref, change.old)
         }
-        None => (table.insert(hash, &key, delta), 0),
+        None => (table.insert(hash, &key, delta.into()), 0),
     };
     if !table.entry(entry_ref).member {
         set.consider(table, entry_ref);

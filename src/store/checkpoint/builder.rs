@@ -5,8 +5,8 @@ use std::iter;
 
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
-    CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
-    InputsPiece, NamespacesPiece, PagePiece, RegistryPiece, SlicePiece, TablePiece,
+    CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
+    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -42,7 +42,7 @@ pub struct CheckpointBuilder {
     proportion: DirectorySizeCheck,
     /// Number of pages that the table had when the last one was copied.
     pages_seen: usize,
-    page: PagePiece,
+    page: DeadlinePagePiece,
     /// The tables that existed at A and are not finished, in reverse order: the pages of the last one are being copied.
     tables: Vec<(TableKey, TablePiece)>,
     /// Whether an earlier table was divided too finely.
@@ -162,7 +162,7 @@ impl CheckpointBuilder {
             keys: 0,
             proportion: DirectorySizeCheck::default(),
             pages_seen: machine.page_count(),
-            page: PagePiece::default(),
+            page: DeadlinePagePiece::default(),
             tables: machine.counting().map(tables).unwrap_or_default(),
             is_out_of_proportion: false,
         };
@@ -244,26 +244,11 @@ impl CheckpointBuilder {
         applied: Index,
     ) -> Option<PageCursor> {
         let view = counters.page(cursor);
-        let extent = view.extent();
-        let mut page = std::mem::take(&mut self.page);
-        page.position = extent.position;
-        page.depth = extent.depth;
-        (page.crowded, (page.second, page.second_depth)) =
-            (u8::from(extent.second.is_some()), extent.second.unwrap_or_default());
-        page.applied = if mutant!("page-taken-as-of-the-start") { self.from.index.0 } else { applied.0 };
-        page.key_lengths.clear();
-        page.keys.clear();
-        page.counts.clear();
-        view.for_each(|key, count| {
-            page.key_lengths.push(key.len() as u16);
-            page.keys.extend_from_slice(key);
-            page.counts.push(count);
-        });
+        view.save(if mutant!("page-taken-as-of-the-start") { self.from.index } else { applied }, &mut self.page);
         self.pages += 1;
-        self.keys += page.counts.len() as u64;
-        self.proportion.note(extent);
-        self.seal(EnvelopeKind::Page, &page);
-        self.page = page;
+        self.keys += view.len() as u64;
+        self.proportion.note(view.extent());
+        self.position.seal_page(&self.page, &mut self.file);
         let split = std::mem::replace(&mut self.pages_seen, pages) < pages;
         match view.next() {
             Some(sibling) if mutant!("split-pages-skipped") && split && self.pages > 1 => counters.page(sibling).next(),

@@ -23,7 +23,7 @@
 
 use rkyv::util::AlignedVec;
 
-use crate::archive::EnvelopeContent;
+use crate::archive::{DeadlinePagePiece, EnvelopeContent};
 use crate::types::ids::{CheckpointNumber, ClusterId, NodeId, ShardId, StoreId};
 use crate::types::limits::ARCHIVE_BYTES_MAX;
 use crate::types::prng::mix;
@@ -70,6 +70,8 @@ pub enum EnvelopeKind {
     Table = 11,
     /// [`ChecksPiece`](crate::archive::ChecksPiece), before the pages. Only from format level 5 on.
     Checks = 12,
+    /// [`DeadlinePagePiece`], in the place of a page. Only from format level 6 on.
+    DeadlinePage = 13,
 }
 
 impl EnvelopeKind {
@@ -87,6 +89,7 @@ impl EnvelopeKind {
             EnvelopeKind::Namespaces,
             EnvelopeKind::Table,
             EnvelopeKind::Checks,
+            EnvelopeKind::DeadlinePage,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)
@@ -162,6 +165,15 @@ pub struct EnvelopeHeader {
 }
 
 impl EnvelopeCursor {
+    /// Appends the envelope of a page. A page without deadlines has the format that all releases read.
+    pub fn seal_page(&mut self, piece: &DeadlinePagePiece, file: &mut Vec<u8>) {
+        if piece.deadlines.is_empty() {
+            self.seal(EnvelopeKind::Page, &piece.page, file);
+        } else {
+            self.seal(EnvelopeKind::DeadlinePage, piece, file);
+        }
+    }
+
     /// Before the first envelope.
     #[must_use]
     pub fn first(preamble: &[u8; PREAMBLE_BYTES]) -> EnvelopeCursor {

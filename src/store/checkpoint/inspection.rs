@@ -45,6 +45,8 @@ pub struct Contents {
     pub outcomes: u64,
     /// Pages of counters, and the counters in them.
     pub pages: (u64, u64),
+    /// Counters that have a deadline.
+    pub deadlines: u64,
     /// The lowest and the highest entry that had been applied when a page was copied; none without pages.
     pub applied: Option<(Index, Index)>,
     /// Envelopes of the meta shard's registry, and the open sessions in them.
@@ -105,6 +107,13 @@ fn read(stream: &mut CheckpointStream<'_>, file: CheckpointFile) -> Result<Manif
 }
 
 impl Contents {
+    fn count_page(&mut self, applied: Index, keys: usize) {
+        let (first, last) = self.applied.unwrap_or((applied, applied));
+        self.applied = Some((first.min(applied), last.max(applied)));
+        self.pages.0 += 1;
+        self.pages.1 += keys as u64;
+    }
+
     fn count(&mut self, kind: EnvelopeKind, archive: &[u8]) -> Result<(), &'static str> {
         match kind {
             EnvelopeKind::DedupTable => {
@@ -117,11 +126,12 @@ impl Contents {
             }
             EnvelopeKind::Page => {
                 let page = archive::page(archive)?;
-                let applied = Index(page.applied.to_native());
-                let (first, last) = self.applied.unwrap_or((applied, applied));
-                self.applied = Some((first.min(applied), last.max(applied)));
-                self.pages.0 += 1;
-                self.pages.1 += page.counters()?.count() as u64;
+                self.count_page(Index(page.applied.to_native()), page.counters()?.count());
+            }
+            EnvelopeKind::DeadlinePage => {
+                let piece = archive::deadline_page(archive)?;
+                self.count_page(Index(piece.page.applied.to_native()), piece.counters()?.count());
+                self.deadlines += piece.counters()?.filter(|(_, state)| state.deadline.is_some()).count() as u64;
             }
             EnvelopeKind::SessionRegistry => {
                 let piece = RegistryPiece::restore(archive)?;

@@ -8,8 +8,8 @@ use rkyv::util::AlignedVec;
 use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, EnvelopeKind, PREAMBLE_BYTES, Preamble};
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
-    self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
-    InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
+    self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece,
+    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
 };
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
@@ -24,6 +24,7 @@ use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tab
 use crate::types::ids::{EntryId, Index, KeyHash, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::Periods;
+use crate::types::operation::KeyState;
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
 
 /// Why recovery cannot start from a checkpoint.
@@ -265,15 +266,13 @@ impl Assembly {
                 }
                 self.tables.push((piece, CountersRestore::new(CountersConfig { routing_seed, ..setup.clone() })));
             }
-            (EnvelopeKind::Page, Some(_)) if self.windows_at_end.is_blank() && !self.has_slices() => {
-                let (_, restoring) = self.tables.last_mut().ok_or("a page belongs to no table")?;
+            (EnvelopeKind::Page, Some(_)) if self.takes_pages() => {
                 let page = archive::page(archive)?;
-                let second = (page.crowded != 0).then(|| (page.second.to_native(), page.second_depth.to_native()));
-                let extent = Extent { position: page.position.to_native(), depth: page.depth.to_native(), second };
-                let keys = page.counts.len();
-                restoring.page(extent, Index(page.applied.to_native()), keys, page.counters()?)?;
-                self.pages += 1;
-                self.keys += keys as u64;
+                self.take_page(page, page.counters()?)?;
+            }
+            (EnvelopeKind::DeadlinePage, Some(_)) if self.takes_pages() => {
+                let piece = archive::deadline_page(archive)?;
+                self.take_page(&piece.page, piece.counters()?)?;
             }
             (EnvelopeKind::Slice, Some(_)) => {
                 let slice = SlicePiece::restore(archive)?;
@@ -292,9 +291,24 @@ impl Assembly {
         Ok(())
     }
 
-    /// Whether the trends have begun, which follow all pages.
-    fn has_slices(&self) -> bool {
-        self.tables.first().is_some_and(|(_, restoring)| restoring.has_slices())
+    fn take_page<'a, S: Into<KeyState>>(
+        &mut self,
+        page: &ArchivedPagePiece,
+        counters: impl Iterator<Item = (&'a [u8], S)>,
+    ) -> Result<(), &'static str> {
+        let (_, restoring) = self.tables.last_mut().ok_or("a page belongs to no table")?;
+        let second = (page.crowded != 0).then(|| (page.second.to_native(), page.second_depth.to_native()));
+        let extent = Extent { position: page.position.to_native(), depth: page.depth.to_native(), second };
+        let keys = page.counts.len();
+        restoring.page(extent, Index(page.applied.to_native()), keys, counters)?;
+        self.pages += 1;
+        self.keys += keys as u64;
+        Ok(())
+    }
+
+    /// Whether a page may come next. The sessions at B and the trends follow all pages.
+    fn takes_pages(&self) -> bool {
+        self.windows_at_end.is_blank() && !self.tables.first().is_some_and(|(_, restoring)| restoring.has_slices())
     }
 
     /// The decoded state, after the last envelope.

@@ -10,6 +10,7 @@
 //!         │      2  the next page is saved; the first one begins the checkpoint
 //!         │      3  a session's request          u8 session │ u8 number │ u8 what of it is remembered
 //!         │      4  sessions expire              u8 up to which
+//!         │      5  a key gets a deadline        u8 key │ u8 entries from now; 0 removes it
 //! ```
 //!
 //! What must hold:
@@ -21,11 +22,12 @@
 //!    of the history (`store::checkpoint`).
 
 use dkc::archive::{
-    CheckpointFooter, CheckpointHeader, ClusterPiece, DedupPiece, EnvelopeContent, PagePiece, RegistryPiece,
+    CheckpointFooter, CheckpointHeader, ClusterPiece, DeadlinePagePiece, DedupPiece, EnvelopeContent, PagePiece,
+    RegistryPiece,
 };
 use dkc::cluster::ClusterMap;
 use dkc::cluster::codec::Encode;
-use dkc::counters::{Counters, CountersConfig, Increment, IncrementOutcome, PageCursor, PageView, Pool};
+use dkc::counters::{Counters, CountersConfig, Increment, PageCursor, PageView, Pool};
 use dkc::raft::configuration::Configuration;
 use dkc::sessions::registry::SessionRegistry;
 use dkc::sessions::window::{Decision, DedupTable, IncrementResults};
@@ -34,10 +36,12 @@ use dkc::store::checkpoint::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, En
 use dkc::store::checkpoint::inspection::Manifest;
 use dkc::store::checkpoint::loader::{LoadOptions, LoadedCheckpoint, LoadedCounters, LoadedMeta, LoadedState, load};
 use dkc::types::ids::{
-    CheckpointNumber, ClusterId, Index, KeyHash, NodeId, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, StoreId,
+    CheckpointNumber, ClusterId, Index, KeyHash, NodeId, OpeningId, Sequence, SessionEpoch, SessionId, ShardId,
+    StoreId, UnixMillis,
 };
 use dkc::types::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_PIECE_BYTES, WAL_BLOCK_BYTES};
 use dkc::types::location::StoreLocation;
+use dkc::types::operation::KeyState;
 use dkc::types::session::RequestSeq;
 use dkc::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError, WalIdentity};
 
@@ -248,17 +252,10 @@ impl CheckpointWriter {
     }
 
     fn page(&mut self, page: PageView<'_>, applied: u64) {
-        let extent = page.extent();
-        let (second, second_depth) = extent.second.unwrap_or_default();
-        let (position, depth, crowded) = (extent.position, extent.depth, u8::from(extent.second.is_some()));
-        let mut piece = PagePiece { position, depth, crowded, second, second_depth, applied, ..PagePiece::default() };
-        page.for_each(|key, count| {
-            piece.key_lengths.push(key.len() as u16);
-            piece.keys.extend_from_slice(key);
-            piece.counts.push(count);
-        });
-        (self.pages, self.keys) = (self.pages + 1, self.keys + piece.counts.len() as u64);
-        self.seal(EnvelopeKind::Page, &piece);
+        let mut piece = DeadlinePagePiece::default();
+        page.save(Index(applied), &mut piece);
+        (self.pages, self.keys) = (self.pages + 1, self.keys + page.len() as u64);
+        self.position.seal_page(&piece, &mut self.file);
     }
 
     fn end(mut self, windows: &DedupTable, index: u64) -> CheckpointWriter {
@@ -289,16 +286,28 @@ struct HistoryState {
     windows: DedupTable,
     /// The index of the last entry.
     index: u64,
-    /// The increments since the checkpoint began, each with its log index.
-    since: Vec<(u64, [u8; 2], i64)>,
+    /// The changes since the checkpoint began, each with its log index.
+    since: Vec<(u64, [u8; 2], Change)>,
+}
+
+/// What an entry does to its key.
+#[derive(Clone, Copy)]
+enum Change {
+    Add(i64),
+    /// Sets the deadline this many milliseconds ahead. 0 removes it.
+    Expire(u8),
 }
 
 impl HistoryState {
     fn increment(&mut self, key: u8, delta: i64) {
+        self.change(key, Change::Add(delta));
+    }
+
+    fn change(&mut self, key: u8, change: Change) {
         let key = [b'k', key];
         self.index += 1;
-        apply(&mut self.counters, self.index, key, delta);
-        self.since.push((self.index, key, delta));
+        apply(&mut self.counters, self.index, key, change);
+        self.since.push((self.index, key, change));
     }
 
     fn request(&mut self, session: u8, number: u8, detail: u8) {
@@ -329,15 +338,18 @@ impl HistoryState {
     }
 }
 
-fn apply(counters: &mut Counters, index: u64, key: [u8; 2], delta: i64) -> IncrementOutcome {
-    let mut outcomes = Vec::new();
+/// Applies an entry. Its index is also its time.
+fn apply(counters: &mut Counters, index: u64, key: [u8; 2], change: Change) {
     counters.begin_entry(Index(index), None);
-    counters.apply_batch(&[increment(&key, delta)], &mut outcomes);
-    outcomes[0]
-}
-
-fn increment(key: &[u8], delta: i64) -> Increment<'_> {
-    Increment { hash: KeyHash::of(ROUTING_SEED, key), key, delta }
+    counters.set_entry_millis(Some(UnixMillis(index)));
+    let hash = KeyHash::of(ROUTING_SEED, &key);
+    match change {
+        Change::Add(delta) => counters.apply_batch(&[Increment { hash, key: &key, delta }], &mut Vec::new()),
+        Change::Expire(millis) => {
+            let deadline = (millis > 0).then(|| UnixMillis(index + u64::from(millis)));
+            counters.operate(hash, &key, |state| Some(KeyState { deadline, ..state.unwrap_or_default() }));
+        }
+    }
 }
 
 /// Checks the third rule of the module documentation.
@@ -355,6 +367,7 @@ fn history(script: &mut Script<'_>, fault: Fault) {
             2 => taking = Some(take(&mut live, taking)),
             3 => live.request(script.byte(), script.byte(), script.byte()),
             4 => live.expire(script.byte()),
+            5 => live.change(script.byte(), Change::Expire(script.byte())),
             _ => {}
         }
         if taking.as_ref().is_some_and(|(_, cursor)| cursor.is_none()) {
@@ -371,13 +384,11 @@ fn history(script: &mut Script<'_>, fault: Fault) {
     let mut loaded = writer.end(&live.windows, live.index).load();
     let windows = loaded.windows_at_end.take().unwrap_or_else(|| std::mem::take(&mut loaded.windows));
     let (mut counters, applied) = loaded.into_default_table();
-    for &(index, key, delta) in &live.since {
+    for &(index, key, change) in &live.since {
         // The planted fault: the entry right before a page was saved is applied to it again.
         let asked = Index(index + u64::from(fault.is_planted()));
-        let mut includes = [false];
-        counters.already_include(&applied, &[increment(&key, delta)], asked, &mut includes);
-        if !includes[0] {
-            apply(&mut counters, index, key, delta);
+        if !counters.already_includes(&applied, KeyHash::of(ROUTING_SEED, &key), &key, asked) {
+            apply(&mut counters, index, key, change);
         }
     }
     counters.invariants();
@@ -403,6 +414,13 @@ fn take(
     (writer, next)
 }
 
+/// Keys get deadlines, and become due before and after their pages are saved.
+fn history_with_deadlines() -> Vec<u8> {
+    let before = (0..30u8).flat_map(|key| [0, key, 110, 5, key, 3 * key]);
+    let during = (0..30u8).flat_map(|key| [2, 0, key, 101, 5, 29 - key, key % 4]);
+    [HISTORY].into_iter().chain(before).chain(during).collect()
+}
+
 /// Seeds: valid files, valid envelopes, and histories.
 pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut windows =
@@ -410,6 +428,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     for number in 0..6 {
         windows.request(number, number * 3, 0b1111);
         (0..4).for_each(|key| windows.increment(number * 7 + key, 9));
+        windows.change(number * 7, Change::Expire(200));
     }
     let mut writer = CheckpointWriter::begin(&windows.windows, windows.index);
     let (index, live) = (windows.index, &windows);
@@ -437,6 +456,9 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         envelope(EnvelopeKind::Page, &whole.archive()),
         envelope(EnvelopeKind::CheckpointFooter, &foot.archive()),
     ];
+    let mut deadline_parts = counting_parts.clone();
+    let expiring = DeadlinePagePiece { page: whole, deadlines: vec![9, dkc::archive::NO_DEADLINE] };
+    deadline_parts[3] = envelope(EnvelopeKind::DeadlinePage, &expiring.archive());
     let names: Vec<Vec<u8>> = registry
         .pieces()
         .iter()
@@ -459,6 +481,8 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     vec![
         ("file".to_owned(), [&[FILE][..], &counting].concat()),
         ("sealed-counters".to_owned(), counting_parts.concat()),
+        ("sealed-deadlines".to_owned(), deadline_parts.concat()),
+        ("history-deadlines".to_owned(), history_with_deadlines()),
         ("sealed-meta".to_owned(), meta_parts.concat()),
         (
             "sealed-packed".to_owned(),

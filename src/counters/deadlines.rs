@@ -1,0 +1,232 @@
+//! Keys that expire.
+//!
+//! A deadline is stored in its key's table entry ([`super::arena`]), so it is saved with its page. A key is *due* once its
+//! deadline is reached. Nothing here reads a clock: a due key is deleted when a log entry names it, by the time of that
+//! entry.
+//!
+//! **Bounds.** Each page has a lower bound of its deadlines. Setting a deadline lowers it, and a visit of the page makes it
+//! exact. A visit includes the due keys, because the entry that is to delete them may be lost. So a page whose bound is in
+//! the future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use super::arena::TableEntry;
+use super::table::{EntryRef, Lookups};
+use super::{Counters, Increment, PageCursor};
+use crate::mutant::mutant;
+use crate::types::ids::{KeyHash, UnixMillis};
+use crate::types::keys::PackedKeys;
+use crate::types::operation::KeyState;
+
+/// Pages that one slice of a search for due keys skips, at most.
+const SKIPPED_PAGES_MAX: usize = 1_024;
+
+/// A summary of the deadlines of one page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PageDeadlines {
+    /// No deadline is earlier. The maximum if there is none.
+    bound: UnixMillis,
+    count: u32,
+}
+
+impl PageDeadlines {
+    pub(super) const NONE: PageDeadlines = PageDeadlines { bound: UnixMillis(u64::MAX), count: 0 };
+
+    /// Notes the deadline of a key that enters the page.
+    #[inline]
+    pub(super) fn add(&mut self, deadline: Option<UnixMillis>) {
+        if let Some(deadline) = deadline {
+            *self = PageDeadlines { bound: self.bound.min(deadline), count: self.count + 1 };
+        }
+    }
+
+    /// Notes the deadline of a key that leaves the page.
+    pub(super) fn remove(&mut self, deadline: Option<UnixMillis>) {
+        self.count -= u32::from(deadline.is_some());
+        if self.count == 0 {
+            *self = PageDeadlines::NONE;
+        }
+    }
+
+    /// Makes the bound exact. `earliest` is the earliest deadline of the page.
+    pub(super) fn set_bound(&mut self, earliest: UnixMillis) {
+        self.bound = earliest;
+    }
+
+    pub(super) fn is_empty(self) -> bool {
+        self.count == 0
+    }
+
+    pub(super) fn may_have_due(self, now: UnixMillis) -> bool {
+        !self.is_empty() && self.bound <= now
+    }
+
+    /// Whether this is a true summary of a page whose exact summary is `exact`.
+    pub(super) fn covers(self, exact: PageDeadlines) -> bool {
+        self.count == exact.count && self.bound <= exact.bound
+    }
+}
+
+/// A summary of the deadlines of all pages of a table.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct TableDeadlines {
+    count: u64,
+    /// How many pages have each bound.
+    bounds: BTreeMap<UnixMillis, u32>,
+}
+
+impl TableDeadlines {
+    /// Notes that the summary of a page has changed.
+    #[inline]
+    pub(super) fn replace(&mut self, before: PageDeadlines, after: PageDeadlines) {
+        if !(before.is_empty() && after.is_empty()) {
+            self.replace_some(before, after);
+        }
+    }
+
+    fn replace_some(&mut self, before: PageDeadlines, after: PageDeadlines) {
+        self.count = self.count + u64::from(after.count) - u64::from(before.count);
+        if before.bound == after.bound {
+            return;
+        }
+        if let Entry::Occupied(mut pages) = self.bounds.entry(before.bound) {
+            *pages.get_mut() -= 1;
+            if *pages.get() == 0 {
+                pages.remove();
+            }
+        }
+        if !after.is_empty() {
+            *self.bounds.entry(after.bound).or_default() += 1;
+        }
+    }
+}
+
+/// The result of [`Counters::find_due`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DueSearch {
+    /// How many keys it looked at.
+    pub visited: usize,
+    /// Where the search goes on; `None` after the last page.
+    pub next: Option<PageCursor>,
+}
+
+impl Counters {
+    /// Sets the time by which the present log entry deletes due keys. [`Counters::begin_entry`] resets it, and without one
+    /// no key is due.
+    pub fn set_entry_millis(&mut self, time: Option<UnixMillis>) {
+        self.entry_millis = time;
+    }
+
+    /// What is stored for a key, even if it is due.
+    #[must_use]
+    pub fn state(&self, hash: KeyHash, key: &[u8]) -> Option<KeyState> {
+        self.table.find(hash, key).map(|entry_ref| self.table.entry(entry_ref).state())
+    }
+
+    /// Appends the state of each key. Faster than calling [`Counters::state`] for each, because lookups are batched.
+    pub fn states(&self, keys: &[(KeyHash, &[u8])], states: &mut Vec<Option<KeyState>>) {
+        self.look_up(keys, |entry| states.push(entry.map(TableEntry::state)));
+    }
+
+    /// Replaces the state of a key by what `change` returns for it, where `None` is a missing key. A due key is deleted
+    /// first. Returns the state that `change` was given.
+    pub fn operate(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        change: impl FnOnce(Option<KeyState>) -> Option<KeyState>,
+    ) -> Option<KeyState> {
+        self.candidates.note_increments(1);
+        let found = self.table.find(hash, key);
+        let found = self.delete_if_due(hash, key, found);
+        let before = found.map(|entry_ref| self.table.entry(entry_ref).state());
+        match (change(before), found) {
+            (after, _) if after == before => {}
+            (Some(after), _) => self.set(hash, key, found, after),
+            (None, Some(entry_ref)) => _ = self.remove(hash, key, entry_ref),
+            (None, None) => {}
+        }
+        before
+    }
+
+    fn set(&mut self, hash: KeyHash, key: &[u8], found: Option<EntryRef>, state: KeyState) {
+        if !self.scans.is_empty() {
+            self.save_old_state(hash, key, found);
+        }
+        let Some(entry_ref) = found else { return self.insert(hash, key, state) };
+        let change = self.table.set(entry_ref, hash, state);
+        if change.new != change.old && !mutant!("set-not-reported") {
+            self.report(hash, key, change, change.new > change.old);
+        }
+    }
+
+    /// Deletes the due keys of a batch. That can be done ahead of the batch, because increments set no deadlines.
+    #[inline]
+    pub(super) fn delete_due(&mut self, batch: &[Increment<'_>]) {
+        if self.table.deadlines().count > 0 && !mutant!("due-keys-are-incremented") {
+            self.look_for_due(batch);
+        }
+    }
+
+    #[inline(never)]
+    fn look_for_due(&mut self, batch: &[Increment<'_>]) {
+        if !self.entry_millis.is_some_and(|now| self.may_have_due(now)) {
+            return;
+        }
+        let mut lookups = Lookups::of(batch.len());
+        for step in lookups.steps() {
+            let key = |number: usize| (batch[number].hash, batch[number].key);
+            if let Some(number) = self.table.look_ahead_for(&mut lookups, step, key) {
+                let Increment { hash, key, .. } = batch[number];
+                self.delete_if_due(hash, key, self.table.finish(lookups.probe(number), hash, key));
+            }
+        }
+    }
+
+    /// Returns where the key is, unless it was due or missing.
+    fn delete_if_due(&mut self, hash: KeyHash, key: &[u8], found: Option<EntryRef>) -> Option<EntryRef> {
+        let entry_ref = found?;
+        if self.entry_millis.is_some_and(|now| self.table.entry(entry_ref).state().is_due(now)) {
+            self.remove(hash, key, entry_ref);
+            return None;
+        }
+        found
+    }
+
+    /// Number of keys that have a deadline, including the due keys.
+    #[must_use]
+    pub fn deadline_count(&self) -> u64 {
+        self.table.deadlines().count
+    }
+
+    /// The lowest bound of all pages: no deadline is earlier. `None` if no key has a deadline.
+    #[must_use]
+    pub fn earliest_deadline(&self) -> Option<UnixMillis> {
+        self.table.deadlines().bounds.first_key_value().map(|(bound, _)| *bound)
+    }
+
+    /// Whether a key may be due. If none is, [`Counters::find_due`] makes this false by going through all pages.
+    #[must_use]
+    pub fn may_have_due(&self, now: UnixMillis) -> bool {
+        self.earliest_deadline().is_some_and(|earliest| earliest <= now)
+    }
+
+    /// One slice of a search for due keys. It skips pages by their bounds, visits at most one, appends its due keys, and
+    /// makes its bound exact. No replicated state changes.
+    pub fn find_due(&mut self, now: UnixMillis, from: PageCursor, keys: &mut PackedKeys) -> DueSearch {
+        let mut next = Some(from.0).filter(|_| self.may_have_due(now));
+        let mut visited = 0;
+        for _ in 0..SKIPPED_PAGES_MAX {
+            let Some(cursor) = next else { break };
+            let page = self.table.page_at(cursor);
+            next = self.table.end_of(page);
+            if page.deadlines().may_have_due(now) {
+                visited = page.len();
+                self.table.visit_deadlines(cursor, now, keys);
+                break;
+            }
+        }
+        DueSearch { visited, next: next.map(PageCursor) }
+    }
+}
