@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
-use crate::types::ids::{FormatLevel, Revision, ShardId, Term};
+use crate::types::ids::{EntryId, FormatLevel, Revision, ShardId, Term};
 
 /// A message from or to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +38,11 @@ pub enum ControlMessage {
     ClockReply(ClockReading),
     /// A store tells the controller that it has no disk space for replicas. Needs [`FormatLevel::RETENTION`].
     DiskFull,
+    /// The controller orders a shard's leader to split it. Needs [`FormatLevel::SPLITS`], like the next one.
+    Split(ShardId),
+    /// These shards were split, each by this committed entry; parents come before their children. A store tells the
+    /// controller, and also the stores that may still have a replica of such a shard.
+    Splits(Vec<(ShardId, EntryId)>),
 }
 
 /// Identifies a request for the time. The reply repeats it.
@@ -79,6 +84,7 @@ impl ControlMessage {
                 FormatLevel::RETENTION
             }
             ControlMessage::NamespacesKnown(_) => FormatLevel::RETENTION,
+            ControlMessage::Split(_) | ControlMessage::Splits(_) => FormatLevel::SPLITS,
             _ => FormatLevel::CLUSTERS,
         }
     }
@@ -95,6 +101,8 @@ const NAMESPACES_KNOWN: u8 = 30;
 const CLOCK_REQUEST: u8 = 7;
 const CLOCK_REPLY: u8 = 8;
 const DISK_FULL: u8 = 9;
+const SPLIT: u8 = 40;
+const SPLITS: u8 = 41;
 
 impl Encode for ControlMessage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -141,6 +149,14 @@ impl Encode for ControlMessage {
                 reading.put(out);
             }
             ControlMessage::DiskFull => out.push(DISK_FULL),
+            ControlMessage::Split(shard) => {
+                out.push(SPLIT);
+                shard.put(out);
+            }
+            ControlMessage::Splits(splits) => {
+                out.push(SPLITS);
+                splits.put(out);
+            }
         }
     }
 
@@ -157,6 +173,8 @@ impl Encode for ControlMessage {
             CLOCK_REQUEST => ControlMessage::ClockRequest(Encode::take(rest)?),
             CLOCK_REPLY => ControlMessage::ClockReply(Encode::take(rest)?),
             DISK_FULL => ControlMessage::DiskFull,
+            SPLIT => ControlMessage::Split(Encode::take(rest)?),
+            SPLITS => ControlMessage::Splits(Encode::take(rest)?),
             _ => return Err(DecodeError("unknown message of the controller")),
         })
     }

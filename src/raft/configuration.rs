@@ -45,6 +45,8 @@ const PREFIX: [u8; 2] = [2, 5];
 const PLACED_PREFIX: [u8; 2] = [2, 7];
 /// The payload of a new leader's first entry (no-op).
 pub const NO_OP: [u8; 2] = [2, 0];
+/// The payload of the entry that ends the log of a shard that splits.
+pub const SPLIT: [u8; 2] = [2, 16];
 
 const FLAG_INCOMING: u8 = 1;
 const FLAG_OUTGOING: u8 = 2;

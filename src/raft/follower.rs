@@ -74,8 +74,8 @@ impl Group {
     }
 
     /// Reduces an append to what may be written on a full disk: entries that are in the log already, and those without
-    /// which the group makes no progress. These are configurations, and no-ops, without which a new leader commits
-    /// nothing. If nothing new remains, the append becomes an empty one at the index up to which the logs are known to
+    /// which the group makes no progress. These are configurations, split entries, and no-ops, without which a new leader
+    /// commits nothing. If nothing new remains, the append becomes an empty one at the index up to which the logs are known to
     /// match. It is not rejected, because then the leader would send the same entries again and again.
     pub fn strip_for_full_disk(&self, envelope: &mut Envelope) {
         let follows = envelope.term == self.term && self.leader == Some(envelope.from);
@@ -83,7 +83,8 @@ impl Group {
         let before = self.log.before().index;
         let is_there = |id: EntryId| id.index < before || self.log.holds(id);
         let is_spared = |entry: &&Entry| {
-            is_there(entry.id()) || entry.payload[..] == NO_OP || Configuration::decode(&entry.payload).is_some()
+            let is_marker = entry.payload[..] == NO_OP || entry.is_split();
+            is_there(entry.id()) || is_marker || Configuration::decode(&entry.payload).is_some()
         };
         let spared = entries.iter().take_while(is_spared).count();
         let verified = if follows { self.verified } else { Index(0) };

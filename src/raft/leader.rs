@@ -9,6 +9,7 @@ use super::idle::Activity;
 use super::progress::{Flow, Progress};
 use super::reads::ReadRounds;
 use super::snapshot_transfer::{CheckpointSender, Offer};
+use super::split::Split;
 use super::{Conditions, Effects, Entry, Group, Message, Notice, Refusal, Role, log, quorum};
 use crate::mutant::mutant;
 use crate::raft::configuration::NO_OP;
@@ -24,7 +25,7 @@ pub(super) struct Leader {
     /// The other members, sorted by id.
     pub(super) peers: Vec<Progress>,
     /// Its own log is durable up to here.
-    durable: Index,
+    pub(super) durable: Index,
     /// It has sent itself an acknowledgement up to here, which arrives when the entries are durable.
     acknowledging: Index,
     pub(super) heartbeat_at: Micros,
@@ -35,6 +36,7 @@ pub(super) struct Leader {
     released: Index,
     pub(super) reads: ReadRounds,
     transfer: Option<Transfer>,
+    pub(super) split: Option<Split>,
     /// The checkpoint for followers that are too far behind for the log.
     pub(super) offer: Option<Rc<Offer>>,
     /// The owner has been asked to provide one.
@@ -66,6 +68,7 @@ impl Leader {
             released: group.commit,
             reads: ReadRounds::default(),
             transfer: None,
+            split: group.inherited_split(),
             offer: None,
             offer_wanted: false,
         };
@@ -168,12 +171,7 @@ impl Group {
     /// # Errors
     /// Why it was refused. The entry is in no log then.
     pub fn propose(&mut self, payload: Vec<u8>, effects: &mut Effects) -> Result<Index, Refusal> {
-        if self.faulty.is_some() {
-            return Err(Refusal::Faulty);
-        }
-        if self.is_transferring() {
-            return Err(Refusal::Transferring);
-        }
+        self.check_may_propose()?;
         let Role::Leader(leader) = &mut self.role else { return Err(Refusal::NotLeader { leader: self.leader }) };
         if leader.uncommitted_bytes + payload.len() > GROUP_UNCOMMITTED_BYTES_MAX && !mutant!("proposals-unbounded") {
             return Err(Refusal::Overloaded);
@@ -186,6 +184,20 @@ impl Group {
         Ok(index)
     }
 
+    /// Refuses while the log must not grow.
+    #[inline]
+    pub(super) fn check_may_propose(&self) -> Result<(), Refusal> {
+        if self.faulty.is_some() {
+            Err(Refusal::Faulty)
+        } else if self.is_transferring() {
+            Err(Refusal::Transferring)
+        } else if self.is_splitting() {
+            Err(Refusal::Splitting)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Appends the first entry of a new leader. The very first entry of a group's log is the group's configuration: so
     /// a replica that gets the log from its beginning knows the members at each index.
     pub(super) fn append_first(&mut self, effects: &mut Effects) {
@@ -194,7 +206,7 @@ impl Group {
         self.append_own(payload, effects);
     }
 
-    fn append_own(&mut self, payload: Vec<u8>, effects: &mut Effects) -> Index {
+    pub(super) fn append_own(&mut self, payload: Vec<u8>, effects: &mut Effects) -> Index {
         let index = self.log.last().index.next();
         let entry = Entry { term: self.term, index, payload: Rc::new(payload) };
         if let Role::Leader(leader) = &mut self.role {
@@ -224,6 +236,9 @@ impl Group {
         let (at, configuration) = self.history.latest();
         if leader.is_transferring() {
             return Err(Refusal::Transferring);
+        }
+        if leader.split.is_some() {
+            return Err(Refusal::Splitting);
         }
         let settled = leader.has_committed(self.commit) || mutant!("changed-before-the-own-term-commits");
         let alone = (at <= self.commit && !configuration.is_joint()) || mutant!("changes-overlap");
@@ -272,6 +287,9 @@ impl Group {
         let Role::Leader(leader) = &mut self.role else { return Err(Refusal::NotLeader { leader: self.leader }) };
         if leader.is_transferring() {
             return Err(Refusal::Transferring);
+        }
+        if leader.split.is_some() {
+            return Err(Refusal::Splitting);
         }
         let votes = self.history.latest().1.member(to).is_some_and(|member| member.incoming);
         if !votes || to == self.me {
@@ -331,6 +349,9 @@ impl Group {
 
     /// Sends what has accumulated at a leader.
     pub(super) fn flush_leader(&mut self, now: Micros, effects: &mut Effects) {
+        if self.is_splitting() {
+            self.advance_split(now, effects);
+        }
         let Role::Leader(leader) = &mut self.role else { return };
         let last = self.log.last();
         if leader.activity.is_idle()

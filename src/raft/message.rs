@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use super::configuration::Configuration;
+use super::configuration::{Configuration, SPLIT};
 use super::reads::ReadAnswer;
 use super::snapshot_transfer::{Bytes, CheckpointId, CheckpointWork};
 use crate::types::ids::{AppendNumber, EntryId, Index, ReadNumber, ReplicaId, Round, ShardId, Term};
@@ -25,6 +25,12 @@ impl Entry {
     #[must_use]
     pub fn id(&self) -> EntryId {
         EntryId { index: self.index, term: self.term }
+    }
+
+    /// Whether this is a split entry. No entry behind it is ever applied.
+    #[must_use]
+    pub fn is_split(&self) -> bool {
+        self.payload[..] == SPLIT
     }
 }
 

@@ -75,7 +75,7 @@
 //!
 //! Letters and numbers are the rules in [`proof`].
 //!
-//! - **Splitting and merging shards**, and moving the deduplication state of sessions with the keys (H7).
+//! - **Merging shards** (H7).
 //! - **Leader leases** (D5). A linearizable read costs a round of heartbeats, which it shares with other waiting reads.
 //! - **Witnesses** (E10): voters that store no data.
 //! - **Repair of single records from other replicas** (G4). A damaged node is rebuilt as a new one.
@@ -99,6 +99,7 @@ pub mod proof;
 pub mod quorum;
 pub mod reads;
 pub mod snapshot_transfer;
+mod split;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -213,6 +214,9 @@ pub enum Refusal {
     /// A leadership transfer is in progress.
     #[error("a leadership transfer is in progress")]
     Transferring,
+    /// A split is in progress.
+    #[error("a split is in progress")]
+    Splitting,
     /// Too many requests or bytes are waiting already.
     #[error("too much under way")]
     Overloaded,

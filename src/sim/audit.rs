@@ -12,7 +12,8 @@ pub use super::workload::{ClientRequest, Workload};
 use super::workload::{CountersAsked, reply_of};
 use crate::client::ClientError;
 use crate::client::core::Answer;
-use crate::types::ids::{Index, Micros, ShardId, Term};
+use crate::raft::configuration::SPLIT;
+use crate::types::ids::{EntryId, Index, Micros, ShardId, Term};
 use crate::types::namespace::Namespace;
 use crate::wal::Record;
 
@@ -102,6 +103,11 @@ fn read(records: &[Record]) -> BTreeMap<ShardId, Vec<AuditedLog>> {
                 log.entries.split_off(&log.commit.next());
                 log.is_removed = true;
                 replicas.extend(matches!(record, Record::ReplicaAdded { .. }).then(AuditedLog::default));
+            }
+            Record::Split { entry: EntryId { index, term }, .. } => {
+                log.entries.split_off(index);
+                log.entries.insert(*index, (*term, Rc::new(SPLIT.to_vec())));
+                log.commit = *index;
             }
             Record::Checkpoint { .. } => {}
         }

@@ -247,10 +247,10 @@ fn replay_entries(records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, Repl
                 replay.entries.push((*index, gone.into_iter().map(LoggedChange::Emptied).collect()));
             }
             Command::Meta(batch) => meta.batch(batch)?,
-            Command::NoOp | Command::Configuration | Command::Check(_) if *shard != ShardId::META => {
+            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Split if *shard != ShardId::META => {
                 found.entry(*shard).or_default().entries.push((*index, Vec::new()));
             }
-            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Map(_) => {}
+            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Split | Command::Map(_) => {}
         }
     }
     Ok((found, meta))

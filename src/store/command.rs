@@ -7,6 +7,7 @@
 //! timed    varint seconds since 1970, by the leader's clock │ as batch; from format level 3 on
 //! expire   varint session: this one and all before it have expired
 //! map      the meta shard's cluster map (cluster)
+//! split    (nothing): ends the log of a shard that splits; from format level 6 on
 //! members  the configuration of the Raft group, which also writes it (raft/configuration.rs)
 //! meta     varint microseconds since the leader's last entry │ meta parts, one after another to the end
 //!
@@ -132,6 +133,8 @@ pub enum Command<'a> {
     Meta(MetaBatch<'a>),
     /// The members of the group. Only the Raft group reads it.
     Configuration,
+    /// The last entry of a counting shard that splits. It changes nothing: the store divides the state before it.
+    Split,
 }
 
 /// A command that cannot be read. Its checksum was right, so a newer version wrote it, or there is a bug.
@@ -144,7 +147,7 @@ const KIND_BATCH: u8 = 1;
 const KIND_MAP: u8 = 2;
 const KIND_EXPIRE: u8 = 3;
 const KIND_META: u8 = 4;
-// 5 and 7 are configurations, which the Raft group writes.
+// 5 and 7 are configurations, and 16 is the split entry. The Raft group writes them.
 const KIND_ENDED: u8 = 6;
 const KIND_TIMED: u8 = 8;
 const KIND_PERIODS: u8 = 9;
@@ -408,6 +411,7 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
             Ok(Command::Batch(Batch { epoch, time, rest }))
         }
         [COMMAND_FORMAT, KIND_MAP, map @ ..] => Ok(Command::Map(map)),
+        _ if entry == raft::SPLIT => Ok(Command::Split),
         [COMMAND_FORMAT, KIND_EXPIRE, content @ ..] => {
             let mut rest = CommandReader(content);
             let expired_up_to = SessionId(rest.varint()?);

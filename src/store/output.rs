@@ -21,7 +21,7 @@ use crate::store::input::Input;
 use crate::store::part::PartReply;
 use crate::store::peer::PeerMessage;
 use crate::store::scrub::ScrubNotice;
-use crate::types::ids::{Index, Micros, ReplicaId, Revision, SessionId, ShardId, StoreId, Term};
+use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Revision, SessionId, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
 
@@ -69,6 +69,15 @@ pub enum ReplicaEvent {
         shard: ShardId,
         /// The replica.
         replica: ReplicaId,
+    },
+    /// A replica here was divided into those of two child shards.
+    Split {
+        /// The parent shard.
+        shard: ShardId,
+        /// Its last entry.
+        entry: EntryId,
+        /// The children, the one with the lower hashes first.
+        children: [ShardId; 2],
     },
     /// A replica elsewhere has lost log entries that it had acknowledged: its disk was replaced, or ignores fsync. Its
     /// node has to be replaced.

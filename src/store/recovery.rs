@@ -302,7 +302,7 @@ impl Recovering {
             return Ok(());
         }
         let known = match record {
-            Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {
+            Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } | Record::Split { .. } => {
                 return Err("its replica is added or removed in between".into());
             }
             Record::HardState { commit, .. } => commit,

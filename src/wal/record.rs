@@ -5,7 +5,7 @@
 //!  4  u32  payload bytes
 //!  8  u64  LSN: position of the stream just past this record
 //! 16  u64  term
-//! 24  u64  index          (of an entry, or of the last one that a truncation keeps; otherwise 0)
+//! 24  u64  index          (of an entry, of a split entry, or of the last one that a truncation keeps; otherwise 0)
 //! 32  u64  commit index of the shard when the record was written
 //! 40  u32  shard          (records of the log itself: 0)
 //! 44  u8   kind, 3 zero bytes
@@ -23,6 +23,8 @@ use crate::wal::CheckpointPair;
 
 /// Bytes before a record's payload.
 pub const RECORD_HEADER_BYTES: usize = 48;
+/// The payload of [`Record::Split`]: u64 replica, u32 lower child, u32 upper child.
+pub(super) const SPLIT_PAYLOAD_BYTES: usize = 16;
 
 /// The kind of a record. The numbers are on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +48,8 @@ pub enum RecordKind {
     ReplicaAdded = 8,
     /// A replica was removed from its group.
     ReplicaRemoved = 9,
+    /// A replica was divided into those of two child shards.
+    Split = 10,
 }
 
 impl RecordKind {
@@ -60,6 +64,7 @@ impl RecordKind {
             7 => RecordKind::ReceivedCheckpoint,
             8 => RecordKind::ReplicaAdded,
             9 => RecordKind::ReplicaRemoved,
+            10 => RecordKind::Split,
             _ => return None,
         })
     }
@@ -132,6 +137,19 @@ pub enum Record {
         /// The replica.
         replica: ReplicaId,
     },
+    /// The shard's log ends with a split entry, and a replica of each child begins with its part of the state. All entries
+    /// before the split entry are committed, and precede this record. The split entry itself may be missing, or other
+    /// entries may have its index. A later `ReplicaRemoved` frees the shard's log and checkpoints.
+    Split {
+        /// The parent shard.
+        shard: ShardId,
+        /// Its replica. Those of the children have the same id.
+        replica: ReplicaId,
+        /// The split entry. The logs of the children continue after it.
+        entry: EntryId,
+        /// The children, the one with the lower hashes first.
+        children: [ShardId; 2],
+    },
 }
 
 impl Record {
@@ -145,7 +163,8 @@ impl Record {
             | Record::Truncate { shard, .. }
             | Record::ReceivedCheckpoint { shard, .. }
             | Record::ReplicaAdded { shard, .. }
-            | Record::ReplicaRemoved { shard, .. } => shard,
+            | Record::ReplicaRemoved { shard, .. }
+            | Record::Split { shard, .. } => shard,
         }
     }
 
@@ -158,6 +177,7 @@ impl Record {
                 Record::Entry { payload, .. } => payload.len(),
                 Record::Checkpoint { .. } | Record::ReceivedCheckpoint { .. } => CheckpointPair::BYTES,
                 Record::Truncate { .. } => 0,
+                Record::Split { .. } => SPLIT_PAYLOAD_BYTES,
             }
     }
 }

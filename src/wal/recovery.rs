@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::disk_op::{AlignedBuffer, parse_segment_file_name, segment_file_name};
-use super::record::{Chain, RECORD_HEADER_BYTES, Record, RecordHeader, RecordKind};
+use super::record::{Chain, RECORD_HEADER_BYTES, Record, RecordHeader, RecordKind, SPLIT_PAYLOAD_BYTES, u32_at};
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::segment_dir::SegmentDir;
 use super::writer::{UsedSegment, WRITE_START_BYTES, update_group};
@@ -590,6 +590,13 @@ pub(super) fn parse_record(header: &RecordHeader, payload: &[u8]) -> Result<Reco
         }
         RecordKind::Truncate if payload.is_empty() => Ok(Record::Truncate { shard, last: EntryId { index, term } }),
         RecordKind::Truncate => Err("a truncation record has unexpected content"),
+        RecordKind::Split if payload.len() == SPLIT_PAYLOAD_BYTES => Ok(Record::Split {
+            shard,
+            replica: replica(&payload[..8])?,
+            entry: EntryId { index, term },
+            children: [8, 12].map(|at| ShardId(u32_at(payload, at))),
+        }),
+        RecordKind::Split => Err("a split record has the wrong length"),
         RecordKind::WriteStart | RecordKind::SegmentStart => {
             Err("a start or header record is not at the start of a write")
         }
@@ -604,9 +611,7 @@ fn replica(payload: &[u8]) -> Result<ReplicaId, &'static str> {
 /// Checks what must hold for every record, whatever its content.
 fn check_record(groups: &BTreeMap<ShardId, GroupState>, record: &Record) -> Result<(), &'static str> {
     let group = |shard| groups.get(&shard).copied().unwrap_or_default();
-    if group(record.shard()).has_ended && !matches!(record, Record::ReplicaAdded { .. }) {
-        return Err("there are records of a replica after its removal");
-    }
+    check_life_cycle(group(record.shard()), record)?;
     match *record {
         Record::HardState { shard, term, vote, commit } => {
             let group = group(shard);
@@ -670,6 +675,35 @@ fn check_record(groups: &BTreeMap<ShardId, GroupState>, record: &Record) -> Resu
                 return Err("a replica is removed that does not exist");
             }
         }
+        Record::Split { shard, replica, entry, children } => {
+            if children[0] <= shard || children[1] <= children[0] || children.iter().any(|one| groups.contains_key(one))
+            {
+                return Err("the children of a split are not new");
+            }
+            check_split(group(shard), replica, entry)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a replica that was removed or split has only the records that may follow that.
+fn check_life_cycle(group: GroupState, record: &Record) -> Result<(), &'static str> {
+    if group.has_ended && !matches!(record, Record::ReplicaAdded { .. }) {
+        return Err("there are records of a replica after its removal");
+    }
+    if group.is_split && !matches!(record, Record::Checkpoint { .. } | Record::ReplicaRemoved { .. }) {
+        return Err("there are records of a replica after its split");
+    }
+    Ok(())
+}
+
+fn check_split(parent: GroupState, replica: ReplicaId, entry: EntryId) -> Result<(), &'static str> {
+    if replica == ReplicaId::NONE || (parent.replica != ReplicaId::NONE && parent.replica != replica) {
+        return Err("a replica is split that does not exist");
+    }
+    let follows_log = (1..u64::MAX).contains(&entry.index.0) && entry.index.0 - 1 <= parent.last_index.0;
+    if !follows_log || entry.term > parent.term {
+        return Err("a split entry does not follow the log");
     }
     Ok(())
 }

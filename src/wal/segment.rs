@@ -10,7 +10,7 @@
 //!  64  u32   chain there, u32 zero    72  u64  oldest epoch still needed
 //!  80  u64   LSN at the start of this segment
 //!  88  groups, 184 bytes each, ascending by shard:
-//!        u32 shard, u32 zero, u64 replica, u64 1 if it was removed, u64 term, u64 vote, u64 commit,
+//!        u32 shard, u32 zero, u64 replica, u64 flags (1 removed, 2 split), u64 term, u64 vote, u64 commit,
 //!        u64 first index still in the log, u64 last index, u64 its term,
 //!        the usable checkpoints, 2 × 56: u64 number, index and term of A, index and term of B, bytes, digest
 //! ```
@@ -23,13 +23,15 @@
 //! or a checkpoint (rule W4).
 
 use super::record::{u32_at, u64_at};
-use crate::types::ids::{ClusterId, Index, Lsn, NodeId, ReplicaId, SegmentEpoch, ShardId, Term};
+use crate::types::ids::{ClusterId, EntryId, Index, Lsn, NodeId, ReplicaId, SegmentEpoch, ShardId, Term};
 use crate::wal::CheckpointPair;
 
 /// Version of the log's layout. Later versions must read it, or migrate it.
 pub const WAL_FORMAT: u32 = 4;
 
 const FIXED_BYTES: usize = 88;
+const FLAG_ENDED: u64 = 1;
+const FLAG_SPLIT: u64 = 2;
 const GROUP_NUMBERS: usize = 9;
 const GROUP_BYTES: usize = GROUP_NUMBERS * 8 + CheckpointPair::BYTES;
 
@@ -41,6 +43,8 @@ pub struct GroupState {
     pub replica: ReplicaId,
     /// That replica, or the one that the store was formatted with, was removed: the store has no replica of this shard.
     pub has_ended: bool,
+    /// The replica was split. Until it has also ended, its log and checkpoints are kept for its children.
+    pub is_split: bool,
     /// Current term.
     pub term: Term,
     /// Replica voted for in it; 0 is nobody.
@@ -62,6 +66,12 @@ impl GroupState {
     #[must_use]
     pub fn of(self, replica: ReplicaId) -> GroupState {
         if self.replica == replica { self } else { GroupState::default() }
+    }
+
+    /// The split entry, if the replica was split. The log remembers it for ever.
+    #[must_use]
+    pub fn split_entry(&self) -> Option<EntryId> {
+        self.is_split.then_some(EntryId { index: self.last_index, term: self.last_term })
     }
 
     /// Entries up to this index are no longer needed.
@@ -133,7 +143,7 @@ impl SegmentHeader {
             let numbers: [u64; GROUP_NUMBERS] = [
                 u64::from(shard.0),
                 group.replica.0,
-                u64::from(group.has_ended),
+                (u64::from(group.has_ended) * FLAG_ENDED) | (u64::from(group.is_split) * FLAG_SPLIT),
                 group.term.0,
                 group.vote.0,
                 group.commit.0,
@@ -170,7 +180,8 @@ impl SegmentHeader {
                     u32::try_from(number(0)).map_err(|_| "a shard number of the segment header is too large")?;
                 let state = GroupState {
                     replica: ReplicaId(number(1)),
-                    has_ended: number(2) != 0,
+                    has_ended: number(2) & FLAG_ENDED != 0,
+                    is_split: number(2) & FLAG_SPLIT != 0,
                     term: Term(number(3)),
                     vote: ReplicaId(number(4)),
                     commit: Index(number(5)),

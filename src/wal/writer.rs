@@ -25,7 +25,7 @@ use super::sector::{disk_bytes, spread, stream_capacity};
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::{WalConfig, WalIdentity};
 use crate::mutant::mutant;
-use crate::types::ids::{Index, Lsn, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
+use crate::types::ids::{EntryId, Index, Lsn, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_PREPARE_RETRY_MICROS, WAL_SEGMENTS_AHEAD};
 use crate::wal::{CheckpointPair, DiskDone, DiskError};
 
@@ -686,6 +686,12 @@ fn seal_record(chain: &mut Chain, stream: &mut Vec<u8>, lsn: Lsn, record: &Recor
             };
             chain.seal(stream, &header, &[]);
         }
+        Record::Split { shard, replica, entry, children: [lower, upper] } => {
+            let (term, index) = (entry.term, entry.index);
+            let header = RecordHeader { shard: *shard, term, index, ..own_header(RecordKind::Split, lsn) };
+            let payload = [&replica.0.to_le_bytes()[..], &lower.0.to_le_bytes(), &upper.0.to_le_bytes()].concat();
+            chain.seal(stream, &header, &payload);
+        }
     }
 }
 
@@ -729,7 +735,16 @@ pub(super) fn update_group(groups: &mut BTreeMap<ShardId, GroupState>, record: &
             groups.insert(shard, GroupState { replica, ..GroupState::default() });
         }
         Record::ReplicaRemoved { shard, replica } => {
-            groups.insert(shard, GroupState { replica, has_ended: true, ..GroupState::default() });
+            let split = groups.get(&shard).and_then(GroupState::split_entry);
+            let EntryId { index: last_index, term: last_term } = split.unwrap_or_default();
+            let ended = GroupState { replica, has_ended: true, ..GroupState::default() };
+            groups.insert(shard, GroupState { is_split: split.is_some(), last_index, last_term, ..ended });
+        }
+        Record::Split { shard, replica, entry: EntryId { index, term }, children } => {
+            let parent = groups.entry(shard).or_default();
+            *parent = GroupState { is_split: true, commit: index, last_index: index, last_term: term, ..*parent };
+            let child = GroupState { replica, term, commit: index, first_index: index.next(), ..GroupState::default() };
+            groups.extend(children.map(|shard| (shard, GroupState { last_index: index, last_term: term, ..child })));
         }
     }
 }

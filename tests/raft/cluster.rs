@@ -366,7 +366,10 @@ impl Node {
                     disk.configuration = (at, configuration.clone());
                 }
             }
-            Record::Checkpoint { .. } | Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {}
+            Record::Checkpoint { .. }
+            | Record::ReplicaAdded { .. }
+            | Record::ReplicaRemoved { .. }
+            | Record::Split { .. } => {}
         }
     }
 }
@@ -414,6 +417,7 @@ fn record_text(record: &Record) -> String {
         Record::Truncate { last, .. } => format!("end at {}/{}", last.index, last.term),
         Record::ReceivedCheckpoint { .. } => "installation".into(),
         Record::Checkpoint { .. } => "checkpoint".into(),
+        Record::Split { .. } => "split".into(),
         Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => "another replica".into(),
     }
 }

@@ -121,6 +121,7 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         "Snapshot transfers received: replicas restored from another one's checkpoint.",
         |report| report.metrics.snapshot_transfers as f64,
     ),
+    ("dkc_replica_splits_total", "Replicas here that were split.", |report| report.metrics.replica_splits as f64),
     ("dkc_replica_check_passes_total", "Passes of replica checks over a shard that was led here.", |report| {
         report.metrics.replica_check_passes as f64
     }),

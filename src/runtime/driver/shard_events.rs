@@ -66,6 +66,10 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
         ReplicaEvent::Ends { shard, replica } => {
             tracing::info!(store, shard = shard.0, replica = replica.0, "replica removed");
         }
+        ReplicaEvent::Split { shard, entry, children: [lower, upper] } => {
+            let index = entry.index.0;
+            tracing::info!(store, shard = shard.0, index, lower = lower.0, upper = upper.0, "replica split");
+        }
         ReplicaEvent::Lost { shard, replica } => tracing::error!(
             store,
             shard = shard.0,

@@ -136,6 +136,8 @@ pub struct Metrics {
     pub snapshot_transfers: u64,
     /// Passes of replica checks that leaders here have finished.
     pub replica_check_passes: u64,
+    /// Replicas here that were split.
+    pub replica_splits: u64,
     /// Mismatches that they have found.
     pub replica_mismatches: u64,
     /// The Redis commands that all stores of the node have refused, by name.
@@ -184,6 +186,10 @@ impl Metrics {
                 self.leader_changes += u64::from(before.is_some_and(|before| before != *leader));
             }
             ReplicaEvent::CaughtUpByCheckpoint { .. } => self.snapshot_transfers += 1,
+            ReplicaEvent::Split { shard, .. } => {
+                self.leaders.remove(shard);
+                self.replica_splits += 1;
+            }
             ReplicaEvent::CheckPassEnded { .. } => self.replica_check_passes += 1,
             ReplicaEvent::Mismatch { .. } => self.replica_mismatches += 1,
             ReplicaEvent::LeaderAnnounced { .. }

@@ -82,7 +82,8 @@ impl World {
                 Record::HardState { .. }
                 | Record::Checkpoint { .. }
                 | Record::ReplicaAdded { .. }
-                | Record::ReplicaRemoved { .. } => {}
+                | Record::ReplicaRemoved { .. }
+                | Record::Split { .. } => {}
             }
         }
         Ok(())

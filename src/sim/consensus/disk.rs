@@ -57,7 +57,7 @@ impl DurableReplica {
             Record::ReplicaAdded { replica, .. } => {
                 *self = DurableReplica { replica: *replica, ..DurableReplica::default() }
             }
-            Record::ReplicaRemoved { .. } => return Err("log: nobody removes a replica here".into()),
+            Record::ReplicaRemoved { .. } | Record::Split { .. } => return Err("log: no replica ends here".into()),
             Record::HardState { term, vote, commit, .. } => {
                 let vote_moves = *term == self.term && self.vote != ReplicaId::NONE && *vote != self.vote;
                 if *term < self.term || vote_moves || *commit > self.last().index {

@@ -54,6 +54,7 @@ impl TrueStore {
                 Record::ReceivedCheckpoint { .. } | Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {
                     entries.clear();
                 }
+                Record::Split { entry, .. } => entries.retain(|index, _| *index < entry.index),
                 Record::HardState { .. } | Record::Checkpoint { .. } => {}
             }
             Ok(())

@@ -175,6 +175,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Ended(_) => level = FormatLevel::CLUSTERS,
         Command::Periods(_) => level = FormatLevel::RETENTION,
         Command::Check(_) => level = FormatLevel::CALLS,
+        Command::Split => level = FormatLevel::SPLITS,
         Command::Batch(mut batch) => {
             level = batch.time.map_or(level, |_| FormatLevel::TIMES);
             while let Some(part) = batch.next_part()? {

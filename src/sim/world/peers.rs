@@ -534,6 +534,7 @@ impl World {
             }
             StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } => self.note_check_event(event)?,
             StoreEvent::CaughtUpByCheckpoint { .. } => self.report.installed += 1,
+            StoreEvent::Split { .. } => {}
             StoreEvent::DamagedCheckpoints { shard, replica } => {
                 return Err(format!("replica {replica} of shard {shard} finds each checkpoint damaged"));
             }

@@ -77,7 +77,7 @@ impl CountingShard {
         results: &mut EntryResults,
     ) -> Result<(), ApplyError> {
         match command {
-            Command::NoOp | Command::Configuration => {}
+            Command::NoOp | Command::Configuration | Command::Split => {}
             Command::Batch(batch) => self.apply_batch(routing_seed, index, batch, results)?,
             Command::Expire(expired_up_to) => self.windows.expire(expired_up_to),
             Command::Ended(ranges) => self.windows.end(&ranges),

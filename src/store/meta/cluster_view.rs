@@ -109,6 +109,7 @@ impl Store {
             ControlMessage::DiskFull => self.controller.note_disk_full(self.now, from.node),
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}
+            ControlMessage::Split(_) | ControlMessage::Splits(_) => {}
             ControlMessage::Clock(unix_micros) => self.note_clock(from.node, unix_micros),
             ControlMessage::Time(unix_micros) => self.set_time(from, unix_micros),
             ControlMessage::ClockRequest(probe) => self.answer_clock_request(from, probe),

@@ -53,7 +53,12 @@ impl MetaShard {
             Command::NoOp | Command::Configuration => {}
             Command::Map(encoded) => self.map = Some(ClusterMap::decode(encoded).map_err(ApplyError::Map)?),
             Command::Meta(batch) => self.apply_batch(*batch, results)?,
-            Command::Batch(_) | Command::Expire(_) | Command::Ended(_) | Command::Periods(_) | Command::Check(_) => {
+            Command::Batch(_)
+            | Command::Expire(_)
+            | Command::Ended(_)
+            | Command::Periods(_)
+            | Command::Check(_)
+            | Command::Split => {
                 return Err(ApplyError::WrongShard);
             }
         }

@@ -220,7 +220,7 @@ fn find_replicas(log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId,
                 Record::ReplicaAdded { replica: id, .. } | Record::ReplicaRemoved { replica: id, .. } => {
                     (replica.since, replica.logged_id, replica.kept) = (lsn, id, CheckpointPair::default());
                 }
-                Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } => {}
+                Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } | Record::Split { .. } => {}
             }
         }
         Found::Groups(groups) => {

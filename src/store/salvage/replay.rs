@@ -123,7 +123,7 @@ impl Replay {
                 self.commit(from.index);
             }
             // `since` is after the last of them.
-            Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {}
+            Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } | Record::Split { .. } => {}
         }
     }
 

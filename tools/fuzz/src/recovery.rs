@@ -324,7 +324,8 @@ impl Log {
                 | Record::Truncate { .. }
                 | Record::ReceivedCheckpoint { .. }
                 | Record::ReplicaAdded { .. }
-                | Record::ReplicaRemoved { .. } => false,
+                | Record::ReplicaRemoved { .. }
+                | Record::Split { .. } => false,
             };
             assert!(repeated, "{record:?} is given up, and nothing repeats it: {after:?}");
         }

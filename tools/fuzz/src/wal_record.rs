@@ -12,7 +12,7 @@
 use dkc::cluster::ClusterMap;
 use dkc::cluster::codec::Encode;
 use dkc::cluster::state::ClusterCommand;
-use dkc::raft::configuration::Configuration;
+use dkc::raft::configuration::{Configuration, SPLIT};
 use dkc::store::command::{
     self, Batch, Command, CommandError, CommandPart, ExpiredPeriods, MetaBatch, MetaPart, Original, Stamped,
 };
@@ -117,6 +117,7 @@ fn check_entry(entry: &[u8]) {
     assert!(peak <= allowed, "an entry is read in place");
     match command {
         Ok(Command::NoOp) => assert_eq!(entry, command::no_op()),
+        Ok(Command::Split) => assert_eq!(entry, SPLIT),
         Ok(Command::Map(encoded)) => {
             assert_eq!(entry, command::map(encoded));
             check_map(encoded);

@@ -350,7 +350,12 @@ fn write_header(out: &mut dyn Write, store: StoreId, header: &SegmentHeader) -> 
 }
 
 fn write_group(out: &mut dyn Write, shard: ShardId, group: &GroupState) -> io::Result<()> {
-    let GroupState { replica, has_ended, term, vote, commit, first_index, last_index, last_term, kept } = group;
+    let GroupState { replica, has_ended, is_split, term, vote, commit, first_index, last_index, last_term, kept } =
+        group;
+    if *is_split {
+        let files = if *has_ended { "" } else { "; its files are kept until both children have a checkpoint" };
+        return writeln!(out, "    shard {shard}: was split at entry {last_index} (term {last_term}){files}");
+    }
     if *has_ended {
         return writeln!(out, "    shard {shard}: replica {replica} was removed");
     }
@@ -411,6 +416,7 @@ fn json_of_group(shard: ShardId, group: &GroupState) -> Value {
         "shard": shard.0,
         "replica": group.replica.0,
         "has_ended": group.has_ended,
+        "is_split": group.is_split,
         "term": group.term.0,
         "vote": group.vote.0,
         "commit": group.commit.0,
@@ -464,6 +470,10 @@ impl RecordColumns {
             Record::ReplicaAdded { shard, .. } => {
                 RecordColumns { kind: "begin", shard, term: Term(0), index: None, commit: Index(0), bytes }
             }
+            Record::Split { shard, entry, .. } => {
+                let (term, index) = (entry.term, entry.index);
+                RecordColumns { kind: "split", shard, term, index: Some(index), commit: index, bytes }
+            }
             Record::ReplicaRemoved { shard, .. } => {
                 RecordColumns { kind: "end", shard, term: Term(0), index: None, commit: Index(0), bytes }
             }
@@ -488,7 +498,11 @@ impl<'a> RecordContent<'a> {
             Record::Truncate { .. } => says("the log ends here".to_owned()),
             Record::ReplicaAdded { replica, .. } => says(format!("replica {replica} begins")),
             Record::ReplicaRemoved { replica, .. } => says(format!("replica {replica} was removed")),
+            Record::Split { replica, children: [lower, upper], .. } => {
+                says(format!("replica {replica} continues in shards {lower} and {upper}"))
+            }
             Record::Entry { payload, .. } => match command::decode(payload)? {
+                Command::Split => says("split".to_owned()),
                 Command::NoOp => says("no-op".to_owned()),
                 Command::Configuration => says("configuration".to_owned()),
                 Command::Expire(mark) => says(format!("sessions up to {mark} expire")),
