@@ -1,11 +1,14 @@
 //! A batch: increments that are sent in one request.
 
 use crate::types::error::ErrorCode;
+use crate::types::ids::UnixMillis;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{BATCH_KEYS_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, REQUEST_BYTES_MAX};
-#[cfg(doc)]
-use crate::types::update::Bounds;
-use crate::types::update::Update;
+use crate::types::limits::{
+    BATCH_KEYS_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, OPERATION_CASES_MAX, OPERATIONS_BYTES_MAX,
+    REQUEST_BYTES_MAX,
+};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
+use crate::types::update::{Bounds, Update};
 use thiserror::Error;
 
 /// Increments that fit in one request, or keys to delete. To avoid allocations, [`clear`](Batch::clear) a batch and fill
@@ -15,6 +18,8 @@ pub struct Batch {
     update: Update,
     keys: PackedKeys,
     deltas: Vec<i64>,
+    /// Once a conditional operation was added: all of the batch as operations.
+    operations: Option<Box<Operations>>,
 }
 
 /// Why an increment was not added to a [`Batch`].
@@ -71,10 +76,73 @@ impl Batch {
     /// The key breaks a limit, or the batch is full. The batch is unchanged.
     #[inline]
     pub fn push(&mut self, key: &[u8], delta: i64) -> Result<(), BatchError> {
+        if self.operations.is_some() {
+            return self.push_cases(key, delta, &[addition(delta)]);
+        }
         check_key(&self.keys, key)?;
         self.keys.push(key);
         self.deltas.push(delta);
         Ok(())
+    }
+
+    /// Adds a row of an export. If it creates its key, the key gets the deadline. If the deadline has passed by the
+    /// cluster's clock, the row adds nothing.
+    ///
+    /// # Errors
+    /// As for [`Batch::push`].
+    ///
+    /// # Panics
+    /// As for [`Batch::push_operation`].
+    pub fn push_expiring(&mut self, key: &[u8], delta: i64, deadline: UnixMillis) -> Result<(), BatchError> {
+        let add = Case { until: Some(deadline), ..addition(delta) };
+        self.push_cases(
+            key,
+            delta,
+            &[Case { guard: Guard::Missing, deadline: DeadlineEffect::At(deadline), ..add }, add],
+        )
+    }
+
+    /// Adds a conditional operation. The batch then needs a cluster of format level 6, and its reply has
+    /// [`operations`](crate::wire::client::IncrementReply::operations) instead of new counts. The bounds of the namespace
+    /// apply, unless the batch is of [`Update::AddWithin`] [`Bounds::NONE`].
+    ///
+    /// # Errors
+    /// As for [`Batch::push`].
+    ///
+    /// # Panics
+    /// If there are more than [`OPERATION_CASES_MAX`] cases, or the batch has bounds or deletes.
+    pub fn push_operation(&mut self, key: &[u8], cases: &[Case]) -> Result<(), BatchError> {
+        self.push_cases(key, 0, cases)
+    }
+
+    #[cold]
+    fn push_cases(&mut self, key: &[u8], delta: i64, cases: &[Case]) -> Result<(), BatchError> {
+        assert!(cases.len() <= OPERATION_CASES_MAX, "an operation has at most {OPERATION_CASES_MAX} cases");
+        assert!(
+            matches!(self.update, Update::Add | Update::AddWithin(Bounds::NONE)),
+            "operations have their own bounds"
+        );
+        check_key(&self.keys, key)?;
+        let converted = self.keys.bytes.len() + self.len() * Operations::bytes_of(0, 1);
+        let bytes = self.operations().map_or(converted, Operations::bytes);
+        if bytes + Operations::bytes_of(key.len(), cases.len()) > OPERATIONS_BYTES_MAX {
+            return Err(BatchError::Full);
+        }
+        let operations = self.operations.get_or_insert_with(|| {
+            let mut earlier = Box::<Operations>::default();
+            self.keys.iter().zip(&self.deltas).for_each(|(key, delta)| earlier.push(key, &[addition(*delta)]));
+            earlier
+        });
+        operations.push(key, cases);
+        self.keys.push(key);
+        self.deltas.push(delta);
+        Ok(())
+    }
+
+    /// The batch as conditional operations, if it has any.
+    #[must_use]
+    pub fn operations(&self) -> Option<&Operations> {
+        self.operations.as_deref()
     }
 
     /// Number of increments.
@@ -94,6 +162,7 @@ impl Batch {
         self.keys.bytes.clear();
         self.keys.ends.clear();
         self.deltas.clear();
+        self.operations = None;
     }
 
     /// The keys, one for each increment.
@@ -114,6 +183,11 @@ impl Batch {
     pub fn deltas(&self) -> &[i64] {
         &self.deltas
     }
+}
+
+/// The case that does what a plain increment does.
+fn addition(delta: i64) -> Case {
+    Case::new(Guard::Always, CountEffect::Add(delta), DeadlineEffect::Keep)
 }
 
 /// Checks the length of a key, and that a request with `keys` and their deltas has room for it.

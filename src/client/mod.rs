@@ -42,6 +42,7 @@ pub mod blocking;
 pub mod core;
 #[cfg(feature = "tls")]
 mod credentials;
+mod expiry;
 mod options;
 mod pipeline;
 mod process;
@@ -57,6 +58,7 @@ mod socket_tests;
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
+pub use expiry::{ExpiringCount, TimeToLive};
 pub use options::Options;
 pub use transport::Transport;
 

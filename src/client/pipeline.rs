@@ -13,15 +13,20 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, NodeId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Scope;
-use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, ScanRequest, decode_reply};
+use crate::types::update::Update;
+use crate::wire::client::{
+    Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, SessionStamp, decode_reply,
+};
 use crate::wire::frame::FrameKind;
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZero;
 
 /// What a valid reply to a request looks like.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Expected {
     Welcome,
     Increments { count: usize, values: bool },
+    Operations { count: usize },
     Counts { count: usize },
     Top { k: u32 },
     Recent { k: u32 },
@@ -64,6 +69,7 @@ impl Expected {
             (Expected::Increments { count, values }, Reply::Increment(reply)) => {
                 reply.len() == count && reply.values.len() == if values { count } else { 0 }
             }
+            (Expected::Operations { count }, Reply::Increment(reply)) => reply.operations.len() == count,
             (Expected::Counts { count }, Reply::Get(reply)) => reply.counts.len() == count,
             (Expected::Top { k }, Reply::TopK(reply)) => reply.keys.len() <= k as usize && reply.window.is_none(),
             (Expected::Recent { k }, Reply::TopK(reply)) => reply.keys.len() <= k as usize && reply.window.is_some(),
@@ -120,7 +126,19 @@ impl Pipeline {
         self.request(Expected::Welcome, |encoder, out, id| encoder.login(out, id, &hello, options.token))
     }
 
+    /// Sends a batch as conditional operations. `None` if it has none.
+    pub(super) fn operate(&mut self, batch: &Batch, stamp: Option<&SessionStamp>, input_digest: u64) -> Option<u64> {
+        let operations = batch.operations()?;
+        let (input_digest, unbounded) = (NonZero::new(input_digest), batch.update() != Update::Add);
+        let options = OperateOptions { stamp: stamp.copied(), input_digest, unbounded };
+        let expected = Expected::Operations { count: operations.len() };
+        Some(self.request(expected, |encoder, out, id| encoder.operate(out, id, operations, options)))
+    }
+
     pub(super) fn increment(&mut self, batch: &Batch, want_values: bool) -> u64 {
+        if let Some(id) = self.operate(batch, None, 0) {
+            return id;
+        }
         let expected = Expected::Increments { count: batch.len(), values: want_values };
         self.request(expected, |encoder, out, id| {
             encoder.increment(out, id, batch.keys(), batch.deltas(), want_values, None);

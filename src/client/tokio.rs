@@ -24,6 +24,7 @@
 
 use super::batch::Batch;
 use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, OpId, SubmitError};
+use super::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
 use super::process::{self, Process};
 use super::request_id::RequestId;
 use super::resolved::Resolved;
@@ -33,6 +34,7 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeNumber};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
+use crate::types::operation::{self, Case};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
@@ -183,6 +185,80 @@ impl Client {
     /// As for [`Client::increment`], for all of them together.
     pub async fn delete<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<i64>>, ClientError> {
         super::deleted_counts(&self.update(super::deletion_of(keys)?).await?)
+    }
+
+    /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it then
+    /// expires after `ttl`. See [`blocking::Client::increment_expiring`](super::blocking::Client::increment_expiring). This
+    /// and the next four calls need a cluster of format level 6.
+    ///
+    /// # Errors
+    /// As for [`Client::increment`]. Namespaces with periods refuse a TTL.
+    pub async fn increment_expiring(
+        &self,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        bounds: impl Into<Bounds>,
+        ttl: Duration,
+    ) -> Result<ExpiringCount, ClientError> {
+        let increment = ExpiringIncrement::new(delta, bounds.into(), ttl);
+        let batch = increment.batch(key.as_ref())?;
+        increment.result(&self.update(batch).await?)
+    }
+
+    /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the count before.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # let server = dkc::sim::host::Server::start();
+    /// # let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    /// # runtime.block_on(async {
+    /// # let client = dkc::client::tokio::Client::connect(&[server.endpoint()], Duration::from_secs(10)).await?;
+    /// client.set("quota:7", 100, Some(Duration::from_secs(30 * 86_400))).await?;
+    /// assert!(client.ttl("quota:7").await?.is_some_and(|quota| quota.time_left.is_some()));
+    /// assert_eq!(client.expire("quota:7", None).await?, Some(100));
+    /// assert!(client.ttl("quota:7").await?.is_some_and(|quota| quota.time_left.is_none()));
+    /// # Ok::<(), dkc::client::ClientError>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Client::increment`]. The count must be within the bounds of the namespace.
+    pub async fn set(
+        &self,
+        key: impl AsRef<[u8]>,
+        count: i64,
+        ttl: Option<Duration>,
+    ) -> Result<Option<i64>, ClientError> {
+        let batch = expiry::single_operation(key.as_ref(), &[expiry::set_case(count, ttl)])?;
+        expiry::count_before(&self.update(batch).await?)
+    }
+
+    /// Makes a key expire after `ttl`, or never. Returns its count; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// As for [`Client::increment`].
+    pub async fn expire(&self, key: impl AsRef<[u8]>, ttl: Option<Duration>) -> Result<Option<i64>, ClientError> {
+        let batch = expiry::single_operation(key.as_ref(), &[expiry::expire_case(ttl)])?;
+        expiry::count_before(&self.update(batch).await?)
+    }
+
+    /// Reads the count of a key and the time until it expires. `None` if it does not exist.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<TimeToLive>, ClientError> {
+        let read = Op::Get { keys: super::pack(&[key])?, reading: ReadConsistency::Linearizable };
+        Ok(expiry::time_to_live(&self.call(read).await?.into_counts()?))
+    }
+
+    /// Applies the first case whose guard holds, exactly once. See
+    /// [`blocking::Client::operate`](super::blocking::Client::operate).
+    ///
+    /// # Errors
+    /// As for [`Client::increment`]. A count that is not allowed is no error: see [`operation::Outcome::verdict`].
+    pub async fn operate(&self, key: impl AsRef<[u8]>, cases: &[Case]) -> Result<operation::Outcome, ClientError> {
+        let batch = expiry::single_operation(key.as_ref(), cases)?;
+        expiry::single_outcome(&self.update(batch).await?)
     }
 
     async fn update(&self, batch: Batch) -> Result<IncrementReply, ClientError> {

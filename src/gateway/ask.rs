@@ -41,6 +41,7 @@ impl Gateway {
     ) -> (ReplyBuilder, usize) {
         match request {
             Request::Increment(increment) => self.split_increments(ticket, &increment, scope, bounds),
+            Request::Operate(operate) => self.split_operations(ticket, &operate, scope),
             Request::Get(get) => self.split_gets(ticket, &get, scope),
             Request::TopK { k, reading, .. } => self.split_top(ticket, scope, PartBody::TopK { k, reading }),
             Request::TopRecent { k, last_seconds, reading, .. } => {
@@ -138,6 +139,7 @@ impl Gateway {
             outcomes: Vec::new(),
             values: if request.want_values && parts > 1 { vec![0; keys.len()] } else { Vec::new() },
             limit: None,
+            operations: Vec::new(),
         };
         let (want_values, refused) = (request.want_values, Refusals::default());
         let deltas = if matches!(update, Update::Saturate(_)) { request.deltas().collect() } else { Vec::new() };
@@ -165,6 +167,8 @@ impl Gateway {
             age_micros: 0,
             period: scope.period_start(),
             time: scope.periods.map(|_| self.unix_time()),
+            deadlines: Vec::new(),
+            millis_left: Vec::new(),
         };
         (ReplyBuilder::Get { reply, refused: Refusals::default() }, parts)
     }
@@ -278,7 +282,7 @@ impl Gateway {
         (ReplyBuilder::Scan { scan, prefix, location, reply: None, refused: Refusals::default() }, 1)
     }
 
-    fn send_part(&mut self, ticket: Ticket, part: usize, body: PartBody) {
+    pub(super) fn send_part(&mut self, ticket: Ticket, part: usize, body: PartBody) {
         let shard = self.routes.map().shards[self.split.parts[part].0].shard;
         let ticket = Ticket { part: part as u16, ..ticket };
         self.route(PartRequest { ticket, shard, body });
@@ -297,7 +301,7 @@ impl Gateway {
         to
     }
 
-    fn reply_parts(&self) -> Vec<Part> {
+    pub(super) fn reply_parts(&self) -> Vec<Part> {
         let part = |&(position, keys): &(usize, u32)| Part {
             shard: self.routes.map().shards[position].shard,
             keys,
@@ -320,7 +324,7 @@ fn window_start(now: UnixSeconds, last_seconds: u32) -> UnixSeconds {
 }
 
 /// The request's session and number without the token, which this gateway has checked.
-fn part_stamp(stamp: &crate::wire::client::SessionStamp) -> RequestSeq {
+pub(super) fn part_stamp(stamp: &crate::wire::client::SessionStamp) -> RequestSeq {
     let Credentials { session, epoch, .. } = stamp.credentials;
     RequestSeq { session, epoch, sequence: stamp.sequence, acked_up_to: stamp.acked_up_to }
 }

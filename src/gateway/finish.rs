@@ -175,9 +175,11 @@ fn frame(connection: ConnectionId, range: Range<usize>, answers: bool, close: bo
 fn keep_prefix(reply: &mut ScanReply, prefix: &[u8]) {
     if !prefix.is_empty() {
         let (keys, counts) = (std::mem::take(&mut reply.keys), std::mem::take(&mut reply.counts));
-        for (key, count) in keys.iter().zip(counts).filter(|(key, _)| key.starts_with(prefix)) {
+        let deadlines = std::mem::take(&mut reply.deadlines);
+        for (position, key) in keys.iter().enumerate().filter(|(_, key)| key.starts_with(prefix)) {
             reply.keys.push(key);
-            reply.counts.push(count);
+            reply.counts.push(counts[position]);
+            reply.deadlines.extend(deadlines.get(position));
         }
     }
 }

@@ -22,6 +22,7 @@ mod finalize;
 mod finish;
 mod namespaces;
 mod nodes;
+mod operations;
 mod operators;
 mod output;
 mod refusals;
@@ -195,6 +196,7 @@ struct Pending {
 fn keys_of(request: &Request<'_>) -> u32 {
     match request {
         Request::Increment(increment) => increment.keys.len() as u32,
+        Request::Operate(operate) => operate.keys.len() as u32,
         Request::Get(get) => get.keys.len() as u32,
         _ => 0,
     }
@@ -204,6 +206,7 @@ fn keys_of(request: &Request<'_>) -> u32 {
 fn credentials<'a>(request: &'a Request<'_>) -> Option<&'a Credentials> {
     match request {
         Request::Increment(increment) => increment.stamp.as_ref().map(|stamp| &stamp.credentials),
+        Request::Operate(operate) => operate.options.stamp.as_ref().map(|stamp| &stamp.credentials),
         Request::Resolve { stamp, .. } => Some(&stamp.credentials),
         Request::AttachSession(credentials) | Request::CloseSession { credentials, .. } => Some(credentials),
         _ => None,

@@ -21,6 +21,7 @@ use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
+use crate::types::operation::Case;
 use crate::types::update::{Bounds, Update};
 use crate::types::user::Right;
 use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
@@ -195,11 +196,23 @@ impl Gateway {
     /// # Errors
     /// They do not exist, or do not have what the request asks for.
     pub(super) fn counters_of(&self, request: &Request<'_>) -> Result<(PartScope, Bounds), (ErrorCode, &'static str)> {
-        let may_be_retry = matches!(request, Request::Increment(increment) if increment.stamp.is_some());
+        let may_be_retry = match request {
+            Request::Increment(increment) => increment.stamp.is_some(),
+            Request::Operate(operate) => operate.options.stamp.is_some(),
+            _ => false,
+        };
         let (scope, bounds) = self.part_scope(request.scope(), may_be_retry).map_err(|code| (code, code.advice()))?;
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
             let text = "`--last` does not work in a namespace that resets; read a period, such as with `top --at 1d`";
             return Err((ErrorCode::Unsupported, text));
+        }
+        if scope.periods.is_some()
+            && matches!(request, Request::Operate(operate) if operate.cases().any(Case::sets_deadline))
+        {
+            return Err((
+                ErrorCode::Unsupported,
+                "keys cannot have a TTL in a namespace that resets; they end with their period",
+            ));
         }
         Ok((scope, bounds))
     }

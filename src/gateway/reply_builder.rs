@@ -6,6 +6,7 @@ use super::access::users::UsersChange;
 use super::calls::PendingCall;
 use super::finalize::Finalization;
 use super::namespaces::AskedNamespaces;
+use super::operations::note_outcome;
 use super::operators::ClusterRequest;
 use super::refusals::Refusals;
 use super::top_k::{ShardTop, TopKMerge};
@@ -15,6 +16,7 @@ use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{SessionId, ShardId};
 use crate::types::location::StoreLocation;
+use crate::types::operation::Outcome;
 use crate::types::status::StoreStatus;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{
@@ -107,7 +109,8 @@ impl ReplyBuilder {
                 PartAnswer::Incremented { overflowed, values, .. },
             ) => {
                 let keys = reply.parts[part].keys;
-                let valued = if *want_values { keys as usize } else { 0 };
+                let width = if reply.operations.is_empty() { usize::from(*want_values) } else { Outcome::WORDS };
+                let valued = keys as usize * width;
                 values.len() == valued && overflowed.iter().all(|offset| *offset < keys)
             }
             (ReplyBuilder::Get { reply, .. }, PartAnswer::Counts { counts, .. }) => {
@@ -131,6 +134,19 @@ impl ReplyBuilder {
         // An answer of the wrong kind says nothing: the part may have been applied.
         let answer = if self.fits(part, &answer) { answer } else { PartAnswer::Refused { code: ErrorCode::Unknown } };
         match (self, answer) {
+            (
+                ReplyBuilder::Increment { reply, .. },
+                PartAnswer::Incremented { index, first_position, values, limit, .. },
+            ) if !reply.operations.is_empty() => {
+                reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
+                (reply.parts[part].applied_index, reply.parts[part].first_position) = (index, first_position);
+                let order = std::mem::take(&mut reply.order);
+                let positions = positions(&reply.parts, &order, part);
+                for (offset, words) in values.as_chunks().0.iter().enumerate() {
+                    note_outcome(reply, positions.position(offset), Outcome::of_words(*words));
+                }
+                reply.order = order;
+            }
             (
                 ReplyBuilder::Increment { reply, update, has_bounds, deltas, want_values, .. },
                 PartAnswer::Incremented { index, first_position, overflowed, mut values, limit },
@@ -170,7 +186,7 @@ impl ReplyBuilder {
                     reply.outcomes[order.position(offset)] = code as u8;
                 }
             }
-            (ReplyBuilder::Get { reply, .. }, PartAnswer::Counts { index, age_micros, counts }) => {
+            (ReplyBuilder::Get { reply, .. }, PartAnswer::Counts { index, age_micros, counts, deadlines, time }) => {
                 reply.age_micros = reply.age_micros.max(age_micros);
                 reply.parts[part].applied_index = index;
                 let order = positions(&reply.parts, &reply.order, part);
@@ -179,12 +195,19 @@ impl ReplyBuilder {
                     reply.counts[position] = count.unwrap_or(0);
                     reply.found[position] = u8::from(count.is_some());
                 }
+                for (offset, deadline) in deadlines.into_iter().enumerate() {
+                    reply.deadlines.resize(reply.counts.len(), None);
+                    reply.millis_left.resize(reply.counts.len(), 0);
+                    let position = order.position(offset);
+                    reply.deadlines[position] = deadline;
+                    reply.millis_left[position] = deadline.map_or(0, |at| at.0.saturating_sub(time.0).max(1));
+                }
             }
             (
                 ReplyBuilder::TopK { tops, .. },
-                PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, window },
+                PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window },
             ) => {
-                tops.take(ShardTop { shard, index, keys, counts, exhausted, totals, window }, age_micros);
+                tops.take(ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window }, age_micros);
             }
             (ReplyBuilder::Call(call), answer) => call.take(answer),
             (ReplyBuilder::Users(change), answer) => change.call.take(answer),

@@ -29,7 +29,7 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     ClusterId, FormatLevel, Index, KeyHash, Micros, NamespaceId, NodeId, NodeNumber, OpeningId, Revision, Sequence,
-    SessionEpoch, SessionId, SessionToken, ShardEpoch, ShardId, StoreId, Term, UnixSeconds,
+    SessionEpoch, SessionId, SessionToken, ShardEpoch, ShardId, StoreId, Term, UnixMillis, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -336,7 +336,13 @@ fn a_replica_on_this_node_is_asked_about_a_silent_leader() {
     subject.send(|encoder, out| encoder.get(out, 2, &key, ReadConsistency::Linearizable));
     let (to, PartRequest { ticket, shard, .. }) = subject.gateway.take_output().parts.remove(0);
     assert_eq!(to.node, here);
-    let body = PartAnswer::Counts { index: Index(1), age_micros: 0, counts: vec![None] };
+    let body = PartAnswer::Counts {
+        index: Index(1),
+        age_micros: 0,
+        counts: vec![None],
+        deadlines: Vec::new(),
+        time: UnixMillis(0),
+    };
     subject.gateway.answer(PartReply { ticket, shard, body });
     let late = LEADER_SILENCE_MICROS_MAX + 1;
     assert_eq!(asked(&mut subject, late).node, here, "it knows who leads, or that nobody else does; reads say nothing");
@@ -391,6 +397,7 @@ fn top_lists_are_merged_with_ties_by_key() {
             exhausted: true,
             totals: None,
             window: None,
+            expiring: 0,
         };
         subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
@@ -560,8 +567,16 @@ fn top_answer(part: &PartRequest, highest: i64) -> PartReply {
     let mut keys = PackedKeys::default();
     (0..k).for_each(|place| keys.push(format!("{}-{place}", part.shard.0).as_bytes()));
     let counts = (0..k).map(|place| highest - i64::from(place)).collect();
-    let body =
-        PartAnswer::Top { index: Index(4), age_micros: 0, keys, counts, exhausted: false, totals: None, window: None };
+    let body = PartAnswer::Top {
+        index: Index(4),
+        age_micros: 0,
+        keys,
+        counts,
+        exhausted: false,
+        totals: None,
+        window: None,
+        expiring: 0,
+    };
     PartReply { ticket: part.ticket, shard: part.shard, body }
 }
 
@@ -632,7 +647,13 @@ fn an_answer_that_does_not_fit_its_part_is_unknown() {
             values: Vec::new(),
             limit: None,
         },
-        PartAnswer::Counts { index: Index(1), age_micros: 0, counts: Vec::new() },
+        PartAnswer::Counts {
+            index: Index(1),
+            age_micros: 0,
+            counts: Vec::new(),
+            deadlines: Vec::new(),
+            time: UnixMillis(0),
+        },
     ];
     for body in answers {
         let mut subject = Subject::greeted(3);

@@ -32,6 +32,8 @@ pub(super) struct ShardTop {
     pub(super) exhausted: bool,
     /// All of its keys. `None` from an older program.
     pub(super) totals: Option<Totals>,
+    /// How many of its keys have a deadline.
+    pub(super) expiring: u64,
     /// If a window of time was asked about.
     pub(super) window: Option<TopWindow>,
 }
@@ -194,6 +196,7 @@ impl TopKMerge {
             first_position: 0,
         };
         reply.parts = self.lists.iter().zip(own).map(part).collect();
+        reply.expiring = self.lists.iter().map(|(list, _)| list.expiring).fold(0, u64::saturating_add);
         let totals = self.lists.iter().map(|(list, _)| list.totals);
         reply.totals = totals.reduce(|one, other| Some(one? + other?)).flatten();
         reply
@@ -214,7 +217,16 @@ mod tests {
         let mut keys = PackedKeys::default();
         sorted.iter().take(asked).for_each(|(key, _)| keys.push(key.as_bytes()));
         let counts = sorted.iter().take(asked).map(|&(_, count)| count).collect();
-        ShardTop { shard: ShardId(shard), index: Index(index), keys, counts, exhausted, totals: None, window: None }
+        ShardTop {
+            shard: ShardId(shard),
+            index: Index(index),
+            keys,
+            counts,
+            exhausted,
+            totals: None,
+            window: None,
+            expiring: 0,
+        }
     }
 
     // Shards are read at different times, and those of the second round later still. The answer has to be exact for the

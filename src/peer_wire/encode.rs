@@ -23,7 +23,7 @@ use crate::types::session::{InputProgress, RequestSeq};
 use crate::wire::calls::Payload;
 use crate::wire::client::{ScanReply, SessionList};
 use crate::wire::frame::{FrameKind, push_frame};
-use crate::wire::payload::{create_bytes, truncate_text};
+use crate::wire::payload::{create_bytes, create_deadlines, truncate_text};
 use flatbuffers::{FlatBufferBuilder, Vector, WIPOffset};
 
 /// Encodes frames for other stores. Its memory is reused for the next frame. Each method appends one frame to `out`.
@@ -412,7 +412,7 @@ impl Encoder {
                 counts: (!values.is_empty()).then(|| self.builder.create_vector(values)),
                 ..kind(fb::AnswerKind::Incremented)
             },
-            PartAnswer::Counts { index, age_micros, counts } => {
+            PartAnswer::Counts { index, age_micros, counts, deadlines, time } => {
                 let found: Vec<u8> = counts.iter().map(|count| count.is_some().into()).collect();
                 let counts = counts.iter().map(|count| count.unwrap_or_default());
                 fb::PartReplyArgs {
@@ -420,17 +420,29 @@ impl Encoder {
                     age_micros: *age_micros,
                     counts: Some(self.builder.create_vector_from_iter(counts)),
                     found: self.bytes(&found),
+                    deadlines: create_deadlines(&mut self.builder, deadlines),
+                    time: time.0,
                     ..kind(fb::AnswerKind::Counts)
                 }
             }
-            PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals: _, window } => {
+            PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals: _, expiring, window } => {
                 let fields = self.listed(keys, counts);
                 let errors = window.as_ref().map(|window| self.builder.create_vector(&window.errors));
                 let (unlisted_max, since) =
                     window.as_ref().map_or((0, 0), |window| (window.unlisted_max, window.since.0));
                 let (index, age_micros, last) = (index.0, *age_micros, *exhausted);
                 let kind = fb::AnswerKind::Top;
-                fb::PartReplyArgs { kind, index, age_micros, last, errors, unlisted_max, since, ..fields }
+                fb::PartReplyArgs {
+                    kind,
+                    index,
+                    age_micros,
+                    last,
+                    errors,
+                    unlisted_max,
+                    since,
+                    expiring: *expiring,
+                    ..fields
+                }
             }
             PartAnswer::Attached { index, attachment } => fb::PartReplyArgs {
                 index: index.0,
@@ -442,8 +454,11 @@ impl Encoder {
             },
             PartAnswer::Resolved(fate) => resolved(fate, kind(fb::AnswerKind::Resolved)),
             PartAnswer::Registered(fields) => registered(fields, kind(fb::AnswerKind::Registered)),
-            PartAnswer::Scanned(ScanReply { applied_index, cursor, keys_total, last, keys, counts, .. }) => {
-                let fields = self.listed(keys, counts);
+            PartAnswer::Scanned(ScanReply {
+                applied_index, cursor, keys_total, last, keys, counts, deadlines, ..
+            }) => {
+                let deadlines = create_deadlines(&mut self.builder, deadlines);
+                let fields = fb::PartReplyArgs { deadlines, ..self.listed(keys, counts) };
                 let (index, cursor, keys_total, last) = (applied_index.0, *cursor, *keys_total, *last);
                 fb::PartReplyArgs { kind: fb::AnswerKind::Scanned, index, cursor, keys_total, last, ..fields }
             }

@@ -4912,6 +4912,9 @@ impl<'a> PartReply<'a> {
   pub const VT_ERRORS: ::flatbuffers::VOffsetT = 84;
   pub const VT_UNLISTED_MAX: ::flatbuffers::VOffsetT = 86;
   pub const VT_SINCE: ::flatbuffers::VOffsetT = 88;
+  pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 90;
+  pub const VT_TIME: ::flatbuffers::VOffsetT = 92;
+  pub const VT_EXPIRING: ::flatbuffers::VOffsetT = 94;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4923,6 +4926,8 @@ impl<'a> PartReply<'a> {
     args: &'args PartReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<PartReply<'bldr>> {
     let mut builder = PartReplyBuilder::new(_fbb);
+    builder.add_expiring(args.expiring);
+    builder.add_time(args.time);
     builder.add_since(args.since);
     builder.add_unlisted_max(args.unlisted_max);
     builder.add_version(args.version);
@@ -4937,6 +4942,7 @@ impl<'a> PartReply<'a> {
     builder.add_age_micros(args.age_micros);
     builder.add_index(args.index);
     builder.add_generation(args.generation);
+    if let Some(x) = args.deadlines { builder.add_deadlines(x); }
     if let Some(x) = args.errors { builder.add_errors(x); }
     if let Some(x) = args.totals { builder.add_totals(x); }
     builder.add_node(args.node);
@@ -5289,6 +5295,30 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_SINCE, Some(0)).unwrap()}
   }
+  /// Counts and Scanned, from level 6 on: as in GetReply.
+  #[inline]
+  pub fn deadlines(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(PartReply::VT_DEADLINES, None)}
+  }
+  /// Counts with deadlines: the time of the read, in milliseconds since 1970.
+  #[inline]
+  pub fn time(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(PartReply::VT_TIME, Some(0)).unwrap()}
+  }
+  /// Top: as in TopKReply.
+  #[inline]
+  pub fn expiring(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(PartReply::VT_EXPIRING, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PartReply<'_> {
@@ -5340,6 +5370,9 @@ impl ::flatbuffers::Verifiable for PartReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("errors", Self::VT_ERRORS, false)?
      .visit_field::<u64>("unlisted_max", Self::VT_UNLISTED_MAX, false)?
      .visit_field::<u64>("since", Self::VT_SINCE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
+     .visit_field::<u64>("time", Self::VT_TIME, false)?
+     .visit_field::<u64>("expiring", Self::VT_EXPIRING, false)?
      .finish();
     Ok(())
   }
@@ -5388,6 +5421,9 @@ pub struct PartReplyArgs<'a> {
     pub errors: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub unlisted_max: u64,
     pub since: u64,
+    pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub time: u64,
+    pub expiring: u64,
 }
 impl<'a> Default for PartReplyArgs<'a> {
   #[inline]
@@ -5436,6 +5472,9 @@ impl<'a> Default for PartReplyArgs<'a> {
       errors: None,
       unlisted_max: 0,
       since: 0,
+      deadlines: None,
+      time: 0,
+      expiring: 0,
     }
   }
 }
@@ -5618,6 +5657,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(PartReply::VT_SINCE, since, 0);
   }
   #[inline]
+  pub fn add_deadlines(&mut self, deadlines: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PartReply::VT_DEADLINES, deadlines);
+  }
+  #[inline]
+  pub fn add_time(&mut self, time: u64) {
+    self.fbb_.push_slot::<u64>(PartReply::VT_TIME, time, 0);
+  }
+  #[inline]
+  pub fn add_expiring(&mut self, expiring: u64) {
+    self.fbb_.push_slot::<u64>(PartReply::VT_EXPIRING, expiring, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PartReplyBuilder {
@@ -5678,6 +5729,9 @@ impl ::core::fmt::Debug for PartReply<'_> {
       ds.field("errors", &self.errors());
       ds.field("unlisted_max", &self.unlisted_max());
       ds.field("since", &self.since());
+      ds.field("deadlines", &self.deadlines());
+      ds.field("time", &self.time());
+      ds.field("expiring", &self.expiring());
       ds.finish()
   }
 }

@@ -37,7 +37,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{
     AppendNumber, CheckpointNumber, EntryId, FormatLevel, Index, Lsn, NameVersion, NamespaceId, NodeId, NodeNumber,
     OpeningId, ReadNumber, ReplicaId, Revision, Round, Sequence, SessionEpoch, SessionId, ShardId, StoreId, Term,
-    UnixSeconds,
+    UnixMillis, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -52,7 +52,9 @@ use crate::types::totals::{TopWindow, Totals};
 use crate::wire::calls::{AnyCall, Payload as _};
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::frame::FrameKind;
-use crate::wire::payload::{PayloadError, cluster_id, elements, expect_length, integers, number, owned_keys, root};
+use crate::wire::payload::{
+    PayloadError, cluster_id, deadlines, elements, expect_length, integers, number, owned_keys, root,
+};
 use flatbuffers::Vector;
 
 pub use crate::store::peer::admission::{PEER_VERSION, PeerHello, PeerWelcome};
@@ -473,8 +475,9 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
         fb::AnswerKind::Counts => {
             let (counts, found) = (counts(), table.found().unwrap_or_default().bytes());
             expect_length("found", found.len(), counts.len())?;
+            let deadlines = deadlines(table.deadlines(), counts.len())?;
             let counts = counts.into_iter().zip(found).map(|(count, &found)| (found != 0).then_some(count)).collect();
-            PartAnswer::Counts { index, age_micros, counts }
+            PartAnswer::Counts { index, age_micros, counts, deadlines, time: UnixMillis(table.time()) }
         }
         fb::AnswerKind::Top => {
             let keys = keys(TOP_KEYS_MAX)?;
@@ -487,7 +490,16 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
                     Some(TopWindow { since, errors: errors.iter().collect(), unlisted_max })
                 }
             };
-            PartAnswer::Top { index, age_micros, keys, counts: counts(), exhausted: table.last(), totals, window }
+            PartAnswer::Top {
+                index,
+                age_micros,
+                keys,
+                counts: counts(),
+                exhausted: table.last(),
+                totals,
+                expiring: table.expiring(),
+                window,
+            }
         }
         fb::AnswerKind::Attached => {
             let attachment = Attachment {
@@ -516,6 +528,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
             keys_total: table.keys_total(),
             last: table.last(),
             keys: keys(SCAN_PIECE_KEYS_MAX)?,
+            deadlines: deadlines(table.deadlines(), table.counts().unwrap_or_default().len())?,
             counts: counts(),
         }),
         fb::AnswerKind::Sessions => PartAnswer::Sessions(sessions(&table, &keys_of_names(&table)?)?),

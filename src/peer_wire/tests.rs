@@ -4,6 +4,7 @@ use crate::peer_wire::*;
 use crate::store::command::{Original, begin_part, push_increment};
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeStatus};
 use crate::types::ids::ClusterId;
+use crate::types::ids::UnixMillis;
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::update::Update;
 use crate::wire::frame::Frame;
@@ -182,6 +183,7 @@ fn answers() -> Vec<PartAnswer> {
         last: true,
         keys: keys.clone(),
         counts: counts.clone(),
+        deadlines: Vec::new(),
     };
     let elsewhere = |leader, members, body| PartAnswer::Redirect { leader, members, body: Box::new(body) };
     let mut answers = vec![
@@ -193,7 +195,13 @@ fn answers() -> Vec<PartAnswer> {
             limit: Some(Limit::of_numbers([-1, 5, 60])),
         },
         PartAnswer::Incremented { index, first_position: 0, overflowed: vec![], values: vec![], limit: None },
-        PartAnswer::Counts { index, age_micros: 4, counts: vec![Some(0), None] },
+        PartAnswer::Counts {
+            index,
+            age_micros: 4,
+            counts: vec![Some(0), None],
+            deadlines: Vec::new(),
+            time: UnixMillis(0),
+        },
         PartAnswer::Top {
             index,
             age_micros: 0,
@@ -202,6 +210,7 @@ fn answers() -> Vec<PartAnswer> {
             exhausted: true,
             totals: Some(Totals { keys: 3, sum: -7 }),
             window: None,
+            expiring: 0,
         },
         PartAnswer::Top {
             index,
@@ -211,6 +220,7 @@ fn answers() -> Vec<PartAnswer> {
             counts,
             exhausted: true,
             totals: None,
+            expiring: 0,
         },
         PartAnswer::Attached {
             index,

@@ -62,7 +62,8 @@ pub struct IncrementResults {
     pub positions: Option<Box<[u32]>>,
     /// Which of the increments here overflowed: their positions among them, ascending.
     pub overflowed: Box<[u32]>,
-    /// The new count after each increment, if the client asked for counts; 0 if the increment overflowed.
+    /// The new count after each increment, if the client asked for counts; 0 if the increment overflowed. A conditional
+    /// operation has several numbers.
     pub values: Box<[i64]>,
     /// From format level 4 on: what has refused increments. It may have changed by the time of a retry.
     pub limit: Option<Limit>,
@@ -151,11 +152,12 @@ impl Applied {
         };
         let (mut overflowed, mut values) = (Vec::new(), Vec::new());
         let asked = positions.unwrap_or_default();
+        let width = detail.values.len() / (self.increments as usize).max(1);
         for (i, at) in asked.iter().enumerate().filter_map(|(i, &position)| Some((i, stored(position)?))) {
             if detail.overflowed.binary_search(&(at as u32)).is_ok() {
                 overflowed.push(i as u32);
             }
-            values.extend(detail.values.get(at));
+            values.extend(detail.values.iter().skip(at * width).take(width));
         }
         (overflowed, values)
     }

@@ -155,7 +155,7 @@ impl Replay {
         let text = |error: command::CommandError| error.to_string();
         while let Some(part) = batch.next_part().map_err(text)? {
             match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped } => {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped, .. } => {
                     let request_outcome = ReplayOutcome::Applied { index, first_position: position, increments: count };
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
                     let is_refused = !was_applied && !self.tables.admit(scope, bounds_from, batch.time);

@@ -64,6 +64,13 @@
 //! diverged   varint replica
 //! ```
 //!
+//! From format level 6 on:
+//!
+//! ```text
+//! millis     an entry: varint milliseconds since 1970, by the cluster's clock │ as batch
+//! operations case lists │ a limited, scoped, plain or stamped part (command/operations.rs)
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -85,6 +92,7 @@
 
 mod checks;
 mod meta;
+mod operations;
 mod periods;
 #[cfg(test)]
 mod tests;
@@ -95,6 +103,7 @@ pub use meta::{
     open_part,
 };
 
+pub use operations::{CaseLists, CaseListsWriter};
 pub use periods::ExpiredPeriods;
 
 use crate::cluster::codec::Encode;
@@ -102,7 +111,7 @@ use crate::counters::Increment;
 use crate::raft::configuration::{self as raft, Configuration};
 use crate::sessions::ended::SessionRange;
 use crate::types::ids::{
-    FormatLevel, KeyHash, NamespaceId, Sequence, SessionEpoch, SessionId, ShardEpoch, UnixSeconds,
+    FormatLevel, KeyHash, NamespaceId, Sequence, SessionEpoch, SessionId, ShardEpoch, UnixMillis, UnixSeconds,
 };
 use crate::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SESSION_RANGES_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
@@ -153,6 +162,7 @@ const KIND_TIMED: u8 = 8;
 const KIND_PERIODS: u8 = 9;
 const KIND_CHECK: u8 = 10;
 const KIND_DIVERGED: u8 = 11;
+const KIND_MILLIS: u8 = 12;
 
 const PART_PLAIN: u8 = 0;
 const PART_STAMPED: u8 = 1;
@@ -165,6 +175,7 @@ const PART_REQUEST_BOUNDS: u8 = 7;
 const PART_NAMESPACE_BOUNDS: u8 = 8;
 /// Also the number of a meta part.
 const PART_CALL: u8 = 9;
+const PART_OPERATIONS: u8 = 10;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
@@ -210,6 +221,14 @@ pub fn ended(ranges: &[SessionRange]) -> Vec<u8> {
 pub fn begin_batch(entry: &mut Vec<u8>, epoch: ShardEpoch, time: Option<UnixSeconds>) {
     entry.extend_from_slice(&[COMMAND_FORMAT, if time.is_some() { KIND_TIMED } else { KIND_BATCH }]);
     time.into_iter().for_each(|time| push_varint(entry, time.0));
+    push_varint(entry, epoch.0);
+}
+
+/// Starts the entry of a batch whose time has milliseconds. Only such an entry deletes due keys. Needs
+/// [`FormatLevel::DEADLINES`].
+pub fn begin_batch_at(entry: &mut Vec<u8>, epoch: ShardEpoch, time: UnixMillis) {
+    entry.extend_from_slice(&[COMMAND_FORMAT, KIND_MILLIS]);
+    push_varint(entry, time.0);
     push_varint(entry, epoch.0);
 }
 
@@ -328,6 +347,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
         Some(&PART_UPDATE) => FormatLevel::UPDATES,
         Some(&(PART_SCOPED | PART_NAMESPACES)) => FormatLevel::TIMES,
         Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RETENTION,
+        Some(&PART_OPERATIONS) => FormatLevel::DEADLINES,
         _ => FormatLevel::FIRST,
     }
 }
@@ -339,6 +359,7 @@ pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
         [PART_SCOPED, rest @ ..] => (BoundsFrom::Gateway, rest),
         [PART_REQUEST_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Request, rest),
         [PART_NAMESPACE_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Namespace, rest),
+        [PART_OPERATIONS, ..] => return operations::scope_of_part(encoded),
         _ => return None,
     };
     Some((CommandReader(rest).scope().ok()?, from))
@@ -372,7 +393,9 @@ pub fn resolve_part(stamp: &RequestSeq) -> Vec<u8> {
 #[must_use]
 pub fn is_increment_part(encoded: &[u8], count: u32, stamp: Option<&RequestSeq>) -> bool {
     let mut batch = Batch::of_part(encoded);
-    let Ok(Some(CommandPart::Increments { count: found, stamped, .. })) = batch.next_part() else { return false };
+    let Ok(Some(CommandPart::Increments { count: found, stamped, cases, .. })) = batch.next_part() else {
+        return false;
+    };
     let positions_fit = stamped.as_ref().is_none_or(|stamped| match stamped.positions() {
         Ok(positions) => positions.is_none_or(|positions| positions.len() == count as usize),
         Err(_) => false,
@@ -380,6 +403,7 @@ pub fn is_increment_part(encoded: &[u8], count: u32, stamp: Option<&RequestSeq>)
     found == count
         && positions_fit
         && stamped.map(|stamped| stamped.stamp).as_ref() == stamp
+        && cases.is_none_or(|cases| cases.has_all(batch, count))
         && batch.skip_increments(count).is_ok()
         && batch.rest.0.is_empty()
 }
@@ -408,7 +432,12 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
             let mut rest = CommandReader(content);
             let time = if *kind == KIND_TIMED { Some(UnixSeconds(rest.varint()?)) } else { None };
             let epoch = ShardEpoch(rest.varint()?);
-            Ok(Command::Batch(Batch { epoch, time, rest }))
+            Ok(Command::Batch(Batch { epoch, time, millis: None, rest }))
+        }
+        [COMMAND_FORMAT, KIND_MILLIS, content @ ..] => {
+            let mut rest = CommandReader(content);
+            let (millis, epoch) = (UnixMillis(rest.varint()?), ShardEpoch(rest.varint()?));
+            Ok(Command::Batch(Batch { epoch, time: Some(UnixSeconds(millis.0 / 1_000)), millis: Some(millis), rest }))
         }
         [COMMAND_FORMAT, KIND_MAP, map @ ..] => Ok(Command::Map(map)),
         _ if entry == raft::SPLIT => Ok(Command::Split),
@@ -457,6 +486,8 @@ pub enum CommandPart<'a> {
         count: u32,
         /// The request that they belong to, if it is one of a session.
         stamped: Option<Stamped<'a>>,
+        /// If they are conditional operations: their cases. Each delta is then the offset of a list.
+        cases: Option<CaseLists<'a>>,
     },
     /// The session has a new holder. Earlier ones are refused from now on.
     Attach {
@@ -515,6 +546,8 @@ pub struct Batch<'a> {
     pub epoch: ShardEpoch,
     /// When that was, by the leader's clock.
     pub time: Option<UnixSeconds>,
+    /// The same in milliseconds, from format level 6 on.
+    pub millis: Option<UnixMillis>,
     rest: CommandReader<'a>,
 }
 
@@ -522,7 +555,7 @@ impl<'a> Batch<'a> {
     /// An encoded part that is in no entry yet, and so has no epoch.
     #[must_use]
     pub fn of_part(encoded: &'a [u8]) -> Batch<'a> {
-        Batch { epoch: ShardEpoch(0), time: None, rest: CommandReader(encoded) }
+        Batch { epoch: ShardEpoch(0), time: None, millis: None, rest: CommandReader(encoded) }
     }
 
     /// The next part, or `None` at the end of the batch. A part's increments must have been read or skipped before the
@@ -532,6 +565,10 @@ impl<'a> Batch<'a> {
     /// The bytes are not a part.
     pub fn next_part(&mut self) -> Result<Option<CommandPart<'a>>, CommandError> {
         let Some(kind) = self.rest.byte() else { return Ok(None) };
+        let (cases, kind) = match kind {
+            PART_OPERATIONS => self.rest.case_lists()?,
+            kind => (None, kind),
+        };
         let (bounds_from, kind) = match kind {
             PART_REQUEST_BOUNDS => (BoundsFrom::Request, self.rest.kind_of_increments()?),
             PART_NAMESPACE_BOUNDS => (BoundsFrom::Namespace, self.rest.kind_of_increments()?),
@@ -545,8 +582,8 @@ impl<'a> Batch<'a> {
             kind => (PartScope::DEFAULT, kind),
         };
         let (update, kind) = match kind {
-            PART_UPDATE if bounds_from == BoundsFrom::Namespace => {
-                return Err(CommandError("an update with the bounds of its namespace"));
+            PART_UPDATE if bounds_from == BoundsFrom::Namespace || cases.is_some() => {
+                return Err(CommandError("an update with cases, or with the bounds of its namespace"));
             }
             PART_UPDATE => match (self.rest.update()?, self.rest.byte()) {
                 (update, Some(kind @ (PART_PLAIN | PART_STAMPED))) => (update, kind),
@@ -561,6 +598,7 @@ impl<'a> Batch<'a> {
                 bounds_from,
                 count: self.rest.count()?,
                 stamped: None,
+                cases,
             })),
             PART_STAMPED => {
                 let stamp = self.rest.stamp()?;
@@ -570,7 +608,7 @@ impl<'a> Batch<'a> {
                 let positions = self.rest.take(bytes)?;
                 let count = self.rest.count()?;
                 let stamped = Some(Stamped { stamp, digest, want_values, positions });
-                Ok(Some(CommandPart::Increments { scope, update, bounds_from, count, stamped }))
+                Ok(Some(CommandPart::Increments { scope, update, bounds_from, count, stamped, cases }))
             }
             PART_ATTACH => {
                 let session = SessionId(self.rest.varint()?);

@@ -18,7 +18,8 @@ use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    FormatLevel, Index, NameVersion, NodeNumber, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixSeconds,
+    FormatLevel, Index, NameVersion, NodeNumber, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis,
+    UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
@@ -59,7 +60,7 @@ pub struct PartRequest {
 /// The question of a [`PartRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartBody {
-    /// Add deltas to keys, in order.
+    /// Add deltas to keys, or apply conditional operations, in order.
     Increment {
         /// Number of increments.
         count: u32,
@@ -325,7 +326,8 @@ pub enum PartAnswer {
         /// that did not exist.
         overflowed: Vec<u32>,
         /// New counts, one for each increment, if wanted; 0 where refused. `schema/client.fbs` says what they are for
-        /// updates. With a `limit`, a saturating increment that would overflow has its own delta here.
+        /// updates. With a `limit`, a saturating increment that would overflow has its own delta here. A conditional
+        /// operation has [`Outcome::WORDS`](crate::types::operation::Outcome::WORDS) numbers.
         values: Vec<i64>,
         /// What has refused increments, if the part was of format level 4.
         limit: Option<Limit>,
@@ -339,6 +341,10 @@ pub enum PartAnswer {
         age_micros: u64,
         /// One for each key; `None` if the key does not exist.
         counts: Vec<Option<i64>>,
+        /// The deadline of each key. Empty if no key has one.
+        deadlines: Vec<Option<UnixMillis>>,
+        /// The time of the read, if there are deadlines.
+        time: UnixMillis,
     },
     /// The highest counts, linearizable at `index` unless that was not asked for.
     Top {
@@ -354,6 +360,8 @@ pub enum PartAnswer {
         exhausted: bool,
         /// All keys of the shard. `None` from an older program. For a window, the sum is that by which the counts changed.
         totals: Option<Totals>,
+        /// How many of its keys have a deadline.
+        expiring: u64,
         /// If it is about a window: the counts are then by how much the keys rose.
         window: Option<TopWindow>,
     },

@@ -406,7 +406,7 @@ pub const SCAN_PIECE_KEYS_MAX: usize = SCAN_PAGES_MAX * PAGE_KEYS_MAX;
 /// Size from which on a piece of a scan is complete, bytes. It may be larger by one page.
 pub const SCAN_PIECE_BYTES: usize = 256 << 10;
 /// Maximum size of the answer with a piece of a scan, bytes.
-pub const SCAN_REPLY_BYTES_MAX: usize = SCAN_PIECE_BYTES + PAGE_KEYS_MAX * (KEY_BYTES_MAX + 12) + 4_096;
+pub const SCAN_REPLY_BYTES_MAX: usize = SCAN_PIECE_BYTES + PAGE_KEYS_MAX * (KEY_BYTES_MAX + 20) + 4_096;
 /// Idle timeout of a scan: how long its client may take to ask for the next piece.
 pub const SCAN_IDLE_MICROS_MAX: u64 = 30_000_000;
 /// Idle timeout of a scan whose connection has ended. A living client continues it on another connection.
@@ -523,7 +523,7 @@ const _: () = {
             && TOP_CANDIDATES <= TOP_CANDIDATES_MAX
             && TOP_KEYS_MAX + TOP_KEYS_MAX / 4 <= TOP_CANDIDATES_MAX
     );
-    assert!(BATCH_KEYS_MAX * 32 + SHARDS_MAX * 32 + 4_096 <= REPLY_BYTES_MAX);
+    assert!(BATCH_KEYS_MAX * 40 + SHARDS_MAX * 32 + 4_096 <= REPLY_BYTES_MAX);
     assert!(SHARDS_MAX + STORES_MAX + 16 <= FLATBUFFER_TABLES_MAX && CLUSTER_STORES_MAX < FLATBUFFER_TABLES_MAX);
     assert!(WAL_SEGMENT_BYTES_MIN <= WAL_SEGMENT_BYTES_DEFAULT && WAL_SEGMENT_BYTES_DEFAULT <= WAL_SEGMENT_BYTES_MAX);
     // The table of groups in a segment's header fits in one write.
@@ -533,9 +533,9 @@ const _: () = {
     assert!(WAL_SEGMENTS_AHEAD >= 2);
     assert!(WAL_ZERO_BYTES_MAX.is_multiple_of(WAL_BLOCK_BYTES));
     // A page's keys, lengths and counts fit in an archive. So does a piece of sessions with its last record, which may
-    // have a position, an overflow and a count for each increment of a request.
+    // have a position, a refusal and three numbers for each operation of a request.
     assert!(PAGE_KEYS_MAX * (KEY_BYTES_MAX + 2 + 8) + 1_024 <= ARCHIVE_BYTES_MAX);
-    assert!(ARCHIVE_PIECE_BYTES + BATCH_KEYS_MAX * (4 + 4 + 8) + 1_024 <= ARCHIVE_BYTES_MAX);
+    assert!(ARCHIVE_PIECE_BYTES + BATCH_KEYS_MAX * (4 + 4 + 24) + 1_024 <= ARCHIVE_BYTES_MAX);
     assert!(CHECKPOINT_WRITE_BYTES.is_multiple_of(WAL_BLOCK_BYTES) && CHECKPOINT_WRITE_BYTES <= WAL_WRITE_BYTES_MAX);
     assert!(CHECKPOINT_READ_BYTES.is_multiple_of(WAL_BLOCK_BYTES));
     assert!(

@@ -16,6 +16,7 @@
 pub(super) mod cluster;
 mod encode;
 pub(super) mod namespaces;
+mod operations;
 mod reply;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ pub use crate::types::location::{ShardRange, StoreAddress};
 pub use crate::types::session::{Credentials, InputProgress, NamedSession, NamedState, Opened};
 pub use crate::wire::payload::{Keys, PayloadError};
 pub use encode::Encoder;
+pub use operations::{OperateOptions, OperateRequest};
 pub use reply::{
     AttachReply, FinalizeReply, GetReply, IncrementReply, NodeReadiness, Part, Readiness, Reply, Resolution,
     ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,
@@ -67,6 +69,8 @@ pub enum Request<'a> {
     Call(AnyCall),
     /// Add deltas to counts.
     Increment(IncrementRequest<'a>),
+    /// Conditional operations.
+    Operate(Box<OperateRequest<'a>>),
     /// Read counts.
     Get(GetRequest<'a>),
     /// Read the highest counts.
@@ -192,6 +196,7 @@ impl Request<'_> {
     pub fn scope(&self) -> Scope {
         match self {
             Request::Increment(increment) => increment.scope,
+            Request::Operate(operate) => operate.scope,
             Request::Get(get) => get.scope,
             Request::TopK { scope, .. } | Request::Scan { scope, .. } => *scope,
             Request::TopRecent { namespace, .. } => Scope { namespace: *namespace, at: None },
@@ -364,6 +369,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         Some(FrameKind::Hello) => decode_hello(root(payload, 1)?),
         Some(FrameKind::Increment) => decode_increment(root(payload, 1)?),
         Some(FrameKind::Update) => decode_update(root(payload, 1)?),
+        Some(FrameKind::Operate) => operations::decode_request(root(payload, 1)?),
         Some(FrameKind::Get) => {
             let table: fb::GetRequest<'_> = root(payload, 1)?;
             let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;

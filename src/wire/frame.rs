@@ -70,6 +70,8 @@ pub enum FrameKind {
     Namespaces = 21,
     /// A control request (`wire::calls`).
     Call = 22,
+    /// Conditional operations, which can set deadlines.
+    Operate = 23,
     /// The first frame of a store that connects to another. Kinds 64 to 70 are only for stores; clients send none of
     /// them.
     PeerHello = 64,
@@ -87,7 +89,7 @@ pub enum FrameKind {
     PeerPing = 70,
     /// Answers `Hello`.
     Welcome = 129,
-    /// Answers `Increment` and `Update`.
+    /// Answers `Increment`, `Update` and `Operate`.
     IncrementReply = 130,
     /// Answers `Get`.
     GetReply = 131,
@@ -136,7 +138,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    const ALL: [FrameKind; 52] = [
+    const ALL: [FrameKind; 53] = [
         FrameKind::Hello,
         FrameKind::Increment,
         FrameKind::Get,
@@ -158,6 +160,7 @@ impl FrameKind {
         FrameKind::TopRecent,
         FrameKind::Namespaces,
         FrameKind::Call,
+        FrameKind::Operate,
         FrameKind::PeerHello,
         FrameKind::Raft,
         FrameKind::Beats,

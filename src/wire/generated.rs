@@ -319,6 +319,399 @@ impl<'a> ::flatbuffers::Verifiable for UpdateKind {
 
 impl ::flatbuffers::SimpleToVerifyInSlice for UpdateKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_GUARD: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_GUARD: u8 = 5;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_GUARD: [Guard; 6] = [
+  Guard::Always,
+  Guard::Missing,
+  Guard::Exists,
+  Guard::NoDeadline,
+  Guard::TimeLeft,
+  Guard::Deadline,
+];
+
+/// The states of a key in which a case applies. A key whose deadline is reached is missing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct Guard(pub u8);
+#[allow(non_upper_case_globals)]
+impl Guard {
+  pub const Always: Self = Self(0);
+  pub const Missing: Self = Self(1);
+  /// It exists, and its count is within `count_minimum` and `count_maximum`. The following guards include this.
+  pub const Exists: Self = Self(2);
+  /// It has no deadline.
+  pub const NoDeadline: Self = Self(3);
+  /// The milliseconds until its deadline, at least 1, are within `millis_minimum` and `millis_maximum`.
+  pub const TimeLeft: Self = Self(4);
+  /// Its deadline, in milliseconds since 1970, is within `millis_minimum` and `millis_maximum`.
+  pub const Deadline: Self = Self(5);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 5;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Always,
+    Self::Missing,
+    Self::Exists,
+    Self::NoDeadline,
+    Self::TimeLeft,
+    Self::Deadline,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Always => Some("Always"),
+      Self::Missing => Some("Missing"),
+      Self::Exists => Some("Exists"),
+      Self::NoDeadline => Some("NoDeadline"),
+      Self::TimeLeft => Some("TimeLeft"),
+      Self::Deadline => Some("Deadline"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for Guard {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for Guard {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for Guard {
+    type Output = Guard;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for Guard {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for Guard {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for Guard {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_COUNT_EFFECT: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_COUNT_EFFECT: u8 = 3;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_COUNT_EFFECT: [CountEffect; 4] = [
+  CountEffect::Keep,
+  CountEffect::Add,
+  CountEffect::Set,
+  CountEffect::Delete,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct CountEffect(pub u8);
+#[allow(non_upper_case_globals)]
+impl CountEffect {
+  /// A missing key stays missing.
+  pub const Keep: Self = Self(0);
+  /// Add `count`, or replace the count by it. Both create a missing key.
+  pub const Add: Self = Self(1);
+  pub const Set: Self = Self(2);
+  pub const Delete: Self = Self(3);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Keep,
+    Self::Add,
+    Self::Set,
+    Self::Delete,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Keep => Some("Keep"),
+      Self::Add => Some("Add"),
+      Self::Set => Some("Set"),
+      Self::Delete => Some("Delete"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for CountEffect {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for CountEffect {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for CountEffect {
+    type Output = CountEffect;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for CountEffect {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for CountEffect {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for CountEffect {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_DEADLINE_EFFECT: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_DEADLINE_EFFECT: u8 = 3;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_DEADLINE_EFFECT: [DeadlineEffect; 4] = [
+  DeadlineEffect::Keep,
+  DeadlineEffect::Clear,
+  DeadlineEffect::After,
+  DeadlineEffect::At,
+];
+
+/// A deadline that is reached already deletes the key. One after 2^48 - 1 ms is lowered to that.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct DeadlineEffect(pub u8);
+#[allow(non_upper_case_globals)]
+impl DeadlineEffect {
+  pub const Keep: Self = Self(0);
+  pub const Clear: Self = Self(1);
+  /// `millis` after the time of the log entry.
+  pub const After: Self = Self(2);
+  /// `millis` since 1970.
+  pub const At: Self = Self(3);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Keep,
+    Self::Clear,
+    Self::After,
+    Self::At,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Keep => Some("Keep"),
+      Self::Clear => Some("Clear"),
+      Self::After => Some("After"),
+      Self::At => Some("At"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for DeadlineEffect {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for DeadlineEffect {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for DeadlineEffect {
+    type Output = DeadlineEffect;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for DeadlineEffect {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for DeadlineEffect {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for DeadlineEffect {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_VERDICT: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_VERDICT: u8 = 4;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_VERDICT: [Verdict; 5] = [
+  Verdict::Refused,
+  Verdict::Applied,
+  Verdict::NoCase,
+  Verdict::OutOfBounds,
+  Verdict::Overflow,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct Verdict(pub u8);
+#[allow(non_upper_case_globals)]
+impl Verdict {
+  /// Its part was refused: see `outcomes`. The other fields are 0.
+  pub const Refused: Self = Self(0);
+  pub const Applied: Self = Self(1);
+  /// No guard held.
+  pub const NoCase: Self = Self(2);
+  /// A guard held, but the count would have left the bounds of the namespace, or overflowed. Nothing changed.
+  pub const OutOfBounds: Self = Self(3);
+  pub const Overflow: Self = Self(4);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 4;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Refused,
+    Self::Applied,
+    Self::NoCase,
+    Self::OutOfBounds,
+    Self::Overflow,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Refused => Some("Refused"),
+      Self::Applied => Some("Applied"),
+      Self::NoCase => Some("NoCase"),
+      Self::OutOfBounds => Some("OutOfBounds"),
+      Self::Overflow => Some("Overflow"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for Verdict {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for Verdict {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for Verdict {
+    type Output = Verdict;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for Verdict {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for Verdict {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for Verdict {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NAMED_SESSION_STATE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MAX_NAMED_SESSION_STATE: u8 = 3;
@@ -1989,6 +2382,778 @@ impl<'a> SessionStamp {
       ::core::ptr::copy_nonoverlapping(
         &x_le as *const _ as *const u8,
         self.0[44..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
+/// A guard, and the effects that apply if it holds. Numbers that they do not use are ignored.
+// struct Case, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct Case(pub [u8; 64]);
+impl Default for Case { 
+  fn default() -> Self { 
+    Self([0; 64])
+  }
+}
+impl ::core::fmt::Debug for Case {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("Case")
+      .field("count_minimum", &self.count_minimum())
+      .field("count_maximum", &self.count_maximum())
+      .field("millis_minimum", &self.millis_minimum())
+      .field("millis_maximum", &self.millis_maximum())
+      .field("until", &self.until())
+      .field("count", &self.count())
+      .field("millis", &self.millis())
+      .field("guard", &self.guard())
+      .field("count_effect", &self.count_effect())
+      .field("deadline_effect", &self.deadline_effect())
+      .field("reserved_1", &self.reserved_1())
+      .field("reserved_2", &self.reserved_2())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for Case {}
+impl<'a> ::flatbuffers::Follow<'a> for Case {
+  type Inner = &'a Case;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a Case>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a Case {
+  type Inner = &'a Case;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<Case>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for Case {
+    type Output = Case;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const Case as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for Case {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> Case {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    count_minimum: i64,
+    count_maximum: i64,
+    millis_minimum: i64,
+    millis_maximum: i64,
+    until: u64,
+    count: i64,
+    millis: u64,
+    guard: Guard,
+    count_effect: CountEffect,
+    deadline_effect: DeadlineEffect,
+    reserved_1: u8,
+    reserved_2: u32,
+  ) -> Self {
+    let mut s = Self([0; 64]);
+    s.set_count_minimum(count_minimum);
+    s.set_count_maximum(count_maximum);
+    s.set_millis_minimum(millis_minimum);
+    s.set_millis_maximum(millis_maximum);
+    s.set_until(until);
+    s.set_count(count);
+    s.set_millis(millis);
+    s.set_guard(guard);
+    s.set_count_effect(count_effect);
+    s.set_deadline_effect(deadline_effect);
+    s.set_reserved_1(reserved_1);
+    s.set_reserved_2(reserved_2);
+    s
+  }
+
+  pub fn count_minimum(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_count_minimum(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn count_maximum(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_count_maximum(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn millis_minimum(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[16..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_millis_minimum(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[16..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn millis_maximum(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[24..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_millis_maximum(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[24..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// The case applies only before this time, in milliseconds since 1970. 0: at any time.
+  pub fn until(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[32..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_until(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[32..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn count(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[40..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_count(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[40..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn millis(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[48..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_millis(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[48..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn guard(&self) -> Guard {
+    let mut mem = ::core::mem::MaybeUninit::<<Guard as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[56..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<Guard as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_guard(&mut self, x: Guard) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[56..].as_mut_ptr(),
+        ::core::mem::size_of::<<Guard as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn count_effect(&self) -> CountEffect {
+    let mut mem = ::core::mem::MaybeUninit::<<CountEffect as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[57..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<CountEffect as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_count_effect(&mut self, x: CountEffect) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[57..].as_mut_ptr(),
+        ::core::mem::size_of::<<CountEffect as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn deadline_effect(&self) -> DeadlineEffect {
+    let mut mem = ::core::mem::MaybeUninit::<<DeadlineEffect as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[58..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<DeadlineEffect as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_deadline_effect(&mut self, x: DeadlineEffect) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[58..].as_mut_ptr(),
+        ::core::mem::size_of::<<DeadlineEffect as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn reserved_1(&self) -> u8 {
+    let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[59..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_reserved_1(&mut self, x: u8) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[59..].as_mut_ptr(),
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn reserved_2(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[60..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_reserved_2(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[60..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
+/// The key before an operation, and what became of the operation.
+// struct OperationOutcome, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct OperationOutcome(pub [u8; 32]);
+impl Default for OperationOutcome { 
+  fn default() -> Self { 
+    Self([0; 32])
+  }
+}
+impl ::core::fmt::Debug for OperationOutcome {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("OperationOutcome")
+      .field("count", &self.count())
+      .field("deadline", &self.deadline())
+      .field("time", &self.time())
+      .field("existed", &self.existed())
+      .field("verdict", &self.verdict())
+      .field("case_applied", &self.case_applied())
+      .field("reserved_1", &self.reserved_1())
+      .field("reserved_2", &self.reserved_2())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for OperationOutcome {}
+impl<'a> ::flatbuffers::Follow<'a> for OperationOutcome {
+  type Inner = &'a OperationOutcome;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a OperationOutcome>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a OperationOutcome {
+  type Inner = &'a OperationOutcome;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<OperationOutcome>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for OperationOutcome {
+    type Output = OperationOutcome;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const OperationOutcome as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for OperationOutcome {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> OperationOutcome {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    count: i64,
+    deadline: u64,
+    time: u64,
+    existed: bool,
+    verdict: Verdict,
+    case_applied: u8,
+    reserved_1: u8,
+    reserved_2: u32,
+  ) -> Self {
+    let mut s = Self([0; 32]);
+    s.set_count(count);
+    s.set_deadline(deadline);
+    s.set_time(time);
+    s.set_existed(existed);
+    s.set_verdict(verdict);
+    s.set_case_applied(case_applied);
+    s.set_reserved_1(reserved_1);
+    s.set_reserved_2(reserved_2);
+    s
+  }
+
+  pub fn count(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_count(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// In milliseconds since 1970; 0: none.
+  pub fn deadline(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_deadline(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// The time of the log entry, in milliseconds since 1970.
+  pub fn time(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[16..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_time(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[16..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn existed(&self) -> bool {
+    let mut mem = ::core::mem::MaybeUninit::<<bool as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[24..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<bool as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_existed(&mut self, x: bool) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[24..].as_mut_ptr(),
+        ::core::mem::size_of::<<bool as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn verdict(&self) -> Verdict {
+    let mut mem = ::core::mem::MaybeUninit::<<Verdict as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[25..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<Verdict as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_verdict(&mut self, x: Verdict) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[25..].as_mut_ptr(),
+        ::core::mem::size_of::<<Verdict as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// For Applied: the position of the case among those of the operation.
+  pub fn case_applied(&self) -> u8 {
+    let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[26..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_case_applied(&mut self, x: u8) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[26..].as_mut_ptr(),
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn reserved_1(&self) -> u8 {
+    let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[27..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_reserved_1(&mut self, x: u8) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[27..].as_mut_ptr(),
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn reserved_2(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[28..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_reserved_2(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[28..].as_mut_ptr(),
         ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
       );
     }
@@ -4398,6 +5563,247 @@ impl ::core::fmt::Debug for UpdateRequest<'_> {
       ds.finish()
   }
 }
+pub enum OperateRequestOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Conditional operations, each on one key. Kind 23. Needs format level 6. Answered by an IncrementReply (kind 130) with
+/// `operations`. Each operation applies the first of its cases whose guard holds, or nothing. All operations of one key are
+/// applied in order, in one log entry. A namespace with periods refuses cases that set a deadline (Unsupported).
+pub struct OperateRequest<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for OperateRequest<'a> {
+  type Inner = OperateRequest<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> OperateRequest<'a> {
+  pub const VT_KEYS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_KEY_ENDS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_CASES: ::flatbuffers::VOffsetT = 8;
+  pub const VT_CASE_ENDS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_STAMP: ::flatbuffers::VOffsetT = 12;
+  pub const VT_INPUT_DIGEST: ::flatbuffers::VOffsetT = 14;
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 16;
+  pub const VT_AT: ::flatbuffers::VOffsetT = 18;
+  pub const VT_UNBOUNDED: ::flatbuffers::VOffsetT = 20;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    OperateRequest { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args OperateRequestArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<OperateRequest<'bldr>> {
+    let mut builder = OperateRequestBuilder::new(_fbb);
+    builder.add_at(args.at);
+    builder.add_input_digest(args.input_digest);
+    builder.add_namespace(args.namespace);
+    if let Some(x) = args.stamp { builder.add_stamp(x); }
+    if let Some(x) = args.case_ends { builder.add_case_ends(x); }
+    if let Some(x) = args.cases { builder.add_cases(x); }
+    if let Some(x) = args.key_ends { builder.add_key_ends(x); }
+    if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_unbounded(args.unbounded);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn keys(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(OperateRequest::VT_KEYS, None).unwrap()}
+  }
+  #[inline]
+  pub fn key_ends(&self) -> ::flatbuffers::Vector<'a, u32> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(OperateRequest::VT_KEY_ENDS, None).unwrap()}
+  }
+  /// The cases of all operations, and where those of each operation end. An operation may have none.
+  #[inline]
+  pub fn cases(&self) -> ::flatbuffers::Vector<'a, Case> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Case>>>(OperateRequest::VT_CASES, None).unwrap()}
+  }
+  #[inline]
+  pub fn case_ends(&self) -> ::flatbuffers::Vector<'a, u32> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(OperateRequest::VT_CASE_ENDS, None).unwrap()}
+  }
+  /// As in IncrementRequest. A retry also has the same bytes in `cases`.
+  #[inline]
+  pub fn stamp(&self) -> Option<&'a SessionStamp> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<SessionStamp>(OperateRequest::VT_STAMP, None)}
+  }
+  #[inline]
+  pub fn input_digest(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(OperateRequest::VT_INPUT_DIGEST, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(OperateRequest::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn at(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(OperateRequest::VT_AT, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn unbounded(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(OperateRequest::VT_UNBOUNDED, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for OperateRequest<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Case>>>("cases", Self::VT_CASES, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("case_ends", Self::VT_CASE_ENDS, true)?
+     .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
+     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .visit_field::<u64>("at", Self::VT_AT, false)?
+     .visit_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct OperateRequestArgs<'a> {
+    pub keys: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub key_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub cases: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, Case>>>,
+    pub case_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub stamp: Option<&'a SessionStamp>,
+    pub input_digest: u64,
+    pub namespace: u32,
+    pub at: u64,
+    pub unbounded: bool,
+}
+impl<'a> Default for OperateRequestArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    OperateRequestArgs {
+      keys: None, // required field
+      key_ends: None, // required field
+      cases: None, // required field
+      case_ends: None, // required field
+      stamp: None,
+      input_digest: 0,
+      namespace: 0,
+      at: 0,
+      unbounded: false,
+    }
+  }
+}
+
+pub struct OperateRequestBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OperateRequestBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_keys(&mut self, keys: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OperateRequest::VT_KEYS, keys);
+  }
+  #[inline]
+  pub fn add_key_ends(&mut self, key_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OperateRequest::VT_KEY_ENDS, key_ends);
+  }
+  #[inline]
+  pub fn add_cases(&mut self, cases: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , Case>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OperateRequest::VT_CASES, cases);
+  }
+  #[inline]
+  pub fn add_case_ends(&mut self, case_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OperateRequest::VT_CASE_ENDS, case_ends);
+  }
+  #[inline]
+  pub fn add_stamp(&mut self, stamp: &SessionStamp) {
+    self.fbb_.push_slot_always::<&SessionStamp>(OperateRequest::VT_STAMP, stamp);
+  }
+  #[inline]
+  pub fn add_input_digest(&mut self, input_digest: u64) {
+    self.fbb_.push_slot::<u64>(OperateRequest::VT_INPUT_DIGEST, input_digest, 0);
+  }
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(OperateRequest::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_at(&mut self, at: u64) {
+    self.fbb_.push_slot::<u64>(OperateRequest::VT_AT, at, 0);
+  }
+  #[inline]
+  pub fn add_unbounded(&mut self, unbounded: bool) {
+    self.fbb_.push_slot::<bool>(OperateRequest::VT_UNBOUNDED, unbounded, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateRequestBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    OperateRequestBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<OperateRequest<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, OperateRequest::VT_KEYS,"keys");
+    self.fbb_.required(o, OperateRequest::VT_KEY_ENDS,"key_ends");
+    self.fbb_.required(o, OperateRequest::VT_CASES,"cases");
+    self.fbb_.required(o, OperateRequest::VT_CASE_ENDS,"case_ends");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for OperateRequest<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("OperateRequest");
+      ds.field("keys", &self.keys());
+      ds.field("key_ends", &self.key_ends());
+      ds.field("cases", &self.cases());
+      ds.field("case_ends", &self.case_ends());
+      ds.field("stamp", &self.stamp());
+      ds.field("input_digest", &self.input_digest());
+      ds.field("namespace", &self.namespace());
+      ds.field("at", &self.at());
+      ds.field("unbounded", &self.unbounded());
+      ds.finish()
+  }
+}
 pub enum IncrementReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -4422,6 +5828,7 @@ impl<'a> IncrementReply<'a> {
   pub const VT_MINIMUM: ::flatbuffers::VOffsetT = 12;
   pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
   pub const VT_RESETS_AT: ::flatbuffers::VOffsetT = 16;
+  pub const VT_OPERATIONS: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4436,6 +5843,7 @@ impl<'a> IncrementReply<'a> {
     builder.add_resets_at(args.resets_at);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    if let Some(x) = args.operations { builder.add_operations(x); }
     if let Some(x) = args.values { builder.add_values(x); }
     if let Some(x) = args.outcomes { builder.add_outcomes(x); }
     if let Some(x) = args.order { builder.add_order(x); }
@@ -4500,6 +5908,14 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(IncrementReply::VT_RESETS_AT, Some(0)).unwrap()}
   }
+  /// Answers OperateRequest instead of `values`, in the order of the request.
+  #[inline]
+  pub fn operations(&self) -> Option<::flatbuffers::Vector<'a, OperationOutcome>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, OperationOutcome>>>(IncrementReply::VT_OPERATIONS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for IncrementReply<'_> {
@@ -4515,6 +5931,7 @@ impl ::flatbuffers::Verifiable for IncrementReply<'_> {
      .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
      .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
      .visit_field::<u64>("resets_at", Self::VT_RESETS_AT, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, OperationOutcome>>>("operations", Self::VT_OPERATIONS, false)?
      .finish();
     Ok(())
   }
@@ -4527,6 +5944,7 @@ pub struct IncrementReplyArgs<'a> {
     pub minimum: i64,
     pub maximum: i64,
     pub resets_at: u64,
+    pub operations: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, OperationOutcome>>>,
 }
 impl<'a> Default for IncrementReplyArgs<'a> {
   #[inline]
@@ -4539,6 +5957,7 @@ impl<'a> Default for IncrementReplyArgs<'a> {
       minimum: -9223372036854775808,
       maximum: 9223372036854775807,
       resets_at: 0,
+      operations: None,
     }
   }
 }
@@ -4577,6 +5996,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IncrementReplyBuilder<'a, 'b,
     self.fbb_.push_slot::<u64>(IncrementReply::VT_RESETS_AT, resets_at, 0);
   }
   #[inline]
+  pub fn add_operations(&mut self, operations: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , OperationOutcome>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_OPERATIONS, operations);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IncrementReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     IncrementReplyBuilder {
@@ -4602,6 +6025,7 @@ impl ::core::fmt::Debug for IncrementReply<'_> {
       ds.field("minimum", &self.minimum());
       ds.field("maximum", &self.maximum());
       ds.field("resets_at", &self.resets_at());
+      ds.field("operations", &self.operations());
       ds.finish()
   }
 }
@@ -4799,6 +6223,8 @@ impl<'a> GetReply<'a> {
   pub const VT_AGE_MICROS: ::flatbuffers::VOffsetT = 12;
   pub const VT_PERIOD: ::flatbuffers::VOffsetT = 14;
   pub const VT_TIME: ::flatbuffers::VOffsetT = 16;
+  pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 18;
+  pub const VT_MILLIS_LEFT: ::flatbuffers::VOffsetT = 20;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4813,6 +6239,8 @@ impl<'a> GetReply<'a> {
     builder.add_time(args.time);
     builder.add_period(args.period);
     builder.add_age_micros(args.age_micros);
+    if let Some(x) = args.millis_left { builder.add_millis_left(x); }
+    if let Some(x) = args.deadlines { builder.add_deadlines(x); }
     if let Some(x) = args.found { builder.add_found(x); }
     if let Some(x) = args.counts { builder.add_counts(x); }
     if let Some(x) = args.order { builder.add_order(x); }
@@ -4878,6 +6306,22 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(GetReply::VT_TIME, Some(0)).unwrap()}
   }
+  /// For each key: its deadline in milliseconds since 1970, and the milliseconds until then, at least 1. Both are 0 without
+  /// a deadline. Absent if no key has one.
+  #[inline]
+  pub fn deadlines(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(GetReply::VT_DEADLINES, None)}
+  }
+  #[inline]
+  pub fn millis_left(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(GetReply::VT_MILLIS_LEFT, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GetReply<'_> {
@@ -4893,6 +6337,8 @@ impl ::flatbuffers::Verifiable for GetReply<'_> {
      .visit_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
      .visit_field::<u64>("period", Self::VT_PERIOD, false)?
      .visit_field::<u64>("time", Self::VT_TIME, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("millis_left", Self::VT_MILLIS_LEFT, false)?
      .finish();
     Ok(())
   }
@@ -4905,6 +6351,8 @@ pub struct GetReplyArgs<'a> {
     pub age_micros: u64,
     pub period: u64,
     pub time: u64,
+    pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub millis_left: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
 impl<'a> Default for GetReplyArgs<'a> {
   #[inline]
@@ -4917,6 +6365,8 @@ impl<'a> Default for GetReplyArgs<'a> {
       age_micros: 0,
       period: 0,
       time: 0,
+      deadlines: None,
+      millis_left: None,
     }
   }
 }
@@ -4955,6 +6405,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GetReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(GetReply::VT_TIME, time, 0);
   }
   #[inline]
+  pub fn add_deadlines(&mut self, deadlines: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GetReply::VT_DEADLINES, deadlines);
+  }
+  #[inline]
+  pub fn add_millis_left(&mut self, millis_left: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GetReply::VT_MILLIS_LEFT, millis_left);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GetReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GetReplyBuilder {
@@ -4982,6 +6440,8 @@ impl ::core::fmt::Debug for GetReply<'_> {
       ds.field("age_micros", &self.age_micros());
       ds.field("period", &self.period());
       ds.field("time", &self.time());
+      ds.field("deadlines", &self.deadlines());
+      ds.field("millis_left", &self.millis_left());
       ds.finish()
   }
 }
@@ -5162,6 +6622,7 @@ impl<'a> TopKReply<'a> {
   pub const VT_UNLISTED_MAX: ::flatbuffers::VOffsetT = 18;
   pub const VT_SINCE: ::flatbuffers::VOffsetT = 20;
   pub const VT_PERIOD: ::flatbuffers::VOffsetT = 22;
+  pub const VT_EXPIRING: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -5173,6 +6634,7 @@ impl<'a> TopKReply<'a> {
     args: &'args TopKReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<TopKReply<'bldr>> {
     let mut builder = TopKReplyBuilder::new(_fbb);
+    builder.add_expiring(args.expiring);
     builder.add_period(args.period);
     builder.add_since(args.since);
     builder.add_unlisted_max(args.unlisted_max);
@@ -5267,6 +6729,14 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKReply::VT_PERIOD, Some(0)).unwrap()}
   }
+  /// How many of the keys in `totals` have a deadline.
+  #[inline]
+  pub fn expiring(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TopKReply::VT_EXPIRING, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopKReply<'_> {
@@ -5285,6 +6755,7 @@ impl ::flatbuffers::Verifiable for TopKReply<'_> {
      .visit_field::<u64>("unlisted_max", Self::VT_UNLISTED_MAX, false)?
      .visit_field::<u64>("since", Self::VT_SINCE, false)?
      .visit_field::<u64>("period", Self::VT_PERIOD, false)?
+     .visit_field::<u64>("expiring", Self::VT_EXPIRING, false)?
      .finish();
     Ok(())
   }
@@ -5300,6 +6771,7 @@ pub struct TopKReplyArgs<'a> {
     pub unlisted_max: u64,
     pub since: u64,
     pub period: u64,
+    pub expiring: u64,
 }
 impl<'a> Default for TopKReplyArgs<'a> {
   #[inline]
@@ -5315,6 +6787,7 @@ impl<'a> Default for TopKReplyArgs<'a> {
       unlisted_max: 0,
       since: 0,
       period: 0,
+      expiring: 0,
     }
   }
 }
@@ -5365,6 +6838,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopKReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(TopKReply::VT_PERIOD, period, 0);
   }
   #[inline]
+  pub fn add_expiring(&mut self, expiring: u64) {
+    self.fbb_.push_slot::<u64>(TopKReply::VT_EXPIRING, expiring, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopKReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopKReplyBuilder {
@@ -5396,6 +6873,7 @@ impl ::core::fmt::Debug for TopKReply<'_> {
       ds.field("unlisted_max", &self.unlisted_max());
       ds.field("since", &self.since());
       ds.field("period", &self.period());
+      ds.field("expiring", &self.expiring());
       ds.finish()
   }
 }
@@ -7594,6 +9072,7 @@ impl<'a> ScanReply<'a> {
   pub const VT_KEYS: ::flatbuffers::VOffsetT = 14;
   pub const VT_KEY_ENDS: ::flatbuffers::VOffsetT = 16;
   pub const VT_COUNTS: ::flatbuffers::VOffsetT = 18;
+  pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 20;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7608,6 +9087,7 @@ impl<'a> ScanReply<'a> {
     builder.add_keys_total(args.keys_total);
     builder.add_cursor(args.cursor);
     builder.add_applied_index(args.applied_index);
+    if let Some(x) = args.deadlines { builder.add_deadlines(x); }
     if let Some(x) = args.counts { builder.add_counts(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
@@ -7679,6 +9159,14 @@ impl<'a> ScanReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(ScanReply::VT_COUNTS, None).unwrap()}
   }
+  /// As in GetReply.
+  #[inline]
+  pub fn deadlines(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(ScanReply::VT_DEADLINES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ScanReply<'_> {
@@ -7695,6 +9183,7 @@ impl ::flatbuffers::Verifiable for ScanReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
      .finish();
     Ok(())
   }
@@ -7708,6 +9197,7 @@ pub struct ScanReplyArgs<'a> {
     pub keys: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub key_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
 impl<'a> Default for ScanReplyArgs<'a> {
   #[inline]
@@ -7721,6 +9211,7 @@ impl<'a> Default for ScanReplyArgs<'a> {
       keys: None, // required field
       key_ends: None, // required field
       counts: None, // required field
+      deadlines: None,
     }
   }
 }
@@ -7763,6 +9254,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ScanReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ScanReply::VT_COUNTS, counts);
   }
   #[inline]
+  pub fn add_deadlines(&mut self, deadlines: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ScanReply::VT_DEADLINES, deadlines);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ScanReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ScanReplyBuilder {
@@ -7791,6 +9286,7 @@ impl ::core::fmt::Debug for ScanReply<'_> {
       ds.field("keys", &self.keys());
       ds.field("key_ends", &self.key_ends());
       ds.field("counts", &self.counts());
+      ds.field("deadlines", &self.deadlines());
       ds.finish()
   }
 }
@@ -13861,6 +15357,7 @@ impl<'a> RangeReply<'a> {
   pub const VT_COUNTS: ::flatbuffers::VOffsetT = 22;
   pub const VT_NEXT: ::flatbuffers::VOffsetT = 24;
   pub const VT_NEXT_TABLE: ::flatbuffers::VOffsetT = 26;
+  pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 28;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -13876,6 +15373,7 @@ impl<'a> RangeReply<'a> {
     builder.add_applied_index(args.applied_index);
     builder.add_applied_term(args.applied_term);
     builder.add_last_hash(args.last_hash);
+    if let Some(x) = args.deadlines { builder.add_deadlines(x); }
     if let Some(x) = args.next_table { builder.add_next_table(x); }
     if let Some(x) = args.next { builder.add_next(x); }
     if let Some(x) = args.counts { builder.add_counts(x); }
@@ -13979,6 +15477,14 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TableId>>(RangeReply::VT_NEXT_TABLE, None)}
   }
+  /// As in GetReply.
+  #[inline]
+  pub fn deadlines(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(RangeReply::VT_DEADLINES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for RangeReply<'_> {
@@ -13999,6 +15505,7 @@ impl ::flatbuffers::Verifiable for RangeReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
      .visit_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("next", Self::VT_NEXT, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("next_table", Self::VT_NEXT_TABLE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
      .finish();
     Ok(())
   }
@@ -14016,6 +15523,7 @@ pub struct RangeReplyArgs<'a> {
     pub counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
     pub next: Option<::flatbuffers::WIPOffset<RangePosition<'a>>>,
     pub next_table: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
+    pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
 impl<'a> Default for RangeReplyArgs<'a> {
   #[inline]
@@ -14033,6 +15541,7 @@ impl<'a> Default for RangeReplyArgs<'a> {
       counts: None, // required field
       next: None,
       next_table: None,
+      deadlines: None,
     }
   }
 }
@@ -14091,6 +15600,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RangeReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TableId>>(RangeReply::VT_NEXT_TABLE, next_table);
   }
   #[inline]
+  pub fn add_deadlines(&mut self, deadlines: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RangeReply::VT_DEADLINES, deadlines);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RangeReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     RangeReplyBuilder {
@@ -14123,6 +15636,7 @@ impl ::core::fmt::Debug for RangeReply<'_> {
       ds.field("counts", &self.counts());
       ds.field("next", &self.next());
       ds.field("next_table", &self.next_table());
+      ds.field("deadlines", &self.deadlines());
       ds.finish()
   }
 }

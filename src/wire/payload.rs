@@ -1,7 +1,7 @@
 //! What the payloads of all protocols have in common: verification, columns, and the error for an invalid payload.
 
 use crate::types::error::ErrorCode;
-use crate::types::ids::ClusterId;
+use crate::types::ids::{ClusterId, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, NUMBER_MAX,
@@ -236,4 +236,23 @@ pub(crate) fn expect_length(column: &str, length: usize, expected: usize) -> Res
 
 pub(crate) fn integers(vector: Vector<'_, i64>) -> Vec<i64> {
     elements(vector).iter().map(|&integer| i64::from_le_bytes(integer)).collect()
+}
+
+/// Writes a column of deadlines, unless it is empty.
+pub(crate) fn create_deadlines<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    deadlines: &[Option<UnixMillis>],
+) -> Option<WIPOffset<Vector<'a, u64>>> {
+    let millis = deadlines.iter().map(|deadline| deadline.unwrap_or_default().0);
+    (!deadlines.is_empty()).then(|| builder.create_vector_from_iter(millis))
+}
+
+/// Reads the deadlines of `count` keys. Empty if the column is absent.
+pub(crate) fn deadlines(
+    column: Option<Vector<'_, u64>>,
+    count: usize,
+) -> Result<Vec<Option<UnixMillis>>, PayloadError> {
+    let Some(column) = column else { return Ok(Vec::new()) };
+    expect_length("deadlines", column.len(), count)?;
+    Ok(column.iter().map(|millis| (millis > 0).then_some(UnixMillis(millis))).collect())
 }

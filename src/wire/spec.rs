@@ -11,6 +11,7 @@ use crate::types::limits::{
     NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX, SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
 };
 use crate::types::namespace::Scope;
+use crate::types::operation::Case;
 use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::update::Update;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
@@ -19,6 +20,10 @@ use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
+/// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
+const OPERATION_REPLY_BYTES: usize = 40;
+/// Bytes of a reply for each key that is read: its count, deadline, time left and position.
+const GET_REPLY_BYTES: usize = 32;
 /// Bytes that one shard's part of a TopK takes, beside the keys and counts.
 const TOP_PART_BYTES: usize = 256;
 /// Bytes that the status of a replica takes, if it leads a group of three.
@@ -165,7 +170,12 @@ impl Request<'_> {
                 Spec::write(access, Route::Keys, level.max(level_of(request.scope)))
                     .reply_bytes(request.keys.len() * if request.want_values { 12 } else { 4 })
             }
-            Request::Get(request) => read(request.scope, Route::Keys).reply_bytes(request.keys.len() * 16),
+            Request::Operate(request) => {
+                let right = if request.cases().all(Case::is_read) { Read } else { Count };
+                Spec::write(Access::Namespace(right, request.scope.namespace), Route::Keys, FormatLevel::DEADLINES)
+                    .reply_bytes(request.keys.len() * OPERATION_REPLY_BYTES)
+            }
+            Request::Get(request) => read(request.scope, Route::Keys).reply_bytes(request.keys.len() * GET_REPLY_BYTES),
             Request::TopK { k, scope, .. } => top(read(*scope, Route::AllShards), *k, 12),
             Request::TopRecent { k, namespace, .. } => {
                 top(Spec::read(Access::Namespace(Read, *namespace), Route::AllShards, FormatLevel::TIMES), *k, 20)

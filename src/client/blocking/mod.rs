@@ -43,6 +43,7 @@
 
 mod connection;
 mod dial;
+mod expiry;
 mod interactive;
 mod lookup;
 mod producer;

@@ -557,6 +557,7 @@ impl World {
             outcomes: if outcomes.iter().all(|code| *code == 0) { Vec::new() } else { outcomes },
             values: if want_values { answers.iter().map(|(_, value)| *value).collect() } else { Vec::new() },
             limit: None,
+            operations: Vec::new(),
         };
         self.reply(link, |encoder, out| encoder.increment_reply(out, id, &reply));
     }

@@ -13,6 +13,7 @@ use crate::types::limits::{
     CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, USERS_CONFIRM_MICROS_MAX,
 };
 use crate::types::namespace::Scope;
+use crate::types::operation::Operations;
 use crate::types::session::{Credentials, InputProgress, Opened};
 use crate::types::update::Update;
 use crate::wire::calls::AnyCall;
@@ -22,6 +23,8 @@ use crate::wire::spec::Route;
 /// Estimated bytes that a shard keeps for the outcome of a request, and for each new count that it returns.
 const OUTCOME_BYTES: usize = 192;
 const OUTCOME_INCREMENT_BYTES: usize = 12;
+/// The same for each conditional operation.
+const OUTCOME_OPERATION_BYTES: usize = 28;
 /// Estimated bytes of an operation beside its keys and deltas.
 const OPERATION_BYTES: usize = 512;
 
@@ -300,6 +303,12 @@ impl Pending {
     /// Queues an attempt on a connection. Returns its request id.
     pub(super) fn write(&self, pipeline: &mut Pipeline, stamp: Option<&SessionStamp>) -> u64 {
         pipeline.within(self.scope);
+        if let Request::Increment { batch, delivery, .. } = &self.request {
+            let input_digest = if let Delivery::Tracked { input_digest, .. } = delivery { *input_digest } else { 0 };
+            if let Some(id) = pipeline.operate(batch, stamp, input_digest) {
+                return id;
+            }
+        }
         match &self.request {
             Request::Increment { batch, delivery: Delivery::Tracked { input_digest, .. }, .. }
                 if let Some(stamp) = stamp =>
@@ -367,13 +376,20 @@ impl Pending {
 
 /// Estimated bytes that a shard keeps for the outcome of a request.
 pub(super) fn outcome_bytes(batch: &Batch, want_values: bool) -> usize {
-    OUTCOME_BYTES + if want_values { batch.len() * OUTCOME_INCREMENT_BYTES } else { 0 }
+    let each = match batch.operations() {
+        Some(_) => OUTCOME_OPERATION_BYTES,
+        None if want_values => OUTCOME_INCREMENT_BYTES,
+        None => 0,
+    };
+    OUTCOME_BYTES + batch.len() * each
 }
 
 /// Estimated bytes of an operation in memory.
 pub(super) fn bytes(op: &Op) -> usize {
     let content = match op {
-        Op::Increment { batch, .. } => batch.keys().size_bytes() + size_of_val(batch.deltas()),
+        Op::Increment { batch, .. } => {
+            batch.keys().size_bytes() + size_of_val(batch.deltas()) + batch.operations().map_or(0, Operations::bytes)
+        }
         Op::Get { keys, .. } | Op::Resolve { keys: Some(keys), .. } => keys.size_bytes(),
         Op::Open { name } | Op::OpenTracked { name } | Op::ForgetSession { name } => name.len(),
         Op::ListSessions { after: bytes, .. } | Op::ScanPrefix { prefix: bytes, .. } => bytes.len(),

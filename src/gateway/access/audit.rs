@@ -146,7 +146,7 @@ impl Gateway {
         let counters = namespace(request.scope().namespace);
         match request {
             Request::Hello(_) | Request::Login(..) => "log in".into(),
-            Request::Increment(_) => format!("count in {counters}"),
+            Request::Increment(_) | Request::Operate(_) => format!("count in {counters}"),
             Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. } | Request::Scan { .. } => {
                 format!("read {counters}")
             }

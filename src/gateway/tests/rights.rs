@@ -4,11 +4,13 @@ use crate::gateway::ClientOrigin;
 use crate::gateway::tests::*;
 use crate::types::ids::{NameVersion, NodeNumber, Revision};
 use crate::types::namespace::NamespaceChange;
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 use crate::wire::calls::{AnyCall, PlanCluster};
+use crate::wire::client::OperateOptions;
 use crate::wire::client::{NamedSession, NamedState, NamespacesRequest, Request, SessionList, decode_request};
 
 const OWN: NamespaceId = NamespaceId(1);
@@ -97,6 +99,12 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
     add(InNamespace(Count), &|e, out| e.increment(out, 1, &keys, &[1], true, None));
     add(InNamespace(Count), &|e, out| e.update(out, 1, (&keys, &[0]), Update::Delete, None));
+    for (right, effect) in [(Count, DeadlineEffect::Clear), (Read, DeadlineEffect::Keep)] {
+        let mut operations = Operations::default();
+        operations.push(b"other", &[]);
+        operations.push(b"key", &[Case::new(Guard::Always, CountEffect::Keep, effect)]);
+        add(InNamespace(right), &|e, out| e.operate(out, 1, &operations, OperateOptions::default()));
+    }
     add(InNamespace(Read), &|e, out| e.get(out, 1, &keys, reading));
     add(InNamespace(Read), &|e, out| e.top_k(out, 1, 3, reading));
     add(InNamespace(Read), &|e, out| e.top_recent(out, 1, 3, 60, reading));

@@ -23,7 +23,7 @@ use crate::store::part::{PartAnswer, PartReply, PartRequest};
 use crate::store::peer::admission::PortSecurity;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, StoreId};
+use crate::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, StoreId, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{CONNECTION_REQUESTS_MAX, REPLY_BYTES_MAX};
 use crate::wire::client::{Encoder, Hello, Reply, decode_reply};
@@ -124,7 +124,13 @@ fn drive(
         waiting.extend(output.parts.drain(..).map(|(_, part)| part));
         clients.queue(now, &output);
         for PartRequest { ticket, shard, .. } in parts(&mut waiting) {
-            let body = PartAnswer::Counts { index: Index(1), age_micros: 0, counts: vec![Some(7)] };
+            let body = PartAnswer::Counts {
+                index: Index(1),
+                age_micros: 0,
+                counts: vec![Some(7)],
+                deadlines: Vec::new(),
+                time: UnixMillis(0),
+            };
             gateway.answer(PartReply { ticket, shard, body });
         }
         let output = gateway.take_output();

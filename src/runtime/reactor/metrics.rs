@@ -150,7 +150,8 @@ impl Metrics {
     /// Replies are on their way to clients.
     pub fn answered(&mut self, now: Micros, frames: &[ReplyFrame]) {
         for frame in frames.iter().filter(|frame| frame.answers && frame.connection != ConnectionId::PROBE) {
-            let kind = usize::from(frame.asked.kind);
+            let is_operation = frame.asked.kind == FrameKind::Operate as u8;
+            let kind = usize::from(if is_operation { FrameKind::Increment as u8 } else { frame.asked.kind });
             let kind = if kind <= KINDS.len() { kind } else { 0 };
             let code = frame.refused.unwrap_or(ErrorCode::Ok);
             self.answers[kind][code as usize % CODES] += 1;

@@ -178,6 +178,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Split => level = FormatLevel::SPLITS,
         Command::Batch(mut batch) => {
             level = batch.time.map_or(level, |_| FormatLevel::TIMES);
+            level = batch.millis.map_or(level, |_| FormatLevel::DEADLINES);
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
                     CommandPart::Namespaces(list)
@@ -185,6 +186,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     {
                         FormatLevel::RETENTION
                     }
+                    CommandPart::Increments { cases: Some(_), .. } => FormatLevel::DEADLINES,
                     CommandPart::Increments { bounds_from, .. } if bounds_from != command::BoundsFrom::Gateway => {
                         FormatLevel::RETENTION
                     }

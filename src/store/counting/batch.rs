@@ -90,7 +90,11 @@ impl CountingShard {
         while let Some(part) = batch.next_part()? {
             let nth = results.part_outcomes.len();
             let part_outcome = match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped } => {
+                CommandPart::Increments { cases: Some(_), count, .. } => {
+                    batch.skip_increments(count)?;
+                    PartOutcome::Refused(ErrorCode::Unsupported)
+                }
+                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: None } => {
                     let refusal = self.tables.refusal(scope, bounds_from, batch.time);
                     let decision = match &stamped {
                         _ if !fits => Decision::Refuse(ErrorCode::WrongShard),

@@ -6,7 +6,7 @@ use crate::counters::RecentTop;
 use crate::store::counting::CountingShard;
 use crate::store::part::PartAnswer;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::TURN_TOP_PAGES_MAX;
 use crate::types::namespace::PartScope;
@@ -41,7 +41,7 @@ impl CountingShard {
             Some(counters) => counters.counts(&hashed, &mut counts),
             None => counts.resize(keys.len(), None),
         }
-        PartAnswer::Counts { index, age_micros, counts }
+        PartAnswer::Counts { index, age_micros, counts, deadlines: Vec::new(), time: UnixMillis(0) }
     }
 
     /// The highest counts. `None` if that takes a walk through the table: then a bounded piece of the walk has been done,
@@ -56,7 +56,16 @@ impl CountingShard {
             if let Some(top) = counters.try_top(k as usize) {
                 let (keys, counts, exhausted) = (top.keys, top.counts, top.exhausted);
                 let totals = Some(counters.totals());
-                return Some(PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, window: None });
+                return Some(PartAnswer::Top {
+                    index,
+                    age_micros,
+                    keys,
+                    counts,
+                    exhausted,
+                    totals,
+                    window: None,
+                    expiring: 0,
+                });
             }
             slices_left -= 1;
             while counters.run_maintenance_slice() {
@@ -93,6 +102,7 @@ impl CountingShard {
             counts: rises,
             totals: Some(Totals { sum: total, ..totals }),
             window: Some(TopWindow { since, errors, unlisted_max }),
+            expiring: 0,
         }
     }
 }
@@ -107,5 +117,6 @@ fn nothing_counted(index: Index, age_micros: u64) -> PartAnswer {
         exhausted: true,
         totals: Some(Totals::default()),
         window: None,
+        expiring: 0,
     }
 }

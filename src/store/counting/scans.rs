@@ -130,7 +130,16 @@ impl Scans {
             shard.counters_of_mut(scan.scope).into_iter().for_each(|counters| counters.end_scan(scan.cursor));
         }
         let &mut ClientScan { index: applied_index, cursor, keys_total, .. } = scan;
-        let answer = ScanReply { shard: context.shard, applied_index, cursor, keys_total, last, keys, counts };
+        let answer = ScanReply {
+            shard: context.shard,
+            applied_index,
+            cursor,
+            keys_total,
+            last,
+            keys,
+            counts,
+            deadlines: Vec::new(),
+        };
         scan.next += 1;
         scan.last_piece = Some(answer.clone());
         Ok(answer)

@@ -5,14 +5,18 @@ use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 use super::{Call, Payload, fb, finish};
 use crate::types::cluster::ClusterSettings;
 use crate::types::ids::{
-    ClusterId, EntryId, Index, KeyHash, NamespaceId, Revision, Sequence, SessionId, ShardId, Term, UnixSeconds,
+    ClusterId, EntryId, Index, KeyHash, NamespaceId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
+    UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{KEY_BYTES_MAX, NAMESPACES_MAX, SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
 use crate::types::namespace::{Namespace, Periods};
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::wire::client::{cluster, namespaces};
-use crate::wire::payload::{PayloadError, cluster_id, create_bytes, expect_length, integers, number, owned_keys, root};
+use crate::wire::payload::{
+    PayloadError, cluster_id, create_bytes, create_deadlines, deadlines, expect_length, integers, number, owned_keys,
+    root,
+};
 
 /// A position among the keys of a table, which are ordered by hash and then by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +64,8 @@ pub struct RangeReply {
     pub keys: PackedKeys,
     /// The count of each key.
     pub counts: Vec<i64>,
+    /// The deadline of each key. Empty if no key has one.
+    pub deadlines: Vec<Option<UnixMillis>>,
     /// Where the next read begins. `None` at the end of the shard.
     pub next: Option<RangePosition>,
     /// The next table that the shard has.
@@ -72,7 +78,7 @@ impl RangeReply {
     /// Maximum size of these keys together.
     pub const KEY_BYTES_MAX: usize = 256 << 10;
     /// Maximum size of an encoded reply.
-    pub const BYTES_MAX: usize = Self::KEY_BYTES_MAX + Self::KEYS_MAX * 12 + 2 * KEY_BYTES_MAX;
+    pub const BYTES_MAX: usize = Self::KEY_BYTES_MAX + Self::KEYS_MAX * 20 + 2 * KEY_BYTES_MAX;
 }
 
 /// Reads what a backup needs from the meta shard, with some of the session names.
@@ -179,6 +185,7 @@ impl Payload for RangeReply {
             keys: Some(create_bytes(&mut builder, &self.keys.bytes)),
             key_ends: Some(builder.create_vector(&self.keys.ends)),
             counts: Some(builder.create_vector(&self.counts)),
+            deadlines: create_deadlines(&mut builder, &self.deadlines),
             next: self.next.as_ref().map(|next| create_position(&mut builder, next)),
             next_table: self.next_table.map(|next| create_table_id(&mut builder, next)),
         };
@@ -196,6 +203,7 @@ impl Payload for RangeReply {
             applied: EntryId { term: Term(table.applied_term()), index: Index(table.applied_index()) },
             periods: Periods::of_numbers(table.period_seconds(), table.periods_kept()),
             cleared: Revision(table.cleared()),
+            deadlines: deadlines(table.deadlines(), keys.len())?,
             keys,
             counts: integers(table.counts()),
             next: table.next().map(position).transpose()?,

@@ -1,5 +1,6 @@
 //! Encodes requests and replies as whole frames.
 
+use super::operations::encode_outcome;
 use super::{
     AttachReply, Credentials, FinalizeReply, GetReply, Hello, IncrementReply, InputProgress, NodeReadiness, Opened,
     Part, ResolveReply, ScanReply, ScanRequest, SessionList, SessionStamp, Status, TopKReply, Welcome, fb, update_kind,
@@ -16,7 +17,7 @@ use crate::types::update::{Bounds, Update};
 use crate::types::user::Token;
 use crate::types::warning::Warning;
 use crate::wire::frame::{FrameKind, push_frame};
-use crate::wire::payload::{create_bytes, truncate_text};
+use crate::wire::payload::{create_bytes, create_deadlines, truncate_text};
 use flatbuffers::{FlatBufferBuilder, Push, Vector, WIPOffset};
 use std::fmt;
 
@@ -29,7 +30,7 @@ use std::fmt;
 pub struct Encoder {
     pub(super) builder: FlatBufferBuilder<'static>,
     /// The counters that the next request is about.
-    scope: Scope,
+    pub(super) scope: Scope,
 }
 
 impl fmt::Debug for Encoder {
@@ -49,7 +50,7 @@ impl Encoder {
     }
 
     /// The time of the present scope. On the wire 0 means the present period, so 1970 begins with second 1.
-    fn scope_at(&self) -> u64 {
+    pub(super) fn scope_at(&self) -> u64 {
         self.scope.at.map_or(0, |at| at.0.max(1))
     }
 
@@ -332,7 +333,9 @@ impl Encoder {
     /// Answers a batch of increments.
     pub fn increment_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &IncrementReply) {
         let Bounds { minimum, maximum } = reply.limit.map_or(Bounds::NONE, |limit| limit.bounds);
+        let operations = reply.operations.iter().copied().map(encode_outcome);
         let args = fb::IncrementReplyArgs {
+            operations: (!reply.operations.is_empty()).then(|| self.builder.create_vector_from_iter(operations)),
             parts: self.parts(&reply.parts),
             order: self.column(&reply.order),
             outcomes: self.column(&reply.outcomes),
@@ -355,6 +358,8 @@ impl Encoder {
             age_micros: reply.age_micros,
             period: reply.period.unwrap_or_default().0,
             time: reply.time.unwrap_or_default().0,
+            deadlines: create_deadlines(&mut self.builder, &reply.deadlines),
+            millis_left: self.column(&reply.millis_left),
         };
         let root = fb::GetReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::GetReply, request_id, root);
@@ -372,6 +377,7 @@ impl Encoder {
             age_micros: reply.age_micros,
             period: reply.period.unwrap_or_default().0,
             totals: totals.as_ref(),
+            expiring: reply.expiring,
             errors: window.map(|window| self.builder.create_vector(&window.errors)),
             unlisted_max: window.map_or(0, |window| window.unlisted_max),
             since: window.map_or(0, |window| window.since.0),
@@ -590,6 +596,7 @@ impl Encoder {
             applied_index: reply.applied_index.0,
             cursor: reply.cursor,
             keys_total: reply.keys_total,
+            deadlines: create_deadlines(&mut self.builder, &reply.deadlines),
             last: reply.last,
             keys: Some(create_bytes(&mut self.builder, &reply.keys.bytes)),
             key_ends: Some(self.builder.create_vector(&reply.keys.ends)),
@@ -623,7 +630,7 @@ impl Encoder {
     }
 }
 
-fn session_stamp(stamp: &SessionStamp) -> fb::SessionStamp {
+pub(super) fn session_stamp(stamp: &SessionStamp) -> fb::SessionStamp {
     let SessionStamp { credentials, sequence, acked_up_to } = stamp;
     let (low, high) = words(credentials.token.0);
     fb::SessionStamp::new(credentials.session.0, low, high, sequence.0, acked_up_to.0, credentials.epoch.0, 0)

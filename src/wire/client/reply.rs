@@ -1,5 +1,6 @@
 //! Replies of the client protocol: owned values, which a server fills in and a client decodes.
 
+use super::operations::decode_outcomes;
 use super::{
     Credentials, InputProgress, NamedSession, NamedState, Opened, PayloadError, cluster, credentials, fb, namespaces,
 };
@@ -7,7 +8,7 @@ use crate::types::cluster::ClusterStatus;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     ClusterId, FormatLevel, Index, KeyHash, NameVersion, NodeId, NodeNumber, ReplicaId, Sequence, SessionId, ShardId,
-    StoreId, Term, UnixSeconds,
+    StoreId, Term, UnixMillis, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -16,6 +17,7 @@ use crate::types::limits::{
 };
 use crate::types::location::{ShardRange, StoreAddress, StoreLocation};
 use crate::types::namespace::{Limit, Namespace};
+use crate::types::operation::Outcome;
 use crate::types::operator::ClusterPlan;
 use crate::types::status::{CheckpointStatus, PeerStatus, PortsStatus, ShardStatus, StoreStatus};
 use crate::types::totals::{TopWindow, Totals};
@@ -23,7 +25,7 @@ use crate::types::update::Bounds;
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::calls::Payload as _;
 use crate::wire::frame::FrameKind;
-use crate::wire::payload::{cluster_id, elements, expect_length, integers, owned_keys, root};
+use crate::wire::payload::{cluster_id, deadlines, elements, expect_length, integers, owned_keys, root};
 use flatbuffers::Vector;
 
 /// A reply of any kind.
@@ -114,9 +116,18 @@ pub struct IncrementReply {
     pub values: Vec<i64>,
     /// What has refused the increments that are `OutOfBounds`. Only in namespaces, and from format level 4 on.
     pub limit: Option<Limit>,
+    /// For conditional operations, instead of `values`: the outcome of each one; `None` where its part was refused.
+    pub operations: Vec<Option<Outcome>>,
 }
 
 impl IncrementReply {
+    /// The outcome of the conditional operation at a position of the request. `None` if its part was refused:
+    /// [`IncrementReply::outcome`] says why.
+    #[must_use]
+    pub fn operation(&self, position: usize) -> Option<Outcome> {
+        self.operations.get(position).copied().flatten()
+    }
+
     /// The outcome of the increment at a position of the request. A code of a newer version becomes `Unknown`, because
     /// it may mean that something was applied.
     #[must_use]
@@ -158,9 +169,25 @@ pub struct GetReply {
     pub period: Option<UnixSeconds>,
     /// The cluster's time when the request arrived. `None` without periods, and from an older server.
     pub time: Option<UnixSeconds>,
+    /// The deadline of each key. Empty if no key has one.
+    pub deadlines: Vec<Option<UnixMillis>>,
+    /// The milliseconds until each of these deadlines, at least 1; 0 for a key without a deadline.
+    pub millis_left: Vec<u64>,
 }
 
 impl GetReply {
+    /// The deadline of the key at a position of the request, if it has one.
+    #[must_use]
+    pub fn deadline(&self, position: usize) -> Option<UnixMillis> {
+        self.deadlines.get(position).copied().flatten()
+    }
+
+    /// The milliseconds until the key at a position of the request expires, if it has a deadline.
+    #[must_use]
+    pub fn time_left(&self, position: usize) -> Option<u64> {
+        self.millis_left.get(position).copied().filter(|millis| *millis > 0)
+    }
+
     /// The counts; `None` for a key that does not exist.
     #[must_use]
     pub fn to_vec(&self) -> Vec<Option<i64>> {
@@ -186,6 +213,8 @@ pub struct TopKReply {
     pub window: Option<TopWindow>,
     /// As in [`GetReply`].
     pub period: Option<UnixSeconds>,
+    /// How many of the keys in `totals` have a deadline.
+    pub expiring: u64,
 }
 
 /// Answers the takeover of a named session: its earlier holders are refused from now on.
@@ -292,6 +321,8 @@ pub struct ScanReply {
     pub keys: PackedKeys,
     /// Their counts.
     pub counts: Vec<i64>,
+    /// The deadline of each key. Empty if no key has one.
+    pub deadlines: Vec<Option<UnixMillis>>,
 }
 
 /// The result of `dkc cluster finalize`: whether the cluster's format level was raised.
@@ -439,6 +470,7 @@ fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, Pay
     let (parts, keys) = parts(table.parts(), BATCH_KEYS_MAX)?;
     let reply = IncrementReply {
         order: order(table.order(), &parts, keys)?,
+        operations: decode_outcomes(table.operations(), keys)?,
         parts,
         outcomes: table.outcomes().map(|vector| vector.bytes().to_vec()).unwrap_or_default(),
         values: table.values().map(integers).unwrap_or_default(),
@@ -464,7 +496,11 @@ fn decode_get(table: fb::GetReply<'_>) -> Result<GetReply, PayloadError> {
         return Err(PayloadError::malformed("an element of `found` is neither 0 nor 1"));
     }
     let (counts, found, age_micros) = (integers(table.counts()), found.to_vec(), table.age_micros());
-    Ok(GetReply { parts, order, counts, found, age_micros, period: time(table.period()), time: time(table.time()) })
+    let deadlines = deadlines(table.deadlines(), keys)?;
+    let millis_left: Vec<u64> = table.millis_left().map_or(Vec::new(), |column| column.iter().collect());
+    expect_length("millis_left", millis_left.len(), deadlines.len())?;
+    let (period, time) = (time(table.period()), time(table.time()));
+    Ok(GetReply { parts, order, counts, found, age_micros, period, time, deadlines, millis_left })
 }
 
 fn time(seconds: u64) -> Option<UnixSeconds> {
@@ -486,7 +522,16 @@ fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
         }
     };
     let (age_micros, period) = (table.age_micros(), time(table.period()));
-    Ok(TopKReply { parts, keys, counts: integers(table.counts()), age_micros, totals, window, period })
+    Ok(TopKReply {
+        parts,
+        keys,
+        counts: integers(table.counts()),
+        age_micros,
+        totals,
+        window,
+        period,
+        expiring: table.expiring(),
+    })
 }
 
 fn decode_scan(table: fb::ScanReply<'_>) -> Result<ScanReply, PayloadError> {
@@ -498,6 +543,7 @@ fn decode_scan(table: fb::ScanReply<'_>) -> Result<ScanReply, PayloadError> {
         cursor: table.cursor(),
         keys_total: table.keys_total(),
         last: table.last(),
+        deadlines: deadlines(table.deadlines(), keys.len())?,
         keys,
         counts: integers(table.counts()),
     })

@@ -207,6 +207,7 @@ fn the_largest_messages_pass() {
         totals: Some(Totals { keys: u64::MAX, sum: i128::MIN }),
         window: None,
         period: None,
+        expiring: 0,
     };
     assert_eq!(reply_of(|encoder, out| encoder.top_k_reply(out, 77, &top)), Ok(Reply::TopK(top)));
 
@@ -490,6 +491,7 @@ fn replies_with_inconsistent_columns_are_refused() {
         outcomes: vec![0, 4, 200],
         values: vec![1, 0, 3],
         limit: Some(crate::types::namespace::Limit::of_numbers([0, 5, 60])),
+        operations: Vec::new(),
     };
     let decoded = |reply: &IncrementReply| reply_of(|encoder, out| encoder.increment_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::Increment(good.clone())));
@@ -515,6 +517,8 @@ fn replies_with_inconsistent_columns_are_refused() {
         age_micros: 0,
         period: Some(UnixSeconds(60)),
         time: Some(UnixSeconds(75)),
+        deadlines: Vec::new(),
+        millis_left: Vec::new(),
     };
     let decoded = |reply: &GetReply| reply_of(|encoder, out| encoder.get_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::Get(good.clone())));
@@ -534,6 +538,7 @@ fn replies_with_inconsistent_columns_are_refused() {
         totals: Some(Totals { keys: 2, sum: -1 }),
         window: Some(TopWindow { since: UnixSeconds(5), errors: vec![0, 3], unlisted_max: 1 }),
         period: None,
+        expiring: 0,
     };
     let decoded = |reply: &TopKReply| reply_of(|encoder, out| encoder.top_k_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::TopK(good.clone())));
@@ -652,6 +657,7 @@ fn pieces_of_a_scan_round_trip_and_are_limited() {
         last: counts.is_empty(),
         keys,
         counts,
+        deadlines: Vec::new(),
     };
     let decoded = |reply: &ScanReply| {
         let (kind, payload) = frame_of(|encoder, out| encoder.scan_reply(out, 77, reply));

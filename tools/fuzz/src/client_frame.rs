@@ -158,6 +158,7 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
                 increment.stamp.as_ref(),
             );
         }
+        Request::Operate(operate) => encoder.operate(out, 1, &operate.operations, operate.options),
         Request::Get(get) => encoder.get(out, 1, &packed(&get.keys), get.reading),
         // The planted fault: a large k is encoded as a smaller one.
         Request::TopK { k, reading, .. } if fault.is_planted() => encoder.top_k(out, 1, (*k).min(64), *reading),
@@ -197,6 +198,9 @@ fn check_same(one: &Request<'_>, other: &Request<'_>) {
             assert!(one.deltas().eq(other.deltas()), "deltas change by being encoded");
             assert_eq!((one.want_values, one.stamp, one.digest()), (other.want_values, other.stamp, other.digest()));
             assert_eq!(one.deltas().len(), one.keys.len(), "one delta for each key");
+        }
+        (Request::Operate(one), Request::Operate(other)) => {
+            assert_eq!((&one.operations, one.options), (&other.operations, other.options));
         }
         (Request::Get(one), Request::Get(other)) => {
             assert_eq!((keys(&one.keys), one.reading), (keys(&other.keys), other.reading));

@@ -222,6 +222,7 @@ fn replies() -> Vec<Message> {
         outcomes: vec![0, 5, 0],
         values: vec![3, 0, 5],
         limit: Some(dkc::client::Limit::of_numbers([0, 5, 60])),
+        operations: Vec::new(),
     };
     let get = GetReply {
         parts: parts.clone(),
@@ -231,6 +232,8 @@ fn replies() -> Vec<Message> {
         age_micros: 0,
         period: None,
         time: None,
+        deadlines: Vec::new(),
+        millis_left: Vec::new(),
     };
     let top = TopKReply {
         parts: parts.clone(),
@@ -240,6 +243,7 @@ fn replies() -> Vec<Message> {
         totals: Some(Totals { keys: 3, sum: 19 }),
         window: None,
         period: None,
+        expiring: 0,
     };
     let scan = ScanReply {
         shard: ShardId(1),
@@ -249,6 +253,7 @@ fn replies() -> Vec<Message> {
         last: true,
         keys: keys(&["x", "yy"]),
         counts: vec![5, -9],
+        deadlines: Vec::new(),
     };
     let attach = AttachReply {
         parts: vec![part(1, 0)],

@@ -139,7 +139,14 @@ fn check_entry(entry: &[u8]) {
 /// A decoded part of a batch.
 #[derive(Debug, PartialEq, Eq)]
 enum DecodedPart<'a> {
-    Increments(PartScope, Update, command::BoundsFrom, Option<Request>, Vec<(&'a [u8], i64)>),
+    Increments(
+        Option<command::CaseLists<'a>>,
+        PartScope,
+        Update,
+        command::BoundsFrom,
+        Option<Request>,
+        Vec<(&'a [u8], i64)>,
+    ),
     Other(CommandPart<'a>),
 }
 
@@ -155,7 +162,7 @@ struct Request {
 fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError> {
     let mut said = Vec::new();
     while let Some(part) = batch.next_part()? {
-        let CommandPart::Increments { scope, update, bounds_from, count, stamped } = part else {
+        let CommandPart::Increments { scope, update, bounds_from, count, stamped, cases } = part else {
             said.push(DecodedPart::Other(part));
             continue;
         };
@@ -174,7 +181,7 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
         }
         assert_eq!(skipping.skip_increments(count), Ok(()), "what can be read can be passed over");
         assert_eq!(skipping, batch, "passing over ends where reading does");
-        said.push(DecodedPart::Increments(scope, update, bounds_from, request, increments));
+        said.push(DecodedPart::Increments(cases, scope, update, bounds_from, request, increments));
     }
     Ok(said)
 }
@@ -183,10 +190,14 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
 fn check_batch(batch: Batch<'_>) {
     let Ok(said) = read_batch(batch) else { return };
     let mut again = Vec::new();
-    command::begin_batch(&mut again, batch.epoch, batch.time);
+    match batch.millis {
+        Some(millis) => command::begin_batch_at(&mut again, batch.epoch, millis),
+        None => command::begin_batch(&mut again, batch.epoch, batch.time),
+    }
     for said in &said {
         match said {
-            DecodedPart::Increments(scope, update, bounds_from, request, increments) => {
+            DecodedPart::Increments(cases, scope, update, bounds_from, request, increments) => {
+                cases.iter().for_each(|cases| cases.push_to(&mut again));
                 command::push_bounds_from(&mut again, *bounds_from);
                 command::push_scope(&mut again, *scope);
                 let stamped = request.as_ref().map(|Request { stamp, digest, want_values, positions }| {

@@ -6,6 +6,7 @@ use crate::redis::facts::Statistics;
 use crate::redis::{Next, Node, Progress, Scratch};
 use crate::runtime::net::buffered_socket::BufferedSocket;
 use crate::runtime::net::connection::{Connection, Timeout};
+use crate::types::ids::UnixMillis;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -35,7 +36,13 @@ fn a_session_that_waits_is_woken_by_its_answer_and_not_by_sending() {
     clients.flush(now, false, &mut gateway);
     assert_eq!(inbox.next_deferred(), None);
     let (_, PartRequest { ticket, shard, .. }) = output.parts.remove(0);
-    let body = PartAnswer::Counts { index: Index(1), age_micros: 0, counts: vec![Some(7)] };
+    let body = PartAnswer::Counts {
+        index: Index(1),
+        age_micros: 0,
+        counts: vec![Some(7)],
+        deadlines: Vec::new(),
+        time: UnixMillis(0),
+    };
     gateway.answer(PartReply { ticket, shard, body });
     clients.queue(now, &gateway.take_output());
     clients.flush(now, false, &mut gateway);

@@ -1,0 +1,97 @@
+//! The calls of the blocking client for keys that expire. All need a cluster of format level 6.
+
+use std::time::Duration;
+
+use super::Client;
+use crate::client::core::Op;
+use crate::client::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
+use crate::client::{ClientError, pack};
+use crate::types::consistency::ReadConsistency;
+use crate::types::operation::{Case, Outcome};
+use crate::types::update::Bounds;
+
+impl Client {
+    /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it then
+    /// expires after `ttl`. With [`Bounds::NONE`], the bounds of the namespace apply.
+    ///
+    /// ```
+    /// # use dkc::client::{BoundedCount, blocking::Client};
+    /// # use std::time::Duration;
+    /// # let server = dkc::sim::host::Server::start();
+    /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
+    /// // Two logins an hour.
+    /// let mut attempt = || client.increment_expiring("login:7", 1, ..=2, Duration::from_secs(3_600));
+    /// assert_eq!(attempt()?.count, BoundedCount::Applied(1));
+    /// assert_eq!(attempt()?.count, BoundedCount::Applied(2));
+    /// let refused = attempt()?;
+    /// assert_eq!(refused.count, BoundedCount::OutOfBounds(2));
+    /// println!("try again in {:?}", refused.time_left.expect("the first attempt has set it"));
+    /// # Ok::<(), dkc::client::ClientError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Client::increment`]. Namespaces with periods refuse a TTL.
+    pub fn increment_expiring(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        bounds: impl Into<Bounds>,
+        ttl: Duration,
+    ) -> Result<ExpiringCount, ClientError> {
+        let increment = ExpiringIncrement::new(delta, bounds.into(), ttl);
+        increment.result(&self.update(increment.batch(key.as_ref())?)?)
+    }
+
+    /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the count before.
+    ///
+    /// # Errors
+    /// As for [`Client::increment`]. The count must be within the bounds of the namespace.
+    pub fn set(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        count: i64,
+        ttl: Option<Duration>,
+    ) -> Result<Option<i64>, ClientError> {
+        expiry::count_before(&self.update(expiry::single_operation(key.as_ref(), &[expiry::set_case(count, ttl)])?)?)
+    }
+
+    /// Makes a key expire after `ttl`, or never. Returns its count; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// As for [`Client::increment`].
+    pub fn expire(&mut self, key: impl AsRef<[u8]>, ttl: Option<Duration>) -> Result<Option<i64>, ClientError> {
+        expiry::count_before(&self.update(expiry::single_operation(key.as_ref(), &[expiry::expire_case(ttl)])?)?)
+    }
+
+    /// Reads the count of a key and the time until it expires. `None` if it does not exist.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn ttl(&mut self, key: impl AsRef<[u8]>) -> Result<Option<TimeToLive>, ClientError> {
+        let read = Op::Get { keys: pack(&[key])?, reading: ReadConsistency::Linearizable };
+        Ok(expiry::time_to_live(&self.call(read)?.into_counts()?))
+    }
+
+    /// Applies the first case whose guard holds, exactly once. For many operations in one request, see
+    /// [`Batch::push_operation`](crate::client::batch::Batch::push_operation).
+    ///
+    /// ```
+    /// # use dkc::client::blocking::Client;
+    /// use dkc::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Verdict};
+    /// # let server = dkc::sim::host::Server::start();
+    /// # let mut client = Client::connect(&[server.endpoint()], std::time::Duration::from_secs(10))?;
+    /// client.set("version", 7, None)?;
+    /// // Compare and set.
+    /// let is_seven = Guard::Exists((7..=7).into(), DeadlineGuard::Any);
+    /// let cases = [Case::new(is_seven, CountEffect::Set(8), DeadlineEffect::Keep)];
+    /// assert_eq!(client.operate("version", &cases)?.verdict, Verdict::Applied(0));
+    /// assert_eq!(client.operate("version", &cases)?.verdict, Verdict::NoCase);
+    /// # Ok::<(), dkc::client::ClientError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Client::increment`]. A count that is not allowed is no error: see [`Outcome::verdict`].
+    pub fn operate(&mut self, key: impl AsRef<[u8]>, cases: &[Case]) -> Result<Outcome, ClientError> {
+        expiry::single_outcome(&self.update(expiry::single_operation(key.as_ref(), cases)?)?)
+    }
+}

@@ -1,0 +1,127 @@
+//! Keys that expire, and conditional operations: the requests and results that the blocking and the async client share.
+
+use std::time::Duration;
+
+use super::batch::Batch;
+use super::{BoundedCount, ClientError, unexpected_reply};
+use crate::types::error::ErrorCode;
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Outcome, Verdict};
+use crate::types::update::{Bounds, Update};
+use crate::wire::client::{GetReply, IncrementReply};
+
+/// The result of an increment with a TTL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpiringCount {
+    /// Whether it was applied, and the count.
+    pub count: BoundedCount,
+    /// The time until the key expires. `None` if it has no deadline, or does not exist.
+    pub time_left: Option<Duration>,
+}
+
+/// A key's count, and how long it lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeToLive {
+    /// The count.
+    pub count: i64,
+    /// The time until the key expires. `None`: never.
+    pub time_left: Option<Duration>,
+}
+
+/// The effect that sets a TTL, rounded up to milliseconds, or removes it.
+fn deadline_after(ttl: Option<Duration>) -> DeadlineEffect {
+    let millis = |ttl: Duration| u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+    ttl.map_or(DeadlineEffect::Clear, |ttl| DeadlineEffect::In(millis(ttl)))
+}
+
+/// An increment within bounds that gives its key a TTL if it has none.
+pub(super) struct ExpiringIncrement {
+    cases: Vec<Case>,
+    /// As for other increments, bounds of the request replace those of the namespace.
+    has_bounds: bool,
+}
+
+impl ExpiringIncrement {
+    pub(super) fn new(delta: i64, bounds: Bounds, ttl: Duration) -> ExpiringIncrement {
+        let case = |guard, deadline| Case::new(guard, CountEffect::Add(delta), deadline);
+        let mut cases = Vec::new();
+        if bounds.contains(delta) {
+            cases.push(case(Guard::Missing, deadline_after(Some(ttl))));
+        }
+        // The counts from which the step ends within the bounds. Without bounds, the shard reports an overflow.
+        let lowest = i64::try_from((i128::from(bounds.minimum) - i128::from(delta)).max(i64::MIN.into()));
+        let highest = i64::try_from((i128::from(bounds.maximum) - i128::from(delta)).min(i64::MAX.into()));
+        let has_bounds = bounds != Bounds::NONE;
+        if let (Ok(minimum), Ok(maximum)) = (lowest, highest) {
+            let counts = if has_bounds { Bounds { minimum, maximum } } else { Bounds::NONE };
+            cases.push(case(Guard::Exists(counts, DeadlineGuard::Never), deadline_after(Some(ttl))));
+            cases.push(case(Guard::Exists(counts, DeadlineGuard::Any), DeadlineEffect::Keep));
+        }
+        ExpiringIncrement { cases, has_bounds }
+    }
+
+    pub(super) fn batch(&self, key: &[u8]) -> Result<Batch, ClientError> {
+        let mut batch = Batch::of(if self.has_bounds { Update::AddWithin(Bounds::NONE) } else { Update::Add });
+        batch.push_operation(key, &self.cases)?;
+        Ok(batch)
+    }
+
+    pub(super) fn result(&self, reply: &IncrementReply) -> Result<ExpiringCount, ClientError> {
+        let outcome = single_outcome(reply)?;
+        let after = outcome.after(&self.cases);
+        let before = outcome.before.map_or(0, |state| state.count);
+        let count = match outcome.verdict {
+            // A TTL of 0 deletes the key at once, so the count is not always in `after`.
+            Verdict::Applied(_) if let Some(Case { count: CountEffect::Add(delta), .. }) = self.cases.first() => {
+                BoundedCount::Applied(before.saturating_add(*delta))
+            }
+            Verdict::Applied(_) => return Err(unexpected_reply()),
+            Verdict::NoCase | Verdict::OutOfBounds => BoundedCount::OutOfBounds(before),
+            Verdict::Overflow => return Err(refusal(ErrorCode::Overflow)),
+        };
+        let time_left = after.and_then(|state| state.millis_left(outcome.time)).map(Duration::from_millis);
+        Ok(ExpiringCount { count, time_left })
+    }
+}
+
+/// The case that sets a count, and replaces the TTL.
+pub(super) fn set_case(count: i64, ttl: Option<Duration>) -> Case {
+    Case::new(Guard::Always, CountEffect::Set(count), deadline_after(ttl))
+}
+
+/// The case that replaces the TTL of a key that exists.
+pub(super) fn expire_case(ttl: Option<Duration>) -> Case {
+    Case::new(Guard::Exists(Bounds::NONE, DeadlineGuard::Any), CountEffect::Keep, deadline_after(ttl))
+}
+
+/// A batch with one operation. Fails if it breaks a limit.
+pub(super) fn single_operation(key: &[u8], cases: &[Case]) -> Result<Batch, ClientError> {
+    let mut batch = Batch::new();
+    batch.push_operation(key, cases)?;
+    Ok(batch)
+}
+
+/// The outcome of a request with one operation.
+pub(super) fn single_outcome(reply: &IncrementReply) -> Result<Outcome, ClientError> {
+    reply.operation(0).ok_or_else(|| refusal(reply.outcome(0)))
+}
+
+/// The count before a request with one operation. Fails if the new count was not allowed.
+pub(super) fn count_before(reply: &IncrementReply) -> Result<Option<i64>, ClientError> {
+    let outcome = single_outcome(reply)?;
+    let count = outcome.before.map(|state| state.count);
+    match reply.limit {
+        _ if !outcome.is_refused() => Ok(count),
+        Some(limit) => Err(ClientError::Refused { code: reply.outcome(0), text: limit.explain(count.unwrap_or(0)) }),
+        None => Err(refusal(reply.outcome(0))),
+    }
+}
+
+/// The result of a read of one key.
+pub(super) fn time_to_live(reply: &GetReply) -> Option<TimeToLive> {
+    let count = reply.to_vec().first().copied().flatten()?;
+    Some(TimeToLive { count, time_left: reply.time_left(0).map(Duration::from_millis) })
+}
+
+fn refusal(code: ErrorCode) -> ClientError {
+    if code == ErrorCode::Ok { unexpected_reply() } else { ClientError::from_code(code, code.advice().to_owned(), 1) }
+}

@@ -1,0 +1,175 @@
+//! The cases of conditional operations in a part.
+//!
+//! ```text
+//! operations  varint bytes │ case lists │ a part of increments; each "delta" is the offset of a case list
+//! case list   u8 cases │ the cases
+//! case        u8 guard (bits 0 to 2), count effect (3, 4), deadline effect (5, 6), has a time limit (7)
+//!             │ varint zigzag, as far as the case has them: bounds of the count, bounds of the deadline, number of the
+//!               count effect, number of the deadline effect, time limit
+//! ```
+//!
+//! So operations share sessions, scopes and positions with increments, and operations with equal cases share a list.
+
+use std::collections::VecDeque;
+
+use super::{
+    Batch, BoundsFrom, CommandError, CommandPart, CommandReader, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN,
+    PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
+};
+use crate::types::ids::UnixMillis;
+use crate::types::limits::OPERATION_CASES_MAX;
+use crate::types::namespace::PartScope;
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard};
+use crate::types::update::Bounds;
+
+/// A new list is compared with this many earlier lists. A pipeline usually alternates between a few commands.
+const LISTS_COMPARED: usize = 4;
+
+/// Collects the case lists of a part.
+#[derive(Debug, Default)]
+pub struct CaseListsWriter {
+    bytes: Vec<u8>,
+    /// The offsets of the last lists.
+    recent: VecDeque<usize>,
+}
+
+impl CaseListsWriter {
+    /// Adds a list of up to [`OPERATION_CASES_MAX`] cases. Returns its offset.
+    pub fn add(&mut self, cases: &[Case]) -> i64 {
+        debug_assert!(cases.len() <= OPERATION_CASES_MAX, "the request was checked");
+        let start = self.bytes.len();
+        self.bytes.push(cases.len() as u8);
+        cases.iter().for_each(|case| push_case(&mut self.bytes, case));
+        // No list is the beginning of another.
+        let (earlier, new) = self.bytes.split_at(start);
+        if let Some(&offset) = self.recent.iter().find(|offset| earlier[**offset..].starts_with(new)) {
+            self.bytes.truncate(start);
+            return offset as i64;
+        }
+        self.recent.truncate(LISTS_COMPARED - 1);
+        self.recent.push_front(start);
+        start as i64
+    }
+
+    /// The lists so far.
+    #[must_use]
+    pub fn lists(&self) -> CaseLists<'_> {
+        CaseLists(&self.bytes)
+    }
+}
+
+/// The case lists of a part of operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CaseLists<'a>(pub(super) &'a [u8]);
+
+impl CaseLists<'_> {
+    /// Replaces `cases` with the list at an offset.
+    ///
+    /// # Errors
+    /// There is no list.
+    pub fn read(self, offset: i64, cases: &mut Vec<Case>) -> Result<(), CommandError> {
+        const NO_LIST: CommandError = CommandError("an operation has no list of cases");
+        let bytes = usize::try_from(offset).ok().and_then(|offset| self.0.get(offset..));
+        let mut rest = CommandReader(bytes.ok_or(NO_LIST)?);
+        let count = rest.byte().filter(|count| usize::from(*count) <= OPERATION_CASES_MAX).ok_or(NO_LIST)?;
+        cases.clear();
+        for _ in 0..count {
+            cases.push(rest.case()?);
+        }
+        Ok(())
+    }
+
+    /// Whether each of the next `count` operations of a batch has a list.
+    pub(super) fn has_all(self, mut batch: Batch<'_>, count: u32) -> bool {
+        let mut cases = Vec::new();
+        (0..count).all(|_| batch.next_pair().is_ok_and(|(_, offset)| self.read(offset, &mut cases).is_ok()))
+    }
+
+    /// Begins a part of operations with the lists. Needs format level 6.
+    pub fn push_to(self, part: &mut Vec<u8>) {
+        part.push(PART_OPERATIONS);
+        push_varint(part, self.0.len() as u64);
+        part.extend_from_slice(self.0);
+    }
+}
+
+/// [`super::scope_of_part`] for a part of operations.
+pub(super) fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
+    match Batch::of_part(encoded).next_part() {
+        Ok(Some(CommandPart::Increments { scope, bounds_from, .. })) if !scope.is_default() => {
+            Some((scope, bounds_from))
+        }
+        _ => None,
+    }
+}
+
+fn push_case(out: &mut Vec<u8>, case: &Case) {
+    let (guard, counts, deadlines) = match case.guard {
+        Guard::Always => (0, None, None),
+        Guard::Missing => (1, None, None),
+        Guard::Exists(counts, DeadlineGuard::Any) => (2, Some(counts), None),
+        Guard::Exists(counts, DeadlineGuard::Never) => (3, Some(counts), None),
+        Guard::Exists(counts, DeadlineGuard::Left(left)) => (4, Some(counts), Some(left)),
+        Guard::Exists(counts, DeadlineGuard::At(at)) => (5, Some(counts), Some(at)),
+    };
+    let (count_effect, count) = match case.count {
+        CountEffect::Keep => (0, None),
+        CountEffect::Add(delta) => (1, Some(delta)),
+        CountEffect::Set(count) => (2, Some(count)),
+        CountEffect::Delete => (3, None),
+    };
+    let (deadline_effect, millis) = match case.deadline {
+        DeadlineEffect::Keep => (0, None),
+        DeadlineEffect::Clear => (1, None),
+        DeadlineEffect::In(millis) => (2, Some(millis)),
+        DeadlineEffect::At(at) => (3, Some(at.0)),
+    };
+    out.push(guard | count_effect << 3 | deadline_effect << 5 | u8::from(case.until.is_some()) << 7);
+    let bounds = counts.into_iter().chain(deadlines).flat_map(|bounds| [bounds.minimum, bounds.maximum]);
+    let times = millis.into_iter().chain(case.until.map(|until| until.0)).map(u64::cast_signed);
+    bounds.chain(count).chain(times).for_each(|number| push_signed(out, number));
+}
+
+impl<'a> CommandReader<'a> {
+    /// The case lists of a part, and the kind of what follows them.
+    pub(super) fn case_lists(&mut self) -> Result<(Option<CaseLists<'a>>, u8), CommandError> {
+        let lists = CaseLists(self.sized()?);
+        match self.byte() {
+            Some(kind @ (PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS | PART_SCOPED | PART_PLAIN | PART_STAMPED)) => {
+                Ok((Some(lists), kind))
+            }
+            _ => Err(CommandError("cases without operations")),
+        }
+    }
+
+    fn bounds(&mut self) -> Result<Bounds, CommandError> {
+        Ok(Bounds { minimum: self.signed()?, maximum: self.signed()? })
+    }
+
+    fn case(&mut self) -> Result<Case, CommandError> {
+        let kinds = self.take(1)?[0];
+        let guard = match kinds & 7 {
+            0 => Guard::Always,
+            1 => Guard::Missing,
+            2 => Guard::Exists(self.bounds()?, DeadlineGuard::Any),
+            3 => Guard::Exists(self.bounds()?, DeadlineGuard::Never),
+            4 => Guard::Exists(self.bounds()?, DeadlineGuard::Left(self.bounds()?)),
+            5 => Guard::Exists(self.bounds()?, DeadlineGuard::At(self.bounds()?)),
+            _ => return Err(CommandError("unknown kind of guard")),
+        };
+        let count = match kinds >> 3 & 3 {
+            0 => CountEffect::Keep,
+            1 => CountEffect::Add(self.signed()?),
+            2 => CountEffect::Set(self.signed()?),
+            _ => CountEffect::Delete,
+        };
+        let deadline = match kinds >> 5 & 3 {
+            0 => DeadlineEffect::Keep,
+            1 => DeadlineEffect::Clear,
+            2 => DeadlineEffect::In(self.signed()?.cast_unsigned()),
+            _ => DeadlineEffect::At(UnixMillis(self.signed()?.cast_unsigned())),
+        };
+        let until = if kinds >> 7 == 1 { Some(UnixMillis(self.signed()?.cast_unsigned())) } else { None };
+        Ok(Case { guard, until, count, deadline })
+    }
+}

@@ -1,0 +1,231 @@
+//! The request with conditional operations, and their outcomes in its reply.
+
+use std::num::NonZero;
+
+use flatbuffers::Vector;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::encode::session_stamp;
+use super::{Encoder, PayloadError, Request, SessionStamp, fb, request_keys, scope, stamp};
+use crate::types::error::ErrorCode;
+use crate::types::ids::UnixMillis;
+use crate::types::limits::{OPERATION_CASE_BYTES, OPERATION_CASES_MAX};
+use crate::types::namespace::Scope;
+use crate::types::operation::{
+    Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operations, Outcome, Verdict,
+};
+use crate::types::prng::mix;
+use crate::types::update::Bounds;
+use crate::wire::frame::FrameKind;
+use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
+
+const _: () = assert!(size_of::<fb::Case>() == OPERATION_CASE_BYTES);
+
+/// What a request says besides its operations and its scope.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OperateOptions {
+    /// The session and number of the request. Without them a retry may be applied twice.
+    pub stamp: Option<SessionStamp>,
+    /// For sessions that track their input: digest of all input up to this request.
+    pub input_digest: Option<NonZero<u64>>,
+    /// Whether counts may leave the bounds of the namespace.
+    pub unbounded: bool,
+}
+
+/// A batch of conditional operations, in the client's order.
+#[derive(Clone, Debug)]
+pub struct OperateRequest<'a> {
+    /// The operations.
+    pub operations: Operations,
+    /// Their keys, as they were received.
+    pub keys: Keys<'a>,
+    /// The counters.
+    pub scope: Scope,
+    /// Its session, and whose bounds apply.
+    pub options: OperateOptions,
+    /// The other columns as they were received: cases, case ends.
+    content: [&'a [u8]; 2],
+}
+
+impl OperateRequest<'_> {
+    /// Equal for all attempts of a request. It covers the cases as they were sent, so it does not depend on the time.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        if let Some(digest) = self.options.input_digest {
+            return digest.get();
+        }
+        let seed = mix(!u64::from(self.scope.namespace.0) ^ mix(self.scope.at.unwrap_or_default().0));
+        let cases = &self.content[..];
+        let columns = [self.keys.bytes(), self.keys.ends.as_flattened()].into_iter().chain(cases.iter().copied());
+        columns.fold(seed ^ u64::from(self.options.unbounded), |seed, column| xxh3_64_with_seed(column, seed))
+    }
+
+    /// The cases of all operations.
+    pub fn cases(&self) -> impl Iterator<Item = &Case> {
+        self.operations.iter().flat_map(|(_, cases)| cases)
+    }
+}
+
+impl Encoder {
+    /// A batch of conditional operations. With a stamp it is idempotent.
+    pub fn operate(&mut self, out: &mut Vec<u8>, request_id: u64, operations: &Operations, options: OperateOptions) {
+        let (mut cases, mut case_ends) = (Vec::new(), Vec::with_capacity(operations.len()));
+        for (_, own) in operations.iter() {
+            cases.extend(own.iter().map(encode_case));
+            case_ends.push(cases.len() as u32);
+        }
+        let stamp = options.stamp.as_ref().map(session_stamp);
+        let args = fb::OperateRequestArgs {
+            cases: Some(self.builder.create_vector(&cases)),
+            case_ends: Some(self.builder.create_vector(&case_ends)),
+            key_ends: Some(self.builder.create_vector(&operations.keys().ends)),
+            keys: Some(create_bytes(&mut self.builder, &operations.keys().bytes)),
+            stamp: stamp.as_ref(),
+            input_digest: options.input_digest.map_or(0, NonZero::get),
+            namespace: self.scope.namespace.0,
+            at: self.scope_at(),
+            unbounded: options.unbounded,
+        };
+        let root = fb::OperateRequest::create(&mut self.builder, &args);
+        self.finish(out, FrameKind::Operate, request_id, root);
+    }
+}
+
+pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_>, PayloadError> {
+    let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
+    let (all, ends) = (table.cases(), table.case_ends());
+    expect_length("case_ends", ends.len(), keys.len())?;
+    let (mut operations, mut cases, mut start) = (Operations::default(), Vec::new(), 0);
+    for (key, end) in keys.iter().zip(ends.iter().map(|end| end as usize)) {
+        if end < start || end > all.len() {
+            return Err(PayloadError::malformed("`case_ends` must ascend, up to the length of `cases`"));
+        }
+        if end - start > OPERATION_CASES_MAX {
+            return Err(PayloadError::too_large("cases of an operation", end - start, OPERATION_CASES_MAX));
+        }
+        cases.clear();
+        for position in start..end {
+            cases.push(decode_case(all.get(position)).ok_or_else(unknown_case)?);
+        }
+        operations.push(key, &cases);
+        start = end;
+    }
+    expect_length("cases", all.len(), start)?;
+    let options = OperateOptions {
+        stamp: table.stamp().map(stamp).transpose()?,
+        input_digest: NonZero::new(table.input_digest()),
+        unbounded: table.unbounded(),
+    };
+    let (scope, content) = (scope(table.namespace(), table.at()), [all.bytes(), ends.bytes()]);
+    Ok(Request::Operate(Box::new(OperateRequest { operations, keys, scope, options, content })))
+}
+
+fn unknown_case() -> PayloadError {
+    let text = "a case has a guard or an effect that this server does not know; upgrade it".to_owned();
+    PayloadError { code: ErrorCode::Unsupported, text }
+}
+
+fn encode_case(case: &Case) -> fb::Case {
+    let (guard, counts, deadlines) = match case.guard {
+        Guard::Always => (fb::Guard::Always, Bounds::NONE, Bounds::NONE),
+        Guard::Missing => (fb::Guard::Missing, Bounds::NONE, Bounds::NONE),
+        Guard::Exists(counts, DeadlineGuard::Any) => (fb::Guard::Exists, counts, Bounds::NONE),
+        Guard::Exists(counts, DeadlineGuard::Never) => (fb::Guard::NoDeadline, counts, Bounds::NONE),
+        Guard::Exists(counts, DeadlineGuard::Left(left)) => (fb::Guard::TimeLeft, counts, left),
+        Guard::Exists(counts, DeadlineGuard::At(at)) => (fb::Guard::Deadline, counts, at),
+    };
+    let (count_effect, count) = match case.count {
+        CountEffect::Keep => (fb::CountEffect::Keep, 0),
+        CountEffect::Add(delta) => (fb::CountEffect::Add, delta),
+        CountEffect::Set(count) => (fb::CountEffect::Set, count),
+        CountEffect::Delete => (fb::CountEffect::Delete, 0),
+    };
+    let (deadline_effect, millis) = match case.deadline {
+        DeadlineEffect::Keep => (fb::DeadlineEffect::Keep, 0),
+        DeadlineEffect::Clear => (fb::DeadlineEffect::Clear, 0),
+        DeadlineEffect::In(millis) => (fb::DeadlineEffect::After, millis),
+        DeadlineEffect::At(at) => (fb::DeadlineEffect::At, at.0),
+    };
+    // On the wire 0 means any time, so 1970 begins with millisecond 1.
+    let until = case.until.map_or(0, |until| until.0.max(1));
+    fb::Case::new(
+        counts.minimum,
+        counts.maximum,
+        deadlines.minimum,
+        deadlines.maximum,
+        until,
+        count,
+        millis,
+        guard,
+        count_effect,
+        deadline_effect,
+        0,
+        0,
+    )
+}
+
+fn decode_case(case: &fb::Case) -> Option<Case> {
+    let counts = Bounds { minimum: case.count_minimum(), maximum: case.count_maximum() };
+    let deadlines = Bounds { minimum: case.millis_minimum(), maximum: case.millis_maximum() };
+    let guard = match case.guard() {
+        fb::Guard::Always => Guard::Always,
+        fb::Guard::Missing => Guard::Missing,
+        fb::Guard::Exists => Guard::Exists(counts, DeadlineGuard::Any),
+        fb::Guard::NoDeadline => Guard::Exists(counts, DeadlineGuard::Never),
+        fb::Guard::TimeLeft => Guard::Exists(counts, DeadlineGuard::Left(deadlines)),
+        fb::Guard::Deadline => Guard::Exists(counts, DeadlineGuard::At(deadlines)),
+        _ => return None,
+    };
+    let count = match case.count_effect() {
+        fb::CountEffect::Keep => CountEffect::Keep,
+        fb::CountEffect::Add => CountEffect::Add(case.count()),
+        fb::CountEffect::Set => CountEffect::Set(case.count()),
+        fb::CountEffect::Delete => CountEffect::Delete,
+        _ => return None,
+    };
+    let deadline = match case.deadline_effect() {
+        fb::DeadlineEffect::Keep => DeadlineEffect::Keep,
+        fb::DeadlineEffect::Clear => DeadlineEffect::Clear,
+        fb::DeadlineEffect::After => DeadlineEffect::In(case.millis()),
+        fb::DeadlineEffect::At => DeadlineEffect::At(UnixMillis(case.millis())),
+        _ => return None,
+    };
+    Some(Case { guard, until: millis(case.until()), count, deadline })
+}
+
+fn millis(number: u64) -> Option<UnixMillis> {
+    (number > 0).then_some(UnixMillis(number))
+}
+
+pub(super) fn encode_outcome(outcome: Option<Outcome>) -> fb::OperationOutcome {
+    let Some(Outcome { before, time, verdict }) = outcome else { return fb::OperationOutcome::default() };
+    let (verdict, case) = match verdict {
+        Verdict::Applied(case) => (fb::Verdict::Applied, case),
+        Verdict::NoCase => (fb::Verdict::NoCase, 0),
+        Verdict::OutOfBounds => (fb::Verdict::OutOfBounds, 0),
+        Verdict::Overflow => (fb::Verdict::Overflow, 0),
+    };
+    let KeyState { count, deadline } = before.unwrap_or_default();
+    fb::OperationOutcome::new(count, deadline.unwrap_or_default().0, time.0, before.is_some(), verdict, case, 0, 0)
+}
+
+/// The outcomes of a request with `count` operations. Empty if the column is absent.
+pub(super) fn decode_outcomes(
+    outcomes: Option<Vector<'_, fb::OperationOutcome>>,
+    count: usize,
+) -> Result<Vec<Option<Outcome>>, PayloadError> {
+    let Some(outcomes) = outcomes else { return Ok(Vec::new()) };
+    expect_length("operations", outcomes.len(), count)?;
+    let decode = |outcome: &fb::OperationOutcome| {
+        let verdict = match outcome.verdict() {
+            fb::Verdict::Applied => Verdict::Applied(outcome.case_applied()),
+            fb::Verdict::NoCase => Verdict::NoCase,
+            fb::Verdict::OutOfBounds => Verdict::OutOfBounds,
+            fb::Verdict::Overflow => Verdict::Overflow,
+            _ => return None,
+        };
+        let state = KeyState { count: outcome.count(), deadline: millis(outcome.deadline()) };
+        Some(Outcome { before: outcome.existed().then_some(state), time: UnixMillis(outcome.time()), verdict })
+    };
+    Ok(outcomes.iter().map(decode).collect())
+}
