@@ -80,7 +80,7 @@ mod tests {
         let mut nodes = vec![node(1, &[(1, 0)]), node(2, &[(2, 5), (3, 7)]), node(3, &[(3, 6), (2, 5)])];
         let status = Err(ClientError::Unreachable { reason: "stopped".to_owned() });
         nodes.push(NodeReport { number: NodeNumber(4), node: NodeId(4), address: String::new(), status });
-        assert_eq!(keys_of(&Survey { nodes, shards: Vec::new() }), 12);
+        assert_eq!(keys_of(&Survey { nodes, shards: Vec::new(), status: None }), 12);
     }
 
     #[test]

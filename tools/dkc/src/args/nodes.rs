@@ -1,7 +1,9 @@
 //! Arguments of the commands that show and change the nodes of a cluster and its settings.
 
 use clap::{Subcommand, ValueEnum};
-use dkc::types::limits::{DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, PLANNED_NODES_MAX};
+use dkc::types::limits::{
+    DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, PLANNED_NODES_MAX, SHARDS_MAX,
+};
 use dkc::types::units::{parse_bytes, parse_micros};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -84,9 +86,13 @@ pub struct SettingArgs {
     /// How long a node may be unreachable before its replicas are replaced, such as 10m
     #[arg(long, value_name = "TIME", value_parser = parse_dead_after)]
     pub dead_after: Option<Duration>,
-    /// Whether replicas and leaders move to balance the load
+    /// Whether shards split, and replicas and leaders move, to balance the load
     #[arg(long, value_enum)]
     pub balance: Option<Switch>,
+    /// Split all shards until there are at least this many; 0 removes the setting. Shards are never merged. They also
+    /// split by themselves when nodes join
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=SHARDS_MAX as i64))]
+    pub min_shards: Option<u32>,
 }
 
 /// A setting that is on or off.

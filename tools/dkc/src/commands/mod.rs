@@ -9,4 +9,5 @@ pub(crate) mod resolve;
 mod rotation;
 pub(crate) mod session;
 pub(crate) mod status;
+mod status_shards;
 pub(crate) mod user;

@@ -86,7 +86,8 @@ pub(crate) fn set(
     key: &KeyArgs,
 ) -> anyhow::Result<()> {
     let key = operator_key(client.options(), key)?;
-    let mut settings = client.cluster_status()?.settings;
+    let mut status = client.cluster_status()?;
+    let mut settings = status.settings;
     if new.replication_factor == Some(1) && settings.copies > 1 {
         confirm_single_replicas()?;
     }
@@ -94,7 +95,12 @@ pub(crate) fn set(
     settings.dead_after_micros = new.dead_after.map_or(settings.dead_after_micros, |time| time.as_micros() as u64);
     settings.balance = new.balance.map_or(settings.balance, |balance| balance == Switch::On);
     change(client, key, ClusterChange::Configure(settings))?;
-    Ok(nodes::write_settings(out, format, &settings)?)
+    // Splits cannot be undone, so they come last: a refused command starts none.
+    if let Some(shards) = new.min_shards {
+        change(client, key, ClusterChange::SetMinShards(shards))?;
+    }
+    (status.settings, status.min_shards) = (settings, new.min_shards.unwrap_or(status.min_shards));
+    Ok(nodes::write_settings(out, format, &status)?)
 }
 
 /// Warns before all redundancy is dropped. On a terminal the operator has to agree; a script is not asked.

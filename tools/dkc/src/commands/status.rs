@@ -2,11 +2,12 @@
 
 use super::open_nodes::OpenNodes;
 use super::rotation::Rotation;
+use super::status_shards;
 use crate::args::Format;
 use crate::output::csv_field;
+use crate::output::nodes::write_splits;
 use dkc::client::blocking::{NodeReport, Survey};
-use dkc::types::ids::{Index, NodeId, ShardId, Term};
-use dkc::types::location::StoreLocation;
+use dkc::types::ids::{Index, NodeId, ShardId};
 use dkc::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
 use dkc::wire::client::Status;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
@@ -18,6 +19,9 @@ use std::time::Duration;
 /// A replica that has not replied for this long is unreachable, and a log write that takes this long has stalled.
 const LATE_MICROS: u64 = 1_000_000;
 
+/// If there are more nodes, only those with a problem are listed.
+const NODES_LISTED_MAX: usize = 12;
+
 /// Explains shard 0 to people who look for keys in it.
 const SHARD_0: &str = "shard 0 has no keys: it stores the cluster map and the sessions";
 
@@ -27,7 +31,11 @@ pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, deta
     let nodes = &cluster.nodes;
     match format {
         Format::Text => write_text(out, cluster, details)?,
-        Format::Json => writeln!(out, "{}", json!({ "nodes": nodes.iter().map(json_of).collect::<Value>() }))?,
+        Format::Json => {
+            let nodes: Value = nodes.iter().map(json_of).collect();
+            let splits_pending = cluster.status.as_ref().map(|status| status.splits_pending);
+            writeln!(out, "{}", json!({ "nodes": nodes, "splits_pending": splits_pending }))?;
+        }
         Format::Csv => statuses(nodes).try_for_each(|status| write_csv(out, status))?,
     }
     Ok(is_healthy(cluster))
@@ -35,21 +43,25 @@ pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, deta
 
 fn is_healthy(cluster: &Survey) -> bool {
     let leaders = leaders(&cluster.nodes);
-    let is_there = |peer: &PeerStatus| !peer.is_lost && peer.silent_micros <= LATE_MICROS;
     let mut stores = statuses(&cluster.nodes).flat_map(|status| &status.stores);
     cluster.nodes.iter().all(|node| node.status.is_ok())
         && !Rotation::of(&cluster.nodes).is_unfinished()
         && !OpenNodes::of(&cluster.nodes).is_problem()
         && cluster.shards.iter().all(|shard| leaders.contains_key(shard))
-        && leaders.values().all(|(_, shard)| shard.peers.iter().all(is_there))
+        && leaders.values().all(|(_, shard)| shard.peers.iter().all(is_present))
         && leaders
             .get(&ShardId::META)
             .is_none_or(|(_, meta)| meta.sessions_max == 0 || meta.sessions < meta.sessions_max)
         && stores.all(|store| !store.disk_full && store.log_waits_micros <= LATE_MICROS && store.warnings.is_empty())
 }
 
+/// Whether a replica has its log, and replies to its leader.
+pub(super) fn is_present(peer: &PeerStatus) -> bool {
+    !peer.is_lost && peer.silent_micros <= LATE_MICROS
+}
+
 /// The leader of each shard. A deposed leader may not know that yet, so the highest term wins.
-fn leaders(nodes: &[NodeReport]) -> BTreeMap<ShardId, (NodeId, &ShardStatus)> {
+pub(super) fn leaders(nodes: &[NodeReport]) -> BTreeMap<ShardId, (NodeId, &ShardStatus)> {
     let mut leaders: BTreeMap<ShardId, (NodeId, &ShardStatus)> = BTreeMap::new();
     for status in statuses(nodes) {
         let shards = status.stores.iter().flat_map(|store| &store.shards);
@@ -64,7 +76,7 @@ fn leaders(nodes: &[NodeReport]) -> BTreeMap<ShardId, (NodeId, &ShardStatus)> {
 }
 
 /// The status of every node that answered.
-fn statuses(nodes: &[NodeReport]) -> impl Iterator<Item = &Status> {
+pub(super) fn statuses(nodes: &[NodeReport]) -> impl Iterator<Item = &Status> {
     nodes.iter().filter_map(|node| node.status.as_ref().ok())
 }
 
@@ -77,8 +89,13 @@ fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Resu
     Rotation::of(nodes).write(out)?;
     write_level(out, nodes)?;
     write_sessions(out, nodes)?;
+    cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
     write_warnings(out, nodes)?;
-    for report in nodes {
+    let lists_all = details || nodes.len() <= NODES_LISTED_MAX;
+    if !lists_all {
+        write_totals(out, nodes)?;
+    }
+    for report in nodes.iter().filter(|report| lists_all || has_problem(report)) {
         write_node(out, report)?;
         let stores = report.status.iter().flat_map(|status| &status.stores);
         if details || nodes.len() == 1 {
@@ -88,9 +105,45 @@ fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Resu
         }
     }
     if nodes.len() > 1 {
-        write_groups(out, cluster)?;
+        status_shards::write(out, cluster, details)?;
     }
     writeln!(out, "\n{SHARD_0}")
+}
+
+/// Whether a node is unreachable, or has a store for which [`write_problems`] prints something.
+fn has_problem(report: &NodeReport) -> bool {
+    let is_troubled = |store: &StoreStatus| {
+        let is_stalled = store.log_waits_micros > LATE_MICROS;
+        store.disk_full || store.log_in_memory || is_stalled || !store.checkpoints.last_failure.is_empty()
+    };
+    report.status.as_ref().ok().is_none_or(|status| status.stores.iter().any(is_troubled))
+}
+
+/// Prints the nodes of a large cluster in a few lines.
+fn write_totals(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
+    let mut versions = BTreeMap::<_, usize>::new();
+    for status in statuses(nodes) {
+        *versions.entry((printable(&status.server_version), status.level_newest)).or_default() += 1;
+    }
+    let (reachable, all) = (statuses(nodes).count(), nodes.len());
+    writeln!(out, "nodes      {reachable} of {all} reachable; `dkc node list` and --details list them all")?;
+    for ((version, level), count) in versions {
+        writeln!(out, "           {count} with version {version} (format level {level})")?;
+    }
+    let stores = || statuses(nodes).flat_map(|status| &status.stores);
+    let sum = |of: fn(&StoreStatus) -> u64| stores().map(of).fold(0, u64::saturating_add);
+    let (memory, most) = (sum(|store| store.memory_bytes), sum(|store| store.memory_bytes_max));
+    let percent =
+        |store: &StoreStatus| u128::from(store.memory_bytes) * 100 / u128::from(store.memory_bytes_max.max(1));
+    writeln!(
+        out,
+        "stores     {}, {} connections, {} of {}; the fullest uses {} %",
+        stores().count(),
+        HumanCount(sum(|store| store.connections.into())),
+        HumanBytes(memory),
+        HumanBytes(most),
+        stores().map(percent).max().unwrap_or(0)
+    )
 }
 
 /// Prints a reminder to finish an upgrade, if a node supports a higher format level than the cluster has.
@@ -115,12 +168,19 @@ fn write_level(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
     }
 }
 
-/// Prints the warnings of all stores. One that several stores of a node have is printed once.
+/// Prints the warnings of all stores. In a small cluster each node has its own lines. In a large one, equal warnings of
+/// several nodes are one line.
 fn write_warnings(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
-    for node in nodes {
-        let warnings = node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings);
-        for text in warnings.map(|warning| printable(&warning.text)).collect::<BTreeSet<_>>() {
-            writeln!(out, "WARNING from node {}: {text}", node.number)?;
+    for group in nodes.chunks(if nodes.len() <= NODES_LISTED_MAX { 1 } else { nodes.len() }) {
+        let mut warned = BTreeMap::<String, BTreeSet<_>>::new();
+        for node in group {
+            for warning in node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings) {
+                warned.entry(printable(&warning.text)).or_default().insert(node.number);
+            }
+        }
+        for (text, numbers) in warned {
+            let more = if numbers.len() > 1 { format!(" and {} more", numbers.len() - 1) } else { String::new() };
+            writeln!(out, "WARNING from node {}{more}: {text}", numbers.first().copied().unwrap_or_default())?;
         }
     }
     Ok(())
@@ -182,66 +242,6 @@ fn write_problems(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     if !store.checkpoints.last_failure.is_empty() {
         let why = printable(&store.checkpoints.last_failure);
         writeln!(out, "  CHECKPOINT FAILED, will retry: {why}")?;
-    }
-    Ok(())
-}
-
-/// Prints the leader of each shard, and how far the other replicas lag.
-fn write_groups(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
-    let nodes = &cluster.nodes;
-    // This includes shards whose replicas are all on nodes that do not answer.
-    let mut groups: BTreeMap<ShardId, Option<(NodeId, &ShardStatus)>> =
-        cluster.shards.iter().map(|shard| (*shard, None)).collect();
-    for shard in statuses(nodes).flat_map(|status| &status.stores).flat_map(|store| &store.shards) {
-        groups.insert(shard.shard, None);
-    }
-    groups.extend(leaders(nodes).into_iter().map(|(shard, leader)| (shard, Some(leader))));
-    // The leaders that followers report. Such a leader may itself not answer.
-    let mut reported_leaders: BTreeMap<ShardId, (Term, NodeId)> = BTreeMap::new();
-    for status in statuses(nodes) {
-        for shard in status.stores.iter().flat_map(|store| &store.shards) {
-            if let Some(leader) = shard.leader {
-                let known = reported_leaders.entry(shard.shard).or_default();
-                *known = (*known).max((shard.term, leader.node));
-            }
-        }
-    }
-    let address = |node: NodeId| {
-        let known = nodes.iter().find(|report| report.node == node);
-        known.map_or_else(|| node.to_string(), |report| printable(&report.address))
-    };
-    writeln!(
-        out,
-        "\n{:>5} {:>22} {:>6} {:>14} {:>14}  other replicas",
-        "shard", "led by", "term", "committed", "keys"
-    )?;
-    for (shard, leader) in &groups {
-        let Some((node, status)) = leader else {
-            match reported_leaders.get(shard) {
-                Some((_, node)) => writeln!(out, "{shard:>5} {:>22}  reported by followers", address(*node))?,
-                None => writeln!(out, "{shard:>5} {:>22}", "NO LEADER")?,
-            }
-            continue;
-        };
-        let peer = |peer: &PeerStatus| {
-            let StoreLocation { node, .. } = peer.place;
-            let behind = status.last_index.0.saturating_sub(peer.matched_index.0);
-            match (peer.is_lost, peer.silent_micros > LATE_MICROS) {
-                (true, _) => format!("{} HAS LOST ITS LOG", address(node)),
-                (_, true) => format!("{} UNREACHABLE for {} s", address(node), peer.silent_micros / 1_000_000),
-                _ if behind == 0 => format!("{} up to date", address(node)),
-                _ => format!("{} {} behind", address(node), HumanCount(behind)),
-            }
-        };
-        writeln!(
-            out,
-            "{shard:>5} {:>22} {:>6} {:>14} {:>14}  {}",
-            address(*node),
-            status.term.0,
-            HumanCount(status.commit_index.0).to_string(),
-            HumanCount(status.keys).to_string(),
-            status.peers.iter().map(peer).collect::<Vec<_>>().join(", ")
-        )?;
     }
     Ok(())
 }
@@ -347,7 +347,9 @@ pub(crate) fn printable(text: &str) -> String {
 mod tests {
     use super::*;
     use dkc::client::ClientError;
-    use dkc::types::ids::{FormatLevel, Index, NodeNumber};
+    use dkc::types::cluster::ClusterStatus;
+    use dkc::types::ids::{FormatLevel, Index, NodeNumber, Term};
+    use dkc::types::location::StoreLocation;
     use dkc::types::warning::{Warning, WarningKind};
 
     fn printed(format: Format, cluster: &Survey) -> String {
@@ -388,7 +390,8 @@ mod tests {
     #[test]
     fn a_log_in_memory_is_a_warning_but_no_failure() {
         let report = |log_in_memory| report_of(0, StoreStatus { log_in_memory, ..StoreStatus::default() });
-        let [disk, memory] = [false, true].map(|in_memory| Survey { nodes: vec![report(in_memory)], shards: vec![] });
+        let [disk, memory] =
+            [false, true].map(|in_memory| Survey { nodes: vec![report(in_memory)], shards: vec![], status: None });
         assert!(printed(Format::Text, &memory).contains("LOG IN MEMORY"));
         assert!(!printed(Format::Text, &disk).contains("LOG IN MEMORY"));
         assert!(is_healthy(&memory));
@@ -397,7 +400,7 @@ mod tests {
     #[test]
     fn every_shard_is_a_csv_line_and_a_text_line() {
         let shard = ShardStatus { role: "leader".into(), keys: 12_345, ..ShardStatus::default() };
-        let cluster = Survey { nodes: vec![report(0, vec![shard; 2])], shards: vec![ShardId(0)] };
+        let cluster = Survey { nodes: vec![report(0, vec![shard; 2])], shards: vec![ShardId(0)], status: None };
         assert_eq!(printed(Format::Csv, &cluster), "0,0,0,leader,0,0,0,0,12345,0,0\n".repeat(2));
         let text = printed(Format::Text, &cluster);
         assert_eq!(text.matches("leader").count(), 2);
@@ -414,7 +417,7 @@ mod tests {
             let stores = vec![StoreStatus { shards: vec![meta], ..StoreStatus::default() }];
             let status = Ok(Status { stores, level_newest: FormatLevel(level_newest), ..Status::default() });
             let node = NodeReport { number: NodeNumber(1), node: NodeId(1), address: "db1:7400".into(), status };
-            printed(Format::Text, &Survey { nodes: vec![node], shards: vec![] })
+            printed(Format::Text, &Survey { nodes: vec![node], shards: vec![], status: None })
         };
         assert!(status(0, 1).contains("UPGRADE NOT FINISHED"));
         assert!(!status(1, 1).contains("UPGRADE") && !status(0, 0).contains("UPGRADE"));
@@ -429,7 +432,10 @@ mod tests {
             (status.server_version, status.level_newest) = ("0.0.1".into(), FormatLevel(level));
             report
         };
-        let text = printed(Format::Text, &Survey { nodes: [(1, 3), (2, 0), (3, 0)].map(node).into(), shards: vec![] });
+        let text = printed(
+            Format::Text,
+            &Survey { nodes: [(1, 3), (2, 0), (3, 0)].map(node).into(), shards: vec![], status: None },
+        );
         for expected in
             ["upgrade node 2, node 3, then", "db1:7400, version 0.0.1 (format level 3)", "0.0.1 (format level 0)"]
         {
@@ -440,8 +446,11 @@ mod tests {
     #[test]
     fn a_warning_is_a_line_and_a_failure() {
         let warnings = vec![Warning { kind: WarningKind::MemoryFull, text: "memory is full".into() }];
-        let cluster =
-            Survey { nodes: vec![report_of(2, StoreStatus { warnings, ..Default::default() })], shards: vec![] };
+        let cluster = Survey {
+            nodes: vec![report_of(2, StoreStatus { warnings, ..Default::default() })],
+            shards: vec![],
+            status: None,
+        };
         assert!(printed(Format::Text, &cluster).contains("WARNING from node 2: memory is full\n"));
         assert!(printed(Format::Json, &cluster).contains(r#"{"kind":"memory_full","text":"memory is full"}"#));
         assert!(!is_healthy(&cluster));
@@ -452,7 +461,7 @@ mod tests {
         let status = |sessions, sessions_max| {
             let (shard, role) = (ShardId::META, "leader".into());
             let meta = ShardStatus { shard, role, sessions, sessions_max, ..ShardStatus::default() };
-            printed(Format::Text, &Survey { nodes: vec![report(1, vec![meta])], shards: vec![] })
+            printed(Format::Text, &Survey { nodes: vec![report(1, vec![meta])], shards: vec![], status: None })
         };
         assert!(status(6_999, 8_000).contains("6,999 open, room for 8,000"));
         assert!(status(7_000, 8_000).contains("SESSIONS ALMOST USED UP: 7,000 of 8,000"));
@@ -488,7 +497,7 @@ mod tests {
             report(2, vec![follows(1), leads(2, 4, vec![peer(1, 1_009, 0)]), follows(3)]),
             silent,
         ];
-        let cluster = Survey { nodes, shards: (1..=4).map(ShardId).collect() };
+        let cluster = Survey { nodes, shards: (1..=4).map(ShardId).collect(), status: None };
         let text = printed(Format::Text, &cluster);
         for expected in [
             "node 3     at db3:7400 UNREACHABLE",
@@ -507,13 +516,41 @@ mod tests {
     }
 
     #[test]
+    fn a_large_cluster_shows_only_what_has_a_problem() {
+        let node = |node: u64| {
+            let leads = |shard| ShardStatus { shard: ShardId(shard), role: "leader".into(), ..ShardStatus::default() };
+            let shards = vec![leads(2 * node as u32 - 2), leads(2 * node as u32 - 1)];
+            let warnings = vec![Warning { kind: WarningKind::MemoryFull, text: "memory is full".into() }];
+            report_of(node, StoreStatus { shards, warnings, ..StoreStatus::default() })
+        };
+        let status = Some(ClusterStatus { shards: 200, splits_pending: 185, ..ClusterStatus::default() });
+        let mut cluster =
+            Survey { nodes: (1..=100).map(node).collect(), shards: (1..200).map(ShardId).collect(), status };
+        assert!(printed(Format::Text, &cluster).contains("200 shards with 0 keys, all with a leader"));
+        cluster.nodes[41].status = Err(ClientError::Unreachable { reason: "refused".into() });
+        let text = printed(Format::Text, &cluster);
+        assert!(text.lines().count() <= 16, "{text}");
+        for expected in [
+            "99 of 100 reachable",
+            "node 42    at db42:7400 UNREACHABLE",
+            "WARNING from node 1 and 98 more: memory is full",
+            "83              NO LEADER",
+            "2 of 200 shards lack",
+            "185 more splits",
+        ] {
+            assert!(text.contains(expected), "{expected:?} is missing in\n{text}");
+        }
+    }
+
+    #[test]
     fn scripts_notice_what_is_in_trouble() {
         let store = |peer: PeerStatus| {
             let leads = ShardStatus { role: "leader".into(), peers: vec![peer], ..ShardStatus::default() };
             StoreStatus { shards: vec![leads], ..StoreStatus::default() }
         };
         let is_healthy = |store: StoreStatus, shards: u32| {
-            let cluster = Survey { nodes: vec![report_of(1, store)], shards: (0..shards).map(ShardId).collect() };
+            let cluster =
+                Survey { nodes: vec![report_of(1, store)], shards: (0..shards).map(ShardId).collect(), status: None };
             write(&mut Vec::new(), Format::Text, &cluster, false).expect("a Vec takes everything")
         };
         let healthy = store(PeerStatus::default());

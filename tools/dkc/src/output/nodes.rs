@@ -116,6 +116,7 @@ pub(crate) fn write(
         Format::Text => {
             write_table(out, &nodes, status, progress)?;
             write_shards(out, status)?;
+            write_splits(out, status)?;
             status.problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
         }
         Format::Json => {
@@ -127,6 +128,9 @@ pub(crate) fn write(
                 "shards": status.shards,
                 "shards_lacking_copies": status.shards_lacking_copies,
                 "shards_without_leader": status.shards_without_leader,
+                "min_shards": status.min_shards,
+                "splits": status.splits,
+                "splits_pending": status.splits_pending,
                 "problems": status.problems,
             });
             writeln!(out, "{object}")
@@ -188,6 +192,17 @@ fn write_shards(out: &mut impl Write, status: &ClusterStatus) -> io::Result<()> 
     }
 }
 
+/// Prints how many splits are pending, if there are any.
+pub(crate) fn write_splits(out: &mut impl Write, status: &ClusterStatus) -> io::Result<()> {
+    let pending = status.splits_pending;
+    if pending == 0 {
+        return Ok(());
+    }
+    let (splits, shards) = (if pending == 1 { "split" } else { "splits" }, status.shards.saturating_add(pending));
+    let paused = if status.settings.balance { "" } else { "; paused until `dkc cluster set --balance on`" };
+    writeln!(out, "splitting  {pending} more {splits} to reach {shards} shards{paused}")
+}
+
 /// The word for what operators have decided about a node.
 pub(crate) fn word(state: NodeState) -> &'static str {
     match state {
@@ -243,24 +258,35 @@ fn json_of_settings(settings: &ClusterSettings) -> Value {
 }
 
 /// Prints the settings of the cluster.
-pub(crate) fn write_settings(out: &mut impl Write, format: Format, settings: &ClusterSettings) -> io::Result<()> {
-    let ClusterSettings { copies, dead_after_micros, balance } = *settings;
+pub(crate) fn write_settings(out: &mut impl Write, format: Format, status: &ClusterStatus) -> io::Result<()> {
+    let ClusterSettings { copies, dead_after_micros, balance } = status.settings;
     match format {
         Format::Text => {
             writeln!(out, "replication-factor  {copies}")?;
             writeln!(out, "dead-after          {}", short_time(dead_after_micros))?;
-            writeln!(out, "balance             {}", if balance { "on" } else { "off" })
+            writeln!(out, "balance             {}", if balance { "on" } else { "off" })?;
+            match status.min_shards {
+                0 => Ok(()),
+                shards => writeln!(out, "min-shards          {shards}"),
+            }
         }
-        Format::Json => writeln!(out, "{}", json_of_settings(settings)),
+        Format::Json => {
+            let mut object = json_of_settings(&status.settings);
+            object["min_shards"] = status.min_shards.into();
+            writeln!(out, "{object}")
+        }
         Format::Csv => writeln!(out, "{copies},{},{balance}", dead_after_micros / 1_000_000),
     }
 }
 
-/// Prints what would move.
+/// Prints what would split and move.
 pub(crate) fn write_plan(out: &mut impl Write, format: Format, plan: &ClusterPlan) -> io::Result<()> {
-    let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } = plan;
+    let ClusterPlan { replicas, bytes, busiest_bytes, problems, splits } = plan;
     match format {
         Format::Text => {
+            if *splits > 0 {
+                writeln!(out, "splits                    {splits}, each adds a shard and copies nothing")?;
+            }
             if *replicas == 0 {
                 writeln!(out, "nothing would move")?;
             } else {
@@ -275,8 +301,13 @@ pub(crate) fn write_plan(out: &mut impl Write, format: Format, plan: &ClusterPla
         }
         Format::Json => {
             let (replicas, bytes, busiest) = (json!(replicas), json!(bytes), json!(busiest_bytes));
-            let object =
-                json!({"replicas": replicas, "bytes": bytes, "busiest_store_bytes": busiest, "problems": problems});
+            let object = json!({
+                "replicas": replicas,
+                "bytes": bytes,
+                "busiest_store_bytes": busiest,
+                "splits": splits,
+                "problems": problems,
+            });
             writeln!(out, "{object}")
         }
         Format::Csv => writeln!(out, "{replicas},{bytes},{busiest_bytes}"),
@@ -413,9 +444,10 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
     #[test]
     fn a_plan_says_how_long_it_takes() {
         let problems = vec!["shard 3: no room".to_owned()];
-        let plan = ClusterPlan { replicas: 12, bytes: 10 << 30, busiest_bytes: 5 << 30, problems, splits: 0 };
+        let plan = ClusterPlan { replicas: 12, bytes: 10 << 30, busiest_bytes: 5 << 30, problems, splits: 36 };
         let text = printed(|out| write_plan(out, Format::Text, &plan));
         assert!(text.contains("12, 10.00 GiB") && text.contains("5.00 GiB: 80 s at 64.00 MiB/s"), "{text}");
+        assert!(text.starts_with("splits                    36,"), "{text}");
         assert!(text.ends_with("shard 3: no room\n"), "{text}");
         assert_eq!(printed(|out| write_plan(out, Format::Csv, &plan)), "12,10737418240,5368709120\n");
         assert_eq!(printed(|out| write_plan(out, Format::Text, &ClusterPlan::default())), "nothing would move\n");

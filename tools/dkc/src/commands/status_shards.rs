@@ -1,0 +1,91 @@
+//! The table of shards in `dkc status`: the leader of each, and how far the other replicas lag.
+
+use super::status::{is_present, leaders, printable, statuses};
+use dkc::client::blocking::Survey;
+use dkc::types::ids::{NodeId, ShardId, Term};
+use dkc::types::status::{PeerStatus, ShardStatus};
+use indicatif::HumanCount;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+/// If there are more shards, only those with a problem are listed.
+const SHARDS_LISTED_MAX: usize = 64;
+/// Maximum number of shards with a problem that are listed then.
+const PROBLEMS_LISTED_MAX: usize = 20;
+
+/// A shard's leader and its status, if a node that replied leads it.
+type Leader<'a> = Option<(NodeId, &'a ShardStatus)>;
+
+/// Prints the table. With `details` it has every shard.
+pub(super) fn write(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Result<()> {
+    let leaders = leaders(&cluster.nodes);
+    // A replica that lags may belong to a shard that was split. The survey leaves such shards out.
+    let shards = std::iter::once(ShardId::META).chain(cluster.shards.iter().copied());
+    let rows: BTreeMap<ShardId, Leader<'_>> = shards.map(|shard| (shard, leaders.get(&shard).copied())).collect();
+    if details || rows.len() <= SHARDS_LISTED_MAX {
+        return write_rows(out, cluster, rows.into_iter());
+    }
+    let has_problem = |leader: &Leader<'_>| leader.is_none_or(|(_, status)| !status.peers.iter().all(is_present));
+    let problems = rows.values().filter(|leader| has_problem(leader)).count();
+    let (shards, keys) = (rows.len(), HumanCount(rows.values().flatten().map(|(_, status)| status.keys).sum()));
+    if problems == 0 {
+        return writeln!(
+            out,
+            "\n{shards} shards with {keys} keys, all with a leader and all replicas; --details lists them"
+        );
+    }
+    write_rows(out, cluster, rows.into_iter().filter(|(_, leader)| has_problem(leader)).take(PROBLEMS_LISTED_MAX))?;
+    writeln!(out, "{problems} of {shards} shards lack a leader or a replica; --details lists all shards")
+}
+
+fn write_rows<'a>(
+    out: &mut impl Write,
+    cluster: &Survey,
+    rows: impl Iterator<Item = (ShardId, Leader<'a>)>,
+) -> io::Result<()> {
+    // The leaders that followers report. Such a leader may itself not answer.
+    let mut reported_leaders: BTreeMap<ShardId, (Term, NodeId)> = BTreeMap::new();
+    for shard in statuses(&cluster.nodes).flat_map(|status| &status.stores).flat_map(|store| &store.shards) {
+        if let Some(leader) = shard.leader {
+            let known = reported_leaders.entry(shard.shard).or_default();
+            *known = (*known).max((shard.term, leader.node));
+        }
+    }
+    let address = |node: NodeId| {
+        let known = cluster.nodes.iter().find(|report| report.node == node);
+        known.map_or_else(|| node.to_string(), |report| printable(&report.address))
+    };
+    writeln!(
+        out,
+        "\n{:>5} {:>22} {:>6} {:>14} {:>14}  other replicas",
+        "shard", "led by", "term", "committed", "keys"
+    )?;
+    for (shard, leader) in rows {
+        let Some((node, status)) = leader else {
+            match reported_leaders.get(&shard) {
+                Some((_, node)) => writeln!(out, "{shard:>5} {:>22}  reported by followers", address(*node))?,
+                None => writeln!(out, "{shard:>5} {:>22}", "NO LEADER")?,
+            }
+            continue;
+        };
+        let peer = |peer: &PeerStatus| {
+            let (node, behind) = (address(peer.place.node), status.last_index.0.saturating_sub(peer.matched_index.0));
+            match peer {
+                PeerStatus { is_lost: true, .. } => format!("{node} HAS LOST ITS LOG"),
+                _ if !is_present(peer) => format!("{node} UNREACHABLE for {} s", peer.silent_micros / 1_000_000),
+                _ if behind == 0 => format!("{node} up to date"),
+                _ => format!("{node} {} behind", HumanCount(behind)),
+            }
+        };
+        writeln!(
+            out,
+            "{shard:>5} {:>22} {:>6} {:>14} {:>14}  {}",
+            address(node),
+            status.term.0,
+            HumanCount(status.commit_index.0).to_string(),
+            HumanCount(status.keys).to_string(),
+            status.peers.iter().map(peer).collect::<Vec<_>>().join(", ")
+        )?;
+    }
+    Ok(())
+}
