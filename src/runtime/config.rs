@@ -136,7 +136,7 @@ pub struct RequestedShape {
 }
 
 impl RequestedShape {
-    /// The shape of a new node: by default as many stores as suit the cores that this process may use, and four shards
+    /// The shape of a new node: by default as many stores as suit the cores that this process may use, and two shards
     /// for each store. A container may see all cores, but have a quota for the time of a few.
     #[must_use]
     pub fn or_default(self) -> Shape {
@@ -147,7 +147,7 @@ impl RequestedShape {
         let stores = self.stores.unwrap_or_else(cores);
         Shape {
             stores,
-            shards: self.shards.unwrap_or_else(|| shards_for(usize::from(stores))),
+            shards: self.shards.unwrap_or_else(|| shards_for(1, stores)),
             segment_bytes: self.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT),
         }
     }
@@ -246,7 +246,8 @@ struct Flags {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     stores: Option<u16>,
 
-    /// Number of shards, fixed when the data directory is formatted [default: four per store]
+    /// Number of shards that the data directory is formatted with. Splits add more, and do not change this setting
+    /// [default: two per store, and at least 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     shards: Option<u32>,
 
@@ -652,7 +653,7 @@ mod tests {
         assert_eq!(config.clients.idle_micros, Some(600_000_000));
         assert_eq!(config.clients.connections, STORE_CONNECTIONS_MAX);
         let shape = config.shape.or_default();
-        assert_eq!(4 * u32::from(shape.stores), shape.shards);
+        assert_eq!((2 * u32::from(shape.stores)).max(4), shape.shards);
         assert_eq!(shape.segment_bytes, WAL_SEGMENT_BYTES_DEFAULT);
     }
 
@@ -735,7 +736,7 @@ mod tests {
 
     #[test]
     fn shards_follow_the_stores_that_were_asked_for() {
-        assert_eq!(parse(&["--stores=5"]).expect("valid").shape.or_default().shards, 20);
+        assert_eq!(parse(&["--stores=5"]).expect("valid").shape.or_default().shards, 10);
     }
 
     #[test]

@@ -241,7 +241,7 @@ pub const READY_LEADER_CONTACT_MICROS_MAX: u64 = 2_000_000;
 /// heartbeats, but not at every moment.
 pub const CAUGHT_UP_MICROS_MAX: u64 = 5_000_000;
 /// Maximum number of nodes of a local cluster.
-pub const LOCAL_NODES_MAX: u8 = 9;
+pub const LOCAL_NODES_MAX: u8 = 100;
 /// Smallest memory limit for counters, over all stores of a node, bytes.
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of stores of a node.

@@ -34,10 +34,14 @@ use crate::store::peer::admission::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::limits::{
     ADMIN_PORTS_ABOVE, CLIENT_PORT_DEFAULT, MEMORY_BYTES_MIN, PEER_PORTS_ABOVE, SHUTDOWN_MICROS_MAX,
+    WAL_SEGMENT_BYTES_DEFAULT, WAL_SEGMENT_BYTES_MIN,
 };
 
 /// How long after its death a node of a local cluster is restarted.
 const LOCAL_RESTART_MICROS: u64 = 2_000_000;
+
+/// A local cluster with more nodes gets the smallest log files, and its nodes are stopped all at once.
+const SMALL_CLUSTER_NODES_MAX: usize = 9;
 
 /// The environment variable with the process id of the parent, with which a node of a local cluster ends.
 const PARENT_VARIABLE: &str = "DKC_PARENT";
@@ -77,7 +81,7 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     }
     let count = wanted.nodes.len();
     let addresses: Vec<_> = wanted.nodes.iter().cloned().zip(peers).collect();
-    let shards = wanted.shards.unwrap_or_else(|| shards_for(count * usize::from(wanted.stores)));
+    let shards = wanted.shards.unwrap_or_else(|| shards_for(count, wanted.stores));
     let copies = wanted.copies.unwrap_or(count.min(3) as u8);
     let file = ClusterFile::new(&addresses, wanted.stores, shards, copies)?;
     file.write(&wanted.cluster_file)?;
@@ -160,7 +164,7 @@ fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
     if !path.exists() {
         let stores = wanted.stores.unwrap_or(1);
         let count = usize::from(wanted.nodes);
-        let shards = wanted.shards.unwrap_or_else(|| shards_for(count * usize::from(stores)));
+        let shards = wanted.shards.unwrap_or_else(|| shards_for(count, stores));
         let listen = wanted.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)));
         ClusterFile::new(&addresses(listen, count, stores)?, stores, shards, count.min(3) as u8)?.write(&path)?;
     }
@@ -171,11 +175,14 @@ fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
             NodeError::Impossible(format!("the cluster in {path} has {other}; choose another --data-dir")).into()
         );
     }
+    let is_small = cluster.nodes.len() <= SMALL_CLUSTER_NODES_MAX;
+    let segment_bytes =
+        wanted.wal_segment.unwrap_or(if is_small { WAL_SEGMENT_BYTES_DEFAULT } else { WAL_SEGMENT_BYTES_MIN });
     for number in (1..=cluster.nodes.len()).filter(|number| !is_lost(&wanted.data_dir, *number)) {
         let folder = node_folder(&wanted.data_dir, number);
         // Taking the lock creates the directory. If formatting was interrupted before, it is repeated.
         let _lock = DirectoryLock::acquire(&folder)?;
-        match cluster.node(number, wanted.wal_segment)?.format(&folder) {
+        match cluster.node(number, segment_bytes)?.format(&folder) {
             Ok(()) | Err(NodeError::Formatted { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -194,7 +201,7 @@ fn difference(cluster: &ClusterFile, wanted: &Local) -> Option<String> {
     let shards = wanted.shards.map(|shards| shards.to_string());
     differs("nodes", cluster.nodes.len().to_string(), Some(wanted.nodes.to_string()))
         .or_else(|| differs("stores a node", first.stores.to_string(), stores))
-        .or_else(|| differs("shards", cluster.shards.to_string(), shards))
+        .or_else(|| differs("founding shards", cluster.shards.to_string(), shards))
         .or_else(|| differs("as its first address", first.clients.clone(), listen))
 }
 
@@ -219,6 +226,12 @@ fn addresses(listen: SocketAddr, count: usize, stores: u16) -> Result<Vec<(Strin
     if listen.port() == 0 {
         let ports = free_ports(ip, 2 * count, stores).map_err(|error| ServeError::Process("find free ports", error))?;
         return Ok(ports.chunks_exact(2).map(|pair| (address(pair[0]), address(pair[1]))).collect());
+    }
+    if count * usize::from(stores) > usize::from(PEER_PORTS_ABOVE) {
+        let text = format!(
+            "{count} nodes of {stores} stores need more than the {PEER_PORTS_ABOVE} ports above {listen}; choose fewer stores"
+        );
+        return Err(NodeError::Impossible(text).into());
     }
     let nodes = (0..count as u16).map(|node| {
         let clients = listen.port().checked_add(node * stores)?;
@@ -266,6 +279,8 @@ fn greeting(cluster: &ClusterFile, nodes: &Nodes) -> String {
         text.push_str(&format!("  node {number}  {clients}  pid {}\n", pid.as_raw_nonzero()));
         endpoints.extend(clients.parse::<SocketAddr>().ok());
     }
+    // Clients learn the other addresses.
+    endpoints.truncate(SMALL_CLUSTER_NODES_MAX);
     if let Some((first, number)) = endpoints.first().zip(nodes.pids.keys().next()) {
         text.push_str(&first_commands(&endpoints, nodes.port_security(*first), &node_folder(&nodes.folder, *number)));
         text.push_str(&format!("ready {first}\n"));
@@ -416,13 +431,16 @@ impl Nodes {
         }
     }
 
-    /// Stops the nodes one after another, so that shards keep a leader for as long as possible.
+    /// Stops the nodes one after another, so that shards keep a leader for as long as possible. In a large cluster that
+    /// would take minutes.
     fn stop(mut self, event_receiver: &Receiver<NodeEvent>) -> Result<(), ServeError> {
         let clock = Clock::start();
         let until = clock.now().plus(2 * SHUTDOWN_MICROS_MAX * self.pids.len() as u64);
-        while let Some((&number, &pid)) = self.pids.first_key_value() {
-            let _ = kill_process(pid, Signal::TERM);
-            while self.pids.contains_key(&number) {
+        let at_once = if self.pids.len() <= SMALL_CLUSTER_NODES_MAX { 1 } else { self.pids.len() };
+        while !self.pids.is_empty() {
+            let stopping: Vec<usize> = self.pids.keys().copied().take(at_once).collect();
+            stopping.iter().for_each(|number| _ = kill_process(self.pids[number], Signal::TERM));
+            while stopping.iter().any(|number| self.pids.contains_key(number)) {
                 let left = Duration::from_micros(until.0.saturating_sub(clock.now().0));
                 match event_receiver.recv_timeout(left) {
                     Ok(NodeEvent::Ended(ended, _)) => drop(self.pids.remove(&ended)),
@@ -498,6 +516,14 @@ mod tests {
     }
 
     #[test]
+    fn the_ports_of_many_nodes_do_not_overlap() {
+        let first = SocketAddr::from(([127, 0, 0, 1], 7_400));
+        let last = addresses(first, 100, 10).expect("enough ports").pop();
+        assert_eq!(last, Some(("127.0.0.1:8390".into(), "127.0.0.1:9390".into())));
+        assert!(addresses(first, 100, 11).is_err());
+    }
+
+    #[test]
     fn a_cluster_that_is_there_is_not_gone_on_with_as_another() {
         let port = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let addresses = addresses(port(7_400), 3, 2).expect("enough ports");
@@ -510,7 +536,7 @@ mod tests {
             listen: None,
             stores: None,
             shards: None,
-            wal_segment: 64 << 20,
+            wal_segment: None,
         };
         let same = Local { listen: Some(port(7_400)), stores: Some(2), shards: Some(24), ..asked.clone() };
         let any = Local { listen: Some(port(0)), ..asked.clone() };
@@ -520,7 +546,7 @@ mod tests {
         for (wanted, said) in [
             (Local { nodes: 5, ..asked.clone() }, "3 nodes, not 5"),
             (Local { stores: Some(1), ..asked.clone() }, "2 stores a node, not 1"),
-            (Local { shards: Some(3), ..asked.clone() }, "24 shards, not 3"),
+            (Local { shards: Some(3), ..asked.clone() }, "24 founding shards, not 3"),
             (
                 Local { listen: Some(port(7_500)), ..asked.clone() },
                 "127.0.0.1:7400 as its first address, not 127.0.0.1:7500",

@@ -59,7 +59,7 @@ pub struct NewCluster {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: u16,
 
-    /// Number of shards of the cluster. Cannot be changed later [default: four per store]
+    /// Number of shards at first. They split when nodes join [default: two per store, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -115,7 +115,7 @@ pub struct Local {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Number of shards of the cluster. Cannot be changed later [default: four per store]
+    /// Number of shards at first. They split when nodes join [default: two per store, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -127,9 +127,10 @@ pub struct Local {
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_tls_name)]
     pub tls_name: Vec<String>,
 
-    /// Size of a log segment file. Cannot be changed later
-    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_segment_size)]
-    pub wal_segment: u64,
+    /// Size of a log segment file; each store has at least three. Cannot be changed later [default: 64MiB; 16MiB for
+    /// more than 9 nodes]
+    #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
+    pub wal_segment: Option<u64>,
 }
 
 /// See [`ServerCommand::Invite`].
@@ -256,8 +257,9 @@ pub struct Rebuild {
     pub timeout: u64,
 }
 
-/// Default number of shards of a new cluster with this many stores.
+/// Default number of shards of a new cluster whose nodes have this many stores each. Twelve shards can be spread evenly
+/// over two, three, four and six stores.
 #[must_use]
-pub fn shards_for(stores: usize) -> u32 {
-    (4 * stores).clamp(1, SHARDS_MAX) as u32
+pub fn shards_for(nodes: usize, stores: u16) -> u32 {
+    (2 * nodes * usize::from(stores)).clamp(if nodes > 1 { 12 } else { 4 }, SHARDS_MAX) as u32
 }
