@@ -5,6 +5,10 @@
 //! simulator has to find a violation within its budget of runs. A mutant that survives shows that the tests or the
 //! simulated world are too weak.
 
+mod splits;
+
+pub use splits::SPLITS;
+
 /// An injected bug, and what it breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
@@ -672,7 +676,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// All bugs.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, CORE, CORE_CAUGHT_BY_TESTS, CAUGHT_BY_TESTS].into_iter().flatten()
+    [NODE, CLUSTER, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, CAUGHT_BY_TESTS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.
@@ -722,7 +726,12 @@ pub(crate) fn assert_caught(name: &str, test: fn()) {
 /// If there is no such bug.
 #[cfg(test)]
 pub(crate) fn caught_here(name: &str) -> &'static Mutant {
-    CAUGHT_BY_TESTS.iter().chain(CORE_CAUGHT_BY_TESTS).find(|mutant| mutant.name == name).expect("the bug is listed")
+    CAUGHT_BY_TESTS
+        .iter()
+        .chain(CORE_CAUGHT_BY_TESTS)
+        .chain(SPLITS)
+        .find(|mutant| mutant.name == name)
+        .expect("the bug is listed")
 }
 
 /// Whether a named bug is active; constantly false without the feature `mutants`.

@@ -2,7 +2,8 @@
 //!
 //! Each hash has one source: the newest range that contains it, by term and index. An older one wins only if the newest has
 //! lost so much to damage that it certainly has less. Two sources are never added. Ranges are compared by their hashes and
-//! not by their shards, so files may divide the hashes differently.
+//! not by their shards, so files may divide the hashes differently. The child of a split is newer than its parent,
+//! whatever their terms: a replica of the parent may have entries of a later term that were never committed.
 //!
 //! Session names and settings come from the newest catalog. A salvaged replica of the meta shard may lag behind the
 //! counting shards, so their knowledge of namespaces counts too.
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Block, Catalog, Freshness, Range, Table};
 use super::summary::Summary;
+use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, NamespaceId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::{Namespace, NamespaceList};
@@ -148,7 +150,9 @@ fn spans(files: &[Summary]) -> Vec<Span> {
     let mut edges = BTreeMap::from([(KeyHash(0), Vec::new())]);
     for (file, summary) in files.iter().enumerate() {
         for (position, range) in summary.ranges.iter().map(|summary| &summary.range).enumerate() {
-            let candidate = (preference(summary, &range.freshness), SourceId { file, range: position });
+            // Of two shards with a common hash, the one with the higher number descends from the other.
+            let shard = Some(range.shard).filter(|_| !mutant!("parents-outrank-children"));
+            let candidate = ((shard, preference(summary, &range.freshness)), SourceId { file, range: position });
             let after = range.last.0.checked_add(1).map(KeyHash);
             for edge in [range.first].into_iter().chain(after) {
                 edges.entry(edge).or_default().push(candidate);

@@ -14,8 +14,8 @@ use crate::store::output::{Output, ReplicaEvent};
 use crate::store::recovery::wanted;
 use crate::store::replica::Replica;
 use crate::store::{OpenError, Store};
-use crate::types::ids::{CheckpointNumber, Index, Micros, ShardId};
-use crate::wal::{Record, Wal};
+use crate::types::ids::{CheckpointNumber, EntryId, Index, Micros, ShardId};
+use crate::wal::{CheckpointPair, Record, Wal};
 
 /// The store's own checkpoints, and snapshot transfers.
 pub(super) struct Checkpoints {
@@ -72,7 +72,7 @@ impl Checkpoints {
     /// Begins a checkpoint of the shard that needs one most, if one is due.
     fn begin(&mut self, wal: &Wal, now: Micros, replicas: &[Replica]) {
         let is_time = wal.total_disk_bytes() >= self.next_checkpoint_at_bytes || wal.is_disk_full();
-        if !is_time || !self.scheduler.can_begin() {
+        if !(is_time || self.scheduler.has_children()) || !self.scheduler.can_begin() {
             return;
         }
         let ready = |replica: &&Replica| {
@@ -109,6 +109,13 @@ impl Checkpoints {
         let largest = replicas.iter().map(|replica| replica.machine.memory_bytes()).max().unwrap_or(0);
         self.scheduler.want_reserve(largest);
         self.reserve_for_bytes = memory_bytes;
+    }
+
+    /// A child has begun after this split entry. Until it has a checkpoint, a start needs its parent.
+    pub(super) fn adopt_child(&mut self, wal: &Wal, shard: ShardId, split: EntryId) {
+        self.scheduler.adopt(shard, CheckpointPair::default(), wal.total_disk_bytes(), Vec::new(), split.index.next());
+        self.scheduler.request_both(shard);
+        self.unfinished_tables.insert(shard);
     }
 
     /// A follower needs a newer checkpoint than there is.

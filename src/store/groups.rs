@@ -71,6 +71,7 @@ impl Store {
                 if self.has_removed(shard, replica) {
                     self.output.peers.push((from, PeerMessage::Removed { shard, replica }));
                 }
+                self.tell_split(from, shard);
             }
             PeerMessage::Removed { shard, replica } => {
                 if self.believes_removal(from, shard) {
@@ -101,6 +102,9 @@ impl Store {
     fn receive_raft(&mut self, from: StoreLocation, mut envelope: Envelope) {
         let shard = envelope.shard;
         let known = self.position_of(shard).filter(|&position| self.replicas[position].group.replica() >= envelope.to);
+        if known.is_none() && !self.splits_allow_replica(shard) {
+            return self.tell_split(from, shard);
+        }
         if let Message::Chunk(chunk) = &envelope.message {
             let needs_it = known.is_none_or(|position| self.replicas[position].group.commit() < chunk.from.index);
             if needs_it && !self.checkpoints.transfers.accepts_chunk(self.now, shard) {
@@ -122,9 +126,18 @@ impl Store {
             return;
         }
         replica.note_location(envelope.from, from);
-        replica.group.receive(self.now, envelope, &mut self.effects);
+        self.deliver(position, envelope);
+    }
+
+    /// Gives a group a message, and applies what that commits. Afterwards the position may belong to another replica.
+    #[inline]
+    fn deliver(&mut self, position: usize, envelope: Envelope) {
+        self.replicas[position].group.receive(self.now, envelope, &mut self.effects);
         self.apply(position);
         self.handle_effects(position);
+        if let Some(entry) = self.replicas[position].split_entry {
+            self.split_replica(position, entry);
+        }
     }
 
     /// Whether a leader's entries can be accepted. On a full disk the remaining room is for records that free space,
@@ -160,7 +173,7 @@ impl Store {
     }
 
     /// Ends a replica that was removed from its group for good.
-    fn end_replica(&mut self, shard: ShardId, replica: ReplicaId) {
+    pub(super) fn end_replica(&mut self, shard: ShardId, replica: ReplicaId) {
         let Some(position) =
             self.position_of(shard).filter(|&position| self.replicas[position].group.replica() == replica)
         else {
@@ -174,8 +187,8 @@ impl Store {
         self.output.events.push(ReplicaEvent::Ends { shard, replica });
     }
 
-    /// Drops a replica, and redirects the requests that waited for it.
-    fn drop_replica(&mut self, position: usize) {
+    /// Takes a replica out of the store, and redirects the requests that waited for it.
+    pub(super) fn drop_replica(&mut self, position: usize) -> Replica {
         self.redirect_reads(position);
         let mut replica = self.replicas.remove(position);
         let shard = replica.shard;
@@ -185,6 +198,7 @@ impl Store {
         self.proposing.retain(|other| *other != shard);
         self.schedule.forget(&replica);
         self.membership.placements.remove(&shard);
+        replica
     }
 
     /// Divides the memory for lagging followers among the groups.
@@ -279,9 +293,7 @@ impl Store {
                 continue;
             }
             if envelope.to == me {
-                self.replicas[position].group.receive(self.now, envelope, &mut self.effects);
-                self.apply(position);
-                self.handle_effects(position);
+                self.deliver(position, envelope);
             } else {
                 self.send(position, envelope);
             }

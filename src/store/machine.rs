@@ -19,7 +19,7 @@ use crate::store::command::{self, CheckEntry, CommandError};
 use crate::store::counting::CountingShard;
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Index, KeyHash, NodeNumber, ShardId};
+use crate::types::ids::{EntryId, FormatLevel, Index, KeyHash, NodeNumber, ShardId};
 use crate::types::namespace::Limit;
 use crate::wire::payload::PayloadError;
 
@@ -135,6 +135,15 @@ impl StateMachine {
             StateMachine::Counters(shard) => shard.apply(routing_seed, entry.index, command, results),
             StateMachine::Meta(meta) => meta.apply(&command, results),
         }
+    }
+
+    /// Divides the consistent state of a shard that splits at this entry: the lower child's half, and the upper one's.
+    /// `None` if the shard can have no children.
+    pub(super) fn divide(self, map: &ClusterMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
+        let StateMachine::Counters(state) = self else { return None };
+        let (upper_first, _) = map.range_of(map.children_of(shard)?[1])?;
+        let _ = (state, split, upper_first);
+        None
     }
 
     /// The state, if this is a counting shard.

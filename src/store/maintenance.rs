@@ -149,7 +149,7 @@ impl Store {
 
     /// Whether another replica answers and has almost all of the log. A new leader knows that only once it has heard from
     /// it.
-    fn keeps_up(&self, replica: &Replica, other: ReplicaId) -> bool {
+    pub(super) fn keeps_up(&self, replica: &Replica, other: ReplicaId) -> bool {
         let is_close = |peer: PeerView| peer.matched > Index(0) && self.is_close(replica, &peer);
         replica.group.peers().any(|peer| peer.replica == other && is_close(peer))
     }

@@ -24,6 +24,7 @@
 //! | `proposals` | which parts become entries |
 //! | `reads` | when a read may be answered, and which reads wait |
 //! | `groups` | what happens to a group's effects, and which replicas begin and end here |
+//! | `split` | when a shard splits, and when its files are freed |
 //! | `schedule` | which replicas have something to do, and when |
 //! | `peer/outbox` | when a message to another replica leaves: after fsync, in a batch, or coalesced |
 //! | `maintenance` | background maintenance: who should lead, and where a group should be |
@@ -58,6 +59,7 @@ mod replica;
 pub mod salvage;
 mod schedule;
 pub mod scrub;
+mod split;
 mod warnings;
 
 #[cfg(test)]
@@ -101,6 +103,7 @@ use reads::Reads;
 use recovery::Recovery;
 use schedule::Schedule;
 use scrub::Findings;
+use split::Splits;
 
 #[cfg(any(test, feature = "sim"))]
 pub use recovery::digest_of_log;
@@ -231,6 +234,7 @@ pub struct Store {
     /// What scrubbing has found.
     findings: Findings,
     membership: Membership,
+    splits: Splits,
     memory: MemoryUse,
     sessions: SessionExpiry,
     clock: ClusterClock,
@@ -266,7 +270,7 @@ impl Store {
         progress: &mut dyn FnMut(OpenProgress),
     ) -> Result<(Store, RecoveryReport), OpenError> {
         let identity = config.identity();
-        let Recovery { mut replicas, opened, kept, leftovers, next_number } =
+        let Recovery { mut replicas, opened, kept, retained, leftovers, next_number } =
             recovery::recover(&config, &pool, dir, opened_before, now, progress)?;
         let mut wal = Wal::new(identity, config.wal, &opened.log);
         let mut scheduler = CheckpointScheduler::new(identity, config.checkpoints, next_number, leftovers, now);
@@ -277,6 +281,11 @@ impl Store {
             let newest_at = wal.total_disk_bytes_before(shard, begins);
             scheduler.adopt(shard, kept, newest_at, unreadable, wal.first_index(shard));
         }
+        let is_new_child =
+            |shard: &ShardId| config.founding_map.parent_of(*shard).is_some_and(|one| retained.contains_key(&one));
+        let children: Vec<ShardId> = replicas.iter().map(|replica| replica.shard).filter(is_new_child).collect();
+        children.iter().for_each(|child| scheduler.request_both(*child));
+        let restored = opened.shards.iter().filter(|one| one.checkpoint.is_some()).map(|one| one.shard);
         let cluster = ClusterView::new(now, &config);
         let ended = opened.log.groups.iter().filter(|(_, group)| group.has_ended);
         let mut store = Store {
@@ -285,12 +294,13 @@ impl Store {
             checkpoints: Checkpoints::new(
                 scheduler,
                 Transfers::new(identity, config.checkpoints.bytes_per_second, now),
-                opened.shards.iter().filter(|one| one.checkpoint.is_some()).map(|one| one.shard).collect(),
+                restored.chain(children).collect(),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
             config,
             replicas,
             membership: Membership::new(ended.map(|(shard, group)| (*shard, group.replica)).collect()),
+            splits: Splits::new(&opened.log.groups, retained),
             outbox: Outbox::default(),
             proposing: VecDeque::new(),
             reads: Reads::default(),
@@ -359,6 +369,9 @@ impl Store {
     pub fn take_output(&mut self) -> Output {
         if self.wal.poisoned().is_none() {
             self.release_synced();
+        }
+        if self.splits.has_work() && self.wal.poisoned().is_none() {
+            self.continue_splits();
         }
         self.bound_scans(STORE_SCANS_BYTES_MAX);
         if self.wal.poisoned().is_none() {
@@ -537,6 +550,7 @@ impl Store {
             // Its replicas may have moved since the cluster was formatted. Other stores know where they are.
             let body = match self.cluster.map().locations_of(shard) {
                 [] => PartAnswer::Refused { code: ErrorCode::WrongShard },
+                _ if self.split_entry(shard).is_some() => PartAnswer::Split { body: Box::new(body) },
                 _ => PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) },
             };
             return self.output.replies.push(PartReply { ticket, shard, body });

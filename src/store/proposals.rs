@@ -90,7 +90,8 @@ impl Store {
             }
             let replica = &self.replicas[position];
             // No follower waits for the entry, so it takes all parts that come until the next write can begin.
-            if self.wal.is_writing() && !replica.has_peers() {
+            let gathers = self.wal.is_writing() && !replica.has_peers();
+            if gathers || replica.group.is_splitting() {
                 blocked.push_back(shard);
                 continue;
             }

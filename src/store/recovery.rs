@@ -9,7 +9,9 @@
 //!
 //! What cannot be verified is refused with the reason. Nothing is changed before everything has been read.
 
-use std::collections::{BTreeMap, VecDeque};
+mod splits;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::counters::Pool;
 use crate::mutant::mutant;
@@ -26,6 +28,7 @@ use crate::store::{OpenError, StoreConfig};
 use crate::types::ids::{CheckpointNumber, EntryId, Index, KeyHash, Micros, ReplicaId, ShardId, Term};
 use crate::types::limits::{RAFT_ENTRY_OVERHEAD_BYTES, REPLICA_CACHE_BYTES_MIN};
 use crate::wal::{CheckpointFile, CheckpointPair, CheckpointRef, GroupState, LogSummary, Record, Recovered};
+use splits::{Origin, replay_split};
 
 /// While a store starts, it reports the progress of the log replay each time after this many records.
 const REPLAY_PROGRESS_RECORDS: u64 = 1_024;
@@ -35,7 +38,7 @@ const REPLAY_PROGRESS_RECORDS: u64 = 1_024;
 pub struct RecoveryReport {
     /// In its log.
     pub log: Recovered,
-    /// For each shard.
+    /// For each shard, ascending. A split shard is included if a child got its state from it.
     pub shards: Vec<RecoveredShard>,
 }
 
@@ -60,6 +63,8 @@ pub(super) struct Recovery {
     pub(super) opened: RecoveryReport,
     /// The usable checkpoints of each shard, and the files of those that cannot be read.
     pub(super) kept: Vec<(ShardId, CheckpointPair, Vec<CheckpointFile>)>,
+    /// The replicas that were split, and whose files are kept for their children.
+    pub(super) retained: BTreeMap<ShardId, ReplicaId>,
     /// Files that the log does not name.
     pub(super) leftovers: Vec<CheckpointFile>,
     /// The lowest number that no checkpoint has had.
@@ -80,53 +85,91 @@ pub(super) fn recover(
     if survey.is_empty() && !files.is_empty() {
         return Err(OpenError::LogMissing);
     }
-    let base = survey.base();
-    let mut recovering = BTreeMap::new();
-    for (shard, own) in local_replicas(config, survey.end())? {
-        let kept = survey.end().get(&shard).map_or(CheckpointPair::default(), |group| group.kept);
-        let base = base.get(&shard).copied().unwrap_or_default();
-        let wanted = wanted(config, pool, shard, own.range);
-        let replica = Recovering::begin(config, dir.checkpoints(), shard, own, &wanted, kept, base, progress)?;
-        recovering.insert(shard, replica);
-    }
-    let log = replay(config, dir, survey, &mut recovering, progress)?;
+    let own = local_replicas(config, survey.end())?;
+    let mut recovering = begin_replicas(config, pool, dir.checkpoints(), &survey, &own, progress)?;
+    let (log, mut shards) = replay(config, dir, survey, &mut recovering, progress)?;
     let numbers = log.groups.values().flat_map(|group| group.kept.iter().map(|one| one.number).collect::<Vec<_>>());
     let next_number = files.iter().map(|file| file.number).chain(numbers).max().unwrap_or_default().next();
     let leftovers = unnamed(files, &log);
-    let (mut replicas, mut kept, mut shards) = (Vec::new(), Vec::new(), Vec::new());
+    let state = |shard: &ShardId| log.groups.get(shard).copied().unwrap_or_default();
+    let mut replicas = Vec::new();
     for (shard, replica) in recovering {
         if replica.machine.contradicts(&config.founding_map) {
             return Err(OpenError::ClusterMapMismatch);
         }
-        let state = log.groups.get(&shard).copied().unwrap_or_default();
-        let unreadable: Vec<_> = replica.restored.rejected.iter().map(|(file, _)| *file).collect();
-        kept.push((shard, usable(shard, state.kept, &unreadable), unreadable));
-        let (replica, restored) = replica.finish(config, shard, state, now)?;
+        let (replica, restored) = replica.finish(config, shard, state(&shard), now)?;
         replicas.push(replica);
         shards.push(restored);
     }
-    Ok(Recovery { replicas, opened: RecoveryReport { log, shards }, kept, leftovers, next_number })
+    shards.sort_by_key(|restored| restored.shard);
+    let checkpoints = |shard: &ShardId| {
+        let rejected = shards.iter().filter(|one| one.shard == *shard).flat_map(|one| &one.rejected);
+        let unreadable: Vec<_> = rejected.map(|(file, _)| *file).collect();
+        (*shard, usable(*shard, state(shard).kept, &unreadable), unreadable)
+    };
+    let kept = own.keys().map(checkpoints).collect();
+    let retained = own.iter().filter(|(_, own)| own.is_split).map(|(shard, own)| (*shard, own.replica)).collect();
+    Ok(Recovery { replicas, opened: RecoveryReport { log, shards }, kept, retained, leftovers, next_number })
 }
 
+/// Loads the checkpoints of all replicas, and of the parents of those children that have none.
+fn begin_replicas(
+    config: &StoreConfig,
+    pool: &Pool,
+    dir: &mut dyn CheckpointDir,
+    survey: &LogSummary,
+    replicas: &BTreeMap<ShardId, Own>,
+    progress: &mut dyn FnMut(OpenProgress),
+) -> Result<BTreeMap<ShardId, Recovering>, OpenError> {
+    let (base, mut recovering, mut needed_parents) = (survey.base(), BTreeMap::new(), BTreeSet::new());
+    // Children have higher numbers than their parents.
+    let parents = replicas.iter().rev().filter(|(_, own)| own.is_split);
+    for (&shard, own) in replicas.iter().filter(|(_, own)| !own.is_split).chain(parents) {
+        if own.is_split && !needed_parents.contains(&shard) {
+            continue;
+        }
+        let kept = survey.end().get(&shard).map_or(CheckpointPair::default(), |group| group.kept);
+        let base = base.get(&shard).copied().unwrap_or_default();
+        let wanted = wanted(config, pool, shard, own.range);
+        let replica = Recovering::begin(config, dir, shard, own.clone(), &wanted, kept, base, progress)?;
+        let origin = Origin::of(&config.founding_map, replicas, survey.end(), shard);
+        if let Some(origin) = origin.filter(|_| replica.restored.checkpoint.is_none()) {
+            if !origin.is_retained {
+                let why = replica.restored.rejected.into_iter().map(|(_, error)| error).collect();
+                return Err(OpenError::NoCheckpoint(shard, origin.entry.index, why));
+            }
+            needed_parents.insert(origin.parent);
+        }
+        recovering.insert(shard, replica);
+    }
+    Ok(recovering)
+}
+
+/// Replays the log. Also returns how the parents were recovered, which have left `recovering` at their splits.
 fn replay(
     config: &StoreConfig,
     dir: &mut dyn StoreDir,
     survey: LogSummary,
     recovering: &mut BTreeMap<ShardId, Recovering>,
     progress: &mut dyn FnMut(OpenProgress),
-) -> Result<Recovered, OpenError> {
-    let mut records = 0;
+) -> Result<(Recovered, Vec<RecoveredShard>), OpenError> {
+    let (mut records, mut parents) = (0, Vec::new());
     let mut applied = Applied::default();
     let mut visit = |record: Record| {
         records += 1;
         if records % REPLAY_PROGRESS_RECORDS == 0 {
             progress(OpenProgress::Replaying { records });
         }
+        if let Record::Split { shard, replica, entry, children } = record {
+            parents.extend(replay_split(&config.founding_map, recovering, (shard, replica), entry, children)?);
+            return Ok(());
+        }
         // Records of a replica that was removed later do not matter.
         let Some(replica) = recovering.get_mut(&record.shard()) else { return Ok(()) };
         replica.take(config.founding_map.routing_seed, record, &mut applied)
     };
-    Ok(survey.replay(dir.log(), &mut visit)?)
+    let log = survey.replay(dir.log(), &mut visit)?;
+    Ok((log, parents))
 }
 
 /// Files of checkpoints that were never completed, or that have been superseded.
@@ -152,6 +195,8 @@ struct Own {
     logged: ReplicaId,
     /// The members of its group before the first entry, if they are known.
     initial: Configuration,
+    /// It was split, and is only kept for its children.
+    is_split: bool,
 }
 
 /// The replicas in a store, according to its log. If the log says nothing of a shard, the cluster map counts.
@@ -169,6 +214,7 @@ fn local_replicas(
             range: config.founding_map.range_of(shard).expect("a shard of the map has a range"),
             logged: ReplicaId::NONE,
             initial: Configuration::initial(locations).expect("the locations of a shard are a configuration"),
+            is_split: end.get(&shard).is_some_and(|group| group.is_split),
         };
         shards.insert(shard, own);
     }
@@ -178,7 +224,10 @@ fn local_replicas(
         if group.has_ended {
             shards.remove(&shard);
         } else if replica != ReplicaId::NONE {
-            shards.insert(shard, Own { replica, range, logged: replica, initial: Configuration::default() });
+            shards.insert(
+                shard,
+                Own { replica, range, logged: replica, initial: Configuration::default(), is_split: group.is_split },
+            );
         } else if !shards.contains_key(&shard) {
             return Err(OpenError::UnexpectedShard(shard));
         }
@@ -303,7 +352,7 @@ impl Recovering {
         }
         let known = match record {
             Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } | Record::Split { .. } => {
-                return Err("its replica is added or removed in between".into());
+                return Err("its replica begins or ends in between".into());
             }
             Record::HardState { commit, .. } => commit,
             // The checkpoint's last entry was applied before the checkpoint was named.
@@ -322,6 +371,10 @@ impl Recovering {
             }
         };
         self.commit = self.commit.max(known);
+        self.apply_committed(routing_seed, applied)
+    }
+
+    fn apply_committed(&mut self, routing_seed: u64, applied: &mut Applied) -> Result<(), String> {
         while let Some(entry) = self.next_committed() {
             self.check_terms(&entry)?;
             self.note_replay();
@@ -355,7 +408,7 @@ impl Recovering {
 
     fn next_committed(&self) -> Option<Entry> {
         let offset = self.applied.index.0 - self.before.index.0;
-        self.entries.get(offset as usize).filter(|entry| entry.index <= self.commit).cloned()
+        self.entries.get(offset as usize).filter(|entry| entry.index <= self.commit && !entry.is_split()).cloned()
     }
 
     /// Drops applied entries, except for those that followers may ask for right after a start.
@@ -416,8 +469,9 @@ impl Recovering {
         state: GroupState,
         now: Micros,
     ) -> Result<(Replica, RecoveredShard), OpenError> {
-        // A checkpoint of another replica may reach further than the log that has arrived since.
-        if self.applied.index < self.to.index && !self.installed {
+        // A checkpoint of another replica may reach further than the log that has arrived since. A parent has left
+        // recovery at the record of its split.
+        if (self.applied.index < self.to.index && !self.installed) || self.own.is_split {
             return Err(OpenError::LogTooShort(shard, self.applied.index, self.to.index));
         }
         let replica = self.own.replica;
@@ -438,7 +492,8 @@ impl Recovering {
 }
 
 /// The digest of a counting shard's state, computed by applying all its entries to an empty state. Checkers compare
-/// recovered states with it. The shard need not be in the store of `config`.
+/// recovered states with it. The shard need not be in the store of `config`. For a child, the entries of its ancestors come
+/// first, each up to its split entry.
 ///
 /// # Errors
 /// An entry cannot be applied.
@@ -448,13 +503,20 @@ pub fn digest_of_log<'a>(
     shard: ShardId,
     entries: impl Iterator<Item = &'a Record>,
 ) -> Result<u64, String> {
-    let range = config.founding_map.range_of(shard).ok_or("no such shard")?;
-    let mut machine = StateMachine::new(shard, wanted(config, &Pool::borrowed(), shard, range).setup);
+    let map = &config.founding_map;
+    let mut lineage: Vec<ShardId> = std::iter::once(shard).chain(map.ancestors_of(shard)).collect();
+    let mut present = lineage.pop().unwrap_or(shard);
+    let range = map.range_of(present).ok_or("no such shard")?;
+    let mut machine = StateMachine::new(present, wanted(config, &Pool::borrowed(), present, range).setup);
     let mut effects = Applied::default();
     for record in entries {
         let Record::Entry { term, index, payload, .. } = record else { continue };
         let entry = Entry { term: *term, index: *index, payload: payload.clone() };
         machine.apply(config.founding_map.routing_seed, &entry, &mut effects).map_err(|error| error.to_string())?;
+        if let Some(child) = lineage.pop_if(|_| entry.is_split()) {
+            let [lower, upper] = machine.divide(map, present, entry.id()).ok_or("the shard cannot be split")?;
+            (machine, present) = (if map.is_upper_child(child) { upper } else { lower }, child);
+        }
     }
     Ok(machine.counting().ok_or("the meta shard counts nothing")?.digest())
 }

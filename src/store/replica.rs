@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
+use crate::mutant::mutant;
 use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
 use crate::store::calls;
 use crate::store::command;
@@ -28,9 +29,10 @@ use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
 use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine};
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
+use crate::store::split::SplitAttempts;
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixSeconds};
+use crate::types::ids::{EntryId, FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixSeconds};
 use crate::types::limits::{
     CAUGHT_UP_MICROS_MAX, GROUP_MEMBERS_MAX, SHARD_UNCOMMITTED_BYTES_MAX, TRANSFER_PIN_MICROS_MAX,
 };
@@ -160,6 +162,9 @@ pub(super) struct Replica {
     reported_leader: Option<ReplicaId>,
     pub(super) namespace_proposals: NamespaceProposals,
     pub(super) checks: ReplicaChecks,
+    pub(super) split_attempts: SplitAttempts,
+    /// Set when it has reached a committed split entry. The store then divides it at once.
+    pub(super) split_entry: Option<EntryId>,
 }
 
 impl Replica {
@@ -197,6 +202,8 @@ impl Replica {
             last_transfer_at: Micros(0),
             reported_leader: None,
             namespace_proposals: NamespaceProposals::default(),
+            split_attempts: SplitAttempts::default(),
+            split_entry: None,
         }
     }
 
@@ -478,6 +485,12 @@ impl Replica {
         while let Some(entry) = self.group.next_committed() {
             self.machine.apply(routing_seed, &entry, &mut self.applied)?;
             watch(self.shard, &entry);
+            if entry.is_split() {
+                self.split_entry = Some(entry.id());
+                if !mutant!("entries-follow-the-split") {
+                    break;
+                }
+            }
             if let Some(check) = self.applied.check.take() {
                 self.note_check(&entry, check, replies);
             }

@@ -11,6 +11,7 @@
 //! | damaged | repair | complete when |
 //! |---|---|---|
 //! | a checkpoint | new checkpoints of its shard | the log names two valid ones again |
+//! | a checkpoint of a split shard | checkpoints of its children | the parent is freed |
 //! | a log segment | two checkpoints of every shard with entries in it or before it (`wal/writer/abandon.rs`) | it has left the log |
 //! | another file | the runtime writes it again | the runtime says so |
 //!
@@ -195,7 +196,8 @@ impl Store {
         let (store, bytes) = (self.config.store, self.wal.segment_bytes());
         let segments =
             self.wal.durable_segments().map(|(epoch, end)| ScrubTarget::Segment { store, epoch, end, bytes });
-        let checkpoints = self.replicas.iter().map(|replica| replica.shard).flat_map(|shard| {
+        let shards = self.replicas.iter().map(|replica| replica.shard).chain(self.retained_parents());
+        let checkpoints = shards.flat_map(|shard| {
             let kept = self.checkpoints.scheduler.kept(shard);
             let target =
                 move |one: CheckpointRef| ScrubTarget::Checkpoint(CheckpointFile { shard, number: one.number }, one);

@@ -5,6 +5,7 @@
 //! one after another, so it needs the memory of the largest one. The report goes to standard error, because the file may go
 //! to standard output.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -183,7 +184,10 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
         replicas.iter().map(|one| one.shard).filter(|shard| *shard != ShardId::META).collect();
     shards.sort_unstable();
     shards.dedup();
-    let (keys, found, all) = (counted(totals.keys, "key", "keys"), shards.len(), node.shape.shards);
+    // Each split that the replicas show has added a shard.
+    let map = node.cluster_map();
+    let splits: BTreeSet<ShardId> = shards.iter().flat_map(|shard| map.ancestors_of(*shard)).collect();
+    let (keys, found, all) = (counted(totals.keys, "key", "keys"), shards.len(), map.shards.len() + splits.len());
     let mut text = format!("salvaged {keys} from {found} of {all} shards\n");
     let has_lost = replicas.iter().any(|one| one.freshness.entries_lost > 0);
     let may_lack_more = replicas.iter().any(|one| one.freshness.may_lack_more);

@@ -95,6 +95,9 @@ pub struct CheckpointScheduler {
     urgent: BTreeSet<ShardId>,
     /// Whether the last checkpoint that was begun was for such a shard.
     last_was_urgent: bool,
+    /// Children of a split with fewer than two checkpoints. The first frees the parent's files, and the second protects
+    /// against damage again.
+    children: BTreeSet<ShardId>,
     /// For a repair, these shards get checkpoints until both contain this entry.
     repairs: BTreeMap<ShardId, Index>,
     /// Files of an earlier process that a late log record might still name.
@@ -237,6 +240,7 @@ impl CheckpointScheduler {
             awaiting_fsync: VecDeque::new(),
             urgent: BTreeSet::new(),
             last_was_urgent: false,
+            children: BTreeSet::new(),
             repairs: BTreeMap::new(),
             leftovers,
             reserve: Reserve::default(),
@@ -314,6 +318,10 @@ impl CheckpointScheduler {
                 continue;
             }
             let (newest, rank) = (own.kept.newest, (own.newest_at.max(failures.begun_at), shard));
+            let is_child = self.children.contains(&shard);
+            if is_child && newest.is_none() && failures.count == 0 {
+                return (Some(shard), total_disk_bytes);
+            }
             if self.urgent.contains(&shard) && newest.is_none_or(|newest| newest.from.index < applied) {
                 urgent = Some(urgent.map_or(rank, |before| before.min(rank)));
                 continue;
@@ -323,7 +331,7 @@ impl CheckpointScheduler {
             let between = self.log_growth_between(last, all) / if is_single { CHECKPOINT_SINGLE_DIVISOR } else { 1 };
             let due_at = own.newest_at.saturating_add(between);
             let repairs = self.repairs.get(&shard).is_some_and(|last| own.kept.released() < *last && *last <= applied);
-            if due_at > total_disk_bytes && own.unreadable.is_empty() && !disk_is_full && !repairs {
+            if due_at > total_disk_bytes && own.unreadable.is_empty() && !disk_is_full && !repairs && !is_child {
                 look_again_at = look_again_at.min(due_at);
             } else if own.kept.released() < applied {
                 longest = Some(longest.map_or(rank, |before| before.min(rank)));
@@ -428,6 +436,34 @@ impl CheckpointScheduler {
         self.urgent.insert(shard);
     }
 
+    /// A child of a split gets its first checkpoint before any other shard, and the second without waiting for the log to
+    /// grow.
+    pub fn request_both(&mut self, child: ShardId) {
+        self.children.extend(self.kept(child).older.is_none().then_some(child));
+    }
+
+    /// Whether children of a split wait for checkpoints.
+    #[must_use]
+    pub fn has_children(&self) -> bool {
+        !self.children.is_empty()
+    }
+
+    /// The shard was split. Its valid checkpoints stay, and one under way is given up, unless the log names it already.
+    pub fn cancel(&mut self, shard: ShardId) {
+        let is_unnamed = |phase| !matches!(phase, CheckpointPhase::Name | CheckpointPhase::Naming(_));
+        if let Some(running) = self.running.take_if(|running| running.file.shard == shard && is_unnamed(running.phase))
+        {
+            self.obsolete.push_back((running.file, running.reusable_bytes(self.op.is_some())));
+        }
+        self.drop_requests(shard);
+    }
+
+    fn drop_requests(&mut self, shard: ShardId) {
+        self.urgent.remove(&shard);
+        self.children.remove(&shard);
+        self.failing.remove(&shard);
+    }
+
     /// The shard's replica was removed, or replaced by a new one with an empty state. Once the log is durable up to
     /// `at`, it names none of the shard's checkpoints, and their files are removed.
     pub fn forget(&mut self, shard: ShardId, at: Lsn) {
@@ -435,8 +471,7 @@ impl CheckpointScheduler {
             let bytes = running.reusable_bytes(self.op.is_some());
             self.awaiting_fsync.push_back((at, Cleanup::Remove(running.file, bytes)));
         }
-        self.urgent.remove(&shard);
-        self.failing.remove(&shard);
+        self.drop_requests(shard);
         // A new replica's log starts at a lower index, and an old index must not release its entries.
         self.awaiting_fsync.retain(|(_, then)| !matches!(then, Cleanup::Release(of, _) if *of == shard));
         let Some(own) = self.shards.remove(&shard) else { return };
@@ -483,7 +518,7 @@ impl CheckpointScheduler {
         let for_log = total_disk_bytes.saturating_sub(log_bytes_before) / CHECKPOINT_LOG_BYTES_PER_PAGE;
         let for_time = now.0.saturating_sub(before.0) / CHECKPOINT_MICROS_PER_PAGE;
         self.turn_pages = for_log.max(for_time).min(CHECKPOINT_TURN_PAGES_MAX);
-        let is_awaited = disk_is_full || !self.urgent.is_empty() || !self.repairs.is_empty();
+        let is_awaited = disk_is_full || !self.urgent.is_empty() || !self.repairs.is_empty() || self.has_children();
         self.rate_limit.refill(now, total_disk_bytes, is_awaited);
         let running = self.running.as_ref()?;
         (self.can_write() && self.rate_limit.has_tokens()).then_some(running.file.shard)
@@ -691,6 +726,9 @@ impl CheckpointScheduler {
         own.kept = CheckpointPair { newest: Some(reference), older: own.kept.newest };
         (own.newest_at, own.newest_memory_bytes) = (installed.begun_at, installed.memory_bytes);
         own.is_log_cut |= own.kept.released() > Index(0);
+        if own.kept.older.is_some() {
+            self.children.remove(&shard);
+        }
         self.completed += 1;
         self.failing.remove(&shard);
         self.notices.push(CheckpointNotice::Completed { shard, reference });

@@ -18,6 +18,8 @@
 //! It campaigns only if no other replica does, because its log may be the only one with the last committed entries. Then
 //! it hands over the leadership as soon as another replica has them.
 //!
+//! A shard with a known mismatch is not split. If a verdict comes during a split, both children inherit it.
+//!
 //! Sessions, trends and the meta shard are not compared.
 
 mod comparison;
@@ -101,6 +103,13 @@ impl Replica {
     pub(crate) fn has_diverged(&self, replica: ReplicaId) -> bool {
         self.checks.leader.comparison.has_diverged(replica)
             || self.machine.counting().is_some_and(|shard| shard.checks.has_diverged(replica))
+    }
+
+    /// Whether a member is known to have diverged, or replicas differ without a majority.
+    pub(crate) fn knows_mismatch(&self) -> bool {
+        let mut members = self.group.configuration().1.members().iter();
+        members.any(|member| self.has_diverged(member.replica))
+            || (self.leads_checks() && self.checks.leader.warning_passes > 0)
     }
 
     /// To be called right after an entry of replica checks was applied, before the next one.

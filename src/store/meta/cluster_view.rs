@@ -106,10 +106,11 @@ impl Store {
             ControlMessage::Report(report) => self.take_report(from, &report),
             ControlMessage::NamespacesKnown(known) => self.settle_namespaces(&known),
             ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
+            ControlMessage::Split(shard) => self.begin_split(shard),
+            ControlMessage::Splits(splits) => self.take_splits(from, &splits),
             ControlMessage::DiskFull => self.controller.note_disk_full(self.now, from.node),
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}
-            ControlMessage::Split(_) | ControlMessage::Splits(_) => {}
             ControlMessage::Clock(unix_micros) => self.note_clock(from.node, unix_micros),
             ControlMessage::Time(unix_micros) => self.set_time(from, unix_micros),
             ControlMessage::ClockRequest(probe) => self.answer_clock_request(from, probe),
@@ -130,6 +131,7 @@ impl Store {
         }
         self.cluster.stores = state.stores().into();
         self.cluster.state = Arc::clone(&state);
+        self.splits.has_news = true;
         self.output.broadcast(Broadcast::Cluster(state));
     }
 
@@ -149,6 +151,7 @@ impl Store {
         if self.lacks_disk_for_replicas() && self.level() >= ControlMessage::DiskFull.level() {
             self.send_control(controller, ControlMessage::DiskFull);
         }
+        self.report_splits(controller);
         let report = self.load_report();
         self.send_control(controller, ControlMessage::Report(Arc::new(report)));
     }

@@ -14,6 +14,7 @@
 
 mod catalog;
 mod replay;
+mod splits;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +31,7 @@ use crate::store::checkpoint::loader::{LoadError, LoadOptions, load};
 use crate::store::checkpoint::{CheckpointDir, StoreDir};
 use crate::store::counting::CountingShard;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{KeyHash, Lsn, ReplicaId, ShardId};
+use crate::types::ids::{EntryId, KeyHash, Lsn, ReplicaId, ShardId};
 use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
@@ -38,6 +39,7 @@ use crate::wal::tolerant::{Found, LogDamage, TolerantLog};
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, Record, WalConfig, WalIdentity};
 use catalog::CatalogSources;
 use replay::{Replay, Replayed};
+use splits::{Replays, link_children};
 
 /// What salvage must know about a store. The node file has all of it.
 #[derive(Clone, Copy)]
@@ -110,21 +112,12 @@ impl<W: Write> Salvage<W> {
     pub fn add_store(&mut self, config: &SalvageConfig<'_>, dir: &mut dyn StoreDir) -> io::Result<SalvagedStore> {
         let log = TolerantLog::open(dir.log(), config.store, config.wal, config.opened_before);
         let mut report = SalvagedStore::default();
-        let mut replays = BTreeMap::new();
-        let replicas = find_replicas(&log, dir);
-        for (&shard, replica) in &replicas {
-            replays
-                .extend(begin_replay(config, dir.checkpoints(), shard, replica, &mut report).map(|one| (shard, one)));
-        }
-        report.log = log.read(dir.log(), &mut |lsn, found| match found {
-            Found::Record(record) => _ = replays.get_mut(&record.shard()).map(|replay| replay.record(lsn, record)),
-            Found::Groups(groups) => {
-                groups.iter().for_each(|(shard, group)| _ = replays.get_mut(shard).map(|one| one.header(lsn, group)));
-            }
-            Found::Gap => replays.values_mut().for_each(|replay| replay.gap(lsn)),
-            Found::LostHeader => replays.values_mut().for_each(|replay| replay.lost_header(lsn)),
-        });
-        for (shard, replay) in replays {
+        let replicas = find_replicas(config.founding_map, &log, dir);
+        let begin =
+            |shard, replica: &FoundReplica| begin_replay(config, dir.checkpoints(), shard, replica, &mut report);
+        let mut replays = Replays::begin(config.founding_map, &replicas, begin);
+        report.log = log.read(dir.log(), &mut |lsn, found| replays.take(lsn, found));
+        for (shard, replay) in replays.finish() {
             let Replayed { machine, checkpoint, range, freshness, meta_before_loss } = replay.finish();
             // A replica without entries knows nothing, not even that its shard is empty.
             if freshness.last.index.0 <= freshness.entries_lost {
@@ -191,7 +184,12 @@ struct FoundReplica {
     since: Lsn,
     /// Its id in the log; 0 if the store was formatted with it.
     logged_id: ReplicaId,
+    /// It was removed, and not split. What is left of a freed parent may still help a child.
     has_ended: bool,
+    /// A leader has added it, so it has no state from a parent here.
+    was_added: bool,
+    is_split: bool,
+    split_entry: Option<EntryId>,
     kept: CheckpointPair,
     /// Complete checkpoints that the log does not name, perhaps because that record is lost.
     unnamed: Vec<CheckpointRef>,
@@ -209,24 +207,33 @@ impl FoundReplica {
 }
 
 /// The replicas of a store that were not removed.
-fn find_replicas(log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId, FoundReplica> {
+fn find_replicas(map: &ClusterMap, log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId, FoundReplica> {
     let mut replicas = BTreeMap::<ShardId, FoundReplica>::new();
     let damage = log.read(dir.log(), &mut |lsn, found| match found {
         Found::Record(record) => {
             let replica = replicas.entry(record.shard()).or_default();
-            replica.has_ended = matches!(record, Record::ReplicaRemoved { .. });
+            replica.has_ended = matches!(record, Record::ReplicaRemoved { .. }) && !replica.is_split;
+            replica.was_added |= matches!(record, Record::ReplicaAdded { .. });
             match record {
                 Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } => replica.kept = kept,
+                Record::Split { replica: logged_id, entry, children, .. } => {
+                    (replica.is_split, replica.split_entry) = (true, Some(entry));
+                    let child = FoundReplica { since: lsn, logged_id, ..FoundReplica::default() };
+                    replicas.extend(children.map(|shard| (shard, child.clone())));
+                }
+                Record::ReplicaRemoved { .. } if replica.is_split => replica.kept = CheckpointPair::default(),
                 Record::ReplicaAdded { replica: id, .. } | Record::ReplicaRemoved { replica: id, .. } => {
                     (replica.since, replica.logged_id, replica.kept) = (lsn, id, CheckpointPair::default());
                 }
-                Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } | Record::Split { .. } => {}
+                Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } => {}
             }
         }
         Found::Groups(groups) => {
             for (shard, group) in groups {
                 let replica = replicas.entry(shard).or_default();
-                (replica.logged_id, replica.has_ended, replica.kept) = (group.replica, group.has_ended, group.kept);
+                (replica.logged_id, replica.kept) = (group.replica, group.kept);
+                (replica.is_split, replica.split_entry) = (group.is_split, group.split_entry());
+                replica.has_ended = group.has_ended && !group.is_split;
             }
         }
         Found::Gap | Found::LostHeader => {}
@@ -241,6 +248,7 @@ fn find_replicas(log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId,
             }
         }
     }
+    link_children(map, &mut replicas);
     replicas.retain(|_, replica| !replica.has_ended);
     replicas
 }

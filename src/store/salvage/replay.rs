@@ -14,11 +14,13 @@ use std::collections::VecDeque;
 
 use super::catalog::MetaBeforeLoss;
 use crate::backup::Freshness;
+use crate::cluster::ClusterMap;
 use crate::mutant::mutant;
 use crate::raft::Entry;
+use crate::raft::configuration::SPLIT;
 use crate::store::command::{self, Batch, BoundsFrom, Command, CommandError, CommandPart};
 use crate::store::machine::{EntryResults, StateMachine};
-use crate::types::ids::{EntryId, Index, KeyHash, Lsn, Revision, Term};
+use crate::types::ids::{EntryId, Index, KeyHash, Lsn, Revision, ShardId, Term};
 use crate::types::namespace::{NamespaceList, NamespaceSettings};
 use crate::types::update::Bounds;
 use crate::wal::{CheckpointRef, GroupState, Record};
@@ -39,6 +41,8 @@ pub(super) struct Replay {
     pending: VecDeque<Entry>,
     /// Whether there was a gap, and nothing has shown yet where the shard's log continues.
     is_after_gap: bool,
+    /// Whether `applied` is a split entry. Nothing behind it counts.
+    is_split: bool,
     /// `last` is the last entry of the log so far.
     freshness: Freshness,
     meta_before_loss: Option<MetaBeforeLoss>,
@@ -75,6 +79,7 @@ impl Replay {
             applied: checkpoint.map(|checkpoint| checkpoint.from).unwrap_or_default(),
             pending: VecDeque::new(),
             is_after_gap: false,
+            is_split: false,
             freshness: Freshness::default(),
             meta_before_loss: None,
             results: EntryResults::default(),
@@ -122,9 +127,50 @@ impl Replay {
                 self.end_at(from);
                 self.commit(from.index);
             }
-            // `since` is after the last of them.
-            Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } | Record::Split { .. } => {}
+            Record::Split { entry, .. } => self.end_with_split(entry),
+            // `since` is after the last of them, except for the one that frees a parent.
+            Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {}
         }
+    }
+
+    /// Whether it began with a checkpoint.
+    pub(super) fn has_checkpoint(&self) -> bool {
+        self.checkpoint.is_some()
+    }
+
+    /// Ends the replay of a parent, and begins those of its children. `split` is `None` if its record is lost.
+    pub(super) fn divide(
+        mut self,
+        map: &ClusterMap,
+        shard: ShardId,
+        split: Option<EntryId>,
+    ) -> Option<[(ShardId, Replay); 2]> {
+        let Replay { routing_seed, since, may_replace_entries, is_after_gap, .. } = self;
+        split.into_iter().for_each(|split| self.end_with_split(split));
+        // Whatever a gap has cost the children shows at their next records.
+        self.is_after_gap &= !(self.is_split || self.pending.iter().any(Entry::is_split));
+        let Replayed { mut machine, checkpoint, freshness, .. } = self.finish();
+        if let Some(EntryId { index, term }) = checkpoint.map(|one| one.to).filter(|_| !machine.is_consistent()) {
+            // The entries up to the checkpoint's end are lost, and only a consistent state can be divided.
+            let no_op = Entry { term, index, payload: command::no_op().into() };
+            machine.apply(routing_seed, &no_op, &mut EntryResults::default()).ok()?;
+        }
+        let ([lower, upper], [lower_half, upper_half]) =
+            (map.children_of(shard)?, machine.divide(map, shard, freshness.last)?);
+        let child = |shard, machine| {
+            let begun =
+                Replay::new(machine, checkpoint, map.range_of(shard)?, routing_seed, since, may_replace_entries);
+            Some((shard, Replay { applied: freshness.last, freshness, is_after_gap, ..begun }))
+        };
+        Some([child(lower, lower_half)?, child(upper, upper_half)?])
+    }
+
+    /// The log ends with this committed split entry.
+    fn end_with_split(&mut self, split: EntryId) {
+        self.continue_after(Index(split.index.0.saturating_sub(1)), split.term);
+        self.freshness.last = split;
+        self.pending.push_back(Entry { term: split.term, index: split.index, payload: SPLIT.to_vec().into() });
+        self.commit(split.index);
     }
 
     /// Applies the entries that are not known to be committed.
@@ -137,7 +183,9 @@ impl Replay {
             self.apply(&entry);
         }
         let Freshness { mut last, committed, mut entries_lost, may_lack_more, .. } = self.freshness;
-        if last.index < self.applied.index || last.term < self.start().term {
+        // With the term of a later leader's no-op, a parent would seem newer than its children.
+        let ends_with_split = self.is_split && !mutant!("salvage-passes-the-split");
+        if last.index < self.applied.index || last.term < self.start().term || ends_with_split {
             last = self.applied;
         }
         entries_lost += last.index.0 - self.applied.index.0;
@@ -200,11 +248,11 @@ impl Replay {
 
     fn apply(&mut self, entry: &Entry) {
         // An entry of an earlier term is from a log that a received checkpoint was about to replace.
-        if entry.index <= self.applied.index || entry.term < self.start().term {
+        if entry.index <= self.applied.index || entry.term < self.start().term || self.is_split {
             return;
         }
         self.freshness.entries_lost += entry.index.0 - self.applied.index.0 - 1;
-        self.applied = entry.id();
+        (self.applied, self.is_split) = (entry.id(), entry.is_split());
         if !self.is_intact() {
             match &mut self.machine {
                 // An entry that cannot be decoded fails again below.

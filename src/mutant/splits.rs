@@ -1,0 +1,32 @@
+//! Bugs in the split of a replica.
+
+use super::Mutant;
+
+/// Each is named in the test that finds it.
+pub const SPLITS: &[Mutant] = &[
+    Mutant { name: "splits-at-any-width", what: "a leader splits a shard whose children would be too narrow" },
+    Mutant {
+        name: "split-does-not-wait-for-members",
+        what: "the split entry is proposed while a member lacks earlier entries",
+    },
+    Mutant { name: "entries-follow-the-split", what: "entries behind the split entry are proposed and applied" },
+    Mutant { name: "children-begin-a-new-log", what: "the logs of the children begin at the first index" },
+    Mutant { name: "splits-not-told", what: "a store that has split tells no other member" },
+    Mutant { name: "logged-splits-ignored", what: "a replica ignores that the cluster state has its shard as split" },
+    Mutant { name: "outdated-replicas-split", what: "a replica that was removed before a split divides its old state" },
+    Mutant { name: "children-begin-beside-their-parent", what: "an empty child begins in a store that has its parent" },
+    Mutant { name: "split-shards-begin-again", what: "a late append begins a shard that was split" },
+    Mutant { name: "parents-freed-at-once", what: "a parent's files are freed before its children have checkpoints" },
+    Mutant {
+        name: "grandparents-freed-early",
+        what: "a parent's files are freed when a child without a checkpoint splits",
+    },
+    Mutant {
+        name: "split-record-commits-nothing",
+        what: "a start applies a parent's entries only up to the commit index on disk",
+    },
+    Mutant { name: "checkpoint-outlives-its-shard", what: "a split does not cancel the parent's checkpoint under way" },
+    Mutant { name: "split-despite-a-mismatch", what: "a shard with a diverged replica is split" },
+    Mutant { name: "salvage-passes-the-split", what: "salvage takes an entry behind the split entry for the last one" },
+    Mutant { name: "parents-outrank-children", what: "a restore prefers a parent with a higher term to its children" },
+];

@@ -1,0 +1,258 @@
+//! Splits: a counting shard ends, and two child shards begin in the same stores, each with half of its hashes. Nothing is
+//! copied or sent.
+//!
+//! ```text
+//! controller ── Split ──► leader: waits until every member has its log, and proposes the split entry (raft/split.rs)
+//! each replica: reaches that entry, or is told of it ──► Record::Split, divides its state ──► two replicas
+//!               ── Splits ──► the other members, and the controller
+//! checkpoints of both children ──► Record::ReplicaRemoved frees the parent's log and checkpoints
+//! ```
+//!
+//! A shard's number means one range of hashes for ever. Parts and reads for the parent go back to their gateways with
+//! [`PartAnswer::Split`].
+//!
+//! The parent has no leader after the split, so nobody sends the entry to a replica that lags. Instead, a store that knows
+//! of the split replies to every message for the parent with the id of the entry. The cluster state has that id too, for
+//! a replica whose peers have all moved since.
+//!
+//! | a crash after | a start finds | what follows |
+//! |---|---|---|
+//! | the order | nothing | the controller repeats it |
+//! | the split entry | an ordinary entry | the next leader commits or replaces it |
+//! | the split, before its record is durable | the parent; the children have acknowledged nothing | it splits again |
+//! | the record | the parent's checkpoint and log, then the children's entries | `recovery/splits.rs` divides the state |
+//! | one child's checkpoint | that, and the parent for the other child | the other checkpoint is written |
+//! | both checkpoints | both children; the parent is not read | the parent's files are freed |
+
+use std::collections::BTreeMap;
+
+use crate::cluster::control::ControlMessage;
+use crate::mutant::mutant;
+use crate::raft::PeerView;
+use crate::store::Store;
+use crate::store::groups::setup;
+use crate::store::output::ReplicaEvent;
+use crate::store::part::PartAnswer;
+use crate::store::replica::Replica;
+use crate::types::ids::{EntryId, FormatLevel, Micros, ReplicaId, ShardId};
+use crate::types::limits::MAINTENANCE_MICROS;
+use crate::types::location::StoreLocation;
+use crate::wal::{GroupState, Record};
+
+/// The pause after the first attempt to split a shard. It doubles with each attempt, because increments wait during one.
+const SPLIT_PAUSE_MICROS_MIN: u64 = 1_000_000;
+/// The longest pause between two attempts.
+const SPLIT_PAUSE_MICROS_MAX: u64 = 60_000_000;
+
+/// The splits of a store's replicas.
+pub(super) struct Splits {
+    /// The split entry of each replica that was ever split here. The log's headers keep them.
+    entries: BTreeMap<ShardId, EntryId>,
+    /// The parents whose log and checkpoints are kept for their children.
+    retained: BTreeMap<ShardId, ReplicaId>,
+    /// Whether the cluster state may have splits that the replicas here have not been compared with.
+    pub(super) has_news: bool,
+}
+
+/// A leader's attempts to split its shard.
+#[derive(Default)]
+pub(super) struct SplitAttempts {
+    pause_micros: u64,
+    next_at: Micros,
+}
+
+impl Splits {
+    /// The splits that a start has found.
+    pub(super) fn new(groups: &BTreeMap<ShardId, GroupState>, retained: BTreeMap<ShardId, ReplicaId>) -> Splits {
+        let entries = groups.iter().filter_map(|(shard, group)| Some((*shard, group.split_entry()?))).collect();
+        Splits { entries, retained, has_news: true }
+    }
+
+    /// Whether [`Store::continue_splits`] may have something to do.
+    pub(super) fn has_work(&self) -> bool {
+        self.has_news || !self.retained.is_empty()
+    }
+}
+
+impl Store {
+    /// The shards that were split here, and whose log and checkpoints are still kept for their children.
+    pub fn retained_parents(&self) -> impl Iterator<Item = ShardId> {
+        self.splits.retained.keys().copied()
+    }
+
+    /// The split entry of a shard, if this store knows that it was split.
+    pub(super) fn split_entry(&self, shard: ShardId) -> Option<EntryId> {
+        self.splits.entries.get(&shard).or_else(|| self.cluster.state.splits().get(&shard)).copied()
+    }
+
+    /// The controller orders a split. Only a leader whose members all keep up begins it.
+    pub(super) fn begin_split(&mut self, shard: ShardId) {
+        let Some(position) = self.position_of(shard).filter(|&position| self.may_split(&self.replicas[position]))
+        else {
+            return;
+        };
+        let replica = &mut self.replicas[position];
+        if replica.group.begin_split(self.now).is_ok() {
+            let pause_micros = 2 * replica.split_attempts.pause_micros;
+            let pause_micros = pause_micros.clamp(SPLIT_PAUSE_MICROS_MIN, SPLIT_PAUSE_MICROS_MAX);
+            replica.split_attempts = SplitAttempts { pause_micros, next_at: self.now.plus(pause_micros) };
+            self.schedule.touch(replica);
+        }
+    }
+
+    fn may_split(&self, replica: &Replica) -> bool {
+        let is_allowed = self.level() >= FormatLevel::SPLITS
+            && (self.config.founding_map.children_of(replica.shard).is_some() || mutant!("splits-at-any-width"));
+        // The children's checkpoints need disk space before the parent's are freed.
+        let is_ready = |peer: PeerView| {
+            let has_room = replica.locate(peer.replica).is_some_and(|at| !self.disk_health.is_full_at(at));
+            has_room && self.keeps_up(replica, peer.replica)
+        };
+        is_allowed
+            && replica.split_attempts.next_at <= self.now
+            && !(self.draining || self.is_disk_full())
+            && (!replica.knows_mismatch() || mutant!("split-despite-a-mismatch"))
+            && replica.group.peers().all(is_ready)
+    }
+
+    /// Another store says that shards were split.
+    pub(super) fn take_splits(&mut self, from: StoreLocation, splits: &[(ShardId, EntryId)]) {
+        for &(shard, entry) in splits {
+            self.learn_split(shard, entry, self.believes_removal(from, shard));
+        }
+    }
+
+    /// A shard was split. A replica of it here splits too, if it was a member then. Otherwise it ends, if `may_end`.
+    fn learn_split(&mut self, shard: ShardId, entry: EntryId, may_end: bool) {
+        let can_split = self.config.founding_map.children_of(shard).is_some();
+        let Some(position) = self.position_of(shard).filter(|_| can_split) else { return };
+        let group = &mut self.replicas[position].group;
+        if group.commit_before_split(entry) {
+            self.apply(position);
+            self.handle_effects(position);
+            #[cfg(any(test, feature = "sim"))]
+            if self.replicas[position].split_entry.is_none() {
+                let payload = crate::raft::configuration::SPLIT.to_vec().into();
+                let entry = crate::raft::Entry { term: entry.term, index: entry.index, payload };
+                self.applied_entries[1].push((shard, entry));
+            }
+            self.split_replica(position, entry);
+        } else if may_end {
+            let replica = group.replica();
+            self.end_replica(shard, replica);
+        }
+    }
+
+    /// Replaces a replica with those of its children. It has applied all entries before the split entry, and none after it.
+    #[cold]
+    pub(super) fn split_replica(&mut self, position: usize, entry: EntryId) {
+        let Replica { shard, ref group, ref machine, .. } = self.replicas[position];
+        let replica = group.replica();
+        let children = self.config.founding_map.children_of(shard).filter(|_| machine.is_consistent());
+        let Some(children) = children.filter(|_| self.wal.poisoned().is_none()) else {
+            return self.wal.poison(format!("shard {shard} cannot be split at entry {}", entry.index));
+        };
+        self.wal.append(Record::Split { shard, replica, entry, children });
+        self.splits.entries.insert(shard, entry);
+        self.splits.retained.insert(shard, replica);
+        if !mutant!("checkpoint-outlives-its-shard") {
+            self.checkpoints.scheduler.cancel(shard);
+        }
+        let replied = self.output.replies.len();
+        let parent = self.drop_replica(position);
+        let returned: Vec<_> = self.output.replies.drain(replied..).collect();
+        for mut reply in returned {
+            if let PartAnswer::Redirect { body, .. } = reply.body {
+                reply.body = PartAnswer::Split { body };
+            }
+            self.output.replies.push(reply);
+        }
+        // The other members have to split before the children's vote requests arrive.
+        let here = self.here;
+        parent.members().into_iter().filter(|member| *member != here).for_each(|to| self.tell_split(to, shard));
+        self.output.events.push(ReplicaEvent::Split { shard, entry, children });
+        self.begin_children(parent, entry, children);
+        if let Some((_, controller)) = self.cluster.controller {
+            self.report_splits(controller);
+        }
+    }
+
+    fn begin_children(&mut self, parent: Replica, entry: EntryId, children: [ShardId; 2]) {
+        let Replica { group, machine, checks, .. } = parent;
+        let campaigns = group.is_leader() || group.configuration().1.is_sole_voter(group.replica());
+        let machines = machine.divide(&self.config.founding_map, group.shard(), entry);
+        for (shard, machine) in children.into_iter().zip(machines.expect("a shard with children is a counting shard")) {
+            let range = self.config.founding_map.range_of(shard).expect("a child has a range");
+            let group = group.child(&setup(self.here, self.now, shard, group.replica()), entry, self.now);
+            let mut child = Replica::new(shard, group, machine, range, self.config.session_limits);
+            child.checks.is_quarantined |= checks.is_quarantined;
+            child.maintenance_at = self.now.plus(MAINTENANCE_MICROS);
+            if campaigns {
+                child.group.campaign_after_split(self.now, &mut self.effects);
+            }
+            self.memory.update(&mut child);
+            self.checkpoints.adopt_child(&self.wal, shard, entry);
+            let position = self.replicas.partition_point(|other| other.shard < shard);
+            self.replicas.insert(position, child);
+            self.handle_effects(position);
+        }
+        self.divide_cache();
+    }
+
+    /// Tells another store the split entry of a shard, if it is known here.
+    pub(super) fn tell_split(&mut self, to: StoreLocation, shard: ShardId) {
+        if let Some(entry) = self.split_entry(shard).filter(|_| !mutant!("splits-not-told")) {
+            self.send_control(to, ControlMessage::Splits(vec![(shard, entry)]));
+        }
+    }
+
+    /// Tells the controller of the splits here that the cluster state lacks.
+    pub(super) fn report_splits(&mut self, controller: StoreLocation) {
+        let logged = self.cluster.state.splits();
+        let unlogged = self.splits.entries.iter().filter(|(shard, _)| !logged.contains_key(shard));
+        let unlogged: Vec<_> = unlogged.map(|(shard, entry)| (*shard, *entry)).collect();
+        if !unlogged.is_empty() {
+            self.send_control(controller, ControlMessage::Splits(unlogged));
+        }
+    }
+
+    /// Whether splits allow a new, empty replica of a shard here. A split shard never begins again. A child does not begin
+    /// beside its parent, whose split will create it.
+    pub(super) fn splits_allow_replica(&self, shard: ShardId) -> bool {
+        let map = &self.config.founding_map;
+        let has_ancestor = map.ancestors_of(shard).any(|ancestor| self.position_of(ancestor).is_some());
+        let has_descendant = self.replicas.iter().any(|other| map.ancestors_of(other.shard).any(|one| one == shard));
+        let is_split = has_descendant || self.split_entry(shard).is_some();
+        (!has_ancestor || mutant!("children-begin-beside-their-parent"))
+            && (!is_split || mutant!("split-shards-begin-again"))
+    }
+
+    /// Follows the splits in the cluster state, and frees the parents that no child needs any more.
+    #[cold]
+    pub(super) fn continue_splits(&mut self) {
+        if std::mem::take(&mut self.splits.has_news) && !mutant!("logged-splits-ignored") {
+            let state = self.cluster.state.clone();
+            state.splits().iter().for_each(|(shard, entry)| self.learn_split(*shard, *entry, true));
+        }
+        while let Some((shard, replica)) = self.unneeded_parent() {
+            let at = self.wal.append(Record::ReplicaRemoved { shard, replica });
+            self.splits.retained.remove(&shard);
+            self.membership.removed.insert(shard, replica);
+            self.checkpoints.scheduler.forget(shard, at);
+        }
+    }
+
+    /// A parent that no start would read: each of its children has a checkpoint, or has left this store.
+    fn unneeded_parent(&self) -> Option<(ShardId, ReplicaId)> {
+        let needs_parent = |child: ShardId, replica: ReplicaId| {
+            let running = self.position_of(child).map(|position| self.replicas[position].group.replica());
+            let split_again = self.splits.retained.get(&child).filter(|_| !mutant!("grandparents-freed-early"));
+            running.or(split_again.copied()) == Some(replica) && self.checkpoints.scheduler.kept(child).newest.is_none()
+        };
+        let mut retained = self.splits.retained.iter().map(|(shard, replica)| (*shard, *replica));
+        retained.find(|&(shard, replica)| {
+            let mut children = self.config.founding_map.children_of(shard).into_iter().flatten();
+            !children.any(|child| needs_parent(child, replica)) || mutant!("parents-freed-at-once")
+        })
+    }
+}
