@@ -194,6 +194,13 @@ pub struct ChecksPiece {
     pub diverged: Vec<u64>,
 }
 
+/// What a shard has from the splits that led to it. From format level 6 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct SplitPiece {
+    /// Another shard reports the increments of the requests up to this index.
+    pub inherited_up_to: u64,
+}
+
 /// The pages that follow belong to this table, until the next one. All tables of namespaces that existed at A are there.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct TablePiece {
@@ -292,7 +299,7 @@ macro_rules! archived {
 
 archived! {
     CheckpointHeader DedupPiece PagePiece RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
-    NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece CheckpointFooter
+    NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece SplitPiece CheckpointFooter
 }
 
 const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";

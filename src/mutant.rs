@@ -398,6 +398,10 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "bound-without-due-keys", what: "a page looks clean although its due keys were not deleted" },
     Mutant { name: "deadlines-not-saved", what: "a checkpoint lacks the deadlines of its keys" },
     Mutant { name: "set-not-reported", what: "the candidate set and the sketch miss a count that was set" },
+    Mutant { name: "window-sums-not-divided", what: "both children of a split subtract the whole earlier sum" },
+    Mutant { name: "sessions-go-to-one-child", what: "the upper child applies the retry of its parent's request" },
+    Mutant { name: "namespaces-go-to-one-child", what: "the upper child learns an old clear again" },
+    Mutant { name: "both-children-report-increments", what: "a resolved request counts in both children" },
     Mutant { name: "scan-lacks-deleted-keys", what: "a scan lacks a key that was deleted since it began" },
     Mutant {
         name: "deletes-refused-when-memory-is-full",

@@ -117,6 +117,12 @@ impl Counters {
         self.table.hashing().secret()
     }
 
+    /// The check for a checkpoint of these counters, before its first page.
+    #[must_use]
+    pub fn directory_size_check(&self) -> DirectorySizeCheck {
+        DirectorySizeCheck::after_splits(self.table.hashing().splits())
+    }
+
     /// Number of pages.
     #[must_use]
     pub fn page_count(&self) -> usize {
@@ -156,7 +162,7 @@ impl CountersRestore {
     }
 
     pub(super) fn hashed_by(setup: CountersConfig, route: RoutingHash) -> CountersRestore {
-        let hashing = Hashing::new(&setup.hashes, setup.routing_seed, setup.secret, route);
+        let hashing = Hashing::of_shard(&setup, route);
         let pages = TableRestore::new(hashing, setup.pool.clone(), setup.page_keys_max);
         CountersRestore { setup, pages, applied: AppliedUpTo::default(), lowest: 0, slices: Vec::new() }
     }

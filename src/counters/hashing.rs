@@ -12,6 +12,7 @@
 //! the order of hashes, so pages in order of position are in hash order, and a split of the shard cuts between pages or
 //! through one page. If the size of the range is not a power of two, the positions past the last hash stay empty, at
 //! most half of them. That wastes a few directory slots, and in exchange the mapping is one subtraction and one shift.
+//! The child of a split keeps the positions of its founding ancestor, so that pages can change owners as they are.
 //!
 //! **Skew.** If positions were as uniform as hashes, all pages would fill, split and double their indexes at the same
 //! time. The memory per counter would swing by 4 bytes between one doubling of the table and the next, and inserts
@@ -34,6 +35,7 @@ use std::ops::RangeInclusive;
 
 use siphasher::sip::SipHasher24;
 
+use super::CountersConfig;
 use crate::types::ids::KeyHash;
 
 /// The key of the secret hash: 128 random bits of the process. No answer depends on them.
@@ -49,9 +51,14 @@ impl std::fmt::Debug for HashSecret {
 /// The hash functions for the keys of one shard.
 #[derive(Clone)]
 pub(super) struct Hashing {
+    /// The hash with position 0: the first of the founding ancestor.
     start: u64,
-    last: u64,
     shift: u32,
+    /// The shard's own range.
+    first: u64,
+    last: u64,
+    /// Splits since the founding ancestor.
+    splits: u32,
     routing_seed: u64,
     secret: HashSecret,
     /// [`KeyHash::of`]. Only tests replace it, to choose hashes themselves.
@@ -77,7 +84,34 @@ impl Hashing {
     ) -> Hashing {
         let (start, last) = (hashes.start().0, hashes.end().0);
         assert!(start <= last, "a shard owns at least one hash");
-        Hashing { start, last, shift: (last - start).leading_zeros(), routing_seed, secret, route }
+        let shift = (last - start).leading_zeros();
+        Hashing { start, shift, first: start, last, splits: 0, routing_seed, secret, route }
+    }
+
+    /// For a founding shard, or for a descendant of one.
+    pub(super) fn of_shard(config: &CountersConfig, route: RoutingHash) -> Hashing {
+        let founding = config.founding_hashes.as_ref().unwrap_or(&config.hashes);
+        Hashing::new(founding, config.routing_seed, config.secret, route).of_child(config)
+    }
+
+    /// The same hash functions and positions, for a part of the range.
+    pub(super) fn of_child(&self, config: &CountersConfig) -> Hashing {
+        let (first, last) = (config.hashes.start().0, config.hashes.end().0);
+        assert!(
+            self.first <= first && first <= last && last <= self.last,
+            "a child owns a part of its parent's hashes"
+        );
+        Hashing { first, last, splits: config.splits(), ..self.clone() }
+    }
+
+    /// Splits since the founding ancestor. After each, half of the positions belong to another shard.
+    pub(super) fn splits(&self) -> u32 {
+        self.splits
+    }
+
+    /// Whether the shard owns all hashes with the positions from `first` up to, but without, `end`.
+    pub(super) fn owns_positions(&self, first: u64, end: Option<u64>) -> bool {
+        self.position(KeyHash(self.first)) < first && end.is_some_and(|end| end <= self.position(self.last()))
     }
 
     /// The key of the secret hash.
@@ -111,7 +145,7 @@ impl Hashing {
 
     /// The last hash of the shard's range whose position is below the given position, which is not 0. Found by bisection.
     pub(super) fn last_before(&self, position: u64) -> KeyHash {
-        let (mut low, mut high) = (self.start, self.last);
+        let (mut low, mut high) = (self.first, self.last);
         while low < high {
             let middle = high - (high - low) / 2;
             if self.position(KeyHash(middle)) < position {
@@ -123,10 +157,10 @@ impl Hashing {
         KeyHash(low)
     }
 
-    /// Whether the position of a key begins with the same `depth` bits as `prefix`.
+    /// Whether the shard owns a key, and its position begins with the same `depth` bits as `prefix`.
     pub(super) fn has_prefix(&self, key: &[u8], prefix: u64, depth: u32) -> bool {
         let hash = self.hash(key);
-        hash.0 >= self.start && (self.position(hash) ^ prefix).leading_zeros() >= depth
+        (self.first..=self.last).contains(&hash.0) && (self.position(hash) ^ prefix).leading_zeros() >= depth
     }
 
     /// Where a key is stored. `in_subtable` says whether it is in a subtable.

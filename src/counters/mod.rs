@@ -15,6 +15,7 @@
 //! | `scan` | consistent snapshots that are read page by page while increments continue |
 //! | `range` | reads by hash range, which do not depend on the layout of pages |
 //! | `checkpoint` | saves pages to a checkpoint, and restores counters from one |
+//! | `divide` | divides the counters between the two children of a shard that splits |
 //! | `simple` | a simple reference implementation, for tests and benches |
 //!
 //! A key is any bytes, a count is a signed 64-bit integer. The first increment creates a key, even if it adds 0 or a
@@ -48,6 +49,7 @@ mod arena;
 pub mod checkpoint;
 mod compaction;
 mod deadlines;
+mod divide;
 mod hashing;
 mod index_memory;
 mod long_keys;
@@ -227,6 +229,11 @@ impl<'a> PageView<'a> {
 pub struct CountersConfig {
     /// The range of hashes that the shard owns. It has at least one hash.
     pub hashes: RangeInclusive<KeyHash>,
+    /// The range of the shard's founding ancestor; `None` if that is `hashes`.
+    pub founding_hashes: Option<RangeInclusive<KeyHash>>,
+    /// With how many shards the cluster was founded. If it is known, each split reduces `candidates` and
+    /// `sketch_members_max`.
+    pub founding_shards: Option<usize>,
     /// The cluster's seed for hashing keys with [`KeyHash::of`].
     pub routing_seed: u64,
     /// Random bits of the process, unknown outside it. They protect against hash flooding. No answer depends on them,
@@ -247,11 +254,15 @@ pub struct CountersConfig {
 }
 
 impl CountersConfig {
-    /// The default configuration for one of this many shards of a cluster.
+    /// The default configuration for one of this many founding shards of a cluster.
     #[must_use]
     pub fn of_shard(hashes: RangeInclusive<KeyHash>, routing_seed: u64, shards: usize) -> CountersConfig {
         let sketch_members_max = recent::members_per_shard(shards);
-        CountersConfig { sketch_members_max, ..CountersConfig::new(hashes, routing_seed, candidates_per_shard(shards)) }
+        CountersConfig {
+            sketch_members_max,
+            founding_shards: Some(shards),
+            ..CountersConfig::new(hashes, routing_seed, candidates_per_shard(shards))
+        }
     }
 
     /// The default configuration for a shard that owns `hashes`: pages of the usual size, in this thread's pool.
@@ -259,6 +270,8 @@ impl CountersConfig {
     pub fn new(hashes: RangeInclusive<KeyHash>, routing_seed: u64, candidates: usize) -> CountersConfig {
         CountersConfig {
             hashes,
+            founding_hashes: None,
+            founding_shards: None,
             routing_seed,
             secret: HashSecret::default(),
             candidates,
@@ -297,7 +310,7 @@ impl Counters {
     }
 
     fn hashed_by(setup: CountersConfig, route: RoutingHash) -> Counters {
-        let hashing = Hashing::new(&setup.hashes, setup.routing_seed, setup.secret, route);
+        let hashing = Hashing::of_shard(&setup, route);
         Counters {
             table: Table::new(hashing, setup.pool, setup.page_keys_max),
             candidates: CandidateSet::new(setup.candidates, setup.top_slice_members),

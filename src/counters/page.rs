@@ -19,7 +19,7 @@ use super::index_memory::IndexMemory;
 use super::pool::Pool;
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
 use crate::mutant::mutant;
-use crate::types::ids::{Index, UnixMillis};
+use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::operation::KeyState;
 use crate::types::totals::Totals;
@@ -92,6 +92,12 @@ impl Page {
     /// The subtable that the page belongs to.
     pub(super) fn subtable(&self) -> Option<u32> {
         self.subtable
+    }
+
+    /// Sets the number that the page's subtable has in another table.
+    pub(super) fn renumber_subtable(&mut self, subtable: Option<u32>) {
+        debug_assert_eq!(self.subtable.is_some(), subtable.is_some(), "the positions of its keys stay");
+        self.subtable = subtable;
     }
 
     /// The log index of the last change.
@@ -334,14 +340,29 @@ impl Page {
         assert!(self.depth < u64::BITS, "64 bits of a hash have told all keys apart");
         let depth = self.depth + 1;
         let bit = 1 << (u64::BITS - depth);
+        self.partition(shared, (self.prefix | bit, depth), |bits, _| bits.position & bit != 0)
+    }
+
+    /// Moves the keys with hashes from `upper_first` on to another page with the same positions, and returns that.
+    pub(super) fn divide(&mut self, shared: &TableContext, upper_first: KeyHash) -> Page {
+        self.partition(shared, (self.prefix, self.depth), |_, key| shared.hashing.hash(key) >= upper_first)
+    }
+
+    /// Moves some keys to a new page with this prefix. Both pages get the depth.
+    fn partition(
+        &mut self,
+        shared: &TableContext,
+        (upper_prefix, depth): (u64, u32),
+        is_upper: impl Fn(Bits, &[u8]) -> bool,
+    ) -> Page {
         // Room for about half of the keys on each side.
         let keys = self.len() / 2 + self.len() / 32;
         let mut lower = self.empty_like(shared, self.subtable, self.prefix, depth, keys);
-        let mut upper = self.empty_like(shared, self.subtable, self.prefix | bit, depth, keys);
+        let mut upper = self.empty_like(shared, self.subtable, upper_prefix, depth, keys);
         for offset in self.arena.offsets() {
             let entry = self.arena.entry(offset);
             let bits = shared.hashing.bits(self.subtable.is_some(), entry.key);
-            let half = if bits.position & bit == 0 { &mut lower } else { &mut upper };
+            let half = if is_upper(bits, entry.key) { &mut upper } else { &mut lower };
             let copied = half.arena.copy(&shared.pool, &self.arena, offset);
             half.add_to_index(shared, bits.index, copied.expect("some of the entries of a page fit into a page"));
             half.add_to_sums(entry.state());

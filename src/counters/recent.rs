@@ -36,6 +36,7 @@
 
 mod checkpoint;
 mod dips;
+mod divide;
 #[cfg(test)]
 mod tests;
 

@@ -20,6 +20,8 @@
 //! page also becomes a subtable when more than a few dozen of its keys collide in its index, because every search for
 //! one of them compares all of them. So an attacker can only cause the cost of those comparisons, and of a second hash.
 //!
+//! **Splits of the shard.** A child uses only half of its parent's positions, so each split raises the depth limit by one.
+//!
 //! **Deletes.** A page that has lost an eighth of its bytes is repacked. Pages are never merged: an empty one keeps its
 //! header. The depth limit follows the largest number of keys that the table has had.
 //!
@@ -32,6 +34,7 @@
 //! applied. The result of a lookup is a hint, and must be compared with the key.
 
 pub(super) mod checkpoint;
+mod divide;
 pub(super) mod dropped;
 #[cfg(test)]
 mod tests;
@@ -597,7 +600,7 @@ impl Table {
     /// The depth limit for the table's largest size so far.
     fn depth_max(&self) -> u32 {
         let full_pages = self.keys_max / self.shared.keys_max as u64;
-        full_pages.checked_ilog2().unwrap_or(0) + DIRECTORY_DEPTH_SLACK
+        full_pages.checked_ilog2().unwrap_or(0) + DIRECTORY_DEPTH_SLACK + self.shared.hashing.splits()
     }
 
     /// The page at a cursor.

@@ -64,6 +64,8 @@
 //!   last count or above, when a member falls, when a key becomes a member, and when a boundary is raised. While none
 //!   of that happens, only non-members rise otherwise, and by A they stay below `certification`, which was not above
 //!   the last key of the answer and has not changed (E). This costs one comparison, and only for increments of members.
+//! - *A split of the shard.* Each child takes its members and `certification`, which holds for any part of the keys (A).
+//!   A rebuild begins again. The caches and a running compaction are dropped.
 //! - *Counts that keep falling* would cause one rebuild after another. If a rebuild comes within a million increments
 //!   of the last one, m doubles, up to a thousandth of the number of keys; it never shrinks by this rule. Then a
 //!   rebuild of N keys is needed only after about N / 2,000 members have fallen, for any N, and that costs a few
@@ -80,6 +82,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
+use super::CountersConfig;
 use super::arena::TableEntry;
 use super::compaction::{Compaction, Pairs};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
@@ -254,6 +257,18 @@ impl CandidateSet {
     pub(super) fn for_restored_table(candidates: usize, slice_members: usize) -> CandidateSet {
         let certification = Boundary::new(i64::MAX, &[]);
         CandidateSet { certification, rebuild: Some(Cursor::START), ..CandidateSet::new(candidates, slice_members) }
+    }
+
+    /// The set of a child of the shard. The child's table has kept the flags of its members.
+    pub(super) fn of_child(&self, config: &CountersConfig) -> CandidateSet {
+        let rebuild = self.rebuild.map(|_| Cursor::START);
+        CandidateSet {
+            members: self.members.iter().filter(|member| config.hashes.contains(&member.hash)).copied().collect(),
+            admission: if rebuild.is_some() { Boundary::MINUS_INFINITY } else { self.admission.clone() },
+            certification: self.certification.clone(),
+            rebuild,
+            ..CandidateSet::new(config.candidates, config.top_slice_members)
+        }
     }
 
     /// Whether a non-member may have to be admitted. This is the check on the hot path before

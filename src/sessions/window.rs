@@ -126,7 +126,7 @@ struct Window {
 }
 
 /// The deduplication table of one shard: a window for each session.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DedupTable {
     expired_up_to: SessionId,
     /// The sessions above the expired ones that have ended.

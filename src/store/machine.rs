@@ -105,7 +105,7 @@ impl StateMachine {
         }
     }
 
-    /// The settings of a shard's counters.
+    /// The settings of a shard's counters. `map` is the founding map.
     pub(super) fn setup(
         (first, last): (KeyHash, KeyHash),
         map: &ClusterMap,
@@ -113,12 +113,9 @@ impl StateMachine {
         page_keys_max: usize,
         pool: &Pool,
     ) -> CountersConfig {
-        CountersConfig {
-            secret,
-            page_keys_max,
-            pool: pool.clone(),
-            ..CountersConfig::of_shard(first..=last, map.routing_seed, map.shards.len())
-        }
+        let (start, end) = map.range(map.position_of(first));
+        let founding = CountersConfig::of_shard(start..=end, map.routing_seed, map.shards.len());
+        CountersConfig { secret, page_keys_max, pool: pool.clone(), ..founding.of_descendant(first..=last) }
     }
 
     /// Applies one committed entry. Its results replace the contents of `results`.

@@ -13,7 +13,7 @@ mod splits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::counters::Pool;
+use crate::counters::{CountersConfig, Pool};
 use crate::mutant::mutant;
 use crate::raft::configuration::Configuration;
 use crate::raft::{Entry, Group, RecoveredReplica as State};
@@ -238,9 +238,10 @@ fn local_replicas(
 /// What a checkpoint of a shard must match.
 pub(super) fn wanted(config: &StoreConfig, pool: &Pool, shard: ShardId, range: (KeyHash, KeyHash)) -> LoadOptions {
     let setup = || {
-        let mut setup = StateMachine::setup(range, &config.founding_map, config.secret, config.page_keys_max, pool);
-        setup.sketch_members_max = config.sketch_members_max.unwrap_or(setup.sketch_members_max);
-        setup
+        let setup = StateMachine::setup(range, &config.founding_map, config.secret, config.page_keys_max, pool);
+        let Some(sketch_members_max) = config.sketch_members_max else { return setup };
+        // The children of a split keep this size.
+        CountersConfig { sketch_members_max, founding_shards: None, ..setup }
     };
     LoadOptions { range, setup: (shard != ShardId::META).then(setup) }
 }

@@ -49,6 +49,8 @@ impl Extent {
 /// directories.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DirectorySizeCheck {
+    /// Splits of the shard since its founding ancestor.
+    splits: u32,
     pages: usize,
     /// Depth of the main directory.
     deepest: u32,
@@ -59,6 +61,10 @@ pub struct DirectorySizeCheck {
 }
 
 impl DirectorySizeCheck {
+    pub(in crate::counters) fn after_splits(splits: u32) -> DirectorySizeCheck {
+        DirectorySizeCheck { splits, ..DirectorySizeCheck::default() }
+    }
+
     /// Adds the next page.
     pub fn note(&mut self, extent: Extent) {
         self.pages += 1;
@@ -73,12 +79,12 @@ impl DirectorySizeCheck {
     }
 
     /// Whether a table can be restored from this many pages. It cannot if the table grew many times over while its
-    /// pages were saved. All subtables together may have as many slots as the main directory. Without that limit, a few
+    /// pages were saved. All subtables together may have as many slots as the main directory of a founding shard. Without that limit, a few
     /// pages in each of many subtables could ask for any amount of memory.
     #[must_use]
     pub fn is_within_limit(self) -> bool {
         let depth_max = depth_allowed(self.pages);
-        self.deepest <= depth_max && self.total_subtable_slots() <= slots(depth_max)
+        self.deepest <= depth_max + self.splits && self.total_subtable_slots() <= slots(depth_max)
     }
 
     fn total_subtable_slots(self) -> u64 {
@@ -141,6 +147,7 @@ pub(in crate::counters) struct TableRestore {
 
 impl TableRestore {
     pub(in crate::counters) fn new(hashing: Hashing, pool: Pool, keys_max: usize) -> TableRestore {
+        let proportion = DirectorySizeCheck::after_splits(hashing.splits());
         let mut table = Table::new(hashing, pool, keys_max);
         table.pages.clear();
         TableRestore {
@@ -148,7 +155,7 @@ impl TableRestore {
             next: Some(Cursor::START),
             slot_values: Vec::new(),
             subtable_slot_values: Vec::new(),
-            proportion: DirectorySizeCheck::default(),
+            proportion,
         }
     }
 
@@ -163,40 +170,50 @@ impl TableRestore {
         keys: usize,
         counters: impl Iterator<Item = (&'a [u8], KeyState)>,
     ) -> Result<Cursor, &'static str> {
-        let start = extent.start();
-        if !extent.is_valid() || self.next != Some(start) {
+        let place = self.place(extent)?;
+        // In a subtable, pages are selected by the secret hash, and at the ends of the range a page has positions of other
+        // shards. There the routing hash of each key has to be checked.
+        let hashing = self.table.hashing().clone();
+        let (position, depth) = (extent.position, extent.depth);
+        let may_have_strays = extent.second.is_some() || !hashing.owns_positions(position, end(position, depth));
+        let mut strays = false;
+        let counters =
+            counters.inspect(|(key, _)| strays |= may_have_strays && !hashing.has_prefix(key, position, depth));
+        let page = Page::of_counters(&self.table.shared, place, changed, keys, counters)?;
+        self.append(extent, page);
+        if strays { Err("a key is in the wrong subtable or shard") } else { Ok(extent.start()) }
+    }
+
+    /// Adds the next page, which comes from a table with the same positions.
+    pub(super) fn adopt(&mut self, extent: Extent, mut page: Page) {
+        let (subtable, ..) = self.place(extent).expect("the pages of a table tile the positions");
+        page.renumber_subtable(subtable);
+        self.append(extent, page);
+    }
+
+    /// Enters the next page into the directories. Returns its subtable, and its prefix and depth there.
+    fn place(&mut self, extent: Extent) -> Result<(Option<u32>, u64, u32), &'static str> {
+        if !extent.is_valid() || self.next != Some(extent.start()) {
             return Err("pages are missing, overlapping or repeated");
         }
         let number = self.table.pages.len() as u32;
         if number >= SUBTABLE {
             return Err("there are too many pages");
         }
-        let place = match extent.second {
-            None => {
-                self.slot_values.push((extent.position, extent.depth, number));
-                (None, extent.position, extent.depth)
-            }
-            Some((prefix, depth)) => {
-                let subtable = self.subtable_of(extent)?;
-                self.subtable_slot_values[subtable as usize].push((prefix, depth, number));
-                (Some(subtable), prefix, depth)
-            }
+        let Some((prefix, depth)) = extent.second else {
+            self.slot_values.push((extent.position, extent.depth, number));
+            return Ok((None, extent.position, extent.depth));
         };
-        // Within a subtable, pages are selected by the secret hash. So the routing hash of each key has to be checked
-        // here.
-        let mut strays = false;
-        let subtable = extent.second.map(|_| (extent.position, extent.depth));
-        let hashing = self.table.hashing().clone();
-        let counters = counters.inspect(|(key, _)| {
-            let is_stray = |(prefix, depth)| !hashing.has_prefix(key, prefix, depth);
-            strays |= subtable.is_some_and(is_stray);
-        });
-        let page = Page::of_counters(&self.table.shared, place, changed, keys, counters)?;
+        let subtable = self.subtable_of(extent)?;
+        self.subtable_slot_values[subtable as usize].push((prefix, depth, number));
+        Ok((Some(subtable), prefix, depth))
+    }
+
+    fn append(&mut self, extent: Extent, page: Page) {
         self.table.totals = self.table.totals + page.totals();
         self.table.push_page(page);
         self.proportion.note(extent);
         self.next = extent.end();
-        if strays { Err("a key is in the wrong subtable") } else { Ok(start) }
     }
 
     /// The subtable of a page. The first page of a subtable creates it.
@@ -222,22 +239,28 @@ impl TableRestore {
     ///
     /// # Errors
     /// Some pages are missing, or a directory would be too large for the number of pages.
-    pub(in crate::counters) fn finish(mut self) -> Result<Table, &'static str> {
+    pub(in crate::counters) fn finish(self) -> Result<Table, &'static str> {
         if self.next.is_some() {
             return Err("the last pages are missing");
         }
         if !self.proportion.is_within_limit() {
             return Err("the directory would be too large for the number of pages");
         }
+        Ok(self.assemble())
+    }
+
+    /// Builds the directories of a complete table.
+    pub(super) fn assemble(mut self) -> Table {
         self.table.directory = directory(&self.slot_values);
         // The table was at least so large when its directory became so deep.
-        let full_pages = 1 << self.table.directory.depth.saturating_sub(DIRECTORY_DEPTH_SLACK);
+        let full_pages =
+            1 << self.table.directory.depth.saturating_sub(DIRECTORY_DEPTH_SLACK + self.table.hashing().splits());
         self.table.keys_max = self.table.len().max(self.table.shared.keys_max as u64 * full_pages);
         for (subtable, pages) in self.table.subtables.iter_mut().zip(&self.subtable_slot_values) {
             subtable.directory = directory(pages);
             self.table.page_bytes += subtable.directory.heap_bytes();
         }
-        Ok(self.table)
+        self.table
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod differential;
+mod divide;
 mod hostile;
 mod top_stream;
 mod update;

@@ -6,7 +6,7 @@ use std::iter;
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
     CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
-    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
+    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -75,6 +75,7 @@ enum SessionPiece {
     Slice(SlicePiece),
     Namespaces(NamespacesPiece),
     Checks(ChecksPiece),
+    Split(SplitPiece),
 }
 
 /// The cluster state. Nothing at format level 0.
@@ -138,7 +139,10 @@ impl CheckpointBuilder {
                 let has_list = shard.tables.list.revision > Revision(0);
                 let namespaces = has_list.then(|| NamespacesPiece { list: shard.tables.saved_list().encode() });
                 let checks = shard.checks.piece().map(SessionPiece::Checks);
-                Box::new(sessions(&shard.windows).chain(namespaces.map(SessionPiece::Namespaces)).chain(checks))
+                let inherited_up_to = shard.inherited_up_to.0;
+                let split = (inherited_up_to > 0).then_some(SessionPiece::Split(SplitPiece { inherited_up_to }));
+                let small = namespaces.map(SessionPiece::Namespaces).into_iter().chain(checks).chain(split);
+                Box::new(sessions(&shard.windows).chain(small))
             }
             StateMachine::Meta(meta) => {
                 meta.registry.put_into(&mut head);
@@ -247,6 +251,9 @@ impl CheckpointBuilder {
         view.save(if mutant!("page-taken-as-of-the-start") { self.from.index } else { applied }, &mut self.page);
         self.pages += 1;
         self.keys += view.len() as u64;
+        if cursor == PageCursor::START {
+            self.proportion = counters.directory_size_check();
+        }
         self.proportion.note(view.extent());
         self.position.seal_page(&self.page, &mut self.file);
         let split = std::mem::replace(&mut self.pages_seen, pages) < pages;
@@ -264,6 +271,7 @@ impl CheckpointBuilder {
             SessionPiece::Inputs(piece) => self.seal(EnvelopeKind::Inputs, piece),
             SessionPiece::Cluster(piece) => self.seal(EnvelopeKind::Cluster, piece),
             SessionPiece::Checks(piece) => self.seal(EnvelopeKind::Checks, piece),
+            SessionPiece::Split(piece) => self.seal(EnvelopeKind::Split, piece),
             SessionPiece::Slice(piece) => self.seal(EnvelopeKind::Slice, piece),
             SessionPiece::Namespaces(piece) => self.seal(EnvelopeKind::Namespaces, piece),
         }

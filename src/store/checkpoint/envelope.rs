@@ -72,6 +72,8 @@ pub enum EnvelopeKind {
     Checks = 12,
     /// [`DeadlinePagePiece`], in the place of a page. Only from format level 6 on.
     DeadlinePage = 13,
+    /// [`SplitPiece`](crate::archive::SplitPiece), before the pages. Only from format level 6 on.
+    Split = 14,
 }
 
 impl EnvelopeKind {
@@ -90,6 +92,7 @@ impl EnvelopeKind {
             EnvelopeKind::Table,
             EnvelopeKind::Checks,
             EnvelopeKind::DeadlinePage,
+            EnvelopeKind::Split,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

@@ -12,7 +12,7 @@ use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
     self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
-    InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
+    InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
 };
 use crate::types::ids::{EntryId, Index, Term};
 use crate::types::limits::WAL_BLOCK_BYTES;
@@ -145,6 +145,7 @@ impl Contents {
             EnvelopeKind::Slice => drop(SlicePiece::restore(archive)?),
             EnvelopeKind::Namespaces => drop(NamespacesPiece::restore(archive)?),
             EnvelopeKind::Checks => drop(ChecksPiece::restore(archive)?),
+            EnvelopeKind::Split => _ = SplitPiece::restore(archive)?,
             EnvelopeKind::Table => _ = TablePiece::restore(archive)?,
             EnvelopeKind::CheckpointHeader | EnvelopeKind::CheckpointFooter => {
                 return Err("an envelope is at a position that is not valid for its type");

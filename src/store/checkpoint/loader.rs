@@ -9,7 +9,7 @@ use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, Env
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
     self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece,
-    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, TablePiece,
+    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
 };
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
@@ -73,6 +73,8 @@ pub struct LoadedCounters {
     pub(in crate::store) tables: Tables,
     /// The state of its replica checks at A.
     pub(in crate::store) checks: CheckState,
+    /// Another shard reports the increments of the requests up to this index.
+    pub(in crate::store) inherited_up_to: Index,
     /// The deduplication table at A.
     pub windows: DedupTable,
     /// The deduplication table at B; none if B is A.
@@ -163,6 +165,7 @@ pub(super) struct Assembly {
     foot: Option<CheckpointFooter>,
     namespaces: SavedList,
     checks: CheckState,
+    inherited_up_to: Index,
     /// Table 0 first; empty for the meta shard. A table without pages was gone when its turn came.
     tables: Vec<(TablePiece, CountersRestore)>,
     windows: DedupTable,
@@ -187,6 +190,7 @@ impl Assembly {
             foot: None,
             namespaces: SavedList::default(),
             checks: CheckState::default(),
+            inherited_up_to: Index(0),
             tables: Vec::new(),
             windows: DedupTable::default(),
             windows_at_end: DedupTable::default(),
@@ -252,6 +256,9 @@ impl Assembly {
             }
             (EnvelopeKind::Checks, Some(_)) if self.pages == 0 => {
                 self.checks = CheckState::of_piece(ChecksPiece::restore(archive)?);
+            }
+            (EnvelopeKind::Split, Some(_)) if self.pages == 0 => {
+                self.inherited_up_to = Index(SplitPiece::restore(archive)?.inherited_up_to);
             }
             (EnvelopeKind::Table, Some(setup)) if self.tables.len() <= NAMESPACE_TABLES_MAX + 1 => {
                 let piece = TablePiece::restore(archive)?;
@@ -353,6 +360,7 @@ impl Assembly {
                 LoadedState::Counters(Box::new(LoadedCounters {
                     tables,
                     checks: self.checks,
+                    inherited_up_to: self.inherited_up_to,
                     windows,
                     windows_at_end,
                     epoch,

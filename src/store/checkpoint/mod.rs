@@ -102,7 +102,7 @@
 
 pub mod builder;
 pub mod check;
-mod decoder;
+pub(super) mod decoder;
 pub mod envelope;
 pub mod files;
 pub mod inspection;

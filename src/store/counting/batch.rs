@@ -278,7 +278,7 @@ impl CountingShard {
                 }
             }
             DeferredAnswer::Resolve(nth, stamp) => {
-                results.part_outcomes[nth] = PartOutcome::Resolved(self.windows.fate(stamp.session, stamp.sequence));
+                results.part_outcomes[nth] = PartOutcome::Resolved(self.resolved(stamp));
             }
         }
         Ok(())

@@ -10,11 +10,13 @@
 //! | `backups` | what range reads return; the reset of time windows after a restore |
 //! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
 //! | `checks` | whether the replicas have the same counters |
+//! | `divide` | what the children of a split get |
 //! | `memory_use` | whether there is memory for new keys |
 
 pub(super) mod backups;
 pub(super) mod batch;
 pub(super) mod checks;
+mod divide;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
 mod reads;
@@ -41,6 +43,9 @@ pub(crate) struct CountingShard {
     pub(crate) windows: DedupTable,
     pub(crate) epoch: ShardEpoch,
     pub(crate) checks: CheckState,
+    /// The last split at which the shard or an ancestor was the upper child; 0 if there was none. The lower child of that
+    /// split reports the increments of earlier requests.
+    pub(crate) inherited_up_to: Index,
     /// Set after a checkpoint was loaded, until all entries that the checkpoint spans have been replayed.
     replay: Option<Box<CheckpointReplay>>,
 }
@@ -53,18 +58,19 @@ impl CountingShard {
             windows: DedupTable::default(),
             epoch: ShardEpoch(1),
             checks: CheckState::default(),
+            inherited_up_to: Index(0),
             replay: None,
         }
     }
 
     /// The state of a checkpoint that spans entries up to `until`.
     pub(crate) fn of_checkpoint(loaded: LoadedCounters, until: Index) -> CountingShard {
-        let LoadedCounters { mut tables, checks, windows, windows_at_end, epoch } = loaded;
+        let LoadedCounters { mut tables, checks, inherited_up_to, windows, windows_at_end, epoch } = loaded;
         let replay = windows_at_end.map(|windows| Box::new(CheckpointReplay::new(until, windows)));
         if replay.is_none() {
             tables.end_replay();
         }
-        CountingShard { tables, windows, epoch, checks, replay }
+        CountingShard { tables, windows, epoch, checks, inherited_up_to, replay }
     }
 
     /// Applies one committed entry.
@@ -121,7 +127,7 @@ impl CountingShard {
     /// A hash of the state, which does not depend on its order and layout in memory.
     pub(crate) fn digest(&self) -> u64 {
         debug_assert!(self.is_consistent(), "C3: an inconsistent state has no digest");
-        mix(self.tables.digest() ^ mix(self.windows.digest() ^ self.epoch.0))
+        mix(self.tables.digest() ^ mix(self.windows.digest() ^ self.epoch.0)).wrapping_add(self.inherited_up_to.0)
     }
 
     /// The counters that a part is about. `None` if nothing was counted there yet.

@@ -22,7 +22,7 @@ use crate::counters::{Counters, CountersConfig, DroppedCounters, HashSecret};
 use crate::mutant::mutant;
 use crate::store::command::BoundsFrom;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, NamespaceId, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, NamespaceId, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX, PAGE_KEYS_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::prng::mix;
@@ -120,6 +120,25 @@ impl Tables {
             dropped: Vec::new(),
             none_expired_at: None,
         }
+    }
+
+    /// The tables of the lower and the upper child of the shard. Both get every table, also one without keys of theirs.
+    pub(super) fn divide(self, upper_first: KeyHash) -> [Tables; 2] {
+        let configs = self.setup.of_children(upper_first);
+        let upper_list = if mutant!("namespaces-go-to-one-child") { SavedList::default() } else { self.saved_list() };
+        let lower_list = self.saved_list();
+        let (mut lower, mut upper) = (BTreeMap::new(), BTreeMap::new());
+        for (key, Table { counters, periods, born, .. }) in iter::once((DEFAULT_TABLE, self.default)).chain(self.others)
+        {
+            for (tables, counters) in [&mut lower, &mut upper].into_iter().zip(counters.divide(&configs)) {
+                tables.insert(key, Table::new(counters, periods, born, None));
+            }
+        }
+        let [lower_config, upper_config] = configs;
+        [
+            Tables { dropped: self.dropped, ..Tables::restored(lower_config, lower_list, lower) },
+            Tables::restored(upper_config, upper_list, upper),
+        ]
     }
 
     /// What a checkpoint has to save besides the tables.

@@ -490,8 +490,8 @@ fn an_entry_of_another_epoch_uses_no_sequence_number() {
     use crate::raft::Entry;
     use crate::store::machine::{EntryResults, PartOutcome, StateMachine};
     let range = (KeyHash(0), KeyHash(u64::MAX));
-    let setup =
-        StateMachine::setup(range, &config().founding_map, HashSecret::default(), PAGE_KEYS_MAX, &Pool::borrowed());
+    let map = ClusterMap::even(config().founding_map.routing_seed, NodeId(1), 1, 1);
+    let setup = StateMachine::setup(range, &map, HashSecret::default(), PAGE_KEYS_MAX, &Pool::borrowed());
     let mut machine = StateMachine::new(SHARD, Some(setup));
     let mut effects = EntryResults::default();
     let mut apply = |epoch, index| {

@@ -12,7 +12,7 @@ use crate::types::ids::{KeyHash, NamespaceId, ReplicaId};
 use crate::types::prng::mix;
 
 /// What the entries of replica checks have left in a shard.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CheckState {
     /// The last range that was checked. A pass continues behind it, also after a change of leader or a restart.
     last: Option<CheckedRange>,
@@ -62,9 +62,14 @@ impl CheckState {
 impl CountingShard {
     /// The next range to check, of about `keys_max` keys, and whether a pass has ended before it. The shard owns the hashes
     /// from `start` to `end`.
-    pub(super) fn next_check(&self, (start, end): (KeyHash, KeyHash), keys_max: usize) -> (CheckedRange, bool) {
+    pub(in crate::store::counting) fn next_check(
+        &self,
+        (start, end): (KeyHash, KeyHash),
+        keys_max: usize,
+    ) -> (CheckedRange, bool) {
         let next = self.checks.last.map(|CheckedRange { table, last, .. }| match self.tables.get(table) {
-            Some(_) if (start..end).contains(&last) => Some((table, KeyHash(last.0 + 1))),
+            // The last check may have been one of the parent, before the shard's first hash.
+            Some(_) if last < end => Some((table, KeyHash(last.0 + 1).max(start))),
             // The table is finished, or has ended during the pass.
             _ => self.tables.key_after(table).map(|table| (table, start)),
         });

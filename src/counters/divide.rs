@@ -1,0 +1,71 @@
+//! Divides the counters of a shard between its two children.
+//!
+//! Pages change owners whole, so the work is a step for each page and not for each key. That is possible because a child
+//! keeps the positions ([`super::hashing`]) of its founding ancestor: cursors and saved pages mean the same in both. A few
+//! empty pages cover the positions that the child does not own.
+//!
+//! ```text
+//!   parent   │ a │ b │ c   ╎ │ d │ e │        c has the cut, and is divided key by key
+//!   lower    │ a │ b │ c     │ empty │
+//!   upper    │ empty │      c│ d │ e │
+//! ```
+//!
+//! The result depends only on the replicated state, so all replicas get the same children.
+
+use std::ops::RangeInclusive;
+
+use super::{Counters, CountersConfig, candidates_per_shard, recent};
+use crate::types::ids::KeyHash;
+
+impl CountersConfig {
+    /// The configuration of a shard that descends from this one, and owns `hashes`.
+    #[must_use]
+    pub fn of_descendant(&self, hashes: RangeInclusive<KeyHash>) -> CountersConfig {
+        let founding_hashes = Some(self.founding_hashes.as_ref().unwrap_or(&self.hashes).clone());
+        let mut config = CountersConfig { hashes, founding_hashes, ..self.clone() };
+        if let Some(founding_shards) = self.founding_shards {
+            // Not from the present number of shards: replicas learn that at different times.
+            let shards = founding_shards.saturating_mul(2usize.saturating_pow(config.splits()));
+            (config.candidates, config.sketch_members_max) =
+                (candidates_per_shard(shards), recent::members_per_shard(shards));
+        }
+        config
+    }
+
+    /// The configurations of the lower and the upper child. `upper_first` must be a hash of the shard, and not its first.
+    #[must_use]
+    pub fn of_children(&self, upper_first: KeyHash) -> [CountersConfig; 2] {
+        let (first, last) = (*self.hashes.start(), *self.hashes.end());
+        assert!(first < upper_first && upper_first <= last, "each child owns a hash");
+        [first..=KeyHash(upper_first.0 - 1), upper_first..=last].map(|hashes| self.of_descendant(hashes))
+    }
+
+    /// How often the founding range was halved to give the shard's range.
+    pub(super) fn splits(&self) -> u32 {
+        let width = |hashes: &RangeInclusive<KeyHash>| u128::from(hashes.end().0 - hashes.start().0) + 1;
+        let (founding, own) = (width(self.founding_hashes.as_ref().unwrap_or(&self.hashes)), width(&self.hashes));
+        // Rounded, because a range with an odd width has unequal halves.
+        ((founding + own / 2) / own).max(1).ilog2()
+    }
+}
+
+impl Counters {
+    /// The counters of the lower and the upper child, whose configurations are from [`CountersConfig::of_children`]. Open
+    /// scans end. After a restore, [`Counters::end_replay`] must have been called.
+    #[must_use]
+    pub fn divide(self, children: &[CountersConfig; 2]) -> [Counters; 2] {
+        debug_assert!(self.recent_at_end.is_none(), "the replay over a checkpoint has ended");
+        let tables = self.table.divide(children);
+        let [lower, upper] = self.recent.divide(children, tables[1].totals().sum);
+        let child = |table, recent, config| Counters {
+            table,
+            candidates: self.candidates.of_child(config),
+            scans: Vec::new(),
+            recent,
+            recent_at_end: None,
+            entry_millis: None,
+        };
+        let [lower_table, upper_table] = tables;
+        [child(lower_table, lower, &children[0]), child(upper_table, upper, &children[1])]
+    }
+}

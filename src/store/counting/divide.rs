@@ -1,0 +1,48 @@
+//! Divides the state of a shard between its two children. It is a pure function of the replicated state.
+//!
+//! | state | what the children get |
+//! |---|---|
+//! | counters, with their deadlines | each key goes by its hash, which has the seed of its namespace |
+//! | tables, the list of namespaces, marks of deleted periods | both get all, or a child would apply an old `clear` again |
+//! | sessions | both get all, because the retry of one part may come as two |
+//! | replica checks | both get the verdicts, and go on with the pass |
+
+#[cfg(test)]
+mod tests;
+
+use crate::mutant::mutant;
+use crate::sessions::window::{DedupTable, RequestOutcome};
+use crate::store::counting::CountingShard;
+use crate::types::ids::{EntryId, KeyHash};
+use crate::types::session::RequestSeq;
+
+impl CountingShard {
+    /// The lower and the upper child of a shard whose last entry is `split`. Open scans end.
+    pub(crate) fn divide(mut self, split: EntryId, upper_first: KeyHash) -> [CountingShard; 2] {
+        self.finish_replay(split.index);
+        let CountingShard { tables, windows, epoch, checks, inherited_up_to, .. } = self;
+        let [lower, upper] = tables.divide(upper_first);
+        let upper = CountingShard {
+            tables: upper,
+            windows: if mutant!("sessions-go-to-one-child") { DedupTable::default() } else { windows.clone() },
+            epoch,
+            checks: checks.clone(),
+            inherited_up_to: split.index,
+            replay: None,
+        };
+        [CountingShard { tables: lower, windows, epoch, checks, inherited_up_to, replay: None }, upper]
+    }
+
+    /// The outcome of a request that has been resolved. Clients add up the increments of all shards, so only one of the
+    /// shards that have inherited a request reports them.
+    pub(super) fn resolved(&self, stamp: RequestSeq) -> RequestOutcome {
+        match self.windows.fate(stamp.session, stamp.sequence) {
+            RequestOutcome::Applied { index, first_position, .. }
+                if index <= self.inherited_up_to && !mutant!("both-children-report-increments") =>
+            {
+                RequestOutcome::Applied { index, first_position, increments: 0, overflowed: 0 }
+            }
+            outcome => outcome,
+        }
+    }
+}
