@@ -139,8 +139,7 @@ impl StateMachine {
     pub(super) fn divide(self, map: &ClusterMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
         let StateMachine::Counters(state) = self else { return None };
         let (upper_first, _) = map.range_of(map.children_of(shard)?[1])?;
-        let _ = (state, split, upper_first);
-        None
+        Some(state.divide(split, upper_first).map(|half| StateMachine::Counters(Box::new(half))))
     }
 
     /// The state, if this is a counting shard.
