@@ -52,6 +52,13 @@ impl Group {
         matches!(&self.role, Role::Leader(leader) if leader.split.is_some())
     }
 
+    /// Whether the log has a split entry that is not applied yet.
+    #[cfg(feature = "sim")]
+    #[must_use]
+    pub fn has_split_entry(&self) -> bool {
+        self.inherited_split().is_some()
+    }
+
     /// The split that a new leader finds in its log.
     pub(super) fn inherited_split(&self) -> Option<Split> {
         let mut unapplied = (self.applied.0 + 1..=self.last().0).filter_map(|index| self.log.get(Index(index)));

@@ -7,12 +7,15 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use super::lineage::is_split_entry;
 use super::model::Model;
 pub use super::workload::{ClientRequest, Workload};
 use super::workload::{CountersAsked, reply_of};
 use crate::client::ClientError;
 use crate::client::core::Answer;
+use crate::cluster::ClusterMap;
 use crate::raft::configuration::SPLIT;
+use crate::store::command::{self, Command};
 use crate::types::ids::{EntryId, Index, Micros, ShardId, Term};
 use crate::types::namespace::Namespace;
 use crate::wal::Record;
@@ -33,6 +36,8 @@ struct AuditedLog {
     commit: Index,
     /// It was removed from its group. What it has committed is still true.
     is_removed: bool,
+    /// It has split its shard, at its last entry.
+    is_split: bool,
 }
 
 impl Audit {
@@ -67,19 +72,40 @@ impl Audit {
     /// # Errors
     /// The first contradiction.
     pub fn check(&mut self, stores: &[Vec<Record>]) -> Result<usize, String> {
-        let mut logs: BTreeMap<ShardId, Vec<AuditedLog>> = BTreeMap::new();
-        for records in stores {
-            for (shard, replicas) in read(records) {
-                logs.entry(shard).or_default().extend(replicas);
-            }
-        }
-        let mut committed = Vec::new();
-        for (shard, replicas) in &logs {
-            committed.extend(agreed(*shard, replicas)?);
-        }
-        self.model.check(&committed)?;
+        let committed = committed_entries(stores)?;
+        self.model.check(&founding_map(&committed)?, &committed)?;
         Ok(committed.len())
     }
+}
+
+/// The committed entries of all shards. Parents come before their children.
+fn committed_entries(stores: &[Vec<Record>]) -> Result<Vec<Record>, String> {
+    let mut logs: BTreeMap<ShardId, Vec<AuditedLog>> = BTreeMap::new();
+    let mut origins = BTreeMap::new();
+    for records in stores {
+        for (shard, replicas) in read(records) {
+            logs.entry(shard).or_default().extend(replicas);
+        }
+        for record in records {
+            if let Record::Split { entry, children, .. } = record {
+                origins.extend(children.map(|child| (child, entry.index)));
+            }
+        }
+    }
+    let mut committed = Vec::new();
+    for (shard, replicas) in &logs {
+        committed.extend(agreed(*shard, origins.get(shard).copied().unwrap_or_default(), replicas)?);
+    }
+    Ok(committed)
+}
+
+/// The map in the meta shard's log.
+fn founding_map(committed: &[Record]) -> Result<ClusterMap, String> {
+    let map = committed.iter().find_map(|record| match record {
+        Record::Entry { payload, .. } if let Ok(Command::Map(encoded)) = command::decode(payload) => Some(encoded),
+        _ => None,
+    });
+    Ok(ClusterMap::decode(map.ok_or("the logs lack the cluster map")?)?)
 }
 
 /// The logs of a store: one for each replica that it has had. A replica that is added starts with an empty log, and its
@@ -107,7 +133,7 @@ fn read(records: &[Record]) -> BTreeMap<ShardId, Vec<AuditedLog>> {
             Record::Split { entry: EntryId { index, term }, .. } => {
                 log.entries.split_off(index);
                 log.entries.insert(*index, (*term, Rc::new(SPLIT.to_vec())));
-                log.commit = *index;
+                (log.commit, log.is_split) = (*index, true);
             }
             Record::Checkpoint { .. } => {}
         }
@@ -116,22 +142,24 @@ fn read(records: &[Record]) -> BTreeMap<ShardId, Vec<AuditedLog>> {
 }
 
 /// The committed entries: those up to the last one that a majority of the present replicas holds. It is an error if a
-/// replica has committed more, or other entries.
-fn agreed(shard: ShardId, replicas: &[AuditedLog]) -> Result<Vec<Record>, String> {
+/// replica has committed more, or other entries. They follow entry `origin` of the parent, and a split entry is the last.
+fn agreed(shard: ShardId, origin: Index, replicas: &[AuditedLog]) -> Result<Vec<Record>, String> {
     let present = || replicas.iter().filter(|log| !log.is_removed);
     let majority = present().count() / 2 + 1;
     let holds = |index: Index, term: Term| {
         present().filter(|log| log.entries.get(&index).is_some_and(|(own, _)| *own == term)).count()
     };
     let lasts = present().filter_map(|log| log.entries.last_key_value()).map(|(&index, (term, _))| (*term, index));
-    let Some((_, end)) = lasts.filter(|&(term, index)| holds(index, term) >= majority).max() else {
+    let split = replicas.iter().find(|log| log.is_split).map(|log| log.commit);
+    let held = lasts.filter(|&(term, index)| holds(index, term) >= majority).max().map(|(_, index)| index);
+    let Some(end) = split.or(held) else {
         return Err(format!("shard {shard}: no majority agrees about the end of the log"));
     };
-    if let Some(beyond) = replicas.iter().map(|log| log.commit).find(|commit| *commit > end) {
+    if let Some(beyond) = replicas.iter().map(|log| log.commit).find(|commit| *commit > end && split.is_none()) {
         return Err(format!("shard {shard}: entry {beyond} was committed, and the log ends at {end}"));
     }
     let mut records = Vec::new();
-    for index in (1..=end.0).map(Index) {
+    for index in (origin.0 + 1..=end.0).map(Index) {
         let mut found = replicas.iter().filter(|log| log.commit >= index || holds(end, log_term(log, end)) >= majority);
         let entry = found.find_map(|log| log.entries.get(&index));
         let (term, payload) = entry.ok_or_else(|| nobody_has(shard, index, replicas))?.clone();
@@ -142,6 +170,9 @@ fn agreed(shard: ShardId, replicas: &[AuditedLog]) -> Result<Vec<Record>, String
             return Err(format!("shard {shard}: two replicas have committed different entries {index}"));
         }
         records.push(Record::Entry { shard, term, index, commit: Index(0), payload });
+        if records.last().is_some_and(is_split_entry) {
+            break;
+        }
     }
     Ok(records)
 }
@@ -170,9 +201,30 @@ mod tests {
         Record::Entry { shard, term: Term(term), index: Index(index), commit: Index(commit), payload }
     }
 
+    fn check(logs: &[Vec<Record>]) -> Result<usize, String> {
+        committed_entries(logs).map(|entries| entries.len())
+    }
+
+    #[test]
+    fn the_log_of_a_parent_ends_with_the_split_entry_and_those_of_its_children_follow_it() {
+        let (shard, replica, children) = (ShardId(1), ReplicaId(1), [ShardId(2), ShardId(3)]);
+        let split = Record::Split { shard, replica, entry: EntryId { index: Index(2), term: Term(1) }, children };
+        let payload = Rc::new(crate::store::command::no_op());
+        let first = |shard| Record::Entry {
+            shard,
+            term: Term(2),
+            index: Index(3),
+            commit: Index(2),
+            payload: Rc::clone(&payload),
+        };
+        let end = [split, first(children[0]), first(children[1]), Record::ReplicaRemoved { shard, replica }];
+        let (told, deposed) =
+            ([&[entry(1, 1, 0)], &end[..]].concat(), [&[entry(1, 1, 0), entry(2, 9, 1)], &end[..]].concat());
+        assert_eq!(check(&[told, deposed]), Ok(4));
+    }
+
     #[test]
     fn logs_that_disagree_about_what_was_committed_are_found_out() {
-        let check = |logs: &[Vec<Record>]| Audit::default().check(logs);
         let whole = vec![entry(1, 1, 0), entry(2, 1, 1), entry(3, 2, 2)];
         assert_eq!(check(&[whole.clone(), whole.clone(), whole[..2].to_vec()]), Ok(3));
         let rewritten = vec![entry(1, 1, 0), entry(2, 9, 1), entry(2, 1, 1), entry(3, 2, 2)];
@@ -190,7 +242,7 @@ mod tests {
         let removed = Record::ReplicaRemoved { shard, replica: ReplicaId(1) };
         // The second replica starts at index 1, and then gets a checkpoint instead of entries 2 and 3.
         let second = vec![removed, Record::ReplicaAdded { shard, replica }, entry(1, 1, 1), entry(4, 2, 4)];
-        assert_eq!(Audit::default().check(&[[first, second].concat()]), Ok(4));
+        assert_eq!(check(&[[first, second].concat()]), Ok(4));
     }
 
     #[test]
@@ -198,7 +250,6 @@ mod tests {
         let removed = Record::ReplicaRemoved { shard: ShardId(1), replica: ReplicaId(3) };
         let whole = vec![entry(1, 1, 0), entry(2, 1, 1), entry(3, 2, 2)];
         let former = vec![entry(1, 1, 0), entry(2, 1, 1), removed];
-        let check = |logs: &[Vec<Record>]| Audit::default().check(logs);
         assert_eq!(check(&[whole.clone(), former.clone(), former.clone()]), Ok(3));
         let other = vec![entry(1, 5, 0), entry(2, 5, 1)];
         let differs = check(&[[other, former[2..].to_vec()].concat(), whole]);

@@ -3,27 +3,51 @@
 //! All checks compare with the log, but after a checkpoint the store frees parts of it. So the simulator reads the log
 //! whenever a segment is opened, before the segments that this frees are gone, and after every crash. An entry that is
 //! read again must be the same as before.
+//!
+//! The log of a child begins with the entries of its parent, which keep the parent's shard id.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::types::ids::{Index, ShardId};
+use super::lineage::is_split_entry;
+use crate::cluster::ClusterMap;
+use crate::types::ids::{EntryId, Index, ShardId};
 use crate::wal::{GroupState, Record};
 
 /// By shard: the entries from index 1 on.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Ledger {
+    map: Arc<ClusterMap>,
     logs: BTreeMap<ShardId, Vec<Record>>,
+    /// The last entry of each shard that was split.
+    splits: BTreeMap<ShardId, EntryId>,
 }
 
 impl Ledger {
-    /// Adds the records of a log. Entries that are known already must be the same.
+    pub(super) fn new(map: Arc<ClusterMap>) -> Ledger {
+        Ledger { map, logs: BTreeMap::new(), splits: BTreeMap::new() }
+    }
+
+    /// Adds the records of a log. Entries that are known already must be the same. Entries behind a split entry are left
+    /// out.
     pub(super) fn add(&mut self, records: &[Record]) -> Result<(), String> {
         for record in records {
             let Record::Entry { shard, index, term, payload, .. } = record else { continue };
+            if self.split_entry(*shard).is_some_and(|split| split.index < *index) {
+                continue;
+            }
+            if self.map.parent_of(*shard).is_some_and(|parent| self.split_entry(parent).is_none()) {
+                return Err(format!("shard {shard} has entry {index}, but its parent was not split"));
+            }
             let log = self.logs.entry(*shard).or_default();
             let position = (index.0 as usize).checked_sub(1).ok_or("an entry has index 0")?;
             match log.get(position) {
-                None if position == log.len() => log.push(record.clone()),
+                None if position == log.len() => {
+                    log.push(record.clone());
+                    if is_split_entry(record) {
+                        self.begin_children(*shard, EntryId { index: *index, term: *term })?;
+                    }
+                }
                 None => {
                     return Err(format!(
                         "shard {shard}: the log continues with entry {index}, {} was known",
@@ -37,9 +61,27 @@ impl Ledger {
         Ok(())
     }
 
+    fn begin_children(&mut self, parent: ShardId, entry: EntryId) -> Result<(), String> {
+        for child in self.map.children_of(parent).ok_or_else(|| format!("shard {parent} cannot be split"))? {
+            self.logs.insert(child, self.entries(parent).to_vec());
+        }
+        self.splits.insert(parent, entry);
+        Ok(())
+    }
+
+    /// The entry that has ended a shard.
+    pub(super) fn split_entry(&self, shard: ShardId) -> Option<EntryId> {
+        self.splits.get(&shard).copied()
+    }
+
+    /// The shards that were split.
+    pub(super) fn splits(&self) -> impl Iterator<Item = ShardId> {
+        self.splits.keys().copied()
+    }
+
     /// Checks that no log has lost entries at its end.
     pub(super) fn check_ends(&self, groups: &BTreeMap<ShardId, GroupState>) -> Result<(), String> {
-        for (shard, group) in groups {
+        for (shard, group) in groups.iter().filter(|(_, group)| !group.is_split) {
             let known = self.logs.get(shard).map_or(0, Vec::len);
             if group.last_index < Index(known as u64) {
                 let last = group.last_index;
@@ -49,13 +91,14 @@ impl Ledger {
         Ok(())
     }
 
-    /// The entries of one shard, in order.
+    /// The entries of one shard and its ancestors, in order.
     pub(super) fn entries(&self, shard: ShardId) -> &[Record] {
         self.logs.get(&shard).map_or(&[], |log| log)
     }
 
-    /// All entries.
+    /// All entries, each once. Parents come before their children.
     pub(super) fn records(&self) -> Vec<Record> {
-        self.logs.values().flatten().cloned().collect()
+        let logs = self.logs.iter().flat_map(|(shard, log)| log.iter().filter(|record| record.shard() == *shard));
+        logs.cloned().collect()
     }
 }

@@ -6,6 +6,7 @@
 //! | `world` | nodes, networks and clients, and a scheduler that picks the next event; any step may crash |
 //! | `workload` | the requests that clients send |
 //! | `ledger` | every entry that was ever in the log, also those in segments that have been freed |
+//! | `lineage` | how shards that were split relate to their children |
 //! | `replay` | what a log means, implemented a second time and as simply as possible |
 //! | `model` | checks every answer against the replayed log |
 //! | `recent` | checks answers about windows of time |
@@ -27,6 +28,7 @@ mod disasters;
 mod disk;
 pub mod host;
 mod ledger;
+mod lineage;
 mod model;
 mod namespace_changes;
 mod ranges;
@@ -41,4 +43,4 @@ mod world;
 pub use disk::Faults;
 pub use report::{Report, Violation};
 pub use sabotage::Sabotage;
-pub use world::{Tracer, World, run, run_sabotaged, search};
+pub use world::{Tracer, World, run, run_sabotaged, search, seed_with_splits};

@@ -16,16 +16,21 @@
 //! 9. a local read is not older than it says: it has everything that was answered before its age, counted from when it
 //!    was sent;
 //! 10. changes of namespaces take effect in all shards (`namespace_changes`);
-//! 11. a range read has exactly the keys of its range, as of the log index that it named (`ranges`).
+//! 11. a range read has exactly the keys of its range, as of the log index that it named (`ranges`);
+//! 12. a shard counts and reads only keys of its own range, and a TopK has each hash from exactly one shard.
+//!
+//! The log of a child goes on from that of its parent (`lineage`), so these rules also hold across splits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
 use super::recent::{History, ShardWindow};
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::tables::{DEFAULT_TABLE, TableKey};
 use super::workload::{ClientRequest, CountersAsked};
+use crate::cluster::ClusterMap;
 use crate::counters::IncrementOutcome;
 use crate::counters::simple::updated;
 use crate::types::error::ErrorCode;
@@ -33,7 +38,9 @@ use crate::types::ids::{Index, Micros, NamespaceId, Revision, Sequence, SessionI
 use crate::types::keys::PackedKeys;
 use crate::types::update::Update;
 use crate::wal::Record;
-use crate::wire::client::{NamespacesRequest, Reply, Resolution, ResolvedPart, ScanReply, ScanRequest, TopKReply};
+use crate::wire::client::{
+    IncrementReply, NamespacesRequest, Reply, Resolution, ResolvedPart, ScanReply, ScanRequest, TopKReply,
+};
 
 /// A request and its answer.
 #[derive(Debug)]
@@ -67,8 +74,8 @@ pub(super) struct Model {
     /// When an answer first showed a later entry than all answers before it.
     shown: BTreeMap<ShardId, Vec<(Micros, Index)>>,
     found: BTreeMap<ShardId, Replay>,
-    /// The first answer to any copy of a request with a sequence number, by shard.
-    first_answers: BTreeMap<(RequestKey, ShardId), ShardAnswer>,
+    /// The first answer to any copy of a request with a sequence number, by the position of the key in the request.
+    first_answers: BTreeMap<(RequestKey, usize), KeyAnswer>,
     decided: BTreeSet<RequestKey>,
     /// The sequence number up to which each session's client has acknowledged the answers.
     acked_numbers: BTreeMap<SessionId, Sequence>,
@@ -88,9 +95,9 @@ pub(super) struct Model {
     ranges: BTreeMap<(ShardId, Index), Vec<RangeAnswer>>,
 }
 
-/// One shard's part of an answer: its position in the log, and for each increment its position in the request, its
-/// outcome and its value.
-type ShardAnswer = (LogPosition, Vec<(usize, ErrorCode, Option<i64>)>);
+/// The answer to one increment: the position of its part in the log, its outcome and its value. A split changes which
+/// shard gives it, and nothing else.
+type KeyAnswer = (LogPosition, ErrorCode, Option<i64>);
 
 impl Model {
     /// Sets the time of the requests and answers that follow. It never goes back.
@@ -135,7 +142,6 @@ impl Model {
             }
             *acked_up_to = (*acked_up_to).max((part.applied_index, past));
         }
-        self.check_age(&self.requests[op], &reply)?;
         if let Reply::Scan(piece) = &reply {
             self.scanned(op, piece)?;
         }
@@ -177,7 +183,8 @@ impl Model {
     }
 
     /// A local read must have everything that any client had seen before the age that the read reports.
-    fn check_age(&self, op: &ModelRequest, reply: &Reply) -> Result<(), String> {
+    fn check_age(&self, map: &ClusterMap, op: &ModelRequest) -> Result<(), String> {
+        let Some(reply) = &op.reply else { return Ok(()) };
         let (parts, age_micros) = match (&op.ask, reply) {
             (ClientRequest::Get { local: true, .. }, Reply::Get(reply)) => (&reply.parts, reply.age_micros),
             (
@@ -188,9 +195,10 @@ impl Model {
         };
         let Some(since) = op.asked_at.0.checked_sub(age_micros) else { return Ok(()) };
         for part in parts {
-            let shown = self.shown.get(&part.shard).map_or(&[][..], |shown| shown);
-            let before = shown.partition_point(|(at, _)| at.0 < since).checked_sub(1).map(|last| shown[last]);
-            if let Some((at, index)) = before.filter(|(_, index)| *index > part.applied_index) {
+            let mut before = of_relatives(map, part.shard, &self.shown).filter_map(|shown| {
+                shown.partition_point(|(at, _)| at.0 < since).checked_sub(1).map(|last| shown[last])
+            });
+            if let Some((at, index)) = before.find(|(_, index)| *index > part.applied_index) {
                 let (shard, applied, late) = (part.shard, part.applied_index, op.asked_at.0 - at.0);
                 return Err(format!(
                     "shard {shard}: a local read of {applied} says it is {age_micros} us old, and lacks {index}, answered {late} us before"
@@ -203,9 +211,12 @@ impl Model {
     /// Records a piece of a scan, which must be the same each time that it is requested. With the last piece the scan
     /// is complete. It must show a state no older than what was acknowledged before its first piece was requested.
     fn scanned(&mut self, op: usize, reply: &ScanReply) -> Result<(), String> {
-        let ClientRequest::Scan(ScanRequest { scan, piece, .. }) = self.requests[op].ask else {
+        let ClientRequest::Scan(ScanRequest { shard, scan, piece, .. }) = self.requests[op].ask else {
             return Err("a piece of a scan answers another request".into());
         };
+        if reply.shard != shard {
+            return Err(format!("shard {} answers a scan of shard {shard}", reply.shard));
+        }
         let pieces = self.scans.entry((scan, reply.cursor)).or_default();
         // The server remembers nothing of a scan without keys. A copy of the request begins it again.
         if reply.last && reply.keys_total == 0 {
@@ -233,7 +244,7 @@ impl Model {
     pub(super) fn answer_again(&mut self, op: usize, reply: Reply) -> Result<(), String> {
         match (&self.requests[op].reply, &reply) {
             (None, _) => self.answer(op, reply),
-            (Some(Reply::Increment(before)), Reply::Increment(now)) if before != now => {
+            (Some(Reply::Increment(before)), Reply::Increment(now)) if !is_same_answer(before, now) => {
                 Err(format!("a repeated request was answered {now:?} after {before:?}"))
             }
             _ => Ok(()),
@@ -258,15 +269,10 @@ impl Model {
             return Err(format!("{number:?} is forgotten, although its client has not acknowledged the answer"));
         }
         let Reply::Increment(reply) = reply else { return Ok(()) };
-        for part in reply.parts.iter().filter(|part| part.applied_index > Index(0)) {
-            let outcomes = part_positions(&reply.parts, &reply.order, part.shard)
-                .into_iter()
-                .map(|position| (position, reply.outcome(position), reply.values.get(position).copied()))
-                .collect();
-            let now = ((part.applied_index, part.first_position), outcomes);
-            let first = self.first_answers.entry((number, part.shard)).or_insert_with(|| now.clone());
-            if *first != now {
-                return Err(format!("shard {}: a copy of {number:?} got {now:?}, the first got {first:?}", part.shard));
+        for (position, now) in key_answers(reply).into_iter().filter(|(_, ((index, _), ..))| *index > Index(0)) {
+            let first = *self.first_answers.entry((number, position)).or_insert(now);
+            if first != now {
+                return Err(format!("key {position} of a copy of {number:?} got {now:?}, the first got {first:?}"));
             }
         }
         if reply.parts.iter().all(|part| part.applied_index > Index(0)) {
@@ -295,13 +301,13 @@ impl Model {
 
     /// How often all keys of a namespace or of a period were deleted in a shard.
     pub(super) fn tables_emptied(&self) -> u64 {
-        let changes = self.found.values().flat_map(|replay| &replay.entries).flat_map(|(_, changes)| changes);
+        let changes = self.found.values().flat_map(Replay::own_changes);
         changes.filter(|change| matches!(change, LoggedChange::Emptied(_))).count() as u64
     }
 
     /// Checks every answer so far against the records that recovery found in all stores.
-    pub(super) fn check(&mut self, records: &[Record]) -> Result<(), String> {
-        let found = replay_logs(records)?;
+    pub(super) fn check(&mut self, map: &ClusterMap, records: &[Record]) -> Result<(), String> {
+        let found = replay_logs(map, records)?;
         for (shard, before) in &self.found {
             let now = found.get(shard).map_or(&[][..], |replay| &replay.entries[..]);
             if now.len() < before.entries.len() || now[..before.entries.len()] != before.entries[..] {
@@ -314,10 +320,18 @@ impl Model {
         self.changes.check(&self.requests, &found)?;
         for (number, parts) in &self.resolved {
             parts.iter().try_for_each(|part| check_resolved(*number, part, found.get(&part.shard)))?;
+            check_resolved_sum(*number, parts, &found)?;
+        }
+        for op in self.requests.iter().filter(|op| !op.checked) {
+            self.check_age(map, op)?;
+            if let Some(Reply::TopK(reply)) = &op.reply {
+                check_cover(map, reply.parts.iter().map(|part| part.shard)).map_err(|what| format!("TopK: {what}"))?;
+            }
         }
         self.has_times = found.values().all(Replay::has_times);
         for (shard, replay) in &found {
-            self.check_shard(*shard, replay)?;
+            check_owner(map, *shard, replay)?;
+            self.check_shard(map, *shard, replay)?;
         }
         for (shard, index) in std::mem::take(&mut self.ranges).into_keys() {
             if found.get(&shard).is_none_or(|replay| replay.entries.iter().all(|(entry, _)| *entry != index)) {
@@ -370,7 +384,7 @@ impl Model {
                 *allowed.entry((op.counters.namespace, key, *update, *delta)).or_default() += usize::from(!refused);
             }
         }
-        let changes = found.values().flat_map(|replay| &replay.entries).flat_map(|(_, changes)| changes);
+        let changes = found.values().flat_map(Replay::own_changes);
         for item in changes.filter_map(LoggedChange::applied) {
             match allowed.get_mut(&(item.table.0, &item.key[..], item.update, item.delta)) {
                 Some(left) if *left > 0 => *left -= 1,
@@ -393,7 +407,7 @@ impl Model {
         Ok(())
     }
 
-    fn check_shard(&self, shard: ShardId, replay: &Replay) -> Result<(), String> {
+    fn check_shard(&self, map: &ClusterMap, shard: ShardId, replay: &Replay) -> Result<(), String> {
         let mut tables: BTreeMap<TableKey, ModelTable<'_>> = BTreeMap::new();
         let nothing = ModelTable::default();
         let mut outcomes: BTreeMap<LogPosition, (&AppliedIncrement, IncrementOutcome)> = BTreeMap::new();
@@ -412,6 +426,10 @@ impl Model {
                     LoggedChange::Applied(item) => item,
                     LoggedChange::Emptied(table) => {
                         tables.remove(table);
+                        continue;
+                    }
+                    LoggedChange::Divided(child) => {
+                        tables.iter_mut().for_each(|(key, table)| table.divide(map, *child, key.0));
                         continue;
                     }
                     LoggedChange::WindowsReset(table) => {
@@ -442,26 +460,26 @@ impl Model {
                 let next =
                     tables.iter().find(|(other, one)| **other > table && !one.counts.is_empty()).map(|(next, _)| *next);
                 answer
-                    .check(&tables.get(&table).unwrap_or(&nothing).counts, cleared.unwrap_or_default(), next)
+                    .check(map, &tables.get(&table).unwrap_or(&nothing).counts, cleared.unwrap_or_default(), next)
                     .map_err(located)?;
             }
             for op in reads.remove(index).unwrap_or_default() {
                 let table = (op.counters.namespace, op.counters.period.unwrap_or(0));
                 let ModelTable { counts: state, history } = tables.get(&table).unwrap_or(&nothing);
+                check_freshness(map, op, shard, *index)?;
                 match (&op.ask, &op.reply) {
                     (ClientRequest::TopRecent { k, .. }, Some(Reply::TopK(reply))) => {
-                        check_freshness(op, shard, *index)?;
                         let own = reply.parts.iter().find(|part| part.shard == shard).map_or(0, |part| part.keys);
                         let answers: Vec<_> = windows.iter().filter(|answer| answer.asked.table == table).collect();
                         let lengths = (*k as usize, own as usize);
                         history.check_merged(reply, lengths, &answers, !self.has_times, state).map_err(located)?;
                     }
-                    _ => check_read(op, shard, *index, state)?,
+                    _ => check_read(map, op, shard, *index, state)?,
                 }
             }
         }
         for op in self.requests.iter().filter(|op| !op.checked) {
-            check_increments(op, shard, &outcomes)?;
+            check_increments(map, op, (shard, replay.origin), &outcomes)?;
         }
         Ok(())
     }
@@ -474,13 +492,50 @@ struct ModelTable<'a> {
     history: History<'a>,
 }
 
+impl ModelTable<'_> {
+    /// Keeps what a child gets of it.
+    fn divide(&mut self, map: &ClusterMap, child: ShardId, namespace: NamespaceId) {
+        self.counts.retain(|key, _| owns(map, child, namespace, key));
+        if map.is_upper_child(child) {
+            self.history.restart_sums();
+        }
+    }
+}
+
+/// A shard applies only increments of keys in its range.
+fn check_owner(map: &ClusterMap, shard: ShardId, replay: &Replay) -> Result<(), String> {
+    let mut applied = replay.own_changes().filter_map(LoggedChange::applied);
+    match applied.find(|item| !owns(map, shard, item.table.0, &item.key)) {
+        Some(item) => Err(format!("shard {shard} has applied an increment of another shard: {item:?}")),
+        None => Ok(()),
+    }
+}
+
+/// Clients add up the increments of the resolved parts. The sum must be what all shards have applied.
+fn check_resolved_sum(
+    number: RequestKey,
+    parts: &[ResolvedPart],
+    found: &BTreeMap<ShardId, Replay>,
+) -> Result<(), String> {
+    let applied = found.values().flat_map(Replay::own_changes).filter_map(LoggedChange::applied);
+    let logged = applied.filter(|item| item.number == Some(number)).count();
+    let sum: u32 = parts.iter().filter(|part| part.resolution == Resolution::Applied).map(|part| part.increments).sum();
+    match sum as usize == logged {
+        true => Ok(()),
+        false => Err(format!("{number:?} was resolved to {parts:?}, and the logs have {logged} of its increments")),
+    }
+}
+
 /// A resolution must agree with the log.
 fn check_resolved(number: RequestKey, part: &ResolvedPart, replay: Option<&Replay>) -> Result<(), String> {
     let request_outcome = replay.and_then(|replay| replay.request_outcomes.get(&number)).copied();
     let agrees = match part.resolution {
         Resolution::Applied => {
-            let (index, first_position, increments) = (part.applied_index, part.first_position, part.increments);
-            request_outcome == Some(ReplayOutcome::Applied { index, first_position, increments })
+            let is_reported_here = replay.is_some_and(|replay| part.applied_index > replay.reported_elsewhere_up_to);
+            matches!(request_outcome, Some(ReplayOutcome::Applied { index, first_position, increments })
+                if (index, first_position) == (part.applied_index, part.first_position)
+                    && part.increments == if is_reported_here { increments } else { 0 }
+                    && part.overflowed <= part.increments)
         }
         Resolution::Fenced => request_outcome == Some(ReplayOutcome::Fenced),
         Resolution::Forgotten => true,
@@ -511,18 +566,26 @@ fn is_local(ask: &ClientRequest) -> bool {
 }
 
 /// A linearizable read must see what was acknowledged before it.
-fn check_freshness(op: &ModelRequest, shard: ShardId, index: Index) -> Result<(), String> {
-    if !is_local(&op.ask) && op.acked_up_to.get(&shard).is_some_and(|acked_up_to| index < acked_up_to.0) {
+fn check_freshness(map: &ClusterMap, op: &ModelRequest, shard: ShardId, index: Index) -> Result<(), String> {
+    if !is_local(&op.ask) && of_relatives(map, shard, &op.acked_up_to).any(|acked_up_to| index < acked_up_to.0) {
         return Err(format!("shard {shard}: a read at {index} does not see what was acknowledged before it"));
     }
     Ok(())
 }
 
-fn check_read(op: &ModelRequest, shard: ShardId, index: Index, state: &BTreeMap<&[u8], i64>) -> Result<(), String> {
-    check_freshness(op, shard, index)?;
+fn check_read(
+    map: &ClusterMap,
+    op: &ModelRequest,
+    shard: ShardId,
+    index: Index,
+    state: &BTreeMap<&[u8], i64>,
+) -> Result<(), String> {
     match (&op.ask, &op.reply) {
         (ClientRequest::Get { keys, .. }, Some(Reply::Get(reply))) => {
             for position in part_positions(&reply.parts, &reply.order, shard) {
+                if !owns(map, shard, op.counters.namespace, &keys[position]) {
+                    return Err(format!("shard {shard} at {index}: a key of another shard was read"));
+                }
                 let expected = state.get(&keys[position][..]).copied();
                 let found = (reply.found[position] != 0).then_some(reply.counts[position]);
                 if found != expected {
@@ -576,9 +639,11 @@ fn check_top(
     if missing { wrong("lacks a key") } else { Ok(()) }
 }
 
+/// `origin` is the split entry of the shard's parent.
 fn check_increments(
+    map: &ClusterMap,
     op: &ModelRequest,
-    shard: ShardId,
+    (shard, origin): (ShardId, Index),
     outcomes: &BTreeMap<LogPosition, (&AppliedIncrement, IncrementOutcome)>,
 ) -> Result<(), String> {
     let (ClientRequest::Increment { items, want_values, .. }, Some(Reply::Increment(reply))) = (&op.ask, &op.reply)
@@ -589,12 +654,16 @@ fn check_increments(
         return Ok(());
     };
     let index = part.applied_index;
-    if op.acked_up_to.get(&shard).is_some_and(|acked_up_to| (index, part.first_position) < *acked_up_to) {
+    if of_relatives(map, shard, &op.acked_up_to).any(|acked_up_to| (index, part.first_position) < *acked_up_to) {
         return Err(format!("shard {shard}: an increment at {index} lies before what was acknowledged before it"));
     }
-    for (offset, position) in part_positions(&reply.parts, &reply.order, shard).into_iter().enumerate() {
+    // An ancestor has applied the part, together with keys that other shards have now.
+    let is_foreign = |point: &LogPosition| {
+        index <= origin && outcomes.get(point).is_some_and(|(logged, _)| !owns(map, shard, logged.table.0, &logged.key))
+    };
+    let points = (part.first_position..).map(|position| (index, position)).filter(|point| !is_foreign(point));
+    for (position, point) in part_positions(&reply.parts, &reply.order, shard).into_iter().zip(points) {
         let (key, delta) = &items[position];
-        let point = (index, part.first_position + offset as u32);
         let refused = depends_on_count(reply.outcome(position));
         let value = want_values.then(|| reply.values[position]);
         match outcomes.get(&point) {
@@ -618,6 +687,23 @@ fn check_increments(
         }
     }
     Ok(())
+}
+
+/// The answer to each increment, by its position in the request.
+fn key_answers(reply: &IncrementReply) -> BTreeMap<usize, KeyAnswer> {
+    let mut answers = BTreeMap::new();
+    for part in &reply.parts {
+        for position in part_positions(&reply.parts, &reply.order, part.shard) {
+            let point = (part.applied_index, part.first_position);
+            answers.insert(position, (point, reply.outcome(position), reply.values.get(position).copied()));
+        }
+    }
+    answers
+}
+
+/// Whether two replies are equal, except that a shard may have been split in between.
+fn is_same_answer(one: &IncrementReply, other: &IncrementReply) -> bool {
+    key_answers(one) == key_answers(other) && (one.limit, &one.values) == (other.limit, &other.values)
 }
 
 /// Whether an outcome says that an entry has decided about the key, and something else was done than asked for.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::tables::TableKey;
+use crate::cluster::ClusterMap;
 use crate::types::ids::{Index, KeyHash, Revision};
 use crate::wire::calls::backups::{RangeReply, ReadRange};
 
@@ -11,7 +12,6 @@ use crate::wire::calls::backups::{RangeReply, ReadRange};
 pub(super) struct RangeAnswer {
     pub(super) request: ReadRange,
     pub(super) reply: RangeReply,
-    pub(super) routing_seed: u64,
     /// The last entry of the shard that any client had seen when the request was sent.
     pub(super) seen_before: Index,
 }
@@ -21,12 +21,15 @@ impl RangeAnswer {
     /// table that has keys.
     pub(super) fn check(
         &self,
+        map: &ClusterMap,
         counts: &BTreeMap<&[u8], i64>,
         cleared: Revision,
         next_table: Option<TableKey>,
     ) -> Result<(), String> {
         let RangeAnswer { request, reply, .. } = self;
-        let seed = request.table.0.routing_seed(self.routing_seed);
+        let seed = request.table.0.routing_seed(map.routing_seed);
+        let (first, last) = map.range_of(reply.shard).ok_or("a range read is answered by no shard")?;
+        let is_own = |hash: KeyHash| (first..=last).contains(&hash);
         let is_asked = |key: &[u8]| {
             let position = (KeyHash::of(seed, key), key);
             position >= (request.from.hash, &request.from.key[..])
@@ -38,6 +41,10 @@ impl RangeAnswer {
         shown.sort_unstable();
         let wrong = if reply.applied.index < self.seen_before {
             format!("lacks entry {}, which was acknowledged before it", self.seen_before)
+        } else if !is_own(request.from.hash) || reply.last_hash != last {
+            "is not of the range of its shard".into()
+        } else if reply.next.as_ref().is_some_and(|next| !is_own(next.hash)) {
+            "continues in another shard".into()
         } else if shown != expected {
             format!("should have {expected:?}")
         } else if reply.cleared != cleared {

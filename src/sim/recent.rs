@@ -69,6 +69,8 @@ pub(super) struct History<'a> {
     slices: Vec<Slice>,
     /// Whether there were keys before the first entry with a time.
     has_past: bool,
+    /// The position of the first change that is in the sums of this shard. Another shard has those before it.
+    first_summed: usize,
 }
 
 impl<'a> History<'a> {
@@ -93,6 +95,11 @@ impl<'a> History<'a> {
             (self.slices, self.has_past) = (Vec::new(), false);
             self.begin_entry(Some(UnixSeconds(self.second)), state);
         }
+    }
+
+    /// The shard is the upper child of a split. Its lower sibling keeps all changes so far in its sums.
+    pub(super) fn restart_sums(&mut self) {
+        self.first_summed = self.changes.len();
     }
 
     pub(super) fn changed(&mut self, key: &'a [u8], old: i64, new: i64) {
@@ -147,7 +154,8 @@ impl<'a> History<'a> {
         let keys: BTreeSet<&[u8]> = self.changes.iter().map(|change| change.key).collect();
         let check = |slice| {
             let changes = self.changes_from(slice);
-            let sum: i128 = changes.iter().map(|change| i128::from(change.new) - i128::from(change.old)).sum();
+            let summed = changes.iter().rev().take(self.changes.len() - self.first_summed);
+            let sum: i128 = summed.map(|change| i128::from(change.new) - i128::from(change.old)).sum();
             if reply.totals.is_none_or(|totals| totals.sum != sum) {
                 return Err(format!("the sum of all counts changed by {sum}"));
             }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::tables::{ReplayTables, TableKey};
+use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::name_version;
@@ -59,6 +60,8 @@ pub(super) enum LoggedChange {
     Emptied(TableKey),
     /// The time windows of a table have forgotten all increases.
     WindowsReset(TableKey),
+    /// The shard was split, and only the keys of this child are left.
+    Divided(ShardId),
 }
 
 impl LoggedChange {
@@ -66,7 +69,7 @@ impl LoggedChange {
     pub(super) fn applied(&self) -> Option<&AppliedIncrement> {
         match self {
             LoggedChange::Applied(applied) => Some(applied),
-            LoggedChange::Emptied(_) | LoggedChange::WindowsReset(_) => None,
+            LoggedChange::Emptied(_) | LoggedChange::WindowsReset(_) | LoggedChange::Divided(_) => None,
         }
     }
 }
@@ -78,9 +81,13 @@ pub(super) enum ReplayOutcome {
     Fenced,
 }
 
-/// The replayed log of one shard.
-#[derive(Debug, Default)]
+/// The replayed log of one shard. That of a child begins with all that its ancestors did, also to keys of other shards.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Replay {
+    /// The split entry of its parent; 0 for a founding shard.
+    pub(super) origin: Index,
+    /// Resolve reports no increments for requests up to this entry, because another shard reports them.
+    pub(super) reported_elsewhere_up_to: Index,
     /// What each entry did.
     pub(super) entries: Vec<(Index, Vec<LoggedChange>)>,
     /// Which list of namespaces the shard knows from an entry on.
@@ -102,6 +109,21 @@ pub(super) struct Replay {
 }
 
 impl Replay {
+    /// What the shard did itself, without the entries of its ancestors.
+    pub(super) fn own_changes(&self) -> impl Iterator<Item = &LoggedChange> {
+        self.entries.iter().filter(|(index, _)| *index > self.origin).flat_map(|(_, changes)| changes)
+    }
+
+    /// The beginning of a child. The split entry has this index.
+    fn child(&self, map: &ClusterMap, shard: ShardId, index: Index) -> Replay {
+        let mut child = Replay { origin: index, repeats: 0, expired: 0, ..self.clone() };
+        child.entries.push((index, vec![LoggedChange::Divided(shard)]));
+        if map.is_upper_child(shard) {
+            child.reported_elsewhere_up_to = index;
+        }
+        child
+    }
+
     /// Whether each entry with increments has a time.
     pub(super) fn has_times(&self) -> bool {
         let has_time = |(index, items): &(Index, Vec<LoggedChange>)| {
@@ -211,18 +233,19 @@ impl Replay {
 ///
 /// # Errors
 /// An entry cannot be read, or the meta shard's log breaks a rule.
-pub(super) fn replay_logs(records: &[Record]) -> Result<BTreeMap<ShardId, Replay>, String> {
-    let (found, meta) = replay_entries(records)?;
+pub(super) fn replay_logs(map: &ClusterMap, records: &[Record]) -> Result<BTreeMap<ShardId, Replay>, String> {
+    let (found, meta) = replay_entries(map, records)?;
     meta.check()?;
     Ok(found)
 }
 
-/// Replays entries of one counting shard by themselves.
-pub(super) fn replay_shard(entries: &[Record]) -> Result<Replay, String> {
-    Ok(replay_entries(entries)?.0.into_values().next().unwrap_or_default())
+/// Replays entries of one counting shard and of its ancestors. They may end before the shard begins.
+pub(super) fn replay_shard(map: &ClusterMap, shard: ShardId, entries: &[Record]) -> Result<Replay, String> {
+    let (mut found, _) = replay_entries(map, entries)?;
+    Ok(std::iter::once(shard).chain(map.ancestors_of(shard)).find_map(|one| found.remove(&one)).unwrap_or_default())
 }
 
-fn replay_entries(records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, ReplayMeta), String> {
+fn replay_entries(map: &ClusterMap, records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, ReplayMeta), String> {
     let mut found: BTreeMap<ShardId, Replay> = BTreeMap::new();
     let mut meta = ReplayMeta::default();
     for record in records {
@@ -246,11 +269,18 @@ fn replay_entries(records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, Repl
                 let gone = replay.tables.delete(&expired)?;
                 replay.entries.push((*index, gone.into_iter().map(LoggedChange::Emptied).collect()));
             }
+            Command::Split => {
+                let parent = found.entry(*shard).or_default();
+                let children = map.children_of(*shard).ok_or_else(|| format!("shard {shard} cannot be split"))?;
+                let children = children.map(|child| (child, parent.child(map, child, *index)));
+                parent.entries.push((*index, Vec::new()));
+                found.extend(children);
+            }
             Command::Meta(batch) => meta.batch(batch)?,
-            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Split if *shard != ShardId::META => {
+            Command::NoOp | Command::Configuration | Command::Check(_) if *shard != ShardId::META => {
                 found.entry(*shard).or_default().entries.push((*index, Vec::new()));
             }
-            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Split | Command::Map(_) => {}
+            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Map(_) => {}
         }
     }
     Ok((found, meta))

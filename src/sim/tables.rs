@@ -21,7 +21,7 @@ const LATE_SECONDS: u64 = 40;
 const GRACE_SECONDS: u64 = 50;
 
 /// The tables of a shard.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ReplayTables {
     revision: Revision,
     last: NamespaceId,

@@ -11,15 +11,18 @@ mod damage;
 mod truth;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::host::MemoryDir;
 use super::ledger::Ledger;
+use super::lineage::of_relatives;
 use super::report::Report;
 use crate::backup::{Block, Header, Item, Reader, Selection, SourceId, Summary, Table};
+use crate::cluster::PresentMap;
 use crate::counters::Pool;
 use crate::store::StoreConfig;
 use crate::store::salvage::{Salvage, SalvageConfig};
-use crate::types::ids::{NodeId, ShardId, StoreId};
+use crate::types::ids::{KeyHash, NodeId, ShardId, StoreId};
 use crate::types::prng::Prng;
 use crate::wal::WalIdentity;
 use truth::{TrueLog, TrueStore};
@@ -61,7 +64,7 @@ impl Drill<'_> {
         let summaries = nodes.iter().map(|node| Summary::read(&node.file[..]).map_err(|error| error.to_string()));
         let summaries: Vec<_> = summaries.collect::<Result<_, _>>()?;
         let selection = Selection::of(&summaries).map_err(|error| error.to_string())?;
-        check_restored_counts(&nodes, &selection)?;
+        check_restored_counts(self.config.founding_map.routing_seed, &nodes, &selection)?;
         if !self.damages_files {
             self.check_choice(&nodes, &selection)?;
         }
@@ -97,7 +100,7 @@ impl Drill<'_> {
             for replica in &store.replicas {
                 let counts = (replica.shard != ShardId::META).then(|| ranges.next()).flatten();
                 let committed = (!self.is_single).then(|| self.ledger.entries(replica.shard));
-                let compared = truth.check(replica, counts.as_ref(), committed).map_err(located)?;
+                let compared = truth.check(founding_map, replica, counts.as_ref(), committed).map_err(located)?;
                 let has_lost = replica.freshness.entries_lost > 0;
                 self.report.salvages_compared += u64::from(compared);
                 self.report.lossy_salvages_compared += u64::from(compared && has_lost);
@@ -112,8 +115,12 @@ impl Drill<'_> {
             let Some(source) = span.source else { continue };
             let range = selection.range(source);
             let (shard, last) = (range.shard, range.freshness.last);
-            let committed = self.ledger.entries(shard);
-            let logs = || nodes.iter().filter_map(|node| node.logs.get(&shard)).flatten();
+            // A parent may be the source of hashes that its descendants have now.
+            let map = &self.config.founding_map;
+            let present = PresentMap::with_splits(Arc::clone(map), self.ledger.splits());
+            let owner = shard.max(present.shard_of(span.first));
+            let committed = self.ledger.entries(owner);
+            let logs = || nodes.iter().flat_map(|node| of_relatives(map, owner, &node.logs)).flatten();
             let chosen = logs().find(|log| log.last == last).ok_or("the chosen source has no survivor's log")?;
             let has = chosen.entries_among(committed);
             // An entry of an earlier term may have been committed after the chosen log's term (Raft's figure 8). The
@@ -152,14 +159,17 @@ fn read_ranges(file: &[u8], filter: impl Fn(usize, &mut Block)) -> Result<Vec<Co
     }
 }
 
-fn check_restored_counts(nodes: &[SalvagedNode], selection: &Selection<'_>) -> Result<(), String> {
+fn check_restored_counts(seed: u64, nodes: &[SalvagedNode], selection: &Selection<'_>) -> Result<(), String> {
     for (file, node) in nodes.iter().enumerate() {
         let restored = read_ranges(&node.file, |range, block| selection.filter(SourceId { file, range }, block))?;
         for (range, (mut expected, restored)) in
             read_ranges(&node.file, |_, _| {})?.into_iter().zip(restored).enumerate()
         {
-            let is_chosen = selection.spans.iter().any(|span| span.source == Some(SourceId { file, range }));
-            expected.retain(|(table, _), _| is_chosen && selection.includes(file, *table));
+            let chosen = || selection.spans.iter().filter(|span| span.source == Some(SourceId { file, range }));
+            expected.retain(|(table, key), _| {
+                let hash = KeyHash::of(table.scope.namespace.routing_seed(seed), key);
+                chosen().any(|span| (span.first..=span.last).contains(&hash)) && selection.includes(file, *table)
+            });
             if restored != expected {
                 return Err(format!("range {range} of file {file} restores {restored:?}, and not {expected:?}"));
             }

@@ -1,11 +1,15 @@
 //! What a store had before the damage, and whether salvage reports that truthfully.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use super::Counts;
+use crate::cluster::ClusterMap;
 use crate::counters::simple::updated;
+use crate::raft::configuration::SPLIT;
 use crate::sim::host::MemoryDir;
 use crate::sim::ledger::Ledger;
+use crate::sim::lineage::{is_split_entry, owns};
 use crate::sim::replay::{LoggedChange, Replay, replay_shard};
 use crate::sim::tables::TableKey;
 use crate::store::salvage::{SalvagedReplica, SalvagedStore};
@@ -14,7 +18,7 @@ use crate::wal::segment::SegmentEnd;
 use crate::wal::tolerant::{Found, TolerantLog};
 use crate::wal::{LogSummary, Record, WalConfig, WalIdentity};
 
-/// The log of a replica from entry 1 on, committed or not.
+/// The log of a replica from entry 1 on, committed or not. A split entry of its shard is the last.
 #[derive(Default)]
 pub(super) struct TrueLog {
     pub(super) last: EntryId,
@@ -54,24 +58,35 @@ impl TrueStore {
                 Record::ReceivedCheckpoint { .. } | Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } => {
                     entries.clear();
                 }
-                Record::Split { entry, .. } => entries.retain(|index, _| *index < entry.index),
+                Record::Split { shard, entry: EntryId { index, term }, children, .. } => {
+                    let split = Record::Entry { shard, term, index, commit: index, payload: Rc::new(SPLIT.to_vec()) };
+                    entries.split_off(&index);
+                    entries.insert(index, (position.lsn, split));
+                    let inherited = entries.clone();
+                    found.extend(children.map(|child| (child, inherited.clone())));
+                }
                 Record::HardState { .. } | Record::Checkpoint { .. } => {}
             }
             Ok(())
         });
         let recovered = recovered.map_err(|error| error.to_string())?;
         let mut logs = BTreeMap::new();
-        for (shard, group) in recovered.groups.into_iter().filter(|(_, group)| group.last_index > Index(0)) {
+        for (shard, group) in
+            recovered.groups.into_iter().filter(|(_, group)| group.last_index > Index(0) && !group.is_split)
+        {
             let own = found.remove(&shard).unwrap_or_default();
             let entry = |index: u64| {
                 let entry = own.get(&Index(index)).map(|(_, entry)| entry);
                 entry.or_else(|| ledger.entries(shard).get(index as usize - 1)).cloned()
             };
             let entries = (1..=group.last_index.0).map(entry).collect::<Option<_>>();
-            let entries =
+            let mut entries: Vec<Record> =
                 entries.ok_or_else(|| format!("the log of shard {shard} begins after the committed entries"))?;
             let on_disk = own.iter().map(|(index, (lsn, _))| (*index, *lsn)).collect();
-            let last = EntryId { index: group.last_index, term: group.last_term };
+            if let Some(split) = entries.iter().position(|entry| entry.shard() == shard && is_split_entry(entry)) {
+                entries.truncate(split + 1);
+            }
+            let last = EntryId { index: Index(entries.len() as u64), term: entries.last().map_or(Term(0), term_of) };
             logs.insert(shard, TrueLog { last, entries, on_disk });
         }
         Ok(TrueStore { logs, end: recovered.end })
@@ -101,6 +116,7 @@ impl TrueStore {
     /// whether the counts could be compared.
     pub(super) fn check(
         &self,
+        map: &ClusterMap,
         replica: &SalvagedReplica,
         counts: Option<&Counts>,
         committed: Option<&[Record]>,
@@ -117,7 +133,7 @@ impl TrueStore {
         let lacks_all_missing = freshness.entries_lost >= missing.len() as u64;
         if let Some(time) = freshness.complete_before {
             let intact = missing.first().filter(|_| lacks_all_missing).map_or(last.index.0, |first| first.0 - 1);
-            let times = replay_shard(&committed[..committed.len().min(intact as usize)])?.times;
+            let times = replay_shard(map, shard, &committed[..committed.len().min(intact as usize)])?.times;
             if !times.values().any(|other| *other == time) {
                 return Err(format!("shard {shard}: no committed entry up to {intact} has the time {time}"));
             }
@@ -137,35 +153,43 @@ impl TrueStore {
         let is_exact =
             to < lost.first().copied().unwrap_or(last.index.next()) && lost.len() as u64 == freshness.entries_lost;
         match counts.filter(|_| is_exact) {
-            Some(counts) => compare_counts(entries, &lost, counts).map_err(|what| format!("shard {shard}: {what}")),
+            Some(counts) => {
+                compare_counts((map, shard), entries, &lost, counts).map_err(|what| format!("shard {shard}: {what}"))
+            }
             None => Ok(false),
         }
     }
 }
 
 /// Checks that the counts are those of the entries that were not lost. Returns false if they cannot be predicted.
-fn compare_counts(entries: &[Record], lost: &BTreeSet<Index>, counts: &Counts) -> Result<bool, String> {
-    let mut replay = replay_shard(entries)?;
+fn compare_counts(
+    (map, shard): (&ClusterMap, ShardId),
+    entries: &[Record],
+    lost: &BTreeSet<Index>,
+    counts: &Counts,
+) -> Result<bool, String> {
+    let mut replay = replay_shard(map, shard, entries)?;
     // Salvage then guesses which namespaces exist.
     if lost.iter().any(|index| replay.namespaces.contains_key(index)) {
         return Ok(false);
     }
     if !lost.is_empty() {
-        let left = (1..).zip(entries).filter(|(index, _)| !lost.contains(&Index(*index)));
-        replay = replay_shard(&left.map(|(_, entry)| entry.clone()).collect::<Vec<_>>())?;
+        let left = (1..).zip(entries).filter(|(index, entry)| !lost.contains(&Index(*index)) || is_split_entry(entry));
+        replay = replay_shard(map, shard, &left.map(|(_, entry)| entry.clone()).collect::<Vec<_>>())?;
     }
     let found =
         counts.iter().map(|((table, key), count)| (((table.scope.namespace, table.scope.period), &key[..]), *count));
-    let (found, expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(&replay));
+    let (found, expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(map, &replay));
     if found == expected { Ok(true) } else { Err(format!("the counts are {found:?}, and not {expected:?}")) }
 }
 
-fn counts_of(replay: &Replay) -> BTreeMap<(TableKey, &[u8]), i64> {
-    let mut counts = BTreeMap::new();
+fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), i64> {
+    let mut counts = BTreeMap::<(TableKey, &[u8]), i64>::new();
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
         match change {
             LoggedChange::Emptied(emptied) => counts.retain(|(table, _), _| table != emptied),
             LoggedChange::WindowsReset(_) => {}
+            LoggedChange::Divided(child) => counts.retain(|(table, key), _| owns(map, *child, table.0, key)),
             LoggedChange::Applied(item) => {
                 let key = (item.table, &item.key[..]);
                 let before = counts.remove(&key);

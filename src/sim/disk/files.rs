@@ -10,6 +10,11 @@ use crate::types::limits::WAL_SECTOR_BYTES;
 use crate::wal::{AlignedBuffer, CheckpointFile, DiskError, SegmentDir};
 
 impl SimDisk {
+    /// The checkpoint files in its directory.
+    pub(in crate::sim) fn checkpoint_files(&self) -> Vec<CheckpointFile> {
+        self.checkpoints.iter().filter_map(|(name, _)| CheckpointFile::parse(name)).collect()
+    }
+
     /// Starts a file operation. Returns the data of a write, whose sectors reach the file one by one from now on. The
     /// file is extended at once, if there is room.
     pub(super) fn begin_write(&mut self, action: &FileAction) -> Option<PendingWrite> {
@@ -133,7 +138,7 @@ impl StoreDir for SimDisk {
 impl CheckpointDir for SimDisk {
     fn list(&mut self) -> Result<Vec<CheckpointFile>, DiskError> {
         self.count_call()?;
-        Ok(self.checkpoints.iter().filter_map(|(name, _)| CheckpointFile::parse(name)).collect())
+        Ok(self.checkpoint_files())
     }
 
     fn read(&mut self, file: CheckpointFile, offset: u64, into: &mut AlignedBuffer) -> Result<(), DiskError> {

@@ -92,13 +92,7 @@ impl World {
     /// A random application takes its next step.
     pub(super) fn application_step(&mut self) -> Result<(), String> {
         let position = self.prng.below(self.applications.len() as u64) as usize;
-        if self.applications[position].client.is_none() {
-            let endpoints: Vec<String> = (1..=self.sites()).map(|port| format!("store:{port}")).collect();
-            let client = Client::new(Config::new(&endpoints), self.prng.bits());
-            let application = &mut self.applications[position];
-            application.client = Some(client);
-            application.life += 1;
-        }
+        self.start_client(position);
         let application = &self.applications[position];
         if application.waiting.len() >= WAITING_MAX {
             return self.application_ticks(position);
@@ -147,6 +141,26 @@ impl World {
                 self.submit(position, op, OpPurpose::Op(number))
             }
         }
+    }
+
+    /// Gives an application a client, unless it has one.
+    fn start_client(&mut self, position: usize) {
+        if self.applications[position].client.is_none() {
+            let endpoints: Vec<String> = (1..=self.sites()).map(|port| format!("store:{port}")).collect();
+            let client = Client::new(Config::new(&endpoints), self.prng.bits());
+            let application = &mut self.applications[position];
+            application.client = Some(client);
+            application.life += 1;
+        }
+    }
+
+    /// An application sends this request in its session.
+    #[cfg(test)]
+    pub(super) fn submit_exactly_once(&mut self, position: usize, ask: ClientRequest) -> Result<(), String> {
+        self.start_client(position);
+        let op = ask.operation(Delivery::ExactlyOnce);
+        let number = self.model.ask(ask);
+        self.submit(position, op, OpPurpose::Op(number))
     }
 
     /// Sends the next request of the named session. The next holder of the session sends the same requests.

@@ -3,7 +3,8 @@
 //! - every store of the cluster knows the same nodes, settings, level and namespaces;
 //! - no shard keeps the deduplication window of a session that is over;
 //! - there is no *orphan*, a replica that is no member of its group;
-//! - there is no *ghost*, a member that has no replica or whose node was removed.
+//! - there is no *ghost*, a member that has no replica or whose node was removed;
+//! - no store has a replica, the log or a checkpoint of a shard that was split.
 
 use super::World;
 use crate::raft::Group;
@@ -21,7 +22,8 @@ impl World {
         let check = |world: &World| {
             world.check_rosters()?;
             world.check_windows(&over)?;
-            (0..=world.shards as u32).try_for_each(|shard| world.check_members(ShardId(shard)))
+            world.shards().try_for_each(|shard| world.check_members(shard))?;
+            world.present_stores().try_for_each(|(site, store)| world.check_parents_are_gone(site, store))
         };
         self.report.waited_for_rest += u64::from(check(self).is_err());
         self.fast_forward("the world does not come to rest", |world| check(world).is_ok())
@@ -46,14 +48,17 @@ impl World {
             return Ok(());
         }
         let state = self.cluster_state().filter(|state| !state.is_empty()).ok_or("there is no controller")?;
+        if !self.are_splits_done(state) {
+            return Err("the controller does not know of a split, or wants more".into());
+        }
         if let Some(revision) = state.namespaces().unsettled() {
             return Err(format!("the clear or drop of revision {revision} is not settled"));
         }
         for (site, store) in self.present_stores().filter(|(site, _)| state.find(self.location(*site).node).is_some()) {
             let known = store.known_cluster();
             let is_equal = known.nodes().eq(state.nodes())
-                && (known.settings(), known.level(), known.namespaces())
-                    == (state.settings(), state.level(), state.namespaces());
+                && (known.settings(), known.level(), known.namespaces(), known.splits())
+                    == (state.settings(), state.level(), state.namespaces(), state.splits());
             if !is_equal {
                 let (known, latest) = (known.nodes_revision(), state.nodes_revision());
                 return Err(format!(

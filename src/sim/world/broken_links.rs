@@ -59,7 +59,7 @@ impl World {
         self.settle()?;
         self.come_to_rest()?;
         self.sites_of(nodes).into_iter().try_for_each(|site| self.check_serves(site))?;
-        let shard = ShardId(1);
+        let Some(shard) = self.shards().nth(1) else { return Ok(()) };
         let has_three_voters = |group: &Group| {
             let members = group.configuration().1.members();
             members.len() == 3 && members.iter().all(|member| member.incoming)

@@ -66,11 +66,11 @@ impl World {
     /// How many shards a store leads.
     fn leader_count(&self, site: usize) -> usize {
         let process = self.nodes[site / self.stores].process.as_ref();
-        let leads = |shard: &u32| {
+        let leads = |shard: &ShardId| {
             let store = process.map(|process| &process.stores[site % self.stores].store);
-            store.and_then(|store| store.group(ShardId(*shard))).is_some_and(|group| group.is_leader())
+            store.and_then(|store| store.group(*shard)).is_some_and(|group| group.is_leader())
         };
-        (0..=self.shards as u32).filter(leads).count()
+        self.shards().filter(leads).count()
     }
 
     /// Increments new keys, and waits for the answer.

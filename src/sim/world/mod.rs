@@ -7,6 +7,7 @@
 //! | `node` | server processes: loop iterations of their stores, crashes, restarts |
 //! | `peers` | the network between nodes and its faults; moves of groups; checks that all replicas agree |
 //! | `operators` | changes of the cluster: nodes that join, leave and are removed |
+//! | `splits` | shards that split, during faults and afterwards |
 //! | `raw_clients` | clients that speak the wire protocol, never retry, and see every answer |
 //! | `network` | client connections, which delay, split and lose bytes; duplicates of requests that arrive much later |
 //! | `full_disk` | the last phase of some runs: one disk is full, and the others have room |
@@ -54,6 +55,7 @@ mod operators;
 mod peers;
 mod raw_clients;
 mod resizing;
+mod splits;
 mod users;
 mod windows;
 
@@ -97,6 +99,8 @@ use node::{Core, Process, SimNode};
 use old_disks::OldDisks;
 use peers::Peers;
 use raw_clients::RawClient;
+use splits::Splits;
+pub use splits::seed_with_splits;
 use users::Admins;
 
 const CLUSTER: ClusterId = ClusterId(0x5eed);
@@ -122,8 +126,7 @@ pub struct World {
     /// Stores of each node.
     stores: usize,
     peers: Peers,
-    /// The shards that hold counters are 1 to this.
-    shards: u64,
+    splits: Splits,
     raw_clients: Vec<RawClient>,
     admins: Admins,
     applications: Vec<Application>,
@@ -193,12 +196,15 @@ pub fn run_sabotaged(seed: u64, sabotage: Sabotage) -> Result<Report, Violation>
 }
 
 /// Runs worlds with an injected bug until one notices it, `runs_max` at most. Bugs that a single node can show are
-/// searched for in worlds of one node, the others in clusters.
+/// searched for in worlds of one node, bugs of splits in worlds with splits, and the others in clusters.
 #[must_use]
 pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
     let of_one_node = mutant::NODE.contains(mutant);
-    let seeds = (first..).filter(|seed| has_one_node(*seed) == of_one_node).take(runs_max as usize);
-    mutant::search(mutant, seeds, |seed| match run(seed) {
+    let seed = |number| match mutant::SPLITS.contains(mutant) {
+        true => Some(seed_with_splits(number)),
+        false => (has_one_node(number) == of_one_node).then_some(number),
+    };
+    mutant::search(mutant, (first..).filter_map(seed).take(runs_max as usize), |seed| match run(seed) {
         Ok(report) => (report.events, None),
         Err(violation) => (violation.event, Some(violation.what)),
     })
@@ -243,7 +249,7 @@ impl World {
                 memory_bytes_max,
             })
             .collect();
-        let config = store_config(&mut prng, map, (copies + spare, stores), levels.present);
+        let config = store_config(&mut prng, Arc::clone(&map), (copies + spare, stores), levels.present);
         let founders = copies;
         let workload = Workload::new(&mut prng, levels.last);
         let (raw, real) = (prng.below(4), 1 + prng.below(4));
@@ -257,7 +263,7 @@ impl World {
             nodes,
             stores,
             peers: Peers::new(&mut Prng::new(mix(seed ^ 0xfeed))),
-            shards: u64::from(shards),
+            splits: Splits::new(seed, Arc::clone(&map), levels.last),
             raw_clients: Vec::new(),
             admins: Admins::new(Prng::new(mix(seed ^ 0xad31)), levels.last >= FormatLevel::CALLS),
             applications: Vec::new(),
@@ -271,7 +277,7 @@ impl World {
             is_about_namespaces: false,
             backups: Backups::default(),
             model: Model::default(),
-            ledger: Ledger::default(),
+            ledger: Ledger::new(map),
             encoder: Encoder::new(),
             is_healed: false,
             clocks: Clocks::default(),
@@ -332,6 +338,7 @@ impl World {
         self.report.virtual_micros = self.now.0;
         (self.report.repeats, self.report.expired) = self.model.copies();
         (self.report.scans, self.report.emptied) = (self.model.whole_scans, self.model.tables_emptied());
+        (self.report.splits, self.report.split_worlds) = (self.splits.count(), self.splits.count().min(1));
         self.report.newest_worlds = u64::from(self.levels.present == FormatLevel::NEWEST);
         match outcome {
             Ok(()) => Ok(self.report),
@@ -346,9 +353,7 @@ impl World {
         }
         self.begin_with_namespaces()?;
         self.upgrade_during_faults(events / 2)?;
-        for _ in 0..events {
-            self.event()?;
-        }
+        self.run_with_faults(events)?;
         self.heal()?;
         self.fast_forward("the upgrade cannot be finalized", |world| !world.levels.is_upgrading())?;
         let keys: Vec<Vec<u8>> = self.workload.keys().to_vec();
@@ -393,6 +398,9 @@ impl World {
             self.settle()?;
         }
         self.rebuild_sometimes()?;
+        if self.splits.count() > 0 {
+            self.read_all_tables()?;
+        }
         self.check_at_end()
     }
 
@@ -493,9 +501,8 @@ impl World {
     /// Whether every shard has a leader that can commit, and every replica on a running node has applied all committed
     /// entries.
     fn agree(&self) -> bool {
-        let shards = (0..=self.shards as u32).map(ShardId);
         !self.is_cluster()
-            || shards.into_iter().all(|shard| {
+            || self.shards().all(|shard| {
                 let known = self.ledger.entries(shard).len() as u64;
                 let stores =
                     self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.stores);
@@ -530,7 +537,7 @@ impl World {
         for (site, core) in
             self.nodes.iter().flat_map(|node| node.process.iter()).flat_map(|one| &one.stores).enumerate()
         {
-            for shard in (0..=self.shards as u32).map(ShardId) {
+            for shard in self.shards() {
                 let Some(group) = core.store.group(shard) else { continue };
                 let known = self.ledger.entries(shard).len();
                 if group.applied().0 as usize != known || group.campaigns() {
@@ -543,7 +550,7 @@ impl World {
             }
         }
         for core in self.nodes.iter().flat_map(|node| node.process.iter()).flat_map(|one| &one.stores) {
-            for group in (0..=self.shards as u32).filter_map(|shard| core.store.group(ShardId(shard))) {
+            for group in self.shards().filter_map(|shard| core.store.group(shard)) {
                 for peer in group.peers().filter(|peer| peer.matched < group.applied()) {
                     let configuration = group.configuration();
                     text +=
@@ -568,7 +575,7 @@ impl World {
             let Some(process) = &self.nodes[node].process else { continue };
             process.stores.iter().try_for_each(|core| self.check_state(&core.store))?;
         }
-        self.model.check(&self.ledger.records())
+        self.model.check(&self.config.founding_map, &self.ledger.records())
     }
 
     fn is_cluster(&self) -> bool {
@@ -592,6 +599,7 @@ impl World {
     fn event(&mut self) -> Result<(), String> {
         self.report.events += 1;
         self.drill_sometimes()?;
+        self.split_event()?;
         let site = self.prng.below(self.sites() as u64) as usize;
         self.users_event(site)?;
         if self.is_cluster() && self.prng.chance(2, 3) {
@@ -620,7 +628,7 @@ impl World {
             82..=87 => self.time_passes()?,
             88..=99 => self.application_step()?,
             100..=101 if self.levels.is_upgrading() => self.continue_upgrade()?,
-            102 if self.mistakes_disks && !self.is_healed => match self.prng.below(32) {
+            102 if self.mistakes_disks && self.has_faults() => match self.prng.below(32) {
                 0 => self.lose_disks(site / self.stores)?,
                 1..=16 => self.mistake_disks()?,
                 _ => {}
@@ -628,7 +636,7 @@ impl World {
             100..=150 => self.socket_event()?,
             151..=156 if !self.is_healed => self.deliver_delayed_duplicate(),
             157 if !self.is_healed && self.prng.chance(1, 4) => self.application_crashes()?,
-            158.. if !self.is_healed && self.prng.chance(1, 6) => {
+            158.. if self.has_faults() && self.prng.chance(1, 6) => {
                 let power = self.prng.chance(1, 2);
                 self.crash(site / self.stores, power)?;
             }
@@ -656,11 +664,11 @@ impl World {
                     self.open(node)?;
                 }
             }
-            97 if !self.is_healed && self.prng.chance(1, self.partition_odds) => self.change_partition(),
+            97 if self.has_faults() && self.prng.chance(1, self.partition_odds) => self.change_partition(),
             98 if self.has_controller() => self.operate_sometimes(),
             98 if self.prng.chance(1, self.move_odds) => {
                 if self.is_healed {
-                    let shard = ShardId(self.prng.below(self.shards + 1) as u32);
+                    let shard = self.random_shard();
                     self.announce_placement(shard);
                 } else if self.nodes.len() > self.config.founding_map.meta.len() {
                     self.request_move();
@@ -681,7 +689,7 @@ impl World {
     }
 
     fn time_passes(&mut self) -> Result<(), String> {
-        let long = self.prng.chance(1, if self.is_cluster() { 400 } else { 40 }) && !self.is_healed;
+        let long = self.prng.chance(1, if self.is_cluster() { 400 } else { 40 }) && self.has_faults();
         // In a cluster the steps are short, so that heartbeats arrive in time.
         let most = if self.is_cluster() { 12_000 } else { 300_000 };
         let micros = if long { REQUEST_WAIT_MICROS_MAX + 1 } else { 1 + self.prng.below(most) };
@@ -691,7 +699,7 @@ impl World {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
             self.disturb_clocks(node);
         }
-        if !self.is_healed && self.prng.chance(1, 12) {
+        if self.has_faults() && self.prng.chance(1, 12) {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
             self.suspend_process(node);
         }

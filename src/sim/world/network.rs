@@ -147,6 +147,12 @@ impl World {
         }
     }
 
+    /// Lets the connections of a healed world deliver what they have.
+    #[cfg(test)]
+    pub(super) fn deliver_to_sockets(&mut self) -> Result<(), String> {
+        (0..40 * self.network.sockets.len()).try_for_each(|_| self.socket_event())
+    }
+
     /// The client is gone. What it had sent may still reach the server, or is lost.
     fn client_closed(&mut self, position: usize) -> Result<(), String> {
         if !self.network.sockets[position].to_server.is_empty() && self.prng.chance(9, 10) {

@@ -13,6 +13,7 @@ use crate::cluster::state::ClusterState;
 use crate::counters::Pool;
 use crate::gateway::{ConnectionId, Gateway, GatewayConfig};
 use crate::sim::disk::SimDisk;
+use crate::sim::lineage::check_cover;
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
 use crate::store::checkpoint::CheckpointNotice;
@@ -267,7 +268,12 @@ impl World {
         }
         for notice in output.notices {
             match &notice {
-                CheckpointNotice::Completed { .. } => self.report.checkpoints += 1,
+                CheckpointNotice::Completed { .. } => {
+                    self.report.checkpoints += 1;
+                    if self.core(site).is_some_and(|core| core.store.retained_parents().next().is_some()) {
+                        self.aim_fault_sometimes(node);
+                    }
+                }
                 CheckpointNotice::Failed { .. } => self.report.checkpoints_failed += 1,
                 CheckpointNotice::ReserveFailed { .. } => {}
             }
@@ -311,6 +317,7 @@ impl World {
         for broadcast in &output.broadcasts {
             let Broadcast::Cluster(nodes) = broadcast else { continue };
             self.note(&format!("store {site} learns of revision {} of the nodes", nodes.nodes_revision()));
+            self.check_logged_splits(nodes)?;
             self.save_cluster(node, nodes);
             self.check_level(node, nodes.level(), "a cluster state")?;
         }
@@ -374,6 +381,12 @@ impl World {
         {
             self.finalize_answered(&reply);
             return Ok(());
+        }
+        if frame.kind == FrameKind::AttachSessionReply as u8
+            && let Ok(Reply::AttachSession(reply)) = decode_reply(frame.kind, frame.payload)
+        {
+            let shards = reply.parts.iter().map(|part| part.shard);
+            check_cover(&self.config.founding_map, shards).map_err(|what| format!("a session is attached: {what}"))?;
         }
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
         if let Some(number) = process.numbers.remove(&(connection, frame.request_id)) {
@@ -573,6 +586,7 @@ impl World {
             disk.restore_flipped_bit();
             check_restored(place, &found, flipped)?;
             self.report.restored(&found);
+            self.report.starts_with_parents += u64::from(store.retained_parents().next().is_some());
             let recovered = found.log;
             ends.extend(recovered.groups.clone());
             self.report.torn_tails += u64::from(recovered.case == RecoveryCase::TornTail);
@@ -589,8 +603,9 @@ impl World {
         if is_alone {
             self.ledger.add(&records)?;
             self.ledger.check_ends(&ends)?;
+            self.splits.note(self.ledger.splits());
         }
-        self.model.check(&self.ledger.records())?;
+        self.model.check(&self.config.founding_map, &self.ledger.records())?;
         for core in &stores {
             self.check_state(&core.store)?;
         }
@@ -611,9 +626,10 @@ impl World {
     }
 }
 
-/// Whether an entry is in both checkpoints of its shard.
+/// Whether an entry is in both checkpoints of its shard, or its shard was split.
 fn is_released(groups: &BTreeMap<ShardId, GroupState>, record: &Record) -> bool {
-    let released = |shard| groups.get(shard).map_or(Index(0), |group| group.kept.released());
+    let up_to = |group: &GroupState| group.split_entry().map_or(group.kept.released(), |split| split.index);
+    let released = |shard| groups.get(shard).map_or(Index(0), up_to);
     matches!(record, Record::Entry { shard, index, .. } if *index <= released(shard))
 }
 

@@ -64,7 +64,7 @@ impl World {
 
     /// Operators ask for changes while there are faults, and repeat what was not answered.
     pub(super) fn operate_sometimes(&mut self) {
-        if self.asked_change.is_some() || !self.is_healed && self.prng.chance(1, self.move_odds) {
+        if self.asked_change.is_some() || self.has_faults() && self.prng.chance(1, self.move_odds) {
             self.operate();
         }
     }
@@ -99,6 +99,10 @@ impl World {
 
     /// Chooses a random change. Most are possible.
     fn choose_change(&mut self) -> ClusterChange {
+        if let Some(change) = self.choose_more_shards() {
+            self.report.planned_splits += 1;
+            return change;
+        }
         let random = self.prng.below(self.nodes.len() as u64) as usize;
         let state = self.cluster_state().cloned().unwrap_or_default();
         let number = match state.find(self.nodes[random].id) {
@@ -203,7 +207,7 @@ impl World {
             None => self.config.founding_map.locations_of(shard).len() >= copies,
         };
         let leaving = state.nodes().any(|(_, node)| node.state == NodeState::Leaving);
-        !leaving && (0..=self.shards as u32).map(ShardId).all(is_done)
+        !leaving && self.shards().all(is_done) && self.are_splits_done(state)
     }
 }
 

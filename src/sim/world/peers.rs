@@ -128,9 +128,14 @@ impl Peers {
         self.cut.extend((!one_way).then_some((to, from)));
     }
 
+    /// All links work again.
+    pub(super) fn end_partition(&mut self) {
+        self.cut.clear();
+    }
+
     /// From now on the network loses and repeats nothing.
     pub(super) fn heal(&mut self) {
-        self.cut.clear();
+        self.end_partition();
         (self.lost, self.repeated) = (0, 0);
     }
 }
@@ -279,6 +284,7 @@ impl World {
     /// A store answers a part.
     pub(super) fn answer_part(&mut self, site: usize, reply: PartReply) {
         self.note_window_answered(&reply);
+        self.report.parts_split += u64::from(matches!(reply.body, PartAnswer::Split { .. }));
         self.report.memory_full += u64::from(matches!(reply.body, PartAnswer::Refused { code: ErrorCode::MemoryFull }));
         let (from, to) = (self.location(site), reply.ticket.origin);
         if from.node != to.node {
@@ -338,6 +344,12 @@ impl World {
             return Ok(());
         }
         self.receive(Packet { from, to, content })
+    }
+
+    /// Delivers all messages that are under way, without faults.
+    #[cfg(test)]
+    pub(super) fn deliver_packets_in_order(&mut self) -> Result<(), String> {
+        std::mem::take(&mut self.peers.packets).into_iter().try_for_each(|packet| self.receive(packet))
     }
 
     fn receive(&mut self, Packet { from, to, content }: Packet) -> Result<(), String> {
@@ -400,7 +412,7 @@ impl World {
     /// Partitions the network, or heals it.
     pub(super) fn change_partition(&mut self) {
         if self.prng.chance(1, 2) {
-            self.peers.cut.clear();
+            self.peers.end_partition();
             return self.note("the network is whole");
         }
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
@@ -415,7 +427,7 @@ impl World {
             // A single node is isolated, or the nodes are divided at random.
             0 => {
                 // Mostly the leader of some shard.
-                let shard = ShardId(self.prng.below(self.shards + 1) as u32);
+                let shard = self.random_shard();
                 let leads = |node: &SimNode| {
                     let stores = node.process.iter().flat_map(|process| &process.stores);
                     stores.filter_map(|core| core.store.group(shard)).any(|group| group.is_leader())
@@ -440,7 +452,7 @@ impl World {
 
     /// An operator moves a shard to other nodes, or repeats the request.
     pub(super) fn request_move(&mut self) {
-        let shard = ShardId(self.prng.below(self.shards + 1) as u32);
+        let shard = self.random_shard();
         if !self.peers.placements.contains_key(&shard) || self.prng.chance(1, 8) {
             let copies = self.config.founding_map.locations_of(shard).len();
             let mut nodes: Vec<usize> = (0..self.nodes.len()).collect();
@@ -482,6 +494,7 @@ impl World {
         let Some(core) = self.core(site) else { return Ok(()) };
         let applied = core.store.take_applied_entries();
         applied.iter().try_for_each(|(_, entry)| self.check_entry_level(site / self.stores, entry))?;
+        self.splits.note(applied.iter().filter(|(_, entry)| entry.is_split()).map(|(shard, _)| *shard));
         if !is_cluster {
             return Ok(());
         }
@@ -496,7 +509,15 @@ impl World {
             self.note(&format!("store {site} applies entry {}/{} of shard {shard}", entry.index, entry.term));
         }
         let records: Vec<Record> = applied.into_iter().map(record).collect();
-        self.ledger.add(&records)
+        self.ledger.add(&records)?;
+        let is_behind_split = |record: &&Record| {
+            matches!(record, Record::Entry { shard, index, .. }
+                if self.ledger.split_entry(*shard).is_some_and(|split| split.index < *index))
+        };
+        match records.iter().find(is_behind_split) {
+            Some(record) => Err(format!("store {site} applies an entry of shard {} behind its split", record.shard())),
+            None => Ok(()),
+        }
     }
 
     /// Handles an event of a store. A shard has at most one leader in a term.
@@ -532,9 +553,12 @@ impl World {
                 self.report.replicas_ended += 1;
                 self.peers.ended.insert((place, shard), replica);
             }
+            StoreEvent::Split { shard, .. } => {
+                self.peers.ended.insert((place, shard), ReplicaId(u64::MAX));
+                self.aim_fault_sometimes(site / self.stores);
+            }
             StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } => self.note_check_event(event)?,
             StoreEvent::CaughtUpByCheckpoint { .. } => self.report.installed += 1,
-            StoreEvent::Split { .. } => {}
             StoreEvent::DamagedCheckpoints { shard, replica } => {
                 return Err(format!("replica {replica} of shard {shard} finds each checkpoint damaged"));
             }

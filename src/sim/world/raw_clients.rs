@@ -8,7 +8,6 @@ use crate::sim::sabotage::Sabotage;
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::ShardId;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::REPLY_BYTES_MAX;
 use crate::types::update::Update;
@@ -72,7 +71,7 @@ impl World {
                 (ScanRequest { piece: scan.piece.saturating_sub(u64::from(again)), ..scan }, counters)
             }
             None => {
-                let shard = ShardId(1 + self.prng.below(self.shards) as u32);
+                let shard = self.shard_to_scan();
                 let scan = ScanRequest { shard, scan: self.prng.bits(), piece: 0, cursor: 0 };
                 let counters = self.choose_counters(true);
                 self.raw_clients[client].scan = Some((scan, counters));

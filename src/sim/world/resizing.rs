@@ -5,7 +5,7 @@ use super::World;
 use super::node::SimNode;
 use crate::cluster::state::ClusterState;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeState};
-use crate::types::ids::{NodeNumber, ShardId};
+use crate::types::ids::NodeNumber;
 use crate::types::limits::DEAD_AFTER_MICROS_MIN;
 
 /// The number of events within which the controller must answer an operator.
@@ -23,6 +23,7 @@ impl World {
                 self.ask_and_wait(None)?;
             }
             for _ in 0..self.prng.below(3) {
+                self.order_any_split();
                 let node = self.prng.below(self.nodes.len() as u64) as usize;
                 let power = self.prng.chance(1, 2);
                 self.crash(node, power)?;
@@ -126,8 +127,7 @@ impl World {
     fn is_rebuilt(&self, lost: usize) -> bool {
         let lost = self.nodes[lost].id;
         let is_elsewhere = |state: &ClusterState| {
-            let mut shards = (0..=self.shards as u32).map(ShardId);
-            shards.all(|shard| {
+            self.shards().all(|shard| {
                 let created = self.config.founding_map.locations_of(shard);
                 let locations = state.placement(shard).map_or(created, |placement| &placement.locations[..]);
                 locations.iter().all(|at| at.node != lost)

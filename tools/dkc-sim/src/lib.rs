@@ -28,6 +28,9 @@ pub struct Args {
     /// seed, from 4 × SEED on.
     #[arg(long)]
     pub one_node: bool,
+    /// With --runs or --minutes: only simulations that request splits of shards.
+    #[arg(long, conflicts_with = "one_node")]
+    pub splits: bool,
     /// Break a guarantee of the simulated runtime on purpose, to test the checks.
     #[arg(long, value_parser = sabotage)]
     pub sabotage: Option<Sabotage>,

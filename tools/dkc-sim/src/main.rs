@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use dkc::mutant;
-use dkc::sim::{Report, Sabotage, World, run, search};
+use dkc::sim::{Report, Sabotage, World, run, search, seed_with_splits};
 use dkc_sim::{Args, OtherWorld};
 
 use swarm::{SeedRange, SwarmResult, print_event_counts, swarm};
@@ -62,7 +62,11 @@ fn many(args: &Args, sabotage: Sabotage) -> ExitCode {
     let &Args { seed: first, runs, minutes, jobs, .. } = args;
     let range = SeedRange { first, runs, minutes, runs_default: 1_000, jobs };
     let run = |number| {
-        let seed = if args.one_node { 4 * number } else { number };
+        let seed = match (args.one_node, args.splits) {
+            (true, _) => 4 * number,
+            (_, true) => seed_with_splits(number),
+            _ => number,
+        };
         match sabotage {
             Sabotage::None => run(seed),
             _ => dkc::sim::run_sabotaged(seed, sabotage),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::backup::Walk;
 use crate::client::ClientError;
 use crate::client::core::{Answer, Named, Op};
+use crate::sim::lineage::of_relatives;
 use crate::sim::ranges::RangeAnswer;
 use crate::sim::world::World;
 use crate::types::ids::{FormatLevel, Index, NamespaceId, Sequence, SessionId, ShardId};
@@ -89,9 +90,9 @@ impl World {
                 let (walk, seen) = self.backups.walks.get_mut(&position).ok_or("a reply without a walk")?;
                 let request = walk.request().ok_or("a reply after the end of a walk")?.clone();
                 walk.advance(reply.clone()).map_err(|error| format!("{error}: {request:?}, {reply:?}"))?;
-                let seen_before = seen.get(&reply.shard).copied().unwrap_or_default();
-                let routing_seed = self.config.founding_map.routing_seed;
-                self.model.range_answered(RangeAnswer { request, reply, routing_seed, seen_before });
+                let seen = of_relatives(&self.config.founding_map, reply.shard, seen);
+                let seen_before = seen.copied().max().unwrap_or_default();
+                self.model.range_answered(RangeAnswer { request, reply, seen_before });
                 self.report.range_reads += 1;
             }
             BackupCall::Name(number) => {

@@ -4,7 +4,6 @@
 use crate::sim::disasters::{Drill, Survivor};
 use crate::sim::sabotage::Sabotage;
 use crate::sim::world::World;
-use crate::types::ids::ShardId;
 use crate::types::prng::{Prng, mix};
 use crate::wal::Record;
 
@@ -49,9 +48,10 @@ impl World {
     fn deposed_leader_and_successor(&mut self) -> Option<[usize; 2]> {
         for (node, process) in self.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.process.as_ref()?)))
         {
-            let groups = |shard| process.stores.iter().filter_map(move |core| core.store.group(ShardId(shard)));
+            let groups = |shard| process.stores.iter().filter_map(move |core| core.store.group(shard));
             let ends =
-                (1..=self.shards as u32).flat_map(groups).map(|group| ((group.shard(), node), group.last_entry_id()));
+                self.shards().skip(1).flat_map(groups).map(|group| ((group.shard(), node), group.last_entry_id()));
+            let ends: Vec<_> = ends.collect();
             self.log_ends.extend(ends);
         }
         self.log_ends.iter().find_map(|(&(shard, deposed), stale)| {

@@ -77,7 +77,7 @@ impl World {
     /// The last phase of a world that [will forge](World::will_forge).
     pub(in crate::sim::world) fn forge_replica(&mut self) -> Result<(), String> {
         self.come_to_rest()?;
-        let shard = ShardId(1 + self.prng.below(self.shards) as u32);
+        let shard = self.random_counting_shard();
         let Some((store, group)) = self.leader_of(shard) else { return Ok(()) };
         let (leader, members) = (store.location(), group.configuration().1.members().to_vec());
         if members.iter().filter(|member| member.incoming).count() < 3 {
@@ -113,7 +113,12 @@ impl World {
             if self.store_at(site).is_some_and(|store| store.group(shard).is_some()) && !self.is_quarantined(site) {
                 return Err(format!("the quarantine in store {site} has ended"));
             }
+            // The leader has to refuse that.
+            self.order_split(shard);
             self.check_serves(site)?;
+            if self.ledger.split_entry(shard).is_some() {
+                return Err(format!("shard {shard} is split, although a replica of it is quarantined"));
+            }
             self.read_all_tables()?;
         }
         if self.active_nodes().len() > 3 {
@@ -131,7 +136,7 @@ impl World {
     }
 
     /// The first raw client reads all counts of all namespaces without periods. The model checks the replies.
-    fn read_all_tables(&mut self) -> Result<(), String> {
+    pub(in crate::sim::world) fn read_all_tables(&mut self) -> Result<(), String> {
         let plain = self.namespaces.iter().filter(|namespace| namespace.periods.is_none());
         let scoped = plain.map(|one| CountersAsked { namespace: one.id, period: Some(0), scope: one.scope() });
         for counters in scoped.chain([CountersAsked::default()]).collect::<Vec<_>>() {

@@ -176,7 +176,7 @@ impl World {
             let members = self.leader_of(*shard).map(|(_, leader)| leader.configuration().1.members());
             members.is_some_and(|members| members.iter().any(|member| member.location.node == rebuild.old))
         };
-        match (0..=self.shards as u32).map(ShardId).find(counts_on_it) {
+        match self.shards().find(counts_on_it) {
             Some(shard) => Err(format!("the old files are deleted while shard {shard} has a replica in them")),
             None => Ok(()),
         }
