@@ -124,26 +124,23 @@ impl PresentMap {
     /// Returns whether the map has changed.
     pub fn add_splits(&mut self, splits: impl IntoIterator<Item = ShardId>) -> bool {
         let known = self.splits.len();
-        for shard in splits {
-            if !self.is_split(shard) && self.founding.children_of(shard).is_some() {
-                self.splits.extend(self.founding.ancestors_of(shard).chain([shard]));
-            }
-        }
-        let has_changed = self.splits.len() > known;
-        if has_changed {
-            let mut shards = Vec::with_capacity(self.founding.shards.len() + self.splits.len());
-            self.shards.iter().for_each(|present| self.push_successors(*present, &mut shards));
-            self.shards = shards;
-        }
-        has_changed
+        splits.into_iter().for_each(|shard| self.add_split(shard));
+        self.splits.len() > known
     }
 
-    fn push_successors(&self, present: PresentShard, out: &mut Vec<PresentShard>) {
-        let children = self.splits.get(&present.shard).and_then(|parent| self.founding.children_of(*parent));
-        let Some(children) = children else { return out.push(present) };
-        for shard in children {
-            self.push_successors(PresentShard { start: self.founding.counting_range(shard).0, shard }, out);
+    fn add_split(&mut self, shard: ShardId) {
+        if self.is_split(shard) {
+            return;
         }
+        let Some([lower, upper]) = self.founding.children_of(shard) else { return };
+        if let Some(parent) = self.founding.parent_of(shard) {
+            self.add_split(parent);
+        }
+        let (start, _) = self.founding.counting_range(upper);
+        let position = self.position_of(start);
+        self.shards[position].shard = lower;
+        self.shards.insert(position + 1, PresentShard { start, shard: upper });
+        self.splits.insert(shard);
     }
 
     /// The founding map, which computes children, parents and ranges.

@@ -1,7 +1,5 @@
 //! Splits a request into parts, and sends each to the store that should answer it.
 
-use std::sync::Arc;
-
 use super::Gateway;
 use super::access::users::UsersChange;
 use super::calls::PendingCall;
@@ -28,7 +26,7 @@ use crate::wire::spec::Route;
 
 /// The part number of the second round of a TopK. No part of the first round has it: a read that was sent again can be
 /// answered twice, and the late, short list must not pass for the whole one. Each shard is asked only once in that round.
-const SECOND_ROUND_PART: u16 = u16::MAX;
+pub(super) const SECOND_ROUND_PART: u16 = u16::MAX;
 
 impl Gateway {
     /// Sends the parts of a request to their shards, with the counters that it is about and their bounds. Returns the
@@ -113,7 +111,7 @@ impl Gateway {
         let (update, bounds_from) = self.update_of(request, bounds);
         self.split.keys(self.routes.map(), scope.namespace, keys);
         let parts = self.split.parts.len();
-        let (want_values, order) = (request.want_values, self.split.order());
+        let (want_values, (order, ends)) = (request.want_values, self.split.order());
         let stamp = request.stamp.as_ref().map(part_stamp);
         let digest = if stamp.is_some() { request.digest() } else { 0 };
         let key_bytes = keys.bytes().len().div_ceil(keys.len());
@@ -137,7 +135,7 @@ impl Gateway {
             parts: self.reply_parts(),
             order,
             outcomes: Vec::new(),
-            values: if request.want_values && parts > 1 { vec![0; keys.len()] } else { Vec::new() },
+            values: Vec::new(),
             limit: None,
             operations: Vec::new(),
         };
@@ -145,7 +143,7 @@ impl Gateway {
         let deltas = if matches!(update, Update::Saturate(_)) { request.deltas().collect() } else { Vec::new() };
         let has_bounds = !request.unbounded && self.was_created_with_bounds(scope.namespace);
         let update = request.update;
-        (ReplyBuilder::Increment { reply, update, has_bounds, deltas, want_values, refused }, parts)
+        (ReplyBuilder::Increment { reply, ends, update, has_bounds, deltas, want_values, refused }, parts)
     }
 
     fn split_gets(&mut self, ticket: Ticket, request: &GetRequest<'_>, scope: PartScope) -> (ReplyBuilder, usize) {
@@ -159,9 +157,10 @@ impl Gateway {
         for (part, keys) in packed.into_iter().enumerate() {
             self.send_part(ticket, part, PartBody::Get { keys, reading }.within(scope));
         }
+        let (order, ends) = self.split.order();
         let reply = GetReply {
             parts: self.reply_parts(),
-            order: self.split.order(),
+            order,
             counts: vec![0; keys.len()],
             found: vec![0; keys.len()],
             age_micros: 0,
@@ -170,7 +169,7 @@ impl Gateway {
             deadlines: Vec::new(),
             millis_left: Vec::new(),
         };
-        (ReplyBuilder::Get { reply, refused: Refusals::default() }, parts)
+        (ReplyBuilder::Get { reply, ends, refused: Refusals::default() }, parts)
     }
 
     /// Asks all shards for their part of a TopK. `question` asks for the whole `k`.
@@ -179,7 +178,7 @@ impl Gateway {
         let (PartBody::TopK { k, .. } | PartBody::TopRecent { k, .. }) = &mut first else {
             unreachable!("only these ask for a TopK");
         };
-        let tops = TopKMerge::new(*k as usize, self.routes.map().shards.len(), self.config.top_margin);
+        let tops = TopKMerge::new(*k as usize, self.routes.map().shards().len(), self.config.top_margin);
         *k = tops.asked() as u32;
         let parts = self.ask_all(ticket, &first.within(scope));
         (ReplyBuilder::TopK { tops, question: question.within(scope), refused: Refusals::default() }, parts)
@@ -205,8 +204,10 @@ impl Gateway {
         keys: Option<&Keys<'_>>,
     ) -> (ReplyBuilder, usize) {
         let body = PartBody::Resolve(part_stamp(stamp));
-        // The shard of a key depends on its namespace, which a resolve does not name.
-        let parts = match keys.filter(|_| !self.namespaces.were_used()) {
+        // The shard of a key depends on its namespace, which a resolve does not name. After a split only the lower
+        // child reports what the parent has applied, even if it owns none of the keys.
+        let has_splits = self.routes.map().splits().len() > 0 && !mutant!("resolve-follows-keys-after-a-split");
+        let parts = match keys.filter(|_| !self.namespaces.were_used() && !has_splits) {
             None => self.ask_all(ticket, &body),
             Some(keys) => {
                 self.split.keys(self.routes.map(), NamespaceId::DEFAULT, keys);
@@ -249,12 +250,12 @@ impl Gateway {
 
     /// Sends a request to every shard. Returns how many there are.
     pub(super) fn ask_all(&mut self, ticket: Ticket, body: &PartBody) -> usize {
-        let map = Arc::clone(self.routes.map());
-        for (part, range) in map.shards.iter().enumerate() {
-            let ticket = Ticket { part: part as u16, ..ticket };
-            self.route(PartRequest { ticket, shard: range.shard, body: body.clone() });
+        let shards = self.routes.map().shards().len();
+        for part in 0..shards {
+            let (ticket, shard) = (Ticket { part: part as u16, ..ticket }, self.routes.map().shards()[part].shard);
+            self.route(PartRequest { ticket, shard, body: body.clone() });
         }
-        map.shards.len()
+        shards
     }
 
     fn split_status(&mut self, ticket: Ticket) -> (ReplyBuilder, usize) {
@@ -268,7 +269,7 @@ impl Gateway {
         (ReplyBuilder::Status { stores: Vec::new(), refused: Refusals::default() }, stores.len())
     }
 
-    /// Sends a scan request to its shard. If there is no such shard, any store refuses it.
+    /// Sends a scan request to its shard. If the shard does not exist now, it comes back and is refused.
     fn ask_shard(
         &mut self,
         ticket: Ticket,
@@ -283,7 +284,7 @@ impl Gateway {
     }
 
     pub(super) fn send_part(&mut self, ticket: Ticket, part: usize, body: PartBody) {
-        let shard = self.routes.map().shards[self.split.parts[part].0].shard;
+        let shard = self.routes.map().shards()[self.split.parts[part].0].shard;
         let ticket = Ticket { part: part as u16, ..ticket };
         self.route(PartRequest { ticket, shard, body });
     }
@@ -303,7 +304,7 @@ impl Gateway {
 
     pub(super) fn reply_parts(&self) -> Vec<Part> {
         let part = |&(position, keys): &(usize, u32)| Part {
-            shard: self.routes.map().shards[position].shard,
+            shard: self.routes.map().shards()[position].shard,
             keys,
             applied_index: Index(0),
             first_position: 0,

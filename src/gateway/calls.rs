@@ -70,7 +70,7 @@ impl Gateway {
                 self.output.parts.push((ticket.origin, PartRequest { ticket, shard: ShardId::META, body }));
                 return 1;
             }
-            Route::Owner(hash) => self.routes.map().shards[self.routes.map().position_of(hash)].shard,
+            Route::Owner(hash) => self.routes.map().shard_of(hash),
             Route::Shard(shard) => shard,
             Route::Gateway | Route::OwnStores | Route::AllNodes | Route::Keys => unreachable!("no call has this route"),
         };

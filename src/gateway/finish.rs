@@ -63,15 +63,18 @@ impl Gateway {
             return self.reply_error(connection, id, code, text, false);
         }
         match answer {
-            ReplyBuilder::Increment { reply, .. } if !is_framed => {
+            ReplyBuilder::Increment { mut reply, ends, .. } if !is_framed => {
+                ends.sort(&mut reply.parts);
                 let unencoded = Some(self.output.unencoded.len() as u32);
                 self.output.unencoded.push((id, reply));
                 self.output.frames.push(ReplyFrame { unencoded, ..frame(connection, 0..0, true, false) });
             }
-            ReplyBuilder::Increment { reply, .. } => {
+            ReplyBuilder::Increment { mut reply, ends, .. } => {
+                ends.sort(&mut reply.parts);
                 self.reply(connection, false, |encoder, out| encoder.increment_reply(out, id, &reply));
             }
-            ReplyBuilder::Get { reply, .. } => {
+            ReplyBuilder::Get { mut reply, ends, .. } => {
+                ends.sort(&mut reply.parts);
                 self.reply(connection, false, |encoder, out| encoder.get_reply(out, id, &reply));
             }
             ReplyBuilder::TopK { tops, question, .. } => {
@@ -122,7 +125,7 @@ impl Gateway {
                     cluster_id: self.config.cluster,
                     node: self.config.node,
                     uptime_micros: self.now.0 - self.started.0,
-                    map_epoch: self.routes.map().epoch,
+                    map_epoch: self.routes.map().epoch(),
                     level_newest: FormatLevel::NEWEST,
                     stores,
                 };
@@ -153,7 +156,7 @@ impl Gateway {
     ) {
         let changes = self.routes.changes;
         let state = self.connections.get_mut(&connection);
-        if state.is_some_and(|state| std::mem::replace(&mut state.routes_seen, changes) != changes) {
+        if state.is_some_and(|state| state.take_map_notice(self.now, changes)) {
             let start = self.output.bytes.len();
             self.encoder.map_changed(&mut self.output.bytes);
             let range = start..self.output.bytes.len();

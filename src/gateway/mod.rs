@@ -10,21 +10,26 @@
 //!
 //! Each part goes to one replica of its shard (`routes`). If that replica cannot do it because another one leads, the
 //! part comes back as a redirect and the gateway sends it there. While a shard has no leader, its parts wait here and
-//! are retried. After [`LEADER_WAIT_MICROS_MAX`] they are refused: nothing of them was applied.
+//! are retried. After [`LEADER_WAIT_MICROS_MAX`](crate::types::limits::LEADER_WAIT_MICROS_MAX) they are refused: nothing of them was applied (`redirects`). A part whose shard
+//! was split goes to the children (`children`).
 
 mod access;
 mod admission;
 mod ask;
 mod calls;
+mod children;
 mod clock;
 mod connection_state;
 mod finalize;
 mod finish;
+mod key_order;
+mod lookups;
 mod namespaces;
 mod nodes;
 mod operations;
 mod operators;
 mod output;
+mod redirects;
 mod refusals;
 mod reply_builder;
 mod routes;
@@ -47,8 +52,7 @@ use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::{
-    LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX, REQUEST_WAIT_MICROS_MAX, SESSIONS_LISTED_MAX, STORE_REQUEST_BYTES_MAX,
-    STORE_REQUESTS_MAX,
+    REQUEST_BYTES_MAX, REQUEST_WAIT_MICROS_MAX, SESSIONS_LISTED_MAX, STORE_REQUEST_BYTES_MAX, STORE_REQUESTS_MAX,
 };
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::session::Credentials;
@@ -64,6 +68,7 @@ pub use access::{audit, login};
 use clock::AwaitsClock;
 use connection_state::ConnectionState;
 use finalize::Finalization;
+use lookups::Lookups;
 use namespaces::KnownNamespaces;
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo};
 use refusals::Refusals;
@@ -71,13 +76,6 @@ use reply_builder::{LEVEL_TOO_LOW, ReplyBuilder};
 use routes::Routes;
 use scans::ScanTracker;
 use split::Split;
-
-/// How many redirects of a part a gateway follows at once. After that it waits before each retry.
-const REDIRECTS_AT_ONCE: u32 = 3;
-/// First pause before a gateway retries a part whose shard has no known leader. It doubles with each retry.
-const LEADER_RETRY_MICROS_MIN: u64 = 500;
-/// Longest pause before a gateway retries a part whose shard has no known leader.
-const LEADER_RETRY_MICROS_MAX: u64 = 20_000;
 
 /// Configuration of a gateway.
 #[derive(Clone, Debug)]
@@ -88,7 +86,7 @@ pub struct GatewayConfig {
     pub node: NodeId,
     /// The store this gateway belongs to.
     pub store: StoreId,
-    /// The cluster map: which shard owns which keys.
+    /// The founding map. The gateway learns of splits by itself.
     pub founding_map: Arc<ClusterMap>,
     /// Addresses at which clients reach the stores of the cluster.
     pub addresses: Vec<StoreAddress>,
@@ -142,6 +140,7 @@ pub struct Gateway {
     in_flight: usize,
     in_flight_bytes: usize,
     routes: Routes,
+    lookups: Lookups,
     scans: ScanTracker,
     /// Parts to retry because the leader of their shard is not known, by the time of the retry. The second number makes
     /// the keys unique.
@@ -224,6 +223,7 @@ impl Gateway {
         let all_stores = config.addresses.iter().map(|at| StoreLocation { node: at.node, store: at.store }).collect();
         Gateway {
             routes: Routes::new(&config.founding_map, all_stores, here),
+            lookups: Lookups::default(),
             scans: ScanTracker::default(),
             retries: BTreeMap::new(),
             last_retry: 0,
@@ -312,7 +312,7 @@ impl Gateway {
             return (self.output.bytes.len() - before, false);
         }
         let spec = request.spec();
-        let shard_bytes = spec.shard_bytes * self.routes.map().shards.len();
+        let shard_bytes = spec.shard_bytes * self.routes.map().shards().len();
         let bytes = arrival.bytes + spec.reply_bytes + shard_bytes;
         let (this_turn, is_long) = (shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes }, spec.is_long);
         if !self.admits(now, arrival, (&request, &spec), bytes) {
@@ -425,8 +425,8 @@ impl Gateway {
     }
 
     /// Handles a shard's answer to a part.
-    pub fn answer(&mut self, mut reply: PartReply) {
-        if reply.shard == ShardId::META && self.take_confirmation(&reply) {
+    pub fn answer(&mut self, reply: PartReply) {
+        if reply.shard == ShardId::META && (self.take_lookup(&reply) || self.take_confirmation(&reply)) {
             return;
         }
         match reply.body {
@@ -442,24 +442,28 @@ impl Gateway {
             PartAnswer::Incremented { .. } => self.routes.answered(reply.shard, true),
             _ => self.routes.answered(reply.shard, false),
         }
-        if let PartAnswer::Redirect { leader, members, body } = reply.body {
-            let part = PartRequest { ticket: reply.ticket, shard: reply.shard, body: *body };
-            match self.follow_redirect(part, leader, members) {
-                None => return,
-                // The part was not applied, and never will be.
-                Some(code) => reply.body = PartAnswer::Refused { code },
+        let PartReply { ticket, shard, body } = reply;
+        match body {
+            PartAnswer::Redirect { leader, members, body } => {
+                self.follow_redirect(PartRequest { ticket, shard, body: *body }, leader, members);
             }
+            PartAnswer::Split { body } => self.follow_split(PartRequest { ticket, shard, body: *body }),
+            answer => self.take_answer(ticket, shard, answer),
         }
-        if reply.shard == ShardId::META && self.postpone_question(reply.ticket, &reply.body) {
+    }
+
+    /// Adds the final answer of a part to its request.
+    #[inline]
+    fn take_answer(&mut self, ticket: Ticket, shard: ShardId, answer: PartAnswer) {
+        if shard == ShardId::META && self.postpone_question(ticket, &answer) {
             return;
         }
-        let Some(pending) = self.pending(reply.ticket) else { return };
-        pending.answer.take(reply.ticket.part as usize, reply.shard, reply.body);
+        let Some(pending) = self.pending(ticket) else { return };
+        pending.answer.take(ticket.part as usize, shard, answer);
         pending.missing -= 1;
-        if pending.missing > 0 {
-            return;
+        if pending.missing == 0 {
+            self.continue_or_finish(ticket);
         }
-        self.continue_or_finish(reply.ticket);
     }
 
     /// All parts that were sent are answered. Sends those of the next step, or else the reply.
@@ -474,7 +478,7 @@ impl Gateway {
             }
             ReplyBuilder::TopK { tops, question, refused } if !refused.is_any() => {
                 // One shard after another, because each may send as many bytes as were reserved for the whole request.
-                let again = tops.shard_with_more().map(|shard| (shard, question.clone()));
+                let again = tops.next_shard(self.routes.map()).map(|shard| (shard, question.clone()));
                 again.map(|(shard, question)| self.ask_second_round(ticket, shard, question))
             }
             ReplyBuilder::Sessions { .. } => self.continue_listing(ticket),
@@ -527,67 +531,6 @@ impl Gateway {
         slot.pending.as_mut().filter(|_| slot.generation == ticket.generation)
     }
 
-    /// Follows a redirect: sends the part to the leader if it is known, else retries after a pause. Returns an error
-    /// code if the part has waited too long.
-    fn follow_redirect(
-        &mut self,
-        part: PartRequest,
-        leader: Option<StoreLocation>,
-        members: Vec<StoreLocation>,
-    ) -> Option<ErrorCode> {
-        let now = self.now;
-        let known = self.routes.redirected(now, part.shard, leader, members);
-        let pending = self.pending(part.ticket)?;
-        let redirects = pending.redirects.entry(part.ticket.part).or_default();
-        *redirects += 1;
-        let redirects = *redirects;
-        if pending.asked.since.plus(LEADER_WAIT_MICROS_MAX) <= now {
-            return Some(ErrorCode::Unavailable);
-        }
-        if known && redirects <= REDIRECTS_AT_ONCE {
-            self.resend(part);
-        } else {
-            let wait = (LEADER_RETRY_MICROS_MIN << redirects.min(16)).min(LEADER_RETRY_MICROS_MAX);
-            self.last_retry += 1;
-            self.retries.insert((now.plus(wait), self.last_retry), part);
-        }
-        None
-    }
-
-    /// Sends a redirected part again. A read is not recorded as sent to the leader: any replica may answer it, so its
-    /// answer would not show that the leader is alive.
-    fn resend(&mut self, part: PartRequest) {
-        let leader = match part.body.is_read() {
-            true => self.routes.leader(part.shard),
-            false => self.routes.route_to_leader(self.now, part.shard),
-        };
-        self.send_again(leader, part);
-    }
-
-    fn send_again(&mut self, to: StoreLocation, part: PartRequest) {
-        if let Some(Pending { answer: ReplyBuilder::Scan { location, .. }, .. }) = self.pending(part.ticket) {
-            *location = to;
-        }
-        self.output.parts.push((to, part));
-    }
-
-    /// A replica on this node has learned who leads its shard. Parts that wait for a leader are sent there at once.
-    pub fn leader_changed(&mut self, shard: ShardId, leader: StoreLocation) {
-        self.routes.redirected(self.now, shard, Some(leader), Vec::new());
-        let waiting = self.retries.extract_if(.., |_, part| part.shard == shard);
-        let parts: Vec<_> = waiting.map(|(_, part)| (leader, part)).collect();
-        for (leader, part) in parts {
-            if self.pending(part.ticket).is_some() {
-                self.send_again(leader, part);
-            }
-        }
-    }
-
-    /// The process of another node has died, so its shards need new leaders.
-    pub fn peer_down(&mut self, node: NodeId) {
-        self.routes.peer_down(self.now, node);
-    }
-
     /// This store was stalled. Answers that arrived meanwhile are still unread, so no request times out before `until`.
     pub fn extend_timeouts(&mut self, until: Micros) {
         self.timeouts_extended_until = until;
@@ -599,6 +542,7 @@ impl Gateway {
         self.resume_with_clock();
         self.repeat_questions(now);
         self.repeat_confirmations();
+        self.send_due_lookup();
         while let Some(first) = self.retries.first_entry().filter(|first| first.key().0 <= now) {
             let part = first.remove();
             if self.pending(part.ticket).is_some() {
@@ -655,7 +599,7 @@ impl Gateway {
         }
         let retries = self.retries.first_key_value().map(|((at, _), _)| *at);
         let retries = retries.into_iter().chain(self.postponed_questions.front().map(|(at, _)| *at));
-        let retries = retries.chain(self.confirmation_rounds.first().map(|(at, _)| *at));
+        let retries = retries.chain(self.confirmation_rounds.first().map(|(at, _)| *at)).chain(self.lookups.deadline());
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
         self.output.deadline = oldest.into_iter().chain(retries).chain(self.clock_deadline()).min();
         std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))
@@ -695,15 +639,16 @@ impl Gateway {
             cluster_id: self.config.cluster,
             node: self.config.node,
             routing_seed: 0,
-            map_epoch: self.routes.map().epoch,
+            map_epoch: self.routes.map().epoch(),
             stores: Vec::new(),
             shards: Vec::new(),
         };
         // A new node has no login, and needs no map.
         if !self.config.requires_login || self.is_logged_in(connection) {
-            welcome.routing_seed = self.routes.map().routing_seed;
+            welcome.routing_seed = self.config.founding_map.routing_seed;
             welcome.stores.clone_from(&self.config.addresses);
             welcome.shards = self.routes.ranges();
+            self.look_up_for_clients();
         }
         self.reply(connection, false, |encoder, out| encoder.welcome(out, id, &welcome));
     }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use super::{Gateway, GatewayConfig};
 use crate::cluster::state::{ClusterState, NodeRecord};
+use crate::mutant::mutant;
 use crate::store::Store;
 use crate::store::output::Broadcast;
 use crate::types::cluster::NodeState;
-use crate::types::ids::{Micros, NodeId};
+use crate::types::ids::{FormatLevel, Micros, NodeId};
 use crate::types::location::StoreAddress;
 
 impl Gateway {
@@ -35,8 +36,12 @@ impl Gateway {
             self.review_logins();
         }
         self.namespaces.learn(state.namespaces());
+        if state.splits().len() > before.splits().len() {
+            self.routes.add_splits(state.splits().keys().copied());
+        }
         let addresses = addresses(&self.config, state);
         self.routes.all_stores = state.stores();
+        self.routes.has_lookups = self.level() >= FormatLevel::SPLITS && !mutant!("moved-shards-searched");
         if addresses != self.config.addresses {
             self.routes.changes += 1;
             self.config.addresses = addresses;

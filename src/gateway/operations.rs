@@ -27,7 +27,7 @@ impl Gateway {
             false => BoundsFrom::Namespace,
         };
         self.split.keys(self.routes.map(), scope.namespace, keys);
-        let (parts, order) = (self.split.parts.len(), self.split.order());
+        let (parts, (order, ends)) = (self.split.parts.len(), self.split.order());
         let stamp = options.stamp.as_ref().map(part_stamp);
         let digest = if stamp.is_some() { request.digest() } else { 0 };
         let mut rest = &order[..];
@@ -51,7 +51,7 @@ impl Gateway {
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: self.reply_parts(), order, operations, ..IncrementReply::default() };
         let (update, deltas, refused) = (Update::Add, Vec::new(), Refusals::default());
-        (ReplyBuilder::Increment { reply, update, has_bounds: false, deltas, want_values: true, refused }, parts)
+        (ReplyBuilder::Increment { reply, ends, update, has_bounds: false, deltas, want_values: true, refused }, parts)
     }
 }
 

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use super::access::users::UsersChange;
 use super::calls::PendingCall;
 use super::finalize::Finalization;
+use super::key_order::PartEnds;
 use super::namespaces::AskedNamespaces;
 use super::operations::note_outcome;
 use super::operators::ClusterRequest;
@@ -27,6 +28,7 @@ use crate::wire::client::{
 pub(super) enum ReplyBuilder {
     Increment {
         reply: IncrementReply,
+        ends: PartEnds,
         update: Update,
         /// Whether bounds of the namespace apply to a part from before format level 4, which records none.
         has_bounds: bool,
@@ -37,6 +39,7 @@ pub(super) enum ReplyBuilder {
     },
     Get {
         reply: GetReply,
+        ends: PartEnds,
         refused: Refusals,
     },
     TopK {
@@ -92,6 +95,15 @@ pub(super) enum ReplyBuilder {
 }
 
 impl ReplyBuilder {
+    /// The parts of a request with keys, and the order of the keys.
+    pub(super) fn key_parts(&mut self) -> Option<(&mut PartEnds, &mut Vec<Part>, &mut Vec<u32>)> {
+        match self {
+            ReplyBuilder::Increment { reply: IncrementReply { parts, order, .. }, ends, .. }
+            | ReplyBuilder::Get { reply: GetReply { parts, order, .. }, ends, .. } => Some((ends, parts, order)),
+            _ => None,
+        }
+    }
+
     /// Whether an answer can belong to this part. It may come from another node, so it is checked.
     fn fits(&self, part: usize, answer: &PartAnswer) -> bool {
         match (self, answer) {
@@ -135,20 +147,20 @@ impl ReplyBuilder {
         let answer = if self.fits(part, &answer) { answer } else { PartAnswer::Refused { code: ErrorCode::Unknown } };
         match (self, answer) {
             (
-                ReplyBuilder::Increment { reply, .. },
+                ReplyBuilder::Increment { reply, ends, .. },
                 PartAnswer::Incremented { index, first_position, values, limit, .. },
             ) if !reply.operations.is_empty() => {
                 reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
                 (reply.parts[part].applied_index, reply.parts[part].first_position) = (index, first_position);
                 let order = std::mem::take(&mut reply.order);
-                let positions = positions(&reply.parts, &order, part);
+                let positions = ends.positions(&reply.parts, &order, part);
                 for (offset, words) in values.as_chunks().0.iter().enumerate() {
                     note_outcome(reply, positions.position(offset), Outcome::of_words(*words));
                 }
                 reply.order = order;
             }
             (
-                ReplyBuilder::Increment { reply, update, has_bounds, deltas, want_values, .. },
+                ReplyBuilder::Increment { reply, ends, update, has_bounds, deltas, want_values, .. },
                 PartAnswer::Incremented { index, first_position, overflowed, mut values, limit },
             ) => {
                 // The bounds may have changed since the first attempt, so those that the shard has recorded decide.
@@ -157,10 +169,9 @@ impl ReplyBuilder {
                 reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
                 reply.parts[part].applied_index = index;
                 reply.parts[part].first_position = first_position;
-                let total = reply.parts.iter().map(|part| part.keys as usize).sum();
-                let order = positions(&reply.parts, &reply.order, part);
+                let order = ends.positions(&reply.parts, &reply.order, part);
                 for &offset in &overflowed {
-                    reply.outcomes.resize(total, ErrorCode::Ok as u8);
+                    reply.outcomes.resize(order.total, ErrorCode::Ok as u8);
                     let position = order.position(offset as usize);
                     reply.outcomes[position] = refusal as u8;
                     if let Some(added) =
@@ -171,25 +182,28 @@ impl ReplyBuilder {
                 }
                 if *want_values && reply.parts.len() == 1 {
                     reply.values = values;
-                } else {
+                } else if *want_values {
+                    reply.values.resize(order.total, 0);
                     for (offset, value) in values.into_iter().enumerate() {
                         reply.values[order.position(offset)] = value;
                     }
                 }
             }
-            (ReplyBuilder::Increment { reply, refused, .. }, PartAnswer::Refused { code }) => {
+            (ReplyBuilder::Increment { reply, ends, refused, .. }, PartAnswer::Refused { code }) => {
                 refused.note(code);
-                let total = reply.parts.iter().map(|part| part.keys as usize).sum();
-                reply.outcomes.resize(total, ErrorCode::Ok as u8);
-                let order = positions(&reply.parts, &reply.order, part);
+                let order = ends.positions(&reply.parts, &reply.order, part);
+                reply.outcomes.resize(order.total, ErrorCode::Ok as u8);
                 for offset in 0..reply.parts[part].keys as usize {
                     reply.outcomes[order.position(offset)] = code as u8;
                 }
             }
-            (ReplyBuilder::Get { reply, .. }, PartAnswer::Counts { index, age_micros, counts, deadlines, time }) => {
+            (
+                ReplyBuilder::Get { reply, ends, .. },
+                PartAnswer::Counts { index, age_micros, counts, deadlines, time },
+            ) => {
                 reply.age_micros = reply.age_micros.max(age_micros);
                 reply.parts[part].applied_index = index;
-                let order = positions(&reply.parts, &reply.order, part);
+                let order = ends.positions(&reply.parts, &reply.order, part);
                 for (offset, count) in counts.into_iter().enumerate() {
                     let position = order.position(offset);
                     reply.counts[position] = count.unwrap_or(0);
@@ -308,26 +322,6 @@ pub(super) fn registry_refusal_text(registered: Option<Registered>, code: ErrorC
         (_, ErrorCode::Unsupported) => LEVEL_TOO_LOW,
         _ => code.advice(),
     }
-}
-
-/// The positions of one part's keys in the request.
-struct Positions<'a> {
-    /// `None` if the request has only one part.
-    order: Option<&'a [u32]>,
-}
-
-impl Positions<'_> {
-    fn position(&self, offset: usize) -> usize {
-        self.order.map_or(offset, |order| order[offset] as usize)
-    }
-}
-
-fn positions<'a>(parts: &[Part], order: &'a [u32], part: usize) -> Positions<'a> {
-    if order.is_empty() {
-        return Positions { order: None };
-    }
-    let start: usize = parts[..part].iter().map(|part| part.keys as usize).sum();
-    Positions { order: Some(&order[start..start + parts[part].keys as usize]) }
 }
 
 fn resolved(shard: ShardId, fate: RequestOutcome) -> ResolvedPart {

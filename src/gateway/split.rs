@@ -1,6 +1,7 @@
 //! Splits the keys of a request by shard.
 
-use crate::cluster::ClusterMap;
+use super::key_order::PartEnds;
+use crate::cluster::PresentMap;
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, NamespaceId};
 use crate::types::limits::SHARDS_MAX;
@@ -22,19 +23,19 @@ const _: () = assert!(SHARDS_MAX < NO_PART as usize);
 
 impl Split {
     /// Assigns each key of a namespace to a part.
-    pub(super) fn keys(&mut self, map: &ClusterMap, namespace: NamespaceId, keys: &Keys<'_>) {
-        self.part_of_shard.resize(map.shards.len(), NO_PART);
+    pub(super) fn keys(&mut self, map: &PresentMap, namespace: NamespaceId, keys: &Keys<'_>) {
+        self.part_of_shard.resize(map.shards().len(), NO_PART);
         for (position, _) in self.parts.drain(..) {
             self.part_of_shard[position] = NO_PART;
         }
         self.part_of.clear();
-        if map.shards.len() == 1 {
+        if map.shards().len() == 1 {
             self.part_of_shard[0] = 0;
             self.parts.push((0, keys.len() as u32));
             return;
         }
         let namespace = if mutant!("namespaces-share-a-seed") { NamespaceId::DEFAULT } else { namespace };
-        let seed = namespace.routing_seed(map.routing_seed);
+        let seed = namespace.routing_seed(map.founding().routing_seed);
         // In a loop of their own the hashes of several keys are computed at the same time.
         self.part_of.extend(keys.iter().map(|key| map.position_of(KeyHash::of(seed, key)) as u16));
         for shard_then_part in &mut self.part_of {
@@ -49,10 +50,10 @@ impl Split {
         }
     }
 
-    /// Positions of the keys in the request, part after part. Empty if there is only one part.
-    pub(super) fn order(&self) -> Vec<u32> {
+    /// Positions of the keys in the request, part after part, and where each part ends. Empty if there is only one part.
+    pub(super) fn order(&self) -> (Vec<u32>, PartEnds) {
         if self.parts.len() == 1 {
-            return Vec::new();
+            return Default::default();
         }
         let mut next = Vec::with_capacity(self.parts.len());
         let mut start = 0;
@@ -66,7 +67,7 @@ impl Split {
             order[*slot as usize] = position as u32;
             *slot += 1;
         }
-        order
+        (order, PartEnds(next))
     }
 
     /// The part of the key at a position of the request.

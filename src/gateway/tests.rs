@@ -1,11 +1,13 @@
 //! Tests of a gateway alone: splitting requests, merging answers, limits and timeouts.
 
 mod clock;
+mod lookups;
 mod lost_nodes;
 mod operators;
 mod periods;
 mod rights;
 mod settings;
+mod splits;
 mod unframed;
 mod users;
 
@@ -118,7 +120,9 @@ impl Subject {
         for frame in &output.frames {
             let bytes = &output.bytes[frame.range.clone()];
             let frame = Frame::parse(bytes, REPLY_BYTES_MAX).expect("intact").expect("whole");
-            replies.push((frame.request_id, decode_reply(frame.kind, frame.payload).expect("a reply")));
+            if frame.kind != FrameKind::MapChanged as u8 {
+                replies.push((frame.request_id, decode_reply(frame.kind, frame.payload).expect("a reply")));
+            }
         }
         (replies, output.parts.into_iter().map(|(_, part)| part).collect())
     }

@@ -13,9 +13,12 @@
 //! Lists of the second round do not change any more, so only the first `k` of them together can be in the answer. The
 //! rest is dropped as the lists arrive. Otherwise a client that made one shard after another hold the highest counts
 //! could make the gateway store `k` keys of each.
+//!
+//! If a shard is split between the rounds, its first list is dropped, and each child is asked for `k`.
 
 use std::cmp::Ordering;
 
+use crate::cluster::PresentMap;
 use crate::mutant::mutant;
 use crate::types::ids::{Index, ShardId};
 use crate::types::keys::PackedKeys;
@@ -23,6 +26,7 @@ use crate::types::totals::{TopWindow, Totals};
 use crate::wire::client::{Part, TopKReply};
 
 /// A shard's highest counts, exact. Highest count first, equal counts in ascending byte order of the key.
+#[derive(Default)]
 pub(super) struct ShardTop {
     pub(super) shard: ShardId,
     pub(super) index: Index,
@@ -124,8 +128,25 @@ impl TopKMerge {
         }
     }
 
-    /// After every shard has answered: a shard that has to be asked for all `k`, if there is one.
-    pub(super) fn shard_with_more(&mut self) -> Option<ShardId> {
+    /// After every shard has answered: the next shard to ask for all `k`, if there is one. It is not split.
+    pub(super) fn next_shard(&mut self, map: &PresentMap) -> Option<ShardId> {
+        loop {
+            let shard = self.shard_with_more()?;
+            if !map.is_split(shard) {
+                return Some(shard);
+            }
+            let (parent, _) = self.lists.remove(self.lists.iter().position(|(list, _)| list.shard == shard)?);
+            if mutant!("top-keeps-the-parent") {
+                self.lists.push((parent, true));
+            }
+            // A list that is empty and not exhausted may have more, so its shard is asked.
+            let unread = |shard| (ShardTop { shard, ..ShardTop::default() }, false);
+            self.lists.extend(map.successors_of(shard).iter().map(|child| unread(child.shard)));
+        }
+    }
+
+    /// A shard that has to be asked for all `k`, if there is one.
+    fn shard_with_more(&mut self) -> Option<ShardId> {
         if mutant!("second-round-left-out") {
             return None;
         }

@@ -26,6 +26,7 @@ use crate::wire::calls::{AnyCall, Call, Payload};
 fn handler(call: &AnyCall) -> Handler<'_> {
     match call {
         AnyCall::PlanCluster(call) => store_read(call, Store::plan_cluster),
+        AnyCall::LocateShards(call) => store_read(call, Store::locate_shards),
         AnyCall::ListUsers(call) => meta_read(call, users::list),
         AnyCall::CreateUser(call) => meta_write(call, users::create),
         AnyCall::DropUser(call) => meta_write(call, users::remove),

@@ -91,6 +91,7 @@
 //! counts through all parts of its entry, including those that turn out to be repeated or refused.
 
 mod checks;
+mod divide;
 mod meta;
 mod operations;
 mod periods;
@@ -98,6 +99,7 @@ mod periods;
 mod tests;
 
 pub use checks::{CheckEntry, CheckedRange};
+pub use divide::IncrementPart;
 pub use meta::{
     MetaBatch, MetaPart, close_part, cluster_part, evict_part, expire_part, forget_part, leave_part, level_part,
     open_part,

@@ -133,6 +133,8 @@ impl AnyCall {
         match self {
             AnyCall::PlanCluster(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::CALLS)
                 .reply_bytes(CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX),
+            AnyCall::LocateShards(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::SPLITS)
+                .shard_bytes(super::calls::ShardLocations::SHARD_BYTES_MAX),
             AnyCall::ListUsers(_) => {
                 Spec::read(Access::Operator, Route::Meta, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
             }

@@ -141,6 +141,7 @@ fn calls() -> Vec<(Needs, AnyCall)> {
     let user = User { name: "app".into(), rights: Rights::of(Right::Read), ..User::default() };
     vec![
         (Needs::Anywhere(Right::Monitor), PlanCluster::default().into()),
+        (Needs::Anywhere(Right::Monitor), crate::wire::calls::LocateShards.into()),
         (Needs::AdminLogin, ListUsers { with_hashes: true }.into()),
         (Needs::AdminLogin, CreateUser { user, last_drop: Revision(0) }.into()),
         (Needs::AdminLogin, DropUser { name: "web".into(), revision: Revision(1) }.into()),

@@ -17,6 +17,7 @@
 //! [`Controller`] only decides. `control` feeds it, and sends and proposes what it returns.
 
 mod drain;
+mod locate;
 mod progress;
 mod requests;
 #[cfg(test)]

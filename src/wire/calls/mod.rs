@@ -11,11 +11,13 @@
 pub mod admission;
 pub mod backups;
 pub mod extension;
+mod locate;
 mod plan;
 #[cfg(test)]
 mod tests;
 pub mod users;
 
+pub use locate::{LocateShards, ShardLocations};
 pub use plan::PlanCluster;
 
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
@@ -129,6 +131,7 @@ calls! {
     12 => RestoreNames,
     13 => ResetWindows,
     20 => Admit,
+    31 => LocateShards,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -45,6 +45,8 @@ fn calls_round_trip_and_survive_damage() {
         last_drop: Revision(1),
     }));
     check(&AnyCall::from(ConfirmUsers(Revision(4))));
+    check(&AnyCall::from(LocateShards));
+    check(&ShardLocations { replicas: vec![Default::default(), (crate::types::ids::ShardId(7), Default::default())] });
     let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
     check(&UserList { users: vec![user()], revision, last_drop, operator_revision });
     check(&UsersChanged { revision, names: vec!["web".into()], unconfirmed: vec![NodeNumber(3)] });

@@ -1,0 +1,63 @@
+//! Divides an encoded part of increments, for the children of a shard that was split.
+
+use super::{Batch, CommandPart, Original, Stamped, begin_part, push_increment};
+use crate::mutant::mutant;
+use crate::types::ids::NamespaceId;
+use crate::types::update::Update;
+
+/// A decoded part of increments.
+pub struct IncrementPart<'a> {
+    /// The namespace of its keys.
+    pub namespace: NamespaceId,
+    /// Its keys and deltas.
+    pub increments: Vec<(&'a [u8], i64)>,
+    /// The bytes that apply to all its increments alike, such as the scope and the bounds.
+    prefix: &'a [u8],
+    stamped: Option<Stamped<'a>>,
+    /// The position of each increment in the request. `None` if the part is the whole request, or has no stamp.
+    positions: Option<Box<[u32]>>,
+}
+
+impl<'a> IncrementPart<'a> {
+    /// Decodes a part that a gateway has encoded. `None` for any other bytes.
+    #[must_use]
+    pub fn decode(encoded: &'a [u8]) -> Option<IncrementPart<'a>> {
+        let mut batch = Batch::of_part(encoded);
+        let CommandPart::Increments { scope, count, stamped, .. } = batch.next_part().ok()?? else { return None };
+        let positions = stamped.as_ref().map_or(Ok(None), Stamped::positions).ok()?;
+        let mut header = Vec::new();
+        push_header(&mut header, count, stamped.as_ref(), positions.as_deref());
+        let prefix = encoded[..encoded.len() - batch.rest.0.len()].strip_suffix(&header[..])?;
+        let increments: Vec<_> = (0..count).map(|_| batch.next_pair().ok()).collect::<Option<_>>()?;
+        let is_valid = positions.as_ref().is_none_or(|positions| positions.len() == increments.len());
+        is_valid.then_some(IncrementPart { namespace: scope.namespace, increments, prefix, stamped, positions })
+    }
+
+    /// Encodes the increments at these ascending offsets as a part of their own. They keep their positions in the
+    /// request, so that a child can answer a retry from the record that it has inherited.
+    ///
+    /// # Panics
+    /// An offset is beyond the increments.
+    #[must_use]
+    pub fn select(&self, offsets: &[u32]) -> Vec<u8> {
+        let positions: Option<Vec<u32>> =
+            match self.positions.as_ref().filter(|_| !mutant!("positions-lost-in-a-split")) {
+                Some(positions) => Some(offsets.iter().map(|&offset| positions[offset as usize]).collect()),
+                None => (offsets.len() < self.increments.len()).then(|| offsets.to_vec()),
+            };
+        let mut encoded = self.prefix.to_vec();
+        push_header(&mut encoded, offsets.len() as u32, self.stamped.as_ref(), positions.as_deref());
+        for &offset in offsets {
+            let (key, delta) = self.increments[offset as usize];
+            push_increment(&mut encoded, key, delta);
+        }
+        encoded
+    }
+}
+
+/// Writes the bytes between the prefix and the increments.
+fn push_header(out: &mut Vec<u8>, count: u32, stamped: Option<&Stamped<'_>>, positions: Option<&[u32]>) {
+    let original =
+        |stamped: &Stamped<'_>| Original { digest: stamped.digest, want_values: stamped.want_values, positions };
+    begin_part(out, Update::Add, count, stamped.map(|stamped| (&stamped.stamp, original(stamped))));
+}
