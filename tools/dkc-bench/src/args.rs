@@ -121,6 +121,10 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with = "no_spread")]
     pub(crate) route: bool,
 
+    /// Mix the keys of all shards in each request. Otherwise uniform keys are batched by shard from 9 nodes on
+    #[arg(long, conflicts_with = "route")]
+    pub(crate) mixed_batches: bool,
+
     /// Requests in flight per connection, at most [default: 8; with --rate: as many as servers accept]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=CONNECTION_REQUESTS_MAX as i64))]
     pub(crate) depth: Option<u32>,

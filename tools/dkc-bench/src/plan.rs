@@ -52,6 +52,10 @@ pub(crate) struct Plan {
     pub(crate) spread: bool,
     /// Each connection only sends keys that its store owns.
     pub(crate) route: bool,
+    /// Whether a large cluster gets batches by shard.
+    pub(crate) allows_by_shard: bool,
+    /// Each request has the keys of one shard. Known once the server has sent its map.
+    pub(crate) by_shard: bool,
     /// The owners of keys, once the server has sent its map.
     pub(crate) owners: Option<Arc<Owners>>,
     /// Requests in flight per connection, at most.
@@ -106,6 +110,8 @@ impl Plan {
             threads: args.threads.min(args.connections) as usize,
             spread: !args.no_spread,
             route: args.route,
+            by_shard: false,
+            allows_by_shard: !args.mixed_batches && !args.no_spread && !args.route,
             owners: None,
             depth: depth.unwrap_or(if loop_kind == LoopKind::Closed { 8 } else { CONNECTION_REQUESTS_MAX }),
             batch: args.batch as usize,

@@ -3,7 +3,7 @@
 use crate::control;
 use crate::dkc_protocol::DkcProtocol;
 use crate::load::connection::{LoadConnection, Record};
-use crate::load::distribution::Share;
+use crate::load::distribution::{Distribution, Share};
 use crate::load::generator::{Generator, Lateness, ThreadResults};
 use crate::load::owners::Owners;
 use crate::load::tally::Tallies;
@@ -11,6 +11,7 @@ use crate::plan::Plan;
 use crate::protocol::Protocol;
 use dkc::client::blocking::Connection;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
@@ -18,6 +19,10 @@ use std::time::{Duration, Instant};
 /// How long to wait, after the start of a cluster, until each store leads a shard; and the pause between two checks.
 const SPREAD_MAX: Duration = Duration::from_secs(20);
 const SPREAD_PAUSE: Duration = Duration::from_millis(100);
+/// From this many nodes on, requests are batched by shard. A batch of random keys would have a part for almost every shard.
+const BY_SHARD_NODES_MIN: usize = 9;
+/// Keys for each shard that batches by shard need.
+const BY_SHARD_KEYS_MIN: u64 = 32;
 
 /// The results of all connections.
 pub(crate) struct Measured {
@@ -64,7 +69,15 @@ pub(crate) struct Outcome {
 /// A connection could not be opened; then nothing was sent. Connections that fail later are part of the outcome.
 pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
     let mut control = control::connect(plan, &plan.options)?;
-    if plan.route {
+    let nodes: BTreeSet<_> = control.welcome().stores.iter().map(|store| store.node).collect();
+    // Every connection sends at the same rate, which fits only keys that are spread evenly over the shards.
+    let has_enough_keys = plan.keys >= BY_SHARD_KEYS_MIN * control.welcome().shards.len() as u64;
+    let is_even = matches!(plan.distribution, Distribution::Uniform) && has_enough_keys;
+    if plan.allows_by_shard && is_even && nodes.len() >= BY_SHARD_NODES_MIN {
+        // A store that leads nothing, such as one of a drained node, would leave its connections without keys.
+        plan.owners = Owners::of(control.welcome()).ok().map(Arc::new);
+        plan.by_shard = plan.owners.is_some();
+    } else if plan.route {
         let deadline = Instant::now() + SPREAD_MAX;
         let owners = loop {
             match Owners::of(control.welcome()) {

@@ -229,6 +229,8 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         threads: 1,
         spread: true,
         route: false,
+        allows_by_shard: false,
+        by_shard: false,
         owners: None,
         depth,
         batch,

@@ -1,4 +1,4 @@
-//! Which store owns a key, for connections that only send keys of their own store.
+//! Which shard and store own a key, for connections that only send keys of their own store.
 
 use dkc::types::ids::KeyHash;
 use dkc::wire::client::Welcome;
@@ -40,12 +40,12 @@ impl Owners {
         self.ranges.iter().map(|(_, position)| position + 1).max().unwrap_or(1)
     }
 
-    /// The position of the store that owns a key.
+    /// The positions of the shard and of the store that own a key.
     #[inline]
-    pub(crate) fn of_key(&self, key: &[u8]) -> usize {
+    pub(crate) fn of_key(&self, key: &[u8]) -> (usize, usize) {
         let hash = KeyHash::of(self.routing_seed, key);
-        let after = self.ranges.partition_point(|(start, _)| *start <= hash);
-        self.ranges[after.saturating_sub(1)].1
+        let shard = self.ranges.partition_point(|(start, _)| *start <= hash).saturating_sub(1);
+        (shard, self.ranges[shard].1)
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) mod tests {
     use dkc::types::ids::{NodeId, ShardId, StoreId};
     use dkc::wire::client::{ShardRange, StoreAddress};
 
-    fn welcome(owners: &[u16], stores: u16) -> Welcome {
+    pub(crate) fn welcome(owners: &[u16], stores: u16) -> Welcome {
         let width = (u64::MAX / owners.len() as u64).wrapping_add(1);
         let range = |(position, &store): (usize, &u16)| ShardRange {
             start: KeyHash(width.wrapping_mul(position as u64)),
@@ -83,8 +83,8 @@ pub(crate) mod tests {
         for number in 0..1_000_u32 {
             let key = number.to_le_bytes();
             let quarter = KeyHash::of(0, &key).0 >> 62;
-            let position = owners.of_key(&key);
-            assert_eq!(position, usize::from(quarter.is_multiple_of(2)));
+            let (shard, position) = owners.of_key(&key);
+            assert_eq!((shard as u64, position), (quarter, usize::from(quarter.is_multiple_of(2))));
             keys[position] += 1;
         }
         assert!(keys.iter().all(|&count| count > 400), "{keys:?}");

@@ -9,6 +9,7 @@ use crate::load::owners::Owners;
 use crate::plan::Plan;
 use dkc::types::keys::PackedKeys;
 use dkc::types::prng::{Prng, mix};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// After this many keys of other stores, a connection concludes that its store owns none.
@@ -22,12 +23,16 @@ pub(crate) struct RequestStream {
     sampler: Sampler,
     batch: usize,
     store_filter: Option<StoreFilter>,
+    /// With batches by shard: the numbers that were drawn for each shard and not sent yet.
+    by_shard: Option<BTreeMap<usize, Vec<u64>>>,
 }
 
 /// The filter of a connection that only sends keys of its own store.
 #[derive(Clone, Debug)]
 struct StoreFilter {
     owners: Arc<Owners>,
+    /// The stores are divided into this many groups, and the connection has the one at `position`.
+    groups: usize,
     position: usize,
     column: KeyColumn,
 }
@@ -35,15 +40,18 @@ struct StoreFilter {
 impl StoreFilter {
     fn new(plan: &Plan, connection: usize) -> Option<StoreFilter> {
         let owners = plan.owners.clone()?;
-        // Connections are assigned to the stores in turn.
-        let position = connection % owners.stores();
-        Some(StoreFilter { owners, position, column: KeyColumn::new(plan) })
+        // Connections are assigned to the stores in turn. If they are too few for batches by shard, each one also serves
+        // other stores, through its own.
+        let groups = if plan.by_shard { owners.stores().min(plan.connections) } else { owners.stores() };
+        Some(StoreFilter { owners, groups, position: connection % groups, column: KeyColumn::new(plan) })
     }
 
-    fn has(&mut self, number: u64) -> bool {
+    /// The position of a key's shard, if the connection sends the key.
+    fn shard_of(&mut self, number: u64) -> Option<usize> {
         self.column.clear();
         self.column.push(number);
-        self.owners.of_key(&self.column.keys().bytes) == self.position
+        let (shard, store) = self.owners.of_key(&self.column.keys().bytes);
+        (store % self.groups == self.position).then_some(shard)
     }
 }
 
@@ -57,14 +65,37 @@ impl RequestStream {
             sampler: Sampler::new(plan.distribution, plan.keys, share),
             batch: plan.batch,
             store_filter: StoreFilter::new(plan, connection),
+            by_shard: plan.by_shard.then(BTreeMap::new),
         }
     }
 
     fn draw(&mut self, may_add: bool) -> Option<u64> {
-        let Some(store_filter) = &mut self.store_filter else { return self.sampler.draw(&mut self.prng, may_add) };
+        match self.store_filter {
+            None => self.sampler.draw(&mut self.prng, may_add),
+            Some(_) => self.draw_owned(may_add).map(|(_, number)| number),
+        }
+    }
+
+    /// Draws a key that passes the filter. Returns the position of its shard, and its number.
+    fn draw_owned(&mut self, may_add: bool) -> Option<(usize, u64)> {
+        let store_filter = self.store_filter.as_mut()?;
         // If there are very few keys, the store may own none of them.
-        (0..OWNED_DRAWS_MAX)
-            .find_map(|_| self.sampler.draw(&mut self.prng, may_add).filter(|&number| store_filter.has(number)))
+        (0..OWNED_DRAWS_MAX).find_map(|_| {
+            let number = self.sampler.draw(&mut self.prng, may_add)?;
+            Some((store_filter.shard_of(number)?, number))
+        })
+    }
+
+    /// Draws keys until one shard has a whole batch, as a producer does.
+    fn draw_shard_batch(&mut self, may_add: bool) -> Option<Vec<u64>> {
+        loop {
+            let (shard, number) = self.draw_owned(may_add)?;
+            let numbers = self.by_shard.as_mut()?.entry(shard).or_default();
+            numbers.push(number);
+            if numbers.len() == self.batch {
+                return Some(std::mem::take(numbers));
+            }
+        }
     }
 
     /// The next request: returns its operation, and calls `each` with the number of each key. `None` if there are no
@@ -76,6 +107,10 @@ impl RequestStream {
             return Some(operation);
         }
         let may_add = operation == Operation::Increment;
+        if self.by_shard.is_some() {
+            self.draw_shard_batch(may_add)?.into_iter().for_each(each);
+            return Some(operation);
+        }
         for position in 0..self.batch {
             match self.draw(may_add) {
                 Some(number) => each(number),
@@ -221,13 +256,36 @@ mod tests {
                 stream.next(|number| column.push(number)).expect("no end");
                 assert_eq!(column.keys().len(), 5);
                 for key in column.keys().iter() {
-                    assert_eq!(crate::load::owners::tests::halves().of_key(key), connection % 2);
+                    assert_eq!(crate::load::owners::tests::halves().of_key(key).1, connection % 2);
                     all.insert(key.to_vec());
                 }
             }
         }
         assert!(all.len() > 900, "drawn from a million");
         assert!(Plan::parse(&["--route", "--distribution", "sequential"]).is_err());
+    }
+
+    #[test]
+    fn batches_by_shard_reach_every_shard_with_any_number_of_connections() {
+        let welcome = crate::load::owners::tests::welcome(&[0, 1, 2, 0, 1, 2, 0, 1], 3);
+        let owners = Arc::new(Owners::of(&welcome).expect("a map"));
+        for connections in [1, 2, 5] {
+            let plan = Plan::parse(&["--connections", &connections.to_string(), "--batch", "5"]).expect("valid");
+            let plan = Plan { by_shard: true, owners: Some(Arc::clone(&owners)), ..plan };
+            let (mut column, mut shards) = (KeyColumn::new(&plan), BTreeSet::new());
+            for connection in 0..connections {
+                let mut stream = RequestStream::new(&plan, connection);
+                for _ in 0..30 {
+                    column.clear();
+                    stream.next(|number| column.push(number)).expect("no end");
+                    let owned: Vec<_> = column.keys().iter().map(|key| owners.of_key(key)).collect();
+                    assert_eq!(owned, [owned[0]; 5]);
+                    assert!(connections < 3 || owned[0].1 == connection % 3, "it goes to the shard's leader");
+                    shards.insert(owned[0].0);
+                }
+            }
+            assert_eq!(shards.len(), 8);
+        }
     }
 
     #[test]

@@ -194,6 +194,7 @@ fn plan_json(plan: &Plan, addresses: &[String]) -> Value {
         "distribution": plan.distribution.to_string(),
         "mix": plan.mix.to_string(),
         "route": plan.route,
+        "by_shard": plan.by_shard,
         "values": plan.want_values,
         "sessions": plan.sessions,
         "local": plan.read_consistency == ReadConsistency::Local,
@@ -216,6 +217,7 @@ fn describe(plan: &Plan) -> String {
     if plan.mix.has(Operation::Increment) || plan.mix.has(Operation::Get) {
         let (batch, keys) = (grouped(plan.batch as u64), grouped(plan.keys));
         text += &format!(", batch {batch}, {keys} keys of {} bytes, {}", plan.key_bytes, plan.distribution);
+        text += if plan.by_shard { ", batches by shard" } else { "" };
     }
     if plan.mix.has(Operation::Increment) {
         text += if plan.route { ", each sent to its owner" } else { "" };
