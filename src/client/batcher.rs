@@ -9,11 +9,16 @@ use hashbrown::HashTable;
 /// Increments in a batch, at most, unless configured otherwise.
 pub(super) const BATCH_KEYS_DEFAULT: usize = 4_096;
 
+/// Increments in the batches of all shards together, at most. So memory does not grow with the number of shards.
+const BUFFERED_KEYS_MAX: usize = 1 << 20;
+
 /// The increments that wait to be sent, by shard.
 #[derive(Debug)]
 pub(super) struct Batcher {
     shards: Vec<ShardBatch>,
     keys_max: usize,
+    /// Each shard's share of [`BUFFERED_KEYS_MAX`].
+    share: usize,
     merging: bool,
 }
 
@@ -28,7 +33,7 @@ struct ShardBatch {
 
 impl Batcher {
     pub(super) fn new() -> Batcher {
-        Batcher { shards: Vec::new(), keys_max: BATCH_KEYS_DEFAULT, merging: false }
+        Batcher { shards: Vec::new(), keys_max: BATCH_KEYS_DEFAULT, share: BUFFERED_KEYS_MAX, merging: false }
     }
 
     pub(super) fn set_keys_max(&mut self, keys_max: usize) {
@@ -46,6 +51,7 @@ impl Batcher {
     pub(super) fn push(&mut self, shard: usize, key: &[u8], delta: i64) -> Result<Option<Batch>, BatchError> {
         if self.shards.len() <= shard {
             self.shards.resize_with(shard + 1, ShardBatch::default);
+            self.share = BUFFERED_KEYS_MAX / self.shards.len();
         }
         let shard_batch = &mut self.shards[shard];
         if self.merging && shard_batch.merge(key, delta) {
@@ -63,7 +69,7 @@ impl Batcher {
         if self.merging {
             shard_batch.remember_position(key);
         }
-        let complete = full.is_none() && shard_batch.batch.len() >= self.keys_max;
+        let complete = full.is_none() && shard_batch.batch.len() >= self.keys_max.min(self.share);
         Ok(if complete { Some(shard_batch.take()) } else { full })
     }
 
@@ -138,6 +144,13 @@ mod tests {
         assert_eq!(batcher.push(0, b"", 2), Err(BatchError::KeyEmpty));
         assert_eq!(batcher.drain().map(|batch| batch.len()).sum::<usize>(), 1);
         assert_eq!(batcher.drain().count(), 0);
+    }
+
+    #[test]
+    fn with_many_shards_batches_are_smaller() {
+        let mut batcher = Batcher::new();
+        let full = std::iter::repeat_with(|| batcher.push(4_095, b"a", 1).expect("valid")).flatten().next();
+        assert_eq!(full.map(|batch| batch.len()), Some(BUFFERED_KEYS_MAX / 4_096));
     }
 
     #[test]

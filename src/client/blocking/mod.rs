@@ -47,6 +47,7 @@ mod expiry;
 mod interactive;
 mod lookup;
 mod producer;
+mod shards;
 mod survey;
 
 pub use connection::Connection;
@@ -67,7 +68,7 @@ use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 #[cfg(doc)]
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, NodeNumber, Sequence, ShardId};
+use crate::types::ids::{Micros, NodeNumber, Sequence};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
@@ -145,20 +146,6 @@ impl Client {
     #[must_use]
     pub fn options(&self) -> &Options {
         self.core.options()
-    }
-
-    /// The cluster's shards. Empty until the client has connected to a server.
-    #[must_use]
-    pub fn shards(&self) -> Vec<ShardId> {
-        self.core.shards()
-    }
-
-    /// The position in [`Client::shards`] of the shard that owns a key; 0 until the client has connected to a server. A
-    /// request whose keys belong to one shard goes directly to the store that leads it.
-    #[inline]
-    #[must_use]
-    pub fn shard_of(&self, key: &[u8]) -> usize {
-        self.core.shard_of(key)
     }
 
     /// The timeout of each call.

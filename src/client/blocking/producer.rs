@@ -3,7 +3,7 @@
 use super::Client;
 use crate::client::ClientError;
 use crate::client::batch::Batch;
-use crate::client::batcher::Batcher;
+use crate::client::batcher::{BATCH_KEYS_DEFAULT, Batcher};
 use crate::client::core::{Answer, Delivery, Op, OpId};
 use crate::client::process::Process;
 use crate::types::error::ErrorCode;
@@ -11,8 +11,10 @@ use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
-/// Requests in flight, at most, unless configured otherwise.
-const REQUESTS_DEFAULT: usize = 16;
+/// Unless configured otherwise, the increments in flight fill this many batches at most.
+const FULL_REQUESTS_DEFAULT: usize = 16;
+/// Requests in flight, at most, unless configured otherwise. A large cluster gets many small ones, one for each shard.
+const REQUESTS_DEFAULT: usize = 256;
 
 /// How many increments had which outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +61,7 @@ pub struct Failed<'a> {
 pub struct Producer<'a, F> {
     client: &'a mut Client,
     requests_max: usize,
+    keys_in_flight_max: usize,
     in_flight: BTreeMap<OpId, Batch>,
     tally: Tally,
     unsent: Unsent<F>,
@@ -99,6 +102,7 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
         Producer {
             client,
             requests_max: REQUESTS_DEFAULT,
+            keys_in_flight_max: FULL_REQUESTS_DEFAULT * BATCH_KEYS_DEFAULT,
             in_flight: BTreeMap::new(),
             tally: Tally::default(),
             unsent,
@@ -134,7 +138,7 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
     #[must_use]
     pub fn limits(mut self, request_keys_max: usize, requests_max: usize) -> Self {
         self.unsent.batcher.set_keys_max(request_keys_max);
-        self.requests_max = requests_max.max(1);
+        (self.requests_max, self.keys_in_flight_max) = (requests_max.max(1), usize::MAX);
         self
     }
 
@@ -224,7 +228,9 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
     }
 
     fn send(&mut self, batch: Batch) {
-        while self.in_flight.len() >= self.requests_max {
+        while self.in_flight.len() >= self.requests_max
+            || self.in_flight.values().map(Batch::len).sum::<usize>() >= self.keys_in_flight_max
+        {
             self.take_one();
         }
         let copy = batch.clone();

@@ -88,7 +88,8 @@ impl Client {
         if was_awaited && !is_cut_off && !is_refused {
             self.hedging.answered(now.0.saturating_sub(attempt.sent.0));
         }
-        if let Reply::Error { code: ErrorCode::WrongShard, .. } = reply {
+        // A scan is also lost when its shard is split.
+        if let Reply::Error { code: ErrorCode::WrongShard | ErrorCode::ScanLost, .. } = reply {
             self.links.ask_for_map(link_id);
         }
         match reply {

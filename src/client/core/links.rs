@@ -179,7 +179,15 @@ struct Map {
     shards: Vec<Shard>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+impl Map {
+    /// The position of the shard that owns a hash.
+    #[inline]
+    fn position_of(&self, hash: KeyHash) -> Option<usize> {
+        self.shards.partition_point(|shard| shard.start <= hash).checked_sub(1)
+    }
+}
+
+#[derive(Debug)]
 struct Shard {
     id: ShardId,
     /// Where its range starts.
@@ -443,8 +451,9 @@ impl Links {
     /// What a server says about itself proves nothing: a leader that is cut off still says for a while that it leads.
     fn stop_avoiding_new_leaders(&mut self, before: Option<&Map>, says: NodeId) {
         let (Some(before), Some(map)) = (before, &self.map) else { return };
-        let changed = before.shards.iter().zip(&map.shards).filter(|(before, now)| before != now);
-        for owner in changed.filter_map(|(_, shard)| shard.owner.as_ref()) {
+        let owner_before = |shard: &Shard| before.shards[before.position_of(shard.start)?].owner.as_ref();
+        let changed = map.shards.iter().filter(|shard| owner_before(shard) != shard.owner.as_ref());
+        for owner in changed.filter_map(|shard| shard.owner.as_ref()) {
             let id = self.endpoints.get(owner).and_then(|endpoint| endpoint.link);
             if let Some(link) = id.and_then(|id| self.links.get_mut(&id)).filter(|link| link.node != Some(says)) {
                 link.stop_avoiding();
@@ -460,8 +469,7 @@ impl Links {
     /// Position in the shard map of the shard that owns a key of a namespace, if the map is known.
     pub(super) fn shard_of(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
         let map = self.map.as_ref()?;
-        let hash = KeyHash::of(namespace.routing_seed(map.routing_seed), key);
-        map.shards.partition_point(|shard| shard.start <= hash).checked_sub(1)
+        map.position_of(KeyHash::of(namespace.routing_seed(map.routing_seed), key))
     }
 
     /// The owner of the shard at a position of the map.
@@ -469,9 +477,9 @@ impl Links {
         self.map.as_ref()?.shards.get(shard_position)?.owner.clone()
     }
 
-    /// The shards of the map.
-    pub(super) fn shard_ids(&self) -> Vec<ShardId> {
-        self.map.iter().flat_map(|map| &map.shards).map(|shard| shard.id).collect()
+    /// The shards of the map, each with the first hash of its range.
+    pub(super) fn shard_starts(&self) -> impl Iterator<Item = (ShardId, KeyHash)> {
+        self.map.iter().flat_map(|map| &map.shards).map(|shard| (shard.id, shard.start))
     }
 
     /// How many shards the map has, and its epoch.

@@ -626,7 +626,14 @@ impl Client {
     /// The cluster's shards. Empty until the client has connected to a server.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardId> {
-        self.links.shard_ids()
+        self.links.shard_starts().map(|(shard, _)| shard).collect()
+    }
+
+    /// The same in the order of their ranges, each with its first hash. A shard that was split is replaced by those that
+    /// begin within its range.
+    #[must_use]
+    pub fn shard_starts(&self) -> Vec<(ShardId, crate::types::ids::KeyHash)> {
+        self.links.shard_starts().collect()
     }
 
     /// The sequence number for the next request of the named session. `None` if none is open, or if it is being closed.

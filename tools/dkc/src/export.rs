@@ -6,6 +6,7 @@
 //!
 //! A server that is restarted has forgotten its scans, and a scan also ends if too many keys change. Then that shard is
 //! scanned again from its start, and its rows are taken back. That is not possible if they have gone into a pipe.
+//! A split ends a scan in the same way; then the shard's children are scanned.
 
 mod sort;
 mod spool;
@@ -17,7 +18,7 @@ use crate::output::keys::escape;
 use crate::output::spreadsheet::tsv_key;
 use crate::output::{Row, write_line};
 use crate::requests::periods::in_one_period;
-use crate::requests::scan;
+use crate::requests::scan::{self, Shards};
 use crate::warn;
 use anyhow::{Context, anyhow};
 use dkc::client::Scope;
@@ -36,8 +37,6 @@ use std::time::Instant;
 
 /// Bytes per write.
 const CHUNK_BYTES: usize = 64 << 10;
-/// How often a shard is scanned before the export fails: several restarts of a rolling upgrade may hit the same one.
-const SCANS_PER_SHARD_MAX: u32 = 10;
 /// With it, Excel reads a file as UTF-8.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// Extensions of text files that spreadsheets open.
@@ -89,7 +88,7 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> any
 pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<u64> {
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
-    let shards = scan::shards(client)?;
+    let shards = Shards::all(client)?;
     let (mark, prefix) = (if args.bom { BYTE_ORDER_MARK } else { b"" }, Vec::new());
     let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };
     let path = args.file.as_deref().filter(|path| !is_standard_output(path));
@@ -111,7 +110,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
 /// # Errors
 /// As for [`run`].
 pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sorted: bool) -> anyhow::Result<u8> {
-    let (shards, progress) = (scan::shards(client)?, ProgressBar::hidden());
+    let (shards, progress) = (Shards::all(client)?, ProgressBar::hidden());
     let format = RowFormat::Standard(format);
     let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     in_one_period(client, |client| {
@@ -136,7 +135,7 @@ struct Export<'a> {
     /// Only keys that begin with these bytes.
     prefix: Vec<u8>,
     is_sorted: bool,
-    shards: Vec<ShardId>,
+    shards: Shards,
     progress: ProgressBar,
 }
 
@@ -204,42 +203,50 @@ impl Export<'_> {
     /// Scans all shards, and gives each key with its count to `rows`.
     fn scan(&mut self, rows: &mut impl RowSink) -> anyhow::Result<Exported> {
         let mut exported = Exported { keys: 0, indexes: Vec::new() };
-        self.progress.set_length(self.shards.len() as u64);
-        for position in 0..self.shards.len() {
-            let shard = self.shards[position];
+        while let Some(shard) = self.shards.current() {
+            self.progress.set_length((exported.indexes.len() + self.shards.len()) as u64);
             rows.begin_shard()?;
-            let mut scans = 1;
-            let (keys, index) = loop {
-                match self.scan_shard(shard, exported.keys, rows) {
-                    Err(error) if scan::is_lost(&error) && scans < SCANS_PER_SHARD_MAX => {
-                        if !rows.take_back_shard()? {
-                            let text = "some of its rows were written already; an export to a file would start the shard again";
-                            return Err(error.context(format!("shard {shard}: {text}")));
-                        }
-                        scans += 1;
-                        self.progress.suspend(|| warn(&format!("shard {shard} is scanned again: {error}")));
-                    }
-                    result => break result?,
+            let mut keys = None;
+            match self.scan_shard(shard, exported.keys, &mut keys, rows) {
+                Ok(index) => {
+                    exported.keys += keys.unwrap_or(0);
+                    exported.indexes.push((shard, index));
+                    self.shards.advance();
+                    self.progress.inc(1);
                 }
-            };
-            exported.keys += keys;
-            exported.indexes.push((shard, index));
-            self.progress.inc(1);
+                Err(error) if !self.shards.retry(self.client, &error) => return Err(error),
+                // It was split before its turn.
+                Err(_) if keys.is_none() => {}
+                Err(error) => {
+                    if !rows.take_back_shard()? {
+                        let text =
+                            "some of its rows were written already; an export to a file would start the shard again";
+                        return Err(error.context(format!("shard {shard}: {text}")));
+                    }
+                    self.progress.suspend(|| warn(&format!("shard {shard} is scanned again: {error}")));
+                }
+            }
         }
         Ok(exported)
     }
 
-    /// Scans one shard. `before` is the number of keys in earlier ones. Returns the number of its keys, and the applied
-    /// index of their counts.
-    fn scan_shard(&mut self, shard: ShardId, before: u64, rows: &mut impl RowSink) -> anyhow::Result<(u64, Index)> {
-        let (mut keys, progress) = (0, &self.progress);
-        let index = scan::read(self.client, shard, &self.prefix, |_, found| {
+    /// Scans one shard, and returns the applied index of its counts. `before` is the number of keys in earlier shards.
+    /// `keys` counts its own keys, from the first piece on.
+    fn scan_shard(
+        &mut self,
+        shard: ShardId,
+        before: u64,
+        keys: &mut Option<u64>,
+        rows: &mut impl RowSink,
+    ) -> anyhow::Result<Index> {
+        let progress = &self.progress;
+        scan::read(self.client, shard, &self.prefix, |_, found| {
             found.iter().try_for_each(|(key, count)| rows.add(key, *count))?;
-            keys += found.len() as u64;
-            progress.set_message(format!("{} keys", HumanCount(before + keys)));
+            let keys = keys.get_or_insert(0);
+            *keys += found.len() as u64;
+            progress.set_message(format!("{} keys", HumanCount(before + *keys)));
             Ok(())
-        })?;
-        Ok((keys, index))
+        })
     }
 }
 

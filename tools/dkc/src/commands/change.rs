@@ -5,7 +5,7 @@ use crate::commands::namespace;
 use crate::output::{Row, add_bytes};
 use crate::requests;
 use crate::requests::periods::{at_option, in_each_period, in_one_period};
-use crate::requests::scan;
+use crate::requests::scan::{self, Shards};
 use crate::warn;
 use anyhow::Context;
 use dkc::client::batch::Batch;
@@ -13,7 +13,6 @@ use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery, Op};
 use dkc::client::{BoundedCount, ClientError, Limit};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::ShardId;
 use dkc::types::update::{Bounds, Update};
 use indicatif::HumanCount;
 use jiff::Timestamp;
@@ -22,8 +21,6 @@ use std::io::{self, Write};
 
 /// How often `set` reads the count again because somebody else has changed it meanwhile.
 const ATTEMPTS_MAX: u32 = 1_000;
-/// How often the deletion of a shard's keys begins again because the server has forgotten the scan.
-const SCANS_PER_SHARD_MAX: u32 = 10;
 
 /// An increment that a limit has refused.
 pub(crate) struct AtLimit {
@@ -171,8 +168,8 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
 /// # Errors
 /// Those of the cluster. What was deleted until then stays deleted.
 pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
-    let (shards, mut deleted) = (scan::shards(client)?, 0);
-    let mut delete = |client: &mut Client| delete_from_shards(client, &shards, prefix, &mut deleted);
+    let (shards, mut deleted) = (Shards::all(client)?, 0);
+    let mut delete = |client: &mut Client| delete_from_shards(client, shards.clone(), prefix, &mut deleted);
     let result = if all_periods {
         in_each_period(client, delete)
     } else {
@@ -199,24 +196,22 @@ pub(crate) fn failed_after(has_changed: bool, error: anyhow::Error) -> anyhow::E
     }
 }
 
-fn delete_from_shards(client: &mut Client, shards: &[ShardId], prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
-    shards.iter().try_for_each(|&shard| {
-        let mut scans = 0;
-        loop {
-            scans += 1;
-            let read = scan::read(client, shard, prefix, |client, found| {
-                let keys: Vec<&[u8]> = found.iter().map(|(key, _)| *key).collect();
-                for request in requests::split(&keys) {
-                    *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
-                }
-                Ok(())
-            });
-            match read {
-                Err(error) if scan::is_lost(&error) && scans < SCANS_PER_SHARD_MAX => {}
-                read => return read.map(|_| ()),
+fn delete_from_shards(client: &mut Client, mut shards: Shards, prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
+    while let Some(shard) = shards.current() {
+        let read = scan::read(client, shard, prefix, |client, found| {
+            let keys: Vec<&[u8]> = found.iter().map(|(key, _)| *key).collect();
+            for request in requests::split(&keys) {
+                *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
             }
+            Ok(())
+        });
+        match read {
+            Ok(_) => shards.advance(),
+            Err(error) if !shards.retry(client, &error) => return Err(error),
+            Err(_) => {}
         }
-    })
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Counts under the client's own session, which ends with the client.
 //!
 //! Keys are collected in one batch for each shard, so that each request goes directly to the store that owns its keys.
-//! When one batch is full, all are sent, and always between two lines. So every request belongs to a *group* of lines,
+//! When one batch is full, or all together are large, all are sent, and always between two lines. So every request belongs to a *group* of lines,
 //! and a later run can continue before any group: see [`groups`].
 //!
 //! Input that may pause, from a pipe or a terminal, is sent at most [`LINGER`] after it was read.
@@ -26,6 +26,11 @@ use std::time::{Duration, Instant};
 /// How long keys wait for more, if the input pauses.
 const LINGER: Duration = Duration::from_millis(100);
 
+/// A group is sent when it has about this many bytes. So memory does not grow with the number of shards.
+const GROUP_BYTES_MAX: usize = 32 << 20;
+/// Bytes that an increment takes in a batch besides its key.
+const INCREMENT_BYTES: usize = 12;
+
 pub(crate) struct Unnamed<'a> {
     client: &'a mut Client,
     next: NextGroup,
@@ -45,7 +50,9 @@ struct NextGroup {
     batches: Vec<Batch>,
     /// Batches that have reached the size limit of a request. Only a line with thousands of keys fills one.
     full: Vec<Batch>,
-    /// It has a request's share of keys, so it is sent before the next line.
+    /// The size of all batches.
+    bytes: usize,
+    /// It has enough keys, so it is sent before the next line.
     is_due: bool,
     /// How far the input was read before the first of the keys, and when that was added. `None` if there are no keys.
     begun: Option<(ReadState, Instant)>,
@@ -71,13 +78,14 @@ impl NextGroup {
             }
             result => result?,
         }
-        self.is_due |= batch.len() >= REQUEST_KEYS;
+        self.bytes += key.len() + INCREMENT_BYTES;
+        self.is_due |= batch.len() >= REQUEST_KEYS || self.bytes >= GROUP_BYTES_MAX;
         Ok(())
     }
 
     /// Takes all batches.
     fn take(&mut self) -> Vec<Batch> {
-        self.begun = None;
+        (self.begun, self.bytes) = (None, 0);
         let mut batches = std::mem::take(&mut self.full);
         batches.extend(self.batches.iter_mut().filter(|batch| !batch.is_empty()).map(std::mem::take));
         batches
