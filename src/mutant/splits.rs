@@ -1,4 +1,4 @@
-//! Bugs in the split of a replica.
+//! Bugs in the split of a replica, and in how gateways find its children.
 
 use super::Mutant;
 
@@ -29,4 +29,18 @@ pub const SPLITS: &[Mutant] = &[
     Mutant { name: "split-despite-a-mismatch", what: "a shard with a diverged replica is split" },
     Mutant { name: "salvage-passes-the-split", what: "salvage takes an entry behind the split entry for the last one" },
     Mutant { name: "parents-outrank-children", what: "a restore prefers a parent with a higher term to its children" },
+    Mutant { name: "scans-go-on-in-a-child", what: "a scan of a split shard is answered with half of its keys" },
+    Mutant { name: "upper-child-left-out", what: "a part for all shards reaches only one child of a split shard" },
+    Mutant { name: "top-keeps-the-parent", what: "a TopK lists the keys of a split shard and those of its children" },
+    Mutant {
+        name: "resolve-follows-keys-after-a-split",
+        what: "a resolve misses the child that reports for its parent",
+    },
+    Mutant { name: "positions-lost-in-a-split", what: "a divided part gets the results of other keys on a retry" },
+    Mutant { name: "keys-divided-by-the-default-seed", what: "keys of a namespace are sent to the wrong child" },
+    Mutant { name: "range-reads-go-to-the-lower-child", what: "a range read goes to a child that lacks its hash" },
+    Mutant {
+        name: "moved-shards-searched",
+        what: "a gateway tries store after store instead of asking the controller",
+    },
 ];

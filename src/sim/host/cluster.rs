@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::{MemoryDir, StoreHost, store_config};
-use crate::cluster::ClusterMap;
+use crate::cluster::control::ControlMessage;
+use crate::cluster::{ClusterMap, PresentMap};
 use crate::counters::Pool;
 use crate::gateway::ReplyFrame;
 use crate::gateway::{Gateway, GatewayConfig};
@@ -12,6 +13,7 @@ use crate::store::StoreConfig;
 use crate::store::input::Input;
 use crate::store::output::{Broadcast, ReplicaEvent};
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use crate::store::peer::PeerMessage;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
@@ -26,6 +28,8 @@ pub(super) const SECRET: SessionSecret = SessionSecret([7; 16]);
 pub(super) const SESSION_AGE_MICROS: u64 = 600_000_000;
 /// Time passes in steps of at most this length, so that no heartbeat is late.
 pub(super) const STEP_MICROS_MAX: u64 = 20_000;
+/// Steps after which all shards have to be split.
+const SPLIT_STEPS_MAX: u32 = 500;
 
 /// A node with one store.
 pub(super) struct HostedNode {
@@ -38,6 +42,8 @@ pub(super) struct HostedNode {
 /// A cluster at the newest format level. Node `n` is at position `n - 1`.
 pub(super) struct ClusterHost {
     pub(super) nodes: Vec<HostedNode>,
+    /// The shards after the splits of [`ClusterHost::split_all`].
+    pub(super) map: PresentMap,
     pub(super) now: Micros,
     pub(super) wall_clock: WallClock,
     /// This shard refuses all increments, with this code.
@@ -59,7 +65,7 @@ impl ClusterHost {
         let stores: Vec<_> = founders.iter().map(|founder| (founder.node, founder.stores)).collect();
         let map = Arc::new(ClusterMap::formatted(9, &stores, shards, if stores.len() < 3 { 1 } else { 3 }));
         let nodes = founders.iter().map(|own| HostedNode::start(own, &founders, &map)).collect();
-        let mut cluster = ClusterHost { nodes, now: Micros(0), wall_clock, refusing: None };
+        let mut cluster = ClusterHost { nodes, map: PresentMap::new(map), now: Micros(0), wall_clock, refusing: None };
         // Long enough for elections, and for the controller to get the reports of all nodes.
         cluster.advance(2_000_000);
         cluster
@@ -82,6 +88,24 @@ impl ClusterHost {
                 return;
             }
         }
+    }
+
+    /// Splits each shard once, and lets time pass until all children have leaders.
+    pub(super) fn split_all(&mut self) {
+        let parents: Vec<ShardId> = self.map.ids().collect();
+        self.map.add_splits(parents.iter().copied());
+        for _ in 0..SPLIT_STEPS_MAX {
+            let leads = |node: &HostedNode, shard| node.host.store.group(shard).is_some_and(|group| group.is_leader());
+            if self.map.ids().all(|shard| self.nodes.iter().any(|node| leads(node, shard))) {
+                return;
+            }
+            for (node, parent) in (0..self.nodes.len()).flat_map(|node| parents.iter().map(move |id| (node, *id))) {
+                let order = PeerMessage::Control(ControlMessage::Split(parent));
+                self.nodes[node].host.step(Input::Peer(StoreLocation::default(), order));
+            }
+            self.advance(STEP_MICROS_MAX);
+        }
+        panic!("the shards are not split");
     }
 
     /// Does all the work that needs no time to pass.

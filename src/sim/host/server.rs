@@ -102,6 +102,22 @@ impl Server {
         self.run(move |server| server.faults.held = Some((kind, replies)));
     }
 
+    /// Serves `requests` more requests of this kind, and splits all shards before the next one.
+    pub fn split_after(&self, kind: FrameKind, requests: u64) {
+        self.run(move |server| server.faults.split_after = Some((kind, requests)));
+    }
+
+    /// The number of shards after the splits of [`Server::split_after`].
+    ///
+    /// # Panics
+    /// If the server has stopped.
+    #[must_use]
+    pub fn shards(&self) -> usize {
+        let (sender, receiver) = channel();
+        self.run(move |server| sender.send(server.cluster.map.shards().len()).expect("the test waits"));
+        receiver.recv().expect("the server runs")
+    }
+
     /// Refuses the next `count` requests that continue a scan or finalize an upgrade.
     pub fn refuse_next(&self, count: usize, code: ErrorCode) {
         self.run(move |server| server.faults.refusals = vec![code; count]);
@@ -159,6 +175,8 @@ struct Faults {
     refusals: Vec<ErrorCode>,
     /// Replies to requests of this kind are held back, after this many more.
     held: Option<(FrameKind, u64)>,
+    /// All shards are split after this many more requests of this kind.
+    split_after: Option<(FrameKind, u64)>,
     are_timers_stopped: bool,
 }
 
@@ -187,6 +205,13 @@ impl Faults {
             }
             _ => Treatment::Serve,
         }
+    }
+
+    /// Whether to split all shards before a request of this kind.
+    fn splits_before(&mut self, kind: u8) -> bool {
+        let Some((wanted, left)) = self.split_after.take_if(|(wanted, _)| *wanted as u8 == kind) else { return false };
+        self.split_after = left.checked_sub(1).map(|left| (wanted, left));
+        left == 0
     }
 
     /// Whether to hold back the reply to a request of this kind.
@@ -274,6 +299,9 @@ impl EventLoop {
         }
         while let Some(connection) = self.connections.get_mut(&id).filter(|connection| !connection.is_closing) {
             let Some(frame) = connection.decoder.next_frame().expect("the client sends frames") else { return };
+            if self.faults.splits_before(frame.kind) {
+                self.cluster.split_all();
+            }
             let treatment = self.faults.treat(frame);
             if let Treatment::Serve | Treatment::Break { is_applied: true } = treatment {
                 self.cluster.nodes[connection.node].gateway.request(self.cluster.now, id, frame);
