@@ -616,9 +616,11 @@ impl Driver {
     /// Answers all status requests.
     fn report_status(&self, askers: &[ReplyTo<StoreReport>], state: &LoopState) {
         let (status, namespaces) = (self.store.status(), self.store.namespace_sizes());
+        let mut metrics = state.metrics.clone();
+        (metrics.expiring_keys, metrics.swept_keys) = (self.store.expiring_keys(), self.store.swept_keys());
         let mut report = StoreReport {
             status,
-            metrics: state.metrics.clone(),
+            metrics,
             namespaces,
             node_numbers: self.store.node_numbers(),
             clock_offset_micros: self.store.clock_offset_micros(),

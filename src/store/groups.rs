@@ -263,6 +263,9 @@ impl Store {
                 };
                 self.run_maintenance(position);
             }
+            if self.replicas[position].sweeper.run_at.is_some_and(|at| at <= self.now) {
+                self.run_sweep(position);
+            }
             self.handle_effects(position);
         }
     }
@@ -344,6 +347,7 @@ impl Store {
                 self.begin_announcing(position);
             }
             Notice::SteppedDown => {
+                replica.sweeper.stop(self.now);
                 replica.lost_leadership(&mut self.output.replies);
             }
             Notice::Lost(replica) => self.output.events.push(ReplicaEvent::Lost { shard, replica }),
@@ -428,6 +432,7 @@ impl Store {
         if replica.shard == ShardId::META && replica.expired_up_to() > self.sessions.expired_up_to {
             self.output.broadcast(Broadcast::SessionsExpired(replica.expired_up_to()));
         }
+        replica.schedule_sweep(self.now);
         replica.propose_expiry(self.sessions.expired_up_to, &mut self.effects);
         if replica.checks.has_applied() {
             self.handle_applied_checks(position);

@@ -90,6 +90,7 @@ use crate::types::status::{NamespaceSize, PortsStatus, ShardStatus, StoreStatus}
 use crate::wal::{DiskDone, DiskError, DiskOp};
 use crate::wal::{RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
+use counting::expiry::SweepTotals;
 use counting::memory_use::MemoryUse;
 use disk_health::DiskHealth;
 use maintenance::Membership;
@@ -238,6 +239,7 @@ pub struct Store {
     memory: MemoryUse,
     sessions: SessionExpiry,
     clock: ClusterClock,
+    sweeps: SweepTotals,
     /// The cluster state and the map, and who is the controller.
     cluster: ClusterView,
     /// Used while this store is the controller.
@@ -309,6 +311,7 @@ impl Store {
             findings: Findings::default(),
             sessions: SessionExpiry::default(),
             clock: ClusterClock::default(),
+            sweeps: SweepTotals::default(),
             cluster,
             controller: Controller::default(),
             draining: false,

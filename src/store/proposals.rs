@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::Store;
 use crate::store::command;
@@ -10,6 +11,7 @@ use crate::store::counting::CountingShard;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::store::replica::WaitingPart;
 use crate::types::error::ErrorCode;
+use crate::types::ids::FormatLevel;
 use crate::types::limits::ENTRY_BYTES_TARGET;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
@@ -35,6 +37,11 @@ impl Store {
             && self.entry_time().is_none()
         {
             return refused(ErrorCode::Unavailable);
+        }
+        if matches!(&body, PartBody::Increment { encoded, .. } if command::level_of_part(encoded) == FormatLevel::DEADLINES)
+            && self.entry_millis().is_none()
+        {
+            return Err(self.replicas[position].postpone(body));
         }
         if let PartBody::Call(call) = &body
             && let Some(answer) = self.lead_call(position, call)
@@ -75,18 +82,32 @@ impl Store {
 
     /// Turns waiting parts into entries, one entry per shard in turn, for as long as the log has room.
     pub(super) fn propose_waiting(&mut self) {
+        if self.proposing.is_empty() {
+            return;
+        }
         let target = ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 2);
         let mut blocked = VecDeque::new();
         // Nothing is applied within this loop, so it stays true.
-        let own_memory_full = !self.proposing.is_empty() && self.memory.is_full(self.config.memory_bytes_max);
+        let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
         let routing_seed = self.cluster.map().routing_seed;
-        let time = self.entry_time();
+        let (time, millis) = (self.entry_time(), self.entry_millis());
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
             if time.is_none() && self.replicas[position].has_waiting() && self.entry_waits_for_clock(shard) {
                 blocked.push_back(shard);
                 continue;
+            }
+            // An entry without milliseconds would add to due keys.
+            if millis.is_none() && !mutant!("deadlines-served-without-a-time") {
+                if self.replicas[position].has_deadlines() {
+                    self.replicas[position].postpone_waiting(&mut self.output.replies);
+                    continue;
+                }
+                if self.replicas[position].has_waiting() && self.may_get_deadlines(&self.replicas[position]) {
+                    blocked.push_back(shard);
+                    continue;
+                }
             }
             let replica = &self.replicas[position];
             // No follower waits for the entry, so it takes all parts that come until the next write can begin.
@@ -132,7 +153,13 @@ impl Store {
                 // While nothing may grow, each part is checked by itself, so each gets an entry of its own.
                 None => {
                     let bytes = if no_growth { 0 } else { target };
-                    replica.propose_waiting(self.now, time, bytes, &mut self.effects, &mut self.output.replies);
+                    replica.propose_waiting(
+                        self.now,
+                        (time, millis),
+                        bytes,
+                        &mut self.effects,
+                        &mut self.output.replies,
+                    );
                 }
             }
             if self.replicas[position].has_waiting() {

@@ -6,6 +6,8 @@
 //!            └──► its group confirms a read index, and the replica applies it ─► state
 //! ```
 //!
+//! In a shard with deadlines, a linearizable read may also wait for a sweep (`counting/expiry.rs`).
+//!
 //! Long reads (top-k, scans and calls) are queued before they get to the state, and continue once per loop iteration. For
 //! fairness, each gets a bounded piece of time.
 
@@ -16,10 +18,11 @@ use crate::mutant::mutant;
 use crate::raft::Refusal;
 use crate::raft::reads::ReadAnswer;
 use crate::store::Store;
+use crate::store::counting::expiry::ConfirmedRead;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ReadToken, ShardId, UnixSeconds};
+use crate::types::ids::{ReadToken, ShardId, UnixMillis, UnixSeconds};
 use crate::types::limits::{SCAN_PIECE_KEYS_MAX, TURN_LONG_READ_KEYS_MAX};
 use crate::types::namespace::PartScope;
 use crate::wire::calls::AnyCall;
@@ -31,8 +34,11 @@ struct LongRead {
     scope: PartScope,
     ticket: Ticket,
     what: LongReadKind,
+    /// The time that it has noted, in a shard with deadlines.
+    time: Option<UnixMillis>,
 }
 
+#[derive(Clone)]
 enum LongReadKind {
     Top { k: u32, reading: ReadConsistency },
     TopRecent { k: u32, from: UnixSeconds, reading: ReadConsistency },
@@ -102,10 +108,10 @@ impl Store {
                 replica.group.wake(self.now);
                 self.schedule.touch(replica);
             }
-            return self.read_state(position, ticket, body, ReadConsistency::Local);
+            return self.read_state(position, ticket, body, ReadConsistency::Local, None);
         }
         if replica.group.read_index().is_some() {
-            return self.read_state(position, ticket, body, ReadConsistency::Linearizable);
+            return self.read_state(position, ticket, body, ReadConsistency::Linearizable, None);
         }
         self.reads.last.0 += 1;
         let token = self.reads.last;
@@ -118,8 +124,15 @@ impl Store {
         }
     }
 
-    /// Answers from the present state, or queues a long read.
-    fn read_state(&mut self, position: usize, ticket: Ticket, body: PartBody, reading: ReadConsistency) {
+    /// Answers from the present state, or queues a long read. A read that has waited for a sweep has a `time`.
+    pub(super) fn read_state(
+        &mut self,
+        position: usize,
+        ticket: Ticket,
+        body: PartBody,
+        reading: ReadConsistency,
+        time: Option<UnixMillis>,
+    ) {
         let replica = &self.replicas[position];
         let shard = replica.shard;
         let (scope, body) = body.scope_and_read();
@@ -131,6 +144,9 @@ impl Store {
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
         let what = match body {
+            PartBody::Get { .. } if replica.has_deadlines() => {
+                return self.get_expiring(position, ConfirmedRead { ticket, scope, body, time }, reading);
+            }
             PartBody::Get { keys, .. } => {
                 let body =
                     replica.get(self.cluster.map().routing_seed, scope, &keys, replica.age_micros(self.now, reading));
@@ -171,14 +187,14 @@ impl Store {
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
         };
-        self.reads.long.push_back(LongRead { shard, scope, ticket, what });
+        self.reads.long.push_back(LongRead { shard, scope, ticket, what, time });
     }
 
     /// A group has confirmed a read, and applied everything that it has to see; or it has refused the read.
     pub(super) fn read_confirmed(&mut self, position: usize, answer: ReadAnswer) {
         let Some((_, ticket, body)) = self.reads.waiting.remove(&answer.token) else { return };
         match answer.result {
-            Ok(_) => self.read_state(position, ticket, body, ReadConsistency::Linearizable),
+            Ok(_) => self.read_state(position, ticket, body, ReadConsistency::Linearizable, None),
             Err(refusal) => self.refuse_read(position, ticket, body, refusal),
         }
     }
@@ -194,6 +210,7 @@ impl Store {
 
     /// The replica of a shard is removed, or its state replaced: the reads that wait for it are redirected.
     pub(super) fn redirect_reads(&mut self, position: usize) {
+        self.redirect_sweep_reads(position);
         let replica = &self.replicas[position];
         let shard = replica.shard;
         let redirect = |(ticket, body)| PartReply { ticket, shard, body: replica.redirect(body) };
@@ -205,7 +222,7 @@ impl Store {
     pub(super) fn run_long_reads(&mut self) {
         let mut keys_left = TURN_LONG_READ_KEYS_MAX;
         while keys_left > 0 {
-            let Some(LongRead { shard, scope, ticket, what }) = self.reads.long.pop_front() else { return };
+            let Some(LongRead { shard, scope, ticket, what, mut time }) = self.reads.long.pop_front() else { return };
             let Some(position) = self.position_of(shard) else { continue };
             let until = self.entry_time();
             let obstacle = what.consistency().and_then(|reading| self.read_obstacle(position, scope, reading));
@@ -221,6 +238,17 @@ impl Store {
                 self.output.replies.push(PartReply { ticket, shard, body });
                 continue;
             }
+            if replica.has_deadlines() && what.consistency() == Some(ReadConsistency::Linearizable) {
+                let read = ConfirmedRead { ticket, scope, body: what.clone().body(), time };
+                let Some(read) = self.admit_read(position, read) else {
+                    // A range read has gone through its keys.
+                    keys_left =
+                        keys_left.saturating_sub(if matches!(what, LongReadKind::Call(_)) { keys_left } else { 1 });
+                    continue;
+                };
+                time = read.time;
+            }
+            let replica = &mut self.replicas[position];
             let (body, keys) = match what {
                 LongReadKind::Top { k, reading } => {
                     (replica.top(scope, k, replica.age_micros(self.now, reading)), k as usize)
@@ -241,7 +269,7 @@ impl Store {
             keys_left = keys_left.saturating_sub(keys);
             match body {
                 Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
-                None => return self.reads.long.push_back(LongRead { shard, scope, ticket, what }),
+                None => return self.reads.long.push_back(LongRead { shard, scope, ticket, what, time }),
             }
         }
     }

@@ -24,6 +24,7 @@ use crate::store::calls;
 use crate::store::command;
 use crate::store::counting::batch::{overflowed, values};
 use crate::store::counting::checks::ReplicaChecks;
+use crate::store::counting::expiry::Sweeper;
 use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
@@ -32,7 +33,9 @@ use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
 use crate::store::split::SplitAttempts;
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{EntryId, FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixSeconds};
+use crate::types::ids::{
+    EntryId, FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixMillis, UnixSeconds,
+};
 use crate::types::limits::{
     CAUGHT_UP_MICROS_MAX, GROUP_MEMBERS_MAX, SHARD_UNCOMMITTED_BYTES_MAX, TRANSFER_PIN_MICROS_MAX,
 };
@@ -162,6 +165,7 @@ pub(super) struct Replica {
     reported_leader: Option<ReplicaId>,
     pub(super) namespace_proposals: NamespaceProposals,
     pub(super) checks: ReplicaChecks,
+    pub(super) sweeper: Sweeper,
     pub(super) split_attempts: SplitAttempts,
     /// Set when it has reached a committed split entry. The store then divides it at once.
     pub(super) split_entry: Option<EntryId>,
@@ -202,6 +206,7 @@ impl Replica {
             last_transfer_at: Micros(0),
             reported_leader: None,
             namespace_proposals: NamespaceProposals::default(),
+            sweeper: Sweeper::default(),
             split_attempts: SplitAttempts::default(),
             split_entry: None,
         }
@@ -331,7 +336,7 @@ impl Replica {
 
     /// Whether no accepted part waits for its answer.
     pub(super) fn is_quiet(&self) -> bool {
-        self.waiting.is_empty() && self.proposed.is_empty()
+        self.waiting.is_empty() && self.proposed.is_empty() && !self.sweeper.has_reads()
     }
 
     /// Whether a part of this size may wait as well.
@@ -374,16 +379,34 @@ impl Replica {
         Some(PartReply { ticket: part.ticket, shard: self.shard, body: self.redirect(part.into_body()) })
     }
 
+    /// Sends all waiting parts back to their gateways, which try again after a pause.
+    pub(super) fn postpone_waiting(&mut self, replies: &mut Vec<PartReply>) {
+        while let Some(part) = self.waiting.pop_front() {
+            self.uncommitted_bytes -= part.encoded.len();
+            replies.push(PartReply { ticket: part.ticket, shard: self.shard, body: self.postpone(part.into_body()) });
+        }
+    }
+
     /// Proposes one entry of the parts that have waited longest: as many as fit in `bytes_target`, but at least one.
     pub(super) fn propose_waiting(
         &mut self,
         now: Micros,
-        time: Option<UnixSeconds>,
+        (time, millis): (Option<UnixSeconds>, Option<UnixMillis>),
         bytes_target: usize,
         effects: &mut Effects,
         replies: &mut Vec<PartReply>,
     ) {
-        let mut payload = self.begin_entry(now, time);
+        let mut payload = Vec::new();
+        match (&self.machine, millis) {
+            (StateMachine::Counters(shard), Some(millis)) => {
+                command::begin_batch_at(
+                    &mut payload,
+                    shard.epoch,
+                    self.sweeper.stamp(self.group.last().next(), millis),
+                );
+            }
+            _ => payload = self.begin_entry(now, time),
+        }
         let (mut count, mut bytes) = (0, 0);
         for part in &self.waiting {
             if count > 0 && payload.len() + bytes + part.encoded.len() > bytes_target {
@@ -584,6 +607,9 @@ fn answer(
         PartOutcome::Repeated { index, first_position, overflowed, values, limit } => {
             PartAnswer::Incremented { index, first_position, overflowed, values, limit }
         }
+        PartOutcome::Operated { first_position, refused, values, limit } => {
+            PartAnswer::Incremented { index, first_position, overflowed: refused, values, limit }
+        }
         PartOutcome::Refused(code) => PartAnswer::Refused { code },
         PartOutcome::Attached(attachment) => PartAnswer::Attached { index, attachment },
         PartOutcome::Resolved(fate) => PartAnswer::Resolved(fate),
@@ -613,7 +639,7 @@ mod tests {
         let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
         replica.queue(WaitingPart::new(ticket, body, FormatLevel::FIRST).expect("it changes something"));
         let mut replies = Vec::new();
-        replica.propose_waiting(Micros(700), None, 0, &mut Effects::default(), &mut replies);
+        replica.propose_waiting(Micros(700), (None, None), 0, &mut Effects::default(), &mut replies);
         assert!(matches!(replies[..], [PartReply { body: PartAnswer::Redirect { .. }, .. }]), "it does not lead");
         assert_eq!(replica.elapsed(Micros(1_000)), 1_000);
     }

@@ -1,8 +1,8 @@
 //! The time of day.
 //!
-//! No read, vote or commit depends on it. It says to which minute or period an increment belongs, and when a period expires.
+//! No vote or commit depends on it. It says to which minute or period an increment belongs, and when periods and keys expire.
 
-use crate::types::ids::{Micros, UnixSeconds};
+use crate::types::ids::{Micros, UnixMillis, UnixSeconds};
 
 /// A clock that shows the time since 1970, as its distance from the monotonic clock of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +21,12 @@ impl WallClock {
     #[must_use]
     pub fn unix_micros(self, now: Micros) -> u64 {
         now.0.wrapping_add(self.micros_ahead as u64)
+    }
+
+    /// Milliseconds since 1970.
+    #[must_use]
+    pub fn millis(self, now: Micros) -> UnixMillis {
+        UnixMillis(self.unix_micros(now) / 1_000)
     }
 
     /// Seconds since 1970.

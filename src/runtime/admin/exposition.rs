@@ -122,6 +122,10 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         |report| report.metrics.snapshot_transfers as f64,
     ),
     ("dkc_replica_splits_total", "Replicas here that were split.", |report| report.metrics.replica_splits as f64),
+    ("dkc_expiring_keys", "Keys with a deadline in the shards that the store leads.", |report| {
+        report.metrics.expiring_keys as f64
+    }),
+    ("dkc_swept_keys_total", "Due keys that the store has put into sweeps.", |report| report.metrics.swept_keys as f64),
     ("dkc_replica_check_passes_total", "Passes of replica checks over a shard that was led here.", |report| {
         report.metrics.replica_check_passes as f64
     }),

@@ -142,6 +142,10 @@ pub struct Metrics {
     pub replica_mismatches: u64,
     /// The Redis commands that all stores of the node have refused, by name.
     pub refused_commands: BTreeMap<&'static str, u64>,
+    /// Keys with a deadline in the shards that are led here.
+    pub expiring_keys: u64,
+    /// Due keys that leaders here have put into sweeps.
+    pub swept_keys: u64,
     /// How many stores are reached only through a relay now.
     pub detours: u64,
 }

@@ -1,9 +1,10 @@
 //! The handlers of range reads, and of the call that ends a restore.
 
-use crate::counters::RangeRead;
+use crate::counters::{Counters, RangeRead};
 use crate::store::Store;
 use crate::store::calls::Handled;
 use crate::store::counting::CountingShard;
+use crate::store::counting::expiry::omit_if_none;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, UnixSeconds};
 use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange, ResetWindows};
@@ -23,15 +24,24 @@ pub(crate) fn read_range(store: &mut Store, position: usize, call: &ReadRange) -
         ..RangeReply::default()
     };
     let Some(table) = tables.get(call.table) else { return Ok(reply) };
-    let from = (call.from.hash, &call.from.key[..]);
-    let RangeRead { counters, next } = table.counters.read_range(from, RangeReply::KEYS_MAX, RangeReply::KEY_BYTES_MAX);
-    for counter in counters.iter().filter(|counter| counter.key.starts_with(&call.prefix)) {
+    let RangeRead { counters, next } = keys_in_range(&table.counters, call);
+    for counter in counters {
         reply.keys.push(counter.key);
         reply.counts.push(counter.count);
+        reply.deadlines.push(counter.deadline);
     }
+    omit_if_none(&mut reply.deadlines);
     reply.next = next.map(|(hash, key)| RangePosition { hash, key: key.to_vec() });
     reply.periods = table.periods;
     Ok(reply)
+}
+
+/// The keys that a range read returns.
+pub(super) fn keys_in_range<'a>(counters: &'a Counters, call: &ReadRange) -> RangeRead<'a> {
+    let from = (call.from.hash, &call.from.key[..]);
+    let mut read = counters.read_range(from, RangeReply::KEYS_MAX, RangeReply::KEY_BYTES_MAX);
+    read.counters.retain(|counter| counter.key.starts_with(&call.prefix));
+    read
 }
 
 /// Tables of periods have no time windows, so only period 0 of each namespace is concerned.

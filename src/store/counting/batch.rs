@@ -12,6 +12,7 @@ use crate::mutant::mutant;
 use crate::sessions::window::{Decision, IncrementResults, RequestOutcome};
 use crate::store::command::{Batch, BoundsFrom, CommandError, CommandPart, Stamped};
 use crate::store::counting::CountingShard;
+use crate::store::counting::operations::OperationsPart;
 use crate::store::counting::tables::{DEFAULT_TABLE, Table, TableKey, key_of};
 use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
 use crate::types::error::ErrorCode;
@@ -84,18 +85,19 @@ impl CountingShard {
         // is used up.
         let fits = batch.epoch == self.epoch;
         self.tables.begin_entry(index, batch.time);
+        self.tables.set_entry_millis(batch.millis);
         let mut chunk = Chunk::new(index, &batch);
         let mut position = 0;
         let mut deferred = Vec::new();
         while let Some(part) = batch.next_part()? {
             let nth = results.part_outcomes.len();
             let part_outcome = match part {
-                CommandPart::Increments { cases: Some(_), count, .. } => {
-                    batch.skip_increments(count)?;
-                    PartOutcome::Refused(ErrorCode::Unsupported)
-                }
-                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: None } => {
-                    let refusal = self.tables.refusal(scope, bounds_from, batch.time);
+                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases } => {
+                    let refusal = match cases {
+                        // The leader lost the cluster's clock after it had queued the part.
+                        Some(_) if batch.millis.is_none() => Some(ErrorCode::Unavailable),
+                        _ => self.tables.refusal(scope, bounds_from, batch.time),
+                    };
                     let decision = match &stamped {
                         _ if !fits => Decision::Refuse(ErrorCode::WrongShard),
                         // A retry gets the reply of the first attempt, even if its period is over by now.
@@ -108,6 +110,11 @@ impl CountingShard {
                     let (first, first_position) = (chunk.taken, position);
                     position += count;
                     match decision {
+                        Decision::Apply if let Some(lists) = cases => {
+                            self.end_chunk(&mut chunk, &mut results.outcomes);
+                            let part = OperationsPart { scope, bounds_from, lists, count, stamped, first_position };
+                            self.apply_operations((routing_seed, index), &mut batch, part)?
+                        }
                         Decision::Apply => {
                             self.aim(&mut chunk, (scope, update, bounds_from), batch.time, &mut results.outcomes);
                             let (seed, mut left) = (scope.namespace.routing_seed(routing_seed), count as usize);
@@ -229,7 +236,7 @@ impl CountingShard {
     }
 
     /// What the increments of a part have to respect now.
-    fn limit(&self, scope: PartScope, update: Update, bounds_from: BoundsFrom) -> Option<Limit> {
+    pub(super) fn limit(&self, scope: PartScope, update: Update, bounds_from: BoundsFrom) -> Option<Limit> {
         let bounds = match bounds_from {
             BoundsFrom::Gateway => return None,
             BoundsFrom::Request => update.bounds(),

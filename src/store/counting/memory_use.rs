@@ -6,6 +6,7 @@ use crate::counters::{Increment, Pool};
 use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandPart};
 use crate::store::counting::CountingShard;
+use crate::store::counting::operations::may_create;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, UnixSeconds};
@@ -124,7 +125,7 @@ impl MemoryUse {
 }
 
 impl CountingShard {
-    /// Whether applying a part takes hardly any memory: its keys exist, and its session has little to remember. A session
+    /// Whether applying a part takes hardly any memory: it creates no key, and its session has little to remember. A session
     /// that the shard does not know is admitted only if `has_session_reserve`. False for a part that cannot be read.
     pub(crate) fn needs_no_memory(
         &self,
@@ -149,18 +150,20 @@ impl CountingShard {
             {
                 true
             }
-            Ok(Some(CommandPart::Increments { scope, count, stamped, .. })) => {
+            Ok(Some(CommandPart::Increments { scope, count, stamped, cases, .. })) => {
                 let seed = scope.namespace.routing_seed(routing_seed);
                 let counters = self.counters_of(scope);
                 let is_settled = |stamp: &RequestSeq| {
                     is_admitted(stamp.session) && self.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED)
                 };
-                stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
+                !(cases.is_some() && mutant!("operations-refused-when-memory-is-full"))
+                    && stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
                     && (0..count).all(|_| {
                         let increment = batch.next_increment(seed);
                         let count =
                             |one: Increment<'_>| counters.and_then(|counters| counters.count(one.hash, one.key));
-                        increment.is_ok_and(|one| count(one).is_some())
+                        let creates = |one: Increment<'_>| cases.is_none_or(|lists| may_create(lists, one.delta));
+                        increment.is_ok_and(|one| count(one).is_some() || !creates(one))
                     })
             }
             Ok(Some(CommandPart::Attach { session, .. } | CommandPart::Resolve(RequestSeq { session, .. }))) => {

@@ -5,6 +5,8 @@
 //! |---|---|
 //! | `tables` | which tables exist, and when periods are deleted |
 //! | `batch` | what a batch of increments does |
+//! | `operations` | what conditional operations do |
+//! | `expiry` | when due keys are deleted, and which reads wait for that |
 //! | `replay` | which increments a fuzzy checkpoint already has |
 //! | `reads`, `scans` | what reads return |
 //! | `backups` | what range reads return; the reset of time windows after a restore |
@@ -17,8 +19,10 @@ pub(super) mod backups;
 pub(super) mod batch;
 pub(super) mod checks;
 mod divide;
+pub(super) mod expiry;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
+mod operations;
 mod reads;
 mod replay;
 pub(crate) mod scans;

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::counters::RecentTop;
+use crate::counters::{Counters, RecentTop};
 use crate::store::counting::CountingShard;
 use crate::store::part::PartAnswer;
 use crate::types::error::ErrorCode;
@@ -18,7 +18,7 @@ type ReadAt = (Index, u64);
 const NO_NAMESPACE: PartAnswer = PartAnswer::Refused { code: ErrorCode::NoNamespace };
 
 impl CountingShard {
-    /// The counts of keys. Their hashes must be in the range that the shard `owns`.
+    /// The counts and deadlines of keys, also of due keys. Their hashes must be in the range that the shard `owns`.
     #[inline]
     pub(crate) fn get(
         &self,
@@ -36,12 +36,18 @@ impl CountingShard {
         if !hashed.iter().all(|(hash, _)| owns.contains(hash)) {
             return PartAnswer::Refused { code: ErrorCode::WrongShard };
         }
-        let mut counts = Vec::with_capacity(keys.len());
+        let (mut counts, mut deadlines) = (Vec::with_capacity(keys.len()), Vec::new());
         match self.counters_of(scope) {
+            Some(counters) if counters.deadline_count() > 0 => {
+                let mut states = Vec::with_capacity(keys.len());
+                counters.states(&hashed, &mut states);
+                counts.extend(states.iter().map(|state| state.map(|state| state.count)));
+                deadlines.extend(states.iter().map(|state| state.and_then(|state| state.deadline)));
+            }
             Some(counters) => counters.counts(&hashed, &mut counts),
             None => counts.resize(keys.len(), None),
         }
-        PartAnswer::Counts { index, age_micros, counts, deadlines: Vec::new(), time: UnixMillis(0) }
+        PartAnswer::Counts { index, age_micros, counts, deadlines, time: UnixMillis(0) }
     }
 
     /// The highest counts. `None` if that takes a walk through the table: then a bounded piece of the walk has been done,
@@ -55,7 +61,7 @@ impl CountingShard {
         while slices_left > 0 {
             if let Some(top) = counters.try_top(k as usize) {
                 let (keys, counts, exhausted) = (top.keys, top.counts, top.exhausted);
-                let totals = Some(counters.totals());
+                let (totals, expiring) = (Some(counters.totals()), counters.deadline_count());
                 return Some(PartAnswer::Top {
                     index,
                     age_micros,
@@ -64,7 +70,7 @@ impl CountingShard {
                     exhausted,
                     totals,
                     window: None,
-                    expiring: 0,
+                    expiring,
                 });
             }
             slices_left -= 1;
@@ -102,7 +108,7 @@ impl CountingShard {
             counts: rises,
             totals: Some(Totals { sum: total, ..totals }),
             window: Some(TopWindow { since, errors, unlisted_max }),
-            expiring: 0,
+            expiring: self.counters_of(scope).map_or(0, Counters::deadline_count),
         }
     }
 }

@@ -10,6 +10,7 @@
 
 use crate::counters::ScanProgress;
 use crate::store::counting::CountingShard;
+use crate::store::counting::expiry::omit_if_none;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, ReplicaId, ShardId};
 use crate::types::keys::PackedKeys;
@@ -70,7 +71,9 @@ impl ClientScan {
     }
 
     fn answer_bytes(&self) -> usize {
-        self.last_piece.as_ref().map_or(0, |answer| answer.keys.size_bytes() + size_of_val(answer.counts.as_slice()))
+        self.last_piece.as_ref().map_or(0, |answer| {
+            answer.keys.size_bytes() + size_of_val(answer.counts.as_slice()) + size_of_val(answer.deadlines.as_slice())
+        })
     }
 }
 
@@ -111,11 +114,13 @@ impl Scans {
             _ if piece != scan.next || is_over => return Err(ErrorCode::ScanLost),
             _ => {}
         }
-        let (mut keys, mut counts) = (PackedKeys::default(), Vec::new());
+        let (mut keys, mut counts, mut deadlines) = (PackedKeys::default(), Vec::new(), Vec::new());
         let mut scanned = ScanProgress::Partly;
         for _ in 0..SCAN_PAGES_MAX {
             let counters = shard.counters_of_mut(scan.scope);
-            scanned = counters.map_or(ScanProgress::Lost, |one| one.scan_page(scan.cursor, &mut keys, &mut counts));
+            scanned = counters.map_or(ScanProgress::Lost, |one| {
+                one.scan_page_with_deadlines(scan.cursor, &mut keys, &mut counts, &mut deadlines)
+            });
             let bytes = keys.size_bytes() + size_of_val(counts.as_slice());
             if scanned != ScanProgress::Partly || bytes >= SCAN_PIECE_BYTES {
                 break;
@@ -129,17 +134,10 @@ impl Scans {
         if last {
             shard.counters_of_mut(scan.scope).into_iter().for_each(|counters| counters.end_scan(scan.cursor));
         }
+        omit_if_none(&mut deadlines);
         let &mut ClientScan { index: applied_index, cursor, keys_total, .. } = scan;
-        let answer = ScanReply {
-            shard: context.shard,
-            applied_index,
-            cursor,
-            keys_total,
-            last,
-            keys,
-            counts,
-            deadlines: Vec::new(),
-        };
+        let answer =
+            ScanReply { shard: context.shard, applied_index, cursor, keys_total, last, keys, counts, deadlines };
         scan.next += 1;
         scan.last_piece = Some(answer.clone());
         Ok(answer)

@@ -12,7 +12,7 @@ mod retention;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::ops::Bound;
 
@@ -22,7 +22,7 @@ use crate::counters::{Counters, CountersConfig, DroppedCounters, HashSecret};
 use crate::mutant::mutant;
 use crate::store::command::BoundsFrom;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, KeyHash, NamespaceId, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX, PAGE_KEYS_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::prng::mix;
@@ -53,6 +53,10 @@ pub(crate) struct Tables {
     others_bytes: u64,
     /// A time at which no table is expired. It saves the search for the other entries of that second.
     none_expired_at: Option<UnixSeconds>,
+    /// The tables in `others` that have keys with deadlines.
+    expiring: BTreeSet<TableKey>,
+    /// The time by which the present entry deletes due keys.
+    entry_millis: Option<UnixMillis>,
 }
 
 /// The counters of a namespace, or of one of its periods.
@@ -116,6 +120,8 @@ impl Tables {
             list: saved.list,
             deleted_below: saved.deleted_below.into_iter().collect(),
             others_bytes: tables.values().map(|table| table.bytes).sum(),
+            expiring: tables.iter().filter(|(_, one)| one.counters.deadline_count() > 0).map(|(key, _)| *key).collect(),
+            entry_millis: None,
             others: tables,
             dropped: Vec::new(),
             none_expired_at: None,
@@ -195,6 +201,13 @@ impl Tables {
         self.expire_by_entry_time(time);
     }
 
+    /// Sets the time by which the entry that has begun deletes due keys.
+    #[inline]
+    pub(crate) fn set_entry_millis(&mut self, time: Option<UnixMillis>) {
+        self.entry_millis = time;
+        self.default.counters.set_entry_millis(time);
+    }
+
     /// Prepares a table for the increments of an entry, and creates it if it does not exist.
     pub(crate) fn enter(&mut self, scope: PartScope, index: Index, time: Option<UnixSeconds>) -> &mut Table {
         let key = key_of(scope);
@@ -210,13 +223,15 @@ impl Tables {
                 self.limit_periods(scope.namespace, periods, present, key);
             }
         }
+        let millis = self.entry_millis;
         let table = self.get_mut(key).expect("it was there, or has just been created");
         // Periodic tables track no trends.
         table.counters.begin_entry(index, time.filter(|_| table.periods.is_none()));
+        table.counters.set_entry_millis(millis.filter(|_| !mutant!("namespaces-keep-due-keys")));
         table
     }
 
-    /// Notes the memory of a table after a change.
+    /// Notes the memory of a table after a change, and whether it has deadlines.
     #[inline]
     pub(crate) fn account(&mut self, key: TableKey) {
         if key != DEFAULT_TABLE
@@ -224,12 +239,17 @@ impl Tables {
         {
             let before = std::mem::replace(&mut table.bytes, table.counters.memory_bytes());
             self.others_bytes = self.others_bytes - before + table.bytes;
+            match table.counters.deadline_count() {
+                0 => self.expiring.remove(&key),
+                _ => self.expiring.insert(key),
+            };
         }
     }
 
     fn remove(&mut self, key: TableKey) {
         if let Some(table) = self.others.remove(&key) {
             self.others_bytes -= table.bytes;
+            self.expiring.remove(&key);
             if table.counters.len() > PAGE_KEYS_MAX as u64 {
                 self.dropped.push(DroppedCounters::new(table.counters));
             }
@@ -275,6 +295,18 @@ impl Tables {
     /// All tables, ascending by key. Table 0 is the first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TableKey, &Table)> {
         iter::once((DEFAULT_TABLE, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, table)))
+    }
+
+    /// Whether any key has a deadline.
+    #[inline]
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.default.counters.deadline_count() > 0 || !self.expiring.is_empty()
+    }
+
+    /// Table 0 and the other tables that have deadlines, ascending by key.
+    pub(crate) fn with_deadlines(&self) -> impl Iterator<Item = (TableKey, &Counters)> {
+        let keys = iter::once(DEFAULT_TABLE).chain(self.expiring.iter().copied());
+        keys.filter_map(|key| Some((key, &self.get(key)?.counters)))
     }
 
     /// The key of the next table.

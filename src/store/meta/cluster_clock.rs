@@ -57,6 +57,8 @@ pub(crate) struct ClusterClock {
     /// The clock of this node. `None` before the runtime has set it.
     own: Option<WallClock>,
     state: Synchronization,
+    /// Whether the own clock has ever stepped by more than [`CLOCK_SKEW_MICROS_MAX`] in this process.
+    has_jumped: bool,
     /// Differs after each start and each step of the own clock, so that earlier requests are not mistaken for new ones.
     epoch: u64,
     /// As the controller: the clocks of other nodes, and when each was sampled.
@@ -96,6 +98,7 @@ impl Default for ClusterClock {
         ClusterClock {
             own: None,
             state: Synchronization::Searching(Search::default()),
+            has_jumped: false,
             epoch: 0,
             samples: BTreeMap::new(),
             hold_micros: CLOCK_HOLD_MICROS,
@@ -143,6 +146,8 @@ impl Store {
     /// Sets the clock of this node. It may jump.
     pub fn set_wall_clock(&mut self, own: WallClock) {
         let before = self.clock.own.replace(own);
+        self.clock.has_jumped |=
+            before.is_some_and(|before| own.micros_ahead_of(before).unsigned_abs() > CLOCK_SKEW_MICROS_MAX);
         let has_stepped = |before| own.micros_ahead_of(before).unsigned_abs() > OWN_STEP_MICROS_MIN;
         if before.is_none_or(|before| has_stepped(before) && !mutant!("suspension-not-noticed")) {
             self.clock.epoch = mix(self.clock.epoch ^ own.unix_micros(self.now)) ^ self.now.0;
@@ -182,7 +187,7 @@ impl Store {
             return None;
         }
         if let Synchronization::Searching(Search { began: Some(began), .. }) = self.clock.state {
-            let text = "the cluster's time is not known here, so requests about periods and windows are refused; most nodes must \
+            let text = "the cluster's time is not known here, so requests about periods, windows and TTLs are refused; most nodes must \
                         be reachable, and their clocks must agree: start the missing nodes, and check NTP";
             return (since(self.now, began) > SEARCH_POLLS_MAX * self.config.controller_poll_micros)
                 .then(|| text.into());
@@ -208,6 +213,21 @@ impl Store {
             .synchronized()
             .filter(|_| has_held || mutant!("new-time-deletes"))
             .map(|clock| clock.seconds(self.now))
+    }
+
+    /// Whether a single server must not delete keys unasked, because its clock has jumped and not held since. It cannot see a
+    /// jump before its start. It assumes one if a key is overdue by more than [`CLOCK_HOLD_MICROS`].
+    pub(crate) fn distrusts_clock(&self, overdue_millis: impl FnOnce() -> u64) -> bool {
+        let hold_micros = self.clock.hold_micros;
+        self.is_single_server()
+            && self.clock.held_micros(self.now) < hold_micros
+            && (self.clock.has_jumped || overdue_millis() > hold_micros / 1_000)
+            && !mutant!("sweeps-right-after-a-jump")
+    }
+
+    /// The clock of this node, which may be wrong.
+    pub(crate) fn own_clock(&self) -> Option<WallClock> {
+        self.clock.own
     }
 
     /// Replaces [`CLOCK_HOLD_MICROS`].

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encode::session_stamp;
 use super::{Encoder, PayloadError, Request, SessionStamp, fb, request_keys, scope, stamp};
+use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::{OPERATION_CASE_BYTES, OPERATION_CASES_MAX};
@@ -55,7 +56,7 @@ impl OperateRequest<'_> {
             return digest.get();
         }
         let seed = mix(!u64::from(self.scope.namespace.0) ^ mix(self.scope.at.unwrap_or_default().0));
-        let cases = &self.content[..];
+        let cases = if mutant!("cases-not-in-the-digest") { &[][..] } else { &self.content[..] };
         let columns = [self.keys.bytes(), self.keys.ends.as_flattened()].into_iter().chain(cases.iter().copied());
         columns.fold(seed ^ u64::from(self.options.unbounded), |seed, column| xxh3_64_with_seed(column, seed))
     }

@@ -527,10 +527,14 @@ impl<'a> RecordContent<'a> {
 
     fn of_batch(mut batch: Batch<'a>) -> Result<RecordContent<'a>, CommandError> {
         let (mut parts, mut stamped_parts, mut is_update, mut lists) = (0, 0, false, "");
-        let mut increments = Vec::new();
+        let (mut increments, mut operations) = (Vec::new(), 0);
         while let Some(part) = batch.next_part()? {
             parts += 1;
-            if let CommandPart::Increments { update, count, stamped, .. } = part {
+            if let CommandPart::Increments { count, stamped, cases: Some(_), .. } = part {
+                stamped_parts += usize::from(stamped.is_some());
+                operations += count;
+                batch.skip_increments(count)?;
+            } else if let CommandPart::Increments { update, count, stamped, .. } = part {
                 is_update |= update != Update::Add;
                 stamped_parts += usize::from(stamped.is_some());
                 for _ in 0..count {
@@ -545,9 +549,10 @@ impl<'a> RecordContent<'a> {
             }
         }
         let count = increments.len();
+        let operations = if operations > 0 { format!("; {operations} conditional operations") } else { String::new() };
         let content = if is_update { "increments, some with bounds, or deletes" } else { "increments" };
         Ok(RecordContent {
-            what: format!("batch of {parts} parts, {stamped_parts} of sessions; {count} {content}{lists}"),
+            what: format!("batch of {parts} parts, {stamped_parts} of sessions; {count} {content}{operations}{lists}"),
             count,
             increments,
         })

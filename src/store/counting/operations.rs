@@ -1,0 +1,81 @@
+//! Applies a part of conditional operations. Each one depends only on its key, the time of its entry and the bounds of its
+//! namespace, so replay over a fuzzy checkpoint can skip it like an increment.
+
+use crate::counters::Increment;
+use crate::mutant::mutant;
+use crate::sessions::window::IncrementResults;
+use crate::store::command::{Batch, BoundsFrom, CaseLists, CommandError, Stamped};
+use crate::store::counting::CountingShard;
+use crate::store::counting::tables::{Table, key_of};
+use crate::store::machine::PartOutcome;
+use crate::types::ids::Index;
+use crate::types::namespace::PartScope;
+use crate::types::operation::{Case, Outcome, Verdict, evaluate};
+use crate::types::update::{Bounds, Update};
+
+/// The head of a part of operations.
+#[derive(Clone, Copy)]
+pub(super) struct OperationsPart<'a> {
+    pub(super) scope: PartScope,
+    pub(super) bounds_from: BoundsFrom,
+    pub(super) lists: CaseLists<'a>,
+    pub(super) count: u32,
+    pub(super) stamped: Option<Stamped<'a>>,
+    /// The position of its first operation in the entry.
+    pub(super) first_position: u32,
+}
+
+impl CountingShard {
+    /// Applies the operations that come next in a batch. Their session, if any, has admitted them.
+    #[inline(never)]
+    pub(super) fn apply_operations(
+        &mut self,
+        (routing_seed, index): (u64, Index),
+        batch: &mut Batch<'_>,
+        OperationsPart { scope, bounds_from, lists, count, stamped, first_position }: OperationsPart<'_>,
+    ) -> Result<PartOutcome, CommandError> {
+        let (seed, time) = (scope.namespace.routing_seed(routing_seed), batch.millis.unwrap_or_default());
+        let limit = self.limit(scope, Update::Add, bounds_from);
+        let bounds = limit.map_or(Bounds::NONE, |limit| limit.bounds);
+        let Table { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
+        let mut replay = self.replay.as_mut().zip(applied.as_ref());
+        let (mut values, mut refused) = (Vec::new(), Vec::new());
+        let (mut cases, mut cases_offset) = (Vec::new(), None);
+        for nth in 0..count {
+            let Increment { hash, key, delta: offset } = batch.next_increment(seed)?;
+            if cases_offset.replace(offset) != Some(offset) {
+                lists.read(offset, &mut cases)?;
+            }
+            // The outcome of a skipped operation is never read: the sessions are replaced after the replay.
+            let mut outcome = Outcome { before: None, time, verdict: Verdict::NoCase };
+            if let Some((replay, applied)) = &mut replay
+                && counters.already_includes(applied, hash, key, index)
+                && !mutant!("operations-replayed-over-newer-pages")
+            {
+                replay.skipped += 1;
+            } else {
+                counters.operate(hash, key, |stored| {
+                    let after;
+                    (outcome, after) = evaluate(cases.iter().copied(), stored, time, bounds);
+                    after
+                });
+            }
+            values.extend(outcome.to_words());
+            refused.extend(outcome.is_refused().then_some(nth));
+        }
+        self.tables.account(key_of(scope));
+        let limit = limit.filter(|_| !refused.is_empty());
+        if let Some(stamped) = stamped {
+            let (positions, overflowed, values) = (stamped.positions()?, refused[..].into(), values[..].into());
+            let results = IncrementResults { positions, overflowed, values, limit };
+            self.windows.record(stamped.stamp.session, stamped.stamp.sequence, results);
+        }
+        Ok(PartOutcome::Operated { first_position, refused, values, limit })
+    }
+}
+
+/// Whether the operation with the list at an offset can create its key. True if there is no such list.
+pub(super) fn may_create(lists: CaseLists<'_>, offset: i64) -> bool {
+    let mut cases = Vec::new();
+    lists.read(offset, &mut cases).is_err() || cases.iter().any(Case::creates)
+}
