@@ -26,6 +26,7 @@ pub const SPLITS: &[Mutant] = &[
         what: "a start applies a parent's entries only up to the commit index on disk",
     },
     Mutant { name: "checkpoint-outlives-its-shard", what: "a split does not cancel the parent's checkpoint under way" },
+    Mutant { name: "parents-keep-two-checkpoints", what: "a parent frees no space for its children on a full disk" },
     Mutant { name: "split-despite-a-mismatch", what: "a shard with a diverged replica is split" },
     Mutant { name: "salvage-passes-the-split", what: "salvage takes an entry behind the split entry for the last one" },
     Mutant { name: "parents-outrank-children", what: "a restore prefers a parent with a higher term to its children" },

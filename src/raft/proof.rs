@@ -97,7 +97,7 @@
 //! | H4 | the store itself never proposes a request twice | `refused-although-appended` `copies_in_one_entry_count_once` |
 //! | H5 | a timeout is not a failure: the outcome is unknown | `refused-although-appended` `loss-taken-for-never-sent` |
 //! | H6 | a used request number with other content is an error | `content-not-compared` |
-//! | H7 | sessions of shards that were split or moved | waits |
+//! | H7 | sessions of shards that were split or moved | `sessions-go-to-one-child` |
 //! | I1 | heartbeats of a store share a frame, and each has the term of its own group | `frames-carry-one-term` `beats_of_many_groups_share_a_frame_and_keep_their_terms` |
 //! | I2 | one failure detector per node | waits |
 //! | I3 | idle groups send fewer heartbeats, and still replace a leader that is cut off | `idle-followers-never-campaign` `idle-followers-grant-pre-votes` `woken-leader-checks-quorum-at-once` `silent-members-keep-groups-active` `a_leader_that_is_cut_off_is_replaced_in_time` `a_restarted_follower_changes_no_leader` |

@@ -15,13 +15,13 @@
 //! | C4 | a checkpoint counts from the log record that names it, which comes after its last entry and its durable file | `checkpoint-not-synced` `arrived-checkpoints-not-synced` `leftovers-removed-at-once` `a_checkpoint_that_the_log_does_not_name_is_not_used` |
 //! | C5 | the log is kept from the older of two checkpoints on | `log-kept-from-the-newer-checkpoint` `a_damaged_checkpoint_is_passed_over_and_two_are_refused` |
 //! | C6 | pages are taken between entries, and cover the table exactly once, however it splits meanwhile | `split-pages-skipped` `page-taken-as-of-the-start` `replay-over-newer-pages` |
-//! | C7 | a split of the shard cancels its checkpoint under way | waits |
+//! | C7 | a split of the shard cancels its checkpoint under way | `checkpoint-outlives-its-shard` |
 //! | W1 | what a start accepts is made durable before anything is built on it | `accepted-log-not-made-durable` |
 //! | W2 | each start of a process begins a new segment, whose header fixes the end of what came before | `dead-files-recycled` `header-not-awaited` |
 //! | W3 | only a write that is provably torn is truncated | `tail-cut-whatever-is-wrong` `every_tear_of_the_last_write_keeps_what_was_acknowledged` `every_flipped_byte_is_refused_or_harmless` |
 //! | W4 | a segment's header repeats what must outlive the segments before it | `headers-forget-checkpoints` `released_segments_are_recycled_and_votes_survive_them` |
 //! | W5 | durable is what was written whole and synced; any failure stops the log | `failed-writes-ignored` `a_failed_write_latches_the_log_for_good` |
-//! | W6 | a full disk has room left for what must be logged, and for a checkpoint | `reserve-given-away` `a_full_disk_is_no_end` |
+//! | W6 | a full disk has room left for what must be logged, and for a checkpoint | `reserve-given-away` `parents-keep-two-checkpoints` `a_full_disk_is_no_end` |
 //! | W7 | a start merges almost empty segments into one, and removes them once the merged one has its name and is durable | `merged-segments-removed-first` `what_was_merged_is_passed_over_and_removed_if_it_is_still_there` |
 //! | S1 | sessions expire by age, in the order of their ids, by log entries alone | `expired-taken-for-new` `mark-not-logged` `window-evicted` `expired-sent-again` |
 //! | S2 | only the client says up to where it has had answers; those outcomes are forgotten, and their requests never applied again | `unacknowledged-outcomes-dropped` `forgotten-applied` `low-water-past-unknown` `values-not-kept` |
@@ -36,7 +36,16 @@
 //! | T2 | boundaries rise before any member is dropped | `flags-cleared-first` |
 //! | T3 | a second list of a shard replaces the first | `second-round-left-out` `what_rose_between_the_rounds_is_where_it_is_now` |
 //! | T4 | members are identified by hashes, not by positions | `members-told-apart-by-one-hash` |
-//! | M1 | a read checks who owns its keys when it is answered | waits |
+//! | M1 | a read checks who owns its keys when it is answered: a split returns all reads and parts that wait | `all_replicas_split_and_waiting_parts_go_back` |
 //! | M2 | a shard's own log decides which keys it owns and who its members are | `removed-replicas-begin-again` `removed-before-that-is-committed` |
 //! | M3 | a shard moves in steps, and in each the voters that stay can go on without the new ones | `voters-replaced-all-at-once` `every_group_gets_to_every_placement` `targets_that_were_given_up_do_not_fill_the_group` |
 //! | M4 | a replica ends if its leader says that it was removed and it has no vote, or if it has no leader and has asked | `removals-not-questioned` |
+//! | M5 | a shard is split only if its children are wide enough, and no replica is known to differ | `splits-at-any-width` `split-despite-a-mismatch` |
+//! | M6 | the split entry is proposed only when every member has the whole log on disk | `split-does-not-wait-for-members` |
+//! | M7 | nothing behind the split entry is applied | `entries-follow-the-split` `salvage-passes-the-split` |
+//! | M8 | the logs of the children continue after the split entry | `children-begin-a-new-log` |
+//! | M9 | a member that lacks the split entry learns of it from the other members, or from the cluster state | `splits-not-told` `logged-splits-ignored` |
+//! | M10 | only a member that has the entry before the split entry splits; any other replica ends | `outdated-replicas-split` |
+//! | M11 | no child begins beside its parent, and a split shard never begins again | `children-begin-beside-their-parent` `split-shards-begin-again` |
+//! | M12 | a parent's files stay until each child has a checkpoint or has left the store | `parents-freed-at-once` `grandparents-freed-early` |
+//! | M13 | at a start only the record of a split divides, and it commits all entries before the split entry | `split-record-commits-nothing` `a_crash_after_any_log_write_of_a_split_loses_nothing` |

@@ -240,6 +240,20 @@ impl Store {
             self.membership.removed.insert(shard, replica);
             self.checkpoints.scheduler.forget(shard, at);
         }
+        if self.is_disk_full() && !mutant!("parents-keep-two-checkpoints") {
+            self.make_room_for_children();
+        }
+    }
+
+    /// A new checkpoint usually frees an old one, but those of children free nothing until both exist. So on a full disk
+    /// the parents give up their older checkpoints.
+    fn make_room_for_children(&mut self) {
+        for &shard in self.splits.retained.keys() {
+            if let Some(kept) = self.checkpoints.scheduler.without_older(shard) {
+                let at = self.wal.append(Record::Checkpoint { shard, kept });
+                self.checkpoints.scheduler.drop_older(shard, at);
+            }
+        }
     }
 
     /// A parent that no start would read: each of its children has a checkpoint, or has left this store.

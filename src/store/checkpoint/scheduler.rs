@@ -458,6 +458,22 @@ impl CheckpointScheduler {
         self.drop_requests(shard);
     }
 
+    /// The newest checkpoint of a shard alone, if the older one can be given up now. After appending a record with it, call
+    /// [`CheckpointScheduler::drop_older`].
+    #[must_use]
+    pub fn without_older(&self, shard: ShardId) -> Option<CheckpointPair> {
+        let (kept, is_running) = (self.kept(shard), self.running.as_ref().is_some_and(|one| one.file.shard == shard));
+        (kept.older.is_some() && !is_running).then_some(CheckpointPair { older: None, ..kept })
+    }
+
+    /// Once the log is durable up to `at`, it no longer names the older checkpoint of a shard, whose file is then freed.
+    pub fn drop_older(&mut self, shard: ShardId, at: Lsn) {
+        if let Some(older) = self.shards.get_mut(&shard).and_then(|own| own.kept.older.take()) {
+            let file = CheckpointFile { shard, number: older.number };
+            self.awaiting_fsync.push_back((at, Cleanup::Remove(file, older.bytes)));
+        }
+    }
+
     fn drop_requests(&mut self, shard: ShardId) {
         self.urgent.remove(&shard);
         self.children.remove(&shard);

@@ -1,5 +1,7 @@
 //! Logs that are written by hand, damaged in chosen records, and salvaged.
 
+mod splits;
+
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

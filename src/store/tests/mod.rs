@@ -10,4 +10,5 @@ mod moved_node;
 mod scan;
 mod scrub;
 mod session;
+mod split;
 mod store;

@@ -1,0 +1,82 @@
+//! Logs with a split.
+
+use super::{Log, SHARD, Salvaged, batch, increment};
+use crate::mutant::assert_caught;
+use crate::raft::configuration::SPLIT;
+use crate::types::ids::{EntryId, Index, KeyHash, ReplicaId, ShardId, Term};
+use crate::wal::Record;
+
+const CHILDREN: [ShardId; 2] = [ShardId(2), ShardId(3)];
+const ENTRY: EntryId = EntryId { index: Index(4), term: Term(1) };
+
+/// A key of each child.
+fn keys() -> [String; 2] {
+    let key_in = |half| ('a'..='z').map(String::from).find(|key| KeyHash::of(0, key.as_bytes()).0 >> 63 == half);
+    [0, 1].map(|half| key_in(half).expect("26 keys are enough"))
+}
+
+/// The parent counts the lower key twice, and the upper one once. Then it splits.
+fn split(loses_entry: bool) -> Log {
+    let ([lower, upper], mut log) = (keys(), Log::new(3));
+    log.count((1, 1), 0, &upper).count((1, 2), 1, &lower);
+    if loses_entry {
+        log.damage();
+    }
+    log.count((1, 3), 2, &lower).entry(SHARD, (1, 4), 3, SPLIT.to_vec());
+    log
+}
+
+fn record() -> Record {
+    Record::Split { shard: SHARD, replica: ReplicaId(1), entry: ENTRY, children: CHILDREN }
+}
+
+impl Salvaged {
+    fn counts_of_children(&self) -> [i64; 2] {
+        keys().map(|key| self.counts[&key])
+    }
+
+    /// Each replica's shard, last index and lost entries.
+    fn replicas(&self) -> Vec<(u32, u64, u64)> {
+        let replicas = self.report.replicas.iter();
+        replicas.map(|one| (one.shard.0, one.freshness.last.index.0, one.freshness.entries_lost)).collect()
+    }
+}
+
+#[test]
+fn the_split_entry_is_the_last_one_of_a_parent() {
+    let test = || {
+        let salvaged = split(false).count((2, 5), 3, &keys()[0]).salvage();
+        assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([2, 1], vec![(1, 4, 0)]));
+        assert_eq!(salvaged.report.replicas[0].freshness.last, ENTRY);
+    };
+    test();
+    assert_caught("salvage-passes-the-split", test);
+}
+
+#[test]
+fn children_continue_from_their_parent_even_if_the_record_is_lost() {
+    for loses_record in [false, true] {
+        let mut log = split(false);
+        log.count((2, 5), 3, &keys()[0]).write(record());
+        if loses_record {
+            log.damage();
+        }
+        let salvaged = log.entry(CHILDREN[1], (2, 5), 4, batch(5, &increment(0, &keys()[1]))).salvage();
+        assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([2, 2], vec![(2, 4, 0), (3, 5, 0)]));
+        let may_lack_more = salvaged.report.replicas.iter().map(|one| one.freshness.may_lack_more);
+        assert!(may_lack_more.eq([loses_record, false]), "the gap may have had entries of the lower child");
+    }
+}
+
+#[test]
+fn an_entry_that_the_parent_has_lost_counts_for_both_children() {
+    let salvaged = split(true).write(record()).salvage();
+    assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([1, 1], vec![(2, 4, 1), (3, 4, 1)]));
+}
+
+#[test]
+fn the_log_of_a_freed_parent_serves_children_that_have_lost_their_checkpoints() {
+    let freed = Record::ReplicaRemoved { shard: SHARD, replica: ReplicaId(1) };
+    let salvaged = split(false).write(record()).write(freed).salvage();
+    assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([2, 1], vec![(2, 4, 0), (3, 4, 0)]));
+}
