@@ -1,4 +1,4 @@
-//! Decides where the replicas of all shards should be.
+//! Decides where the replicas of all shards should be, and which shards split.
 //!
 //! The planner is a pure function of the cluster state and of what stores report. The controller, which is the leader of
 //! the meta shard, calls it again and again, and writes what it returns to the meta shard's log as placements. Each
@@ -10,7 +10,8 @@
 //! 3. the number of replicas
 //! 4. two replicas in one zone, although another zone has room
 //! 5. stores that use more than 85 % of their memory
-//! 6. memory in balance over stores, and leaders in balance over nodes
+//! 6. splits, if there are too few shards for the stores
+//! 7. memory in balance over stores, and leaders in balance over nodes
 //!
 //! A shard moves by one replica at a time, and only when its leader has reported that it is where the last placement
 //! wants it. The planner remembers nothing: it can stop after any step, on any node, and go on elsewhere.
@@ -24,6 +25,9 @@ mod balance;
 mod layout;
 mod problems;
 mod repair;
+mod splits;
+
+pub use splits::{shards_max, splits_pending};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,6 +82,8 @@ pub struct Observed {
     pub disk_full: BTreeSet<NodeId>,
     /// For how long each shard that is moving has had its placement, microseconds.
     pub moving_micros: BTreeMap<ShardId, u64>,
+    /// For how long each shard that should split has been told so, microseconds.
+    pub splitting_micros: BTreeMap<ShardId, u64>,
 }
 
 /// What should be done now.
@@ -87,6 +93,8 @@ pub struct Plan {
     /// one replica, or in the number of replicas. There is at most one for each shard, and at most one adds a replica
     /// to any one store. The most urgent ones are first.
     pub placements: Vec<(ShardId, Vec<StoreLocation>)>,
+    /// The shards that should split now.
+    pub splits: Vec<ShardId>,
     /// Nodes that are leaving and have no replica left: every shard has reported a stable configuration without them
     /// that follows its newest placement.
     pub removable: Vec<NodeNumber>,
@@ -97,6 +105,8 @@ pub struct Plan {
 /// What would be done until nothing is left to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forecast {
+    /// Number of splits.
+    pub splits: u32,
     /// Number of replicas that move.
     pub replicas: u32,
     /// Their bytes.
@@ -107,7 +117,7 @@ pub struct Forecast {
     pub problems: Vec<String>,
 }
 
-/// Decides what should be done now. Nothing at format level 0, where no nodes are recorded.
+/// Decides what should be done now. Nothing at format level 0, where no nodes are recorded. `map` is the founding map.
 #[must_use]
 pub fn plan(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Plan {
     if state.is_empty() {
@@ -118,8 +128,10 @@ pub fn plan(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Plan
     layout.avoid_full_disks();
     layout.replace_dead();
     layout.free_drained_nodes();
-    layout.move_replicas(state.settings().balance);
-    if state.settings().balance {
+    layout.repair();
+    // A shard that moved before its split could have to move again.
+    if state.settings().balance && !layout.split_shards(state, map, observed) {
+        layout.balance_bytes();
         layout.balance_leaders();
     }
     let is_removable = |node: &&layout::NodeEntry| node.state == NodeState::Leaving && !node.has_replicas;
@@ -128,17 +140,25 @@ pub fn plan(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Plan
         removable: removable.map(|node| node.number).collect(),
         placements: layout.placements(),
         problems: layout.problems.warnings(),
+        splits: layout.splits,
     }
 }
 
 /// What [`plan`] would do until nothing is left to do, if all nodes stay as they are. Replicas that are moving already
-/// are not counted.
+/// are not counted. All splits are taken to come before the first move.
 #[must_use]
 pub fn forecast(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Forecast {
-    let mut layout = Layout::new(state, map, observed, true);
+    let (mut after_splits, mut observed, balances) = (state.clone(), observed.clone(), state.settings().balance);
+    if balances {
+        splits::finish_splits(&mut after_splits, map, &mut observed);
+    }
+    let mut layout = Layout::new(&after_splits, map, &observed, true);
     for _ in 0..FORECAST_PLANS_MAX {
         layout.replace_dead();
-        layout.move_replicas(state.settings().balance);
+        layout.repair();
+        if balances {
+            layout.balance_bytes();
+        }
         if layout.placed.is_empty() {
             break;
         }
@@ -149,6 +169,7 @@ pub fn forecast(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> 
         *received.entry(*store).or_default() += bytes;
     }
     Forecast {
+        splits: (after_splits.splits().len() - state.splits().len()) as u32,
         replicas: layout.added.len() as u32,
         bytes: received.values().sum(),
         store_bytes_max: received.values().copied().max().unwrap_or(0),
@@ -157,14 +178,11 @@ pub fn forecast(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> 
 }
 
 impl Layout {
-    fn move_replicas(&mut self, balances: bool) {
+    fn repair(&mut self) {
         self.empty_leaving_nodes();
         self.set_replication_factor();
         self.spread_zones();
         self.relieve_full_stores();
-        if balances {
-            self.balance_bytes();
-        }
     }
 
     fn placements(&self) -> Vec<(ShardId, Vec<StoreLocation>)> {

@@ -44,4 +44,15 @@ pub const SPLITS: &[Mutant] = &[
         name: "moved-shards-searched",
         what: "a gateway tries store after store instead of asking the controller",
     },
+    Mutant {
+        name: "children-lose-the-placement",
+        what: "child shards are taken to be where their founder was created",
+    },
+    Mutant {
+        name: "splits-logged-when-ordered",
+        what: "the cluster state ends a shard whose leader may have given up",
+    },
+    Mutant { name: "split-rounds-left-unfinished", what: "shards keep different widths once there are enough of them" },
+    Mutant { name: "stores-split-all-at-once", what: "a store is told to split all its shards at the same time" },
+    Mutant { name: "refused-splits-block-balancing", what: "nothing is balanced while a leader refuses a split" },
 ];

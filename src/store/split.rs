@@ -117,6 +117,7 @@ impl Store {
 
     /// Another store says that shards were split.
     pub(super) fn take_splits(&mut self, from: StoreLocation, splits: &[(ShardId, EntryId)]) {
+        self.note_splits(splits);
         for &(shard, entry) in splits {
             self.learn_split(shard, entry, self.believes_removal(from, shard));
         }

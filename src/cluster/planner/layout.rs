@@ -131,7 +131,7 @@ pub(super) struct Layout {
     pub(super) nodes: Vec<NodeEntry>,
     /// Ascending.
     pub(super) stores: Vec<StoreEntry>,
-    /// The meta shard is first.
+    /// Ascending by id, so the meta shard is first.
     pub(super) shards: Vec<ShardEntry>,
     pub(super) stuck: Vec<Stuck>,
     pub(super) blocked: Vec<Blocked>,
@@ -144,6 +144,8 @@ pub(super) struct Layout {
     pub(super) is_all_reported: bool,
     /// The shards that have new placements.
     pub(super) placed: Vec<usize>,
+    /// The shards that should split.
+    pub(super) splits: Vec<ShardId>,
     /// The replicas that were added: their stores and bytes.
     pub(super) added: Vec<(usize, u64)>,
     pub(super) problems: Problems,
@@ -175,7 +177,7 @@ impl Layout {
         let mut layout = Layout {
             nodes: Vec::new(),
             stores: Vec::new(),
-            shards: Vec::with_capacity(map.shards.len() + 1),
+            shards: Vec::with_capacity(map.shards.len() + state.splits().len() + 1),
             stuck: Vec::new(),
             blocked: Vec::new(),
             copies: [usize::from(settings.copies.max(1)); 2],
@@ -183,6 +185,7 @@ impl Layout {
             share_mean: 0.0,
             is_all_reported: true,
             placed: Vec::new(),
+            splits: Vec::new(),
             added: Vec::new(),
             problems: Problems::default(),
             near: Vec::new(),
@@ -196,12 +199,9 @@ impl Layout {
             layout.copies[1],
             meta_nodes(layout.nodes.iter().filter(is_present).map(|node| node.zone).collect()),
         );
-        let homes = map.shards.iter().map(|home| (home.shard, &home.locations));
-        for (shard, created) in std::iter::once((ShardId::META, &map.meta)).chain(homes) {
-            let placement = state.placement(shard);
-            let revision = placement.map_or(Revision(0), |placement| placement.revision);
-            let locations = placement.map_or(created, |placement| &placement.locations);
-            layout.add_shard(shard, locations, revision, observed);
+        for shard in std::iter::once(ShardId::META).chain(state.shards(map)) {
+            let revision = state.placement(shard).map_or(Revision(0), |placement| placement.revision);
+            layout.add_shard(shard, state.locations_of(map, shard), revision, observed);
         }
         layout.share_mean = layout.mean_share();
         layout

@@ -45,6 +45,8 @@ pub(super) enum Problem {
     DiskFull(NodeNumber),
     /// The node should get a replica, and that takes too long for no known reason.
     Slow(NodeNumber),
+    /// The shard's leader does not carry out a split.
+    SlowSplit,
     /// The shard has this number of replicas, and should have more.
     Copies(usize, Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
@@ -59,12 +61,14 @@ impl Problem {
     fn kind(&self) -> WarningKind {
         use Problem::{
             Awaited, Copies, Dead, DiskFull, Full, Leaderless, Leaving, Paused, PortClosed, SingleServer, Slow,
-            Waiting, Zone,
+            SlowSplit, Waiting, Zone,
         };
         match self {
             Leaderless => WarningKind::Leaderless,
             Paused(_) | Dead(..) | Copies(..) | SingleServer(_) => WarningKind::UnderReplicated,
-            Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Slow(_) => WarningKind::MoveBlocked,
+            Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Slow(_) | SlowSplit => {
+                WarningKind::MoveBlocked
+            }
             Full(_) => WarningKind::MemoryLow,
             Zone(_) => WarningKind::Zones,
         }
@@ -137,6 +141,10 @@ impl fmt::Display for Problem {
             Problem::Slow(node) => {
                 write!(f, "a move to node {node} has not finished for minutes: check its log, its disk and the network")
             }
+            Problem::SlowSplit => f.write_str(
+                "a split has not finished, because it needs all replicas to keep up and to agree: see the other warnings, \
+                 and the log of the shard's leader",
+            ),
             Problem::Copies(1, why) => write!(f, "under-replicated with 1 replica: {why}"),
             Problem::Copies(count, why) => write!(f, "under-replicated with {count} replicas: {why}"),
             Problem::SingleServer(node) => write!(

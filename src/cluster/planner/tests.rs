@@ -8,7 +8,7 @@ use crate::cluster::state::ClusterCommand;
 use crate::mutant::assert_caught;
 use crate::raft::configuration::{Change, Configuration};
 use crate::types::cluster::{ClusterChange, ClusterSettings, MemberLoad, NodeDescription, Placement};
-use crate::types::ids::{FormatLevel, Revision};
+use crate::types::ids::{EntryId, FormatLevel, Revision};
 use crate::types::prng::Prng;
 use crate::types::warning::WarningKind;
 
@@ -165,13 +165,18 @@ impl World {
         let observed = self.observe();
         let plan = plan(&self.state, &self.map, &observed);
         self.check(&plan, &observed);
-        let mut happens = !plan.placements.is_empty() || !plan.removable.is_empty();
+        let mut happens = !plan.placements.is_empty() || !plan.removable.is_empty() || !plan.splits.is_empty();
         for (shard, locations) in plan.placements {
             let after = self.state.placement(shard).map_or(Revision(0), |placement| placement.revision);
             self.state.apply(&ClusterCommand::Place { shard, locations, after }).expect("the placement is valid");
         }
         for node in plan.removable {
             self.state.apply(&ClusterCommand::Remove(node, self.state.revision())).expect("nothing is left there");
+        }
+        for shard in plan.splits {
+            if !is_slow || self.prng.chance(1, 2) {
+                self.split(shard);
+            }
         }
         let texts = |of_zones| {
             let problems = plan.problems.iter().filter(|problem| (problem.kind == WarningKind::Zones) == of_zones);
@@ -187,6 +192,13 @@ impl World {
             *silent += STEP_MICROS;
         }
         happens
+    }
+
+    fn split(&mut self, parent: ShardId) {
+        let (group, children) = (self.groups.remove(&parent).expect("it exists"), self.map.children_of(parent));
+        let children = children.expect("it is wide enough");
+        self.groups.extend(children.map(|child| (child, Group::new(group.bytes / 2, group.configuration.clone()))));
+        self.state.apply(&ClusterCommand::Split { parent, entry: EntryId::default(), children }).expect("logged");
     }
 
     /// A shard takes the next step towards its placement, as its leader would.
@@ -278,6 +290,11 @@ impl World {
                 }
             }
         }
+        let mut splitting = BTreeSet::new();
+        for (shard, group) in plan.splits.iter().map(|shard| (shard, &self.groups[shard])) {
+            assert!(!placed.contains(shard) && group.revision == self.wanted(*shard).0, "{shard} is moving");
+            assert!(group.voters.iter().all(|at| self.is_up(at) && splitting.insert(*at)), "{shard} cannot split");
+        }
         for number in &plan.removable {
             let id = self.state.node(*number).expect("known").description.node;
             let is_there = |at: &StoreLocation| at.node == id;
@@ -355,7 +372,7 @@ fn spread<K>(counts: &BTreeMap<K, usize>) -> usize {
 }
 
 /// Nodes join, leave, die and return, and the settings change, while shards are still moving.
-fn random_cluster(seed: u64) {
+fn random_cluster(seed: u64, splits: bool) {
     let mut prng = Prng::new(seed);
     let shape = Shape {
         stores: 1 + prng.below(3) as u16,
@@ -364,9 +381,12 @@ fn random_cluster(seed: u64) {
     };
     let nodes = 1 + prng.below(6);
     let copies = if nodes < 3 { 1 } else { 3 };
-    let shards = (4 * nodes * u64::from(shape.stores)) as u32;
+    let shards = (if splits { 1 } else { 4 } * nodes * u64::from(shape.stores)) as u32;
     let bytes = [0, 30 << 20, 90 << 20][prng.below(3) as usize];
     let mut world = World::new(seed, nodes, shape, shards, copies, bytes);
+    if splits {
+        world.state.raise_level(FormatLevel::SPLITS);
+    }
     let mut next = nodes + 1;
     let mut is_even = shape.zones == 0;
     for _ in 0..8 {
@@ -403,11 +423,12 @@ fn random_cluster(seed: u64) {
     }
     world.settle(true);
     world.check_end(is_even);
+    assert_eq!(splits_pending(&world.state, &world.map), 0);
 }
 
 fn random_clusters() {
     for seed in 0..RANDOM_CLUSTERS {
-        let result = std::panic::catch_unwind(|| random_cluster(seed));
+        let result = std::panic::catch_unwind(|| random_cluster(seed, false));
         assert!(result.is_ok(), "seed {seed}");
     }
 }
@@ -438,11 +459,14 @@ fn each_rule_is_checked() {
 fn new_clusters_stay_as_they_were_created() {
     for (nodes, stores, copies) in [(1, 4, 1), (3, 4, 3), (3, 1, 3), (4, 2, 3), (8, 4, 3), (9, 3, 3), (20, 2, 5)] {
         let shape = Shape { stores, ..PLAIN };
-        let mut world = World::new(1, nodes, shape, 4 * nodes as u32 * u32::from(stores), copies, 0);
-        world.settle(false);
-        // The meta shard of 5 to 8 nodes gets two more replicas.
-        assert!(world.copied.iter().all(|(shard, _)| *shard == ShardId::META), "{nodes} {stores}: {:?}", world.copied);
-        assert_eq!(world.problems, [""; 0]);
+        for shards in [2, 4].map(|per_store| per_store * nodes as u32 * u32::from(stores)) {
+            let mut world = World::new(1, nodes, shape, shards, copies, 0);
+            world.settle(false);
+            // The meta shard of 5 to 8 nodes gets two more replicas.
+            let copied = &world.copied;
+            assert!(copied.iter().all(|(shard, _)| *shard == ShardId::META), "{nodes} {stores} {shards}: {copied:?}");
+            assert_eq!(world.problems, [""; 0]);
+        }
     }
 }
 
@@ -803,3 +827,4 @@ fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
 }
 
 mod problems;
+mod splits;

@@ -231,10 +231,11 @@ impl Store {
             let known = known.entry(shard).or_default();
             *known = revision.max(*known);
         }
-        let by_all = map.shards.iter().map(|home| known.get(&home.shard).copied().unwrap_or_default()).min();
+        let Some(state) = meta.machine.cluster() else { return };
+        // If the state lacks a split, the parent's last report counts: its children know at least as much.
+        let by_all = state.shards(map).map(|shard| known.get(&shard).copied().unwrap_or_default()).min();
         let by_all = by_all.unwrap_or_default();
-        let settles = meta.machine.cluster().is_some_and(|state| state.namespaces().would_settle(by_all));
-        if !settles || meta.has_namespace_entry_under_way() {
+        if !state.namespaces().would_settle(by_all) || meta.has_namespace_entry_under_way() {
             return;
         }
         let settle = ClusterCommand::Change(ClusterChange::SettleNamespaces(by_all));

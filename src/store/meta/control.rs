@@ -11,7 +11,7 @@ use crate::store::part::{PartAnswer, PartBody};
 use crate::store::replica::Replica;
 use crate::types::cluster::LoadReport;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, ShardId, StoreId};
+use crate::types::ids::{EntryId, FormatLevel, Micros, ShardId, StoreId};
 use crate::types::location::StoreLocation;
 use crate::types::operator::{ClusterPlan, PlannedNode};
 use crate::types::warning::Warning;
@@ -81,13 +81,14 @@ impl Store {
             let found = (!founders.is_empty()).then(|| ClusterCommand::Found(founders.to_vec(), factor));
             return self.propose_cluster(found.into_iter().collect());
         }
-        let changes = self.controller.node_changes(now, state_of(&self.replicas));
+        let mut changes = self.controller.node_changes(now, state_of(&self.replicas));
+        changes.extend(self.controller.splits_to_log(state_of(&self.replicas), self.cluster.map()));
         self.propose_cluster(changes);
         let (stores, is_due) = self.controller.stores_to_poll(now, state_of(&self.replicas));
         stores.into_iter().for_each(|store| self.send_control(store, ControlMessage::Poll(term)));
         self.sample_clocks(is_due);
         self.run_planner();
-        for (leader, message) in self.controller.placements_to_send(now, state_of(&self.replicas)) {
+        for (leader, message) in self.controller.placements_to_send(now, state_of(&self.replicas), self.cluster.map()) {
             self.send_control(leader, message);
         }
     }
@@ -107,6 +108,13 @@ impl Store {
         }
     }
 
+    /// As the controller: notes the splits that a store has carried out. Its next run logs them.
+    pub(crate) fn note_splits(&mut self, splits: &[(ShardId, EntryId)]) {
+        if self.is_controller() {
+            self.controller.note_splits(state_of(&self.replicas), self.cluster.map(), splits);
+        }
+    }
+
     /// Whether a change by the controller or by an operator is on its way into the cluster state.
     fn is_cluster_changing(&self) -> bool {
         let meta = &self.replicas[META];
@@ -116,8 +124,9 @@ impl Store {
     fn run_planner(&mut self) {
         // A plan for the old settings would come behind the change: it could remove replicas that are wanted now.
         if !self.is_cluster_changing() {
-            let commands = self.controller.plan(self.now, state_of(&self.replicas), self.cluster.map());
-            self.propose_cluster(commands);
+            let decisions = self.controller.plan(self.now, state_of(&self.replicas), self.cluster.map());
+            self.propose_cluster(decisions.commands);
+            decisions.orders.into_iter().for_each(|(leader, order)| self.send_control(leader, order));
         }
     }
 

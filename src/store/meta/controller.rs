@@ -7,6 +7,8 @@
 //!            ── Cluster ─► store 0 of each node      if it does not know the latest cluster state
 //!            planner ────► meta shard's log          new placements, nodes to remove
 //!            ── Place ───► the leader of the shard   until it reports that the placement is reached
+//!            ── Split ───► the leader of the shard   while the planner wants it
+//!            ◄─ Splits ─── a store that has split    until the cluster state has these splits
 //! ```
 //!
 //! What has to survive is in the [`ClusterState`]. Everything else comes from reports, so a new controller knows it a
@@ -20,6 +22,7 @@ mod drain;
 mod locate;
 mod progress;
 mod requests;
+mod splits;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -33,7 +36,7 @@ use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_UNREACHABLE_MICROS_MAX, Ob
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::mutant;
 use crate::types::cluster::{LoadReport, NodeDescription, NodeState, ShardLoad, since};
-use crate::types::ids::{Index, Micros, NodeId, NodeNumber, Revision, ShardId, StoreId, Term};
+use crate::types::ids::{EntryId, Index, Micros, NodeId, NodeNumber, Revision, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::types::warning::Warning;
 use warnings::Problems;
@@ -85,9 +88,26 @@ pub(crate) struct Controller {
     disk_full: BTreeMap<NodeId, Micros>,
     /// The placement of each shard that is moving, and when it was first sent.
     moves: BTreeMap<ShardId, (Revision, Micros)>,
+    /// The shards that should split, and when that was first ordered.
+    ordered_splits: BTreeMap<ShardId, Micros>,
+    /// The splits that stores have reported, until the cluster state has them.
+    reported_splits: BTreeMap<ShardId, EntryId>,
+    /// Whether one was added since the last run.
+    has_new_splits: bool,
+    /// When to make up for a plan that came too early. Only while shards split, because each store splits one at a time.
+    replan_at: Option<Micros>,
     /// When the checks of requests to drain nodes began.
     drain_checks: BTreeMap<NodeNumber, Micros>,
     problems: Problems,
+}
+
+/// What the controller has decided in one plan.
+#[derive(Default)]
+pub(super) struct Decisions {
+    /// Changes of the cluster state, for one log entry.
+    pub(super) commands: Vec<ClusterCommand>,
+    /// Orders to the leaders of shards.
+    pub(super) orders: Vec<(StoreLocation, ControlMessage)>,
 }
 
 impl Controller {
@@ -97,7 +117,7 @@ impl Controller {
         if self.term != term || (stood_still && !mutant!("own-pause-taken-for-silence")) {
             *self = Controller { poll_micros, term, since: now, ..Controller::default() };
         }
-        self.ran_at = now;
+        (self.ran_at, self.replan_at, self.has_new_splits) = (now, None, false);
     }
 
     /// When a node has reported last.
@@ -130,8 +150,9 @@ impl Controller {
         }
     }
 
-    /// The cluster, as the latest reports describe it.
-    fn observed(&self, now: Micros, state: &ClusterState) -> Observed {
+    /// The cluster, as the latest reports describe it. Only the shards of the state count, so a parent stands for its
+    /// children until its split is logged.
+    fn observed(&self, now: Micros, state: &ClusterState, map: &ClusterMap) -> Observed {
         let mut observed = Observed::default();
         observed.stores.extend(self.reports.iter().map(|(&at, (_, report))| (at, report.memory_bytes)));
         for (_, node) in state.nodes() {
@@ -142,8 +163,9 @@ impl Controller {
         let full = self.disk_full.iter().filter(|(_, at)| since(now, **at) <= DISK_FULL_POLLS * self.poll_micros);
         observed.disk_full.extend(full.map(|(node, _)| *node));
         observed.moving_micros.extend(self.moves.iter().map(|(shard, (_, began))| (*shard, since(now, *began))));
+        observed.splitting_micros.extend(self.ordered_splits.iter().map(|(shard, at)| (*shard, since(now, *at))));
         for (&shard, (heard, leader, load)) in &self.shards {
-            if since(now, *heard) > REPORT_POLLS_MAX * self.poll_micros {
+            if since(now, *heard) > REPORT_POLLS_MAX * self.poll_micros || !state.has_shard(map, shard) {
                 continue;
             }
             let mut load = load.clone();
@@ -170,8 +192,7 @@ impl Controller {
             possible.push(load.members.iter().filter(|one| one.is_voter).map(|one| one.location.node).collect());
         }
         if report.is_none_or(|(at, _, _)| since(now, *at) > ANSWER_MICROS_MAX) {
-            let placed = state.placement(shard).map_or(map.locations_of(shard), |placement| &placement.locations[..]);
-            possible.push(placed.iter().map(|at| at.node).collect());
+            possible.push(state.locations_of(map, shard).iter().map(|at| at.node).collect());
         }
         possible
     }
@@ -187,8 +208,9 @@ impl Controller {
 
     /// When it has to run again. New placements are sent at once, and a change by an operator is planned at once.
     pub(super) fn deadline(&self, state: &ClusterState, poll_micros: u64) -> Micros {
-        let has_changed = !state.is_empty() && state.revision() != self.sent;
-        self.ran_at.plus(if has_changed { 0 } else { poll_micros / RUNS_PER_POLL })
+        let has_changed = !state.is_empty() && (state.revision() != self.sent || self.has_new_splits);
+        let next_run = self.ran_at.plus(if has_changed { 0 } else { poll_micros / RUNS_PER_POLL });
+        self.replan_at.map_or(next_run, |at| at.min(next_run))
     }
 
     /// Notes the report of a store. Returns whether its replicas have changed: a finished move makes room for the next one.
@@ -211,6 +233,7 @@ impl Controller {
         if is_due {
             self.polled_at = now;
             self.reports.retain(|store, _| stores.binary_search(store).is_ok());
+            self.shards.retain(|shard, _| !state.splits().contains_key(shard));
         } else {
             stores.retain(|store| !self.reports.contains_key(store));
         }
@@ -244,14 +267,16 @@ impl Controller {
         }
     }
 
-    /// Decides where replicas should be, and which node can be removed. Returns nothing if it is too early for a plan.
-    pub(super) fn plan(&mut self, now: Micros, state: &ClusterState, map: &ClusterMap) -> Vec<ClusterCommand> {
-        let is_early = since(now, self.planned_at) < PLAN_MICROS_PER_SHARD * map.shards.len() as u64;
-        if is_early || !self.may_plan(now, state) || state.is_empty() {
-            return Vec::new();
+    /// Decides where replicas should be, which shards split, and which node can be removed. Returns nothing if it is too
+    /// early for a plan.
+    pub(super) fn plan(&mut self, now: Micros, state: &ClusterState, map: &ClusterMap) -> Decisions {
+        let due_at = self.planned_at.plus(PLAN_MICROS_PER_SHARD * (map.shards.len() + state.splits().len()) as u64);
+        self.replan_at = (now < due_at && !self.ordered_splits.is_empty()).then_some(due_at);
+        if now < due_at || !self.may_plan(now, state) || state.is_empty() {
+            return Decisions::default();
         }
         self.planned_at = now;
-        let observed = self.observed(now, state);
+        let observed = self.observed(now, state, map);
         let planned = plan(state, map, &observed);
         self.problems.note(now, planned.problems, state, &observed);
         let revision = |shard| state.placement(shard).map_or(Revision(0), |placement| placement.revision);
@@ -263,7 +288,7 @@ impl Controller {
         if let Some(node) = planned.removable.first().filter(|_| commands.is_empty()) {
             commands.push(ClusterCommand::Remove(*node, state.revision()));
         }
-        commands
+        Decisions { commands, orders: self.order_splits(now, &planned.splits) }
     }
 
     /// The placements that are not reached yet, each for the leader of its shard.
@@ -271,8 +296,9 @@ impl Controller {
         &mut self,
         now: Micros,
         state: &ClusterState,
+        map: &ClusterMap,
     ) -> Vec<(StoreLocation, ControlMessage)> {
-        let observed = self.observed(now, state);
+        let observed = self.observed(now, state, map);
         self.sent = state.revision();
         let (mut open, moves) = (Vec::new(), std::mem::take(&mut self.moves));
         for (shard, placement) in state.placements() {

@@ -52,7 +52,7 @@ impl Controller {
             self.drain_checks.remove(&number).filter(|began| since(now, *began) <= CHECK_MICROS_MAX).unwrap_or(now);
         let has_waited = since(now, began) >= CHECK_POLLS_MAX * self.poll_micros;
         let mut is_pending = false;
-        for shard in std::iter::once(ShardId::META).chain(map.shards.iter().map(|home| home.shard)) {
+        for shard in std::iter::once(ShardId::META).chain(state.shards(map)) {
             for voters in self.present_and_next_voters(now, state, map, shard).iter().filter(|one| one.contains(&node))
             {
                 let others = voters.iter().filter(|voter| **voter != node);

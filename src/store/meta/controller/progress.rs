@@ -2,35 +2,54 @@
 //!
 //! The planner places only a few replicas at a time. So the rest is estimated, or the time left would be far too short.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::cluster::planner::{NODE_UNREACHABLE_MICROS_MAX, Observed};
 use crate::cluster::state::ClusterState;
 use crate::types::cluster::{NodeDescription, NodeState, NodeStatus};
+use crate::types::ids::NodeId;
 
-/// Adds the replicas to a status that has the node's description, state and silence.
-pub(super) fn count_replicas(state: &ClusterState, observed: &Observed, status: &mut NodeStatus) {
-    let node = status.description.node;
-    let (mut held, mut bytes, mut receives) = (0, 0u64, false);
+/// The replicas of one node.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    held_bytes: u64,
+    receives: bool,
+}
+
+/// Adds the replicas to statuses that have each node's description, state and silence.
+pub(super) fn count_replicas(state: &ClusterState, observed: &Observed, nodes: &mut [NodeStatus]) {
+    let positions: BTreeMap<NodeId, usize> = nodes.iter().map(|status| status.description.node).zip(0..).collect();
+    let (mut tallies, mut bytes) = (vec![Tally::default(); nodes.len()], 0u64);
     for (shard, (leader, load)) in &observed.shards {
-        let is_here = load.members.iter().any(|member| member.location.node == node && member.is_voter);
-        status.replicas += u32::from(is_here);
-        status.leaders += u32::from(leader.node == node);
-        held = load.bytes.saturating_mul(is_here.into()).saturating_add(held);
         bytes = bytes.saturating_add(load.bytes);
-        let placed = state.placement(*shard).map(|placement| placement.locations.iter().any(|at| at.node == node));
-        if placed.is_some_and(|placed| placed != is_here) || (is_here && status.state != NodeState::Active) {
-            status.pending_replicas += 1;
-            status.pending_bytes = status.pending_bytes.saturating_add(load.bytes);
-            receives |= !is_here;
+        let voters = load.members.iter().filter(|member| member.is_voter).map(|member| member.location.node);
+        let placed = state.placement(*shard).map(|placement| placement.locations.iter().map(|at| at.node));
+        let concerned: BTreeSet<NodeId> =
+            voters.clone().chain(placed.clone().into_iter().flatten()).chain([leader.node]).collect();
+        for (node, at) in concerned.into_iter().filter_map(|node| Some((node, *positions.get(&node)?))) {
+            let (status, tally) = (&mut nodes[at], &mut tallies[at]);
+            let is_here = voters.clone().any(|voter| voter == node);
+            status.replicas += u32::from(is_here);
+            status.leaders += u32::from(leader.node == node);
+            tally.held_bytes = load.bytes.saturating_mul(is_here.into()).saturating_add(tally.held_bytes);
+            let moves = placed.clone().is_some_and(|mut placed| placed.any(|other| other == node) != is_here);
+            if moves || (is_here && status.state != NodeState::Active) {
+                status.pending_replicas += 1;
+                status.pending_bytes = status.pending_bytes.saturating_add(load.bytes);
+                tally.receives |= !is_here;
+            }
         }
     }
-    let estimate = if status.pending_replicas > 0 && status.silent_micros >= state.settings().dead_after_micros {
-        held
-    } else if receives && status.state == NodeState::Active && state.settings().balance {
-        share(state, observed, &status.description, bytes).saturating_sub(held)
-    } else {
-        0
-    };
-    status.pending_bytes = status.pending_bytes.max(estimate);
+    for (status, Tally { held_bytes, receives }) in nodes.iter_mut().zip(tallies) {
+        let estimate = if status.pending_replicas > 0 && status.silent_micros >= state.settings().dead_after_micros {
+            held_bytes
+        } else if receives && status.state == NodeState::Active && state.settings().balance {
+            share(state, observed, &status.description, bytes).saturating_sub(held_bytes)
+        } else {
+            0
+        };
+        status.pending_bytes = status.pending_bytes.max(estimate);
+    }
 }
 
 /// What a node has in a balanced cluster whose shards have this many bytes together.

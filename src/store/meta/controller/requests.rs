@@ -1,7 +1,7 @@
 //! The controller's replies to operators: the status, a plan, and why a change of the nodes is refused.
 
 use crate::cluster::ClusterMap;
-use crate::cluster::planner::{Observed, forecast};
+use crate::cluster::planner::{Observed, forecast, shards_max, splits_pending};
 use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
 use crate::store::meta::controller::Controller;
 use crate::store::meta::controller::drain::DrainCheck;
@@ -42,6 +42,12 @@ impl Controller {
             },
             ClusterChange::Decommission(number) => {
                 self.removal_blocker(now, state, *number).map(PartAnswer::ChangeRefused)
+            }
+            ClusterChange::SetMinShards(shards) if *shards as usize > shards_max(map) => {
+                let (founding, max) = (map.shards.len(), shards_max(map));
+                Some(PartAnswer::ChangeRefused(format!(
+                    "splits double the {founding} shards that this cluster was created with, so it can have at most {max}"
+                )))
             }
             _ => None,
         }
@@ -85,8 +91,7 @@ impl Controller {
             let others = voters.iter().filter(|voter| **voter != node && self.answers(now, **voter));
             voters.contains(&node) && 2 * others.count() <= voters.len()
         };
-        map.shards.iter().find_map(|home| {
-            let shard = home.shard;
+        state.shards(map).find_map(|shard| {
             let voters = self.possible_voters(now, state, map, shard).into_iter().find(needs_it)?;
             let why = match voters.len() {
                 1 => format!("it has the only replica of shard {shard}; start it from its data directory"),
@@ -108,8 +113,8 @@ impl Controller {
         observed: &Observed,
         status: &mut ClusterStatus,
     ) {
-        for home in map.shards.iter().filter(|home| !observed.shards.contains_key(&home.shard)) {
-            let voters = self.possible_voters(now, state, map, home.shard).concat();
+        for shard in state.shards(map).filter(|shard| !observed.shards.contains_key(shard)) {
+            let voters = self.possible_voters(now, state, map, shard).concat();
             status.shards_lacking_copies += u32::from(voters.iter().any(|voter| !self.answers(now, *voter)));
             for node in &mut status.nodes {
                 node.replicas += u32::from(voters.contains(&node.description.node));
@@ -145,7 +150,7 @@ impl Controller {
     ) -> ClusterPlan {
         let mut hypothetical = state.clone();
         let mut problems = apply_hypothetical(&mut hypothetical, without, with);
-        let mut observed = self.observed(now, state);
+        let mut observed = self.observed(now, state, map);
         // Nodes that a new controller has not heard yet may answer in a moment. Hypothetical nodes answer.
         observed.unseen.clear();
         for (_, node) in hypothetical.nodes() {
@@ -159,42 +164,36 @@ impl Controller {
             bytes: forecast.bytes,
             busiest_bytes: forecast.store_bytes_max,
             problems,
-            splits: 0,
+            splits: forecast.splits,
         }
     }
 
     /// What `dkc node list` shows.
     pub(crate) fn status(&self, now: Micros, state: &ClusterState, map: &ClusterMap) -> ClusterStatus {
-        let observed = self.observed(now, state);
+        let observed = self.observed(now, state, map);
         let copies = usize::from(state.settings().copies);
         let dead_after = state.settings().dead_after_micros;
         let live =
             |load: &ShardLoad| load.members.iter().filter(|one| one.is_voter && one.silent_micros < dead_after).count();
-        let shards = map.shards.len() + 1;
+        let shards = state.shards(map).count() + 1;
         let mut status = ClusterStatus {
             revision: state.revision(),
             settings: *state.settings(),
-            nodes: state.nodes().map(|(number, node)| self.node_status(now, state, &observed, number, node)).collect(),
+            nodes: state.nodes().map(|(number, node)| self.node_status(now, &observed, number, node)).collect(),
             shards: shards as u32,
             shards_lacking_copies: observed.shards.values().filter(|(_, load)| live(load) < copies).count() as u32,
             shards_without_leader: shards.saturating_sub(observed.shards.len()) as u32,
             problems: self.problems.lines(),
             min_shards: state.min_shards(),
             splits: state.splits().len() as u32,
-            splits_pending: 0,
+            splits_pending: splits_pending(state, map),
         };
+        count_replicas(state, &observed, &mut status.nodes);
         self.count_leaderless(now, state, map, &observed, &mut status);
         status
     }
 
-    fn node_status(
-        &self,
-        now: Micros,
-        state: &ClusterState,
-        observed: &Observed,
-        number: NodeNumber,
-        record: &NodeRecord,
-    ) -> NodeStatus {
+    fn node_status(&self, now: Micros, observed: &Observed, number: NodeNumber, record: &NodeRecord) -> NodeStatus {
         let node = record.description.node;
         let mut status = NodeStatus {
             number,
@@ -208,7 +207,6 @@ impl Controller {
             status.drained_micros = until.map_or(record.drain_micros, |until| since(*until, now)).max(1);
         }
         status.memory_bytes = record.description.locations().filter_map(|at| observed.stores.get(&at)).sum();
-        count_replicas(state, observed, &mut status);
         status
     }
 }

@@ -48,14 +48,14 @@ fn a_new_controller_learns_how_long_nodes_have_been_silent() {
     other.shards[0].shard = ShardId(2);
     controller.note_shards(NOW, at(2), &other);
     let later = NOW.plus(SECOND);
-    let observed = controller.observed(later, &state);
+    let observed = controller.observed(later, &state, &many_shards());
     let silent = [2, 4].map(|node| observed.silent_micros[&NodeId(node)]);
     assert_eq!(silent, [SECOND, 501 * SECOND]);
     let members = |shard| &observed.shards[&ShardId(shard)].1.members;
     assert_eq!((members(2)[1].silent_micros, members(2)[3].silent_micros), (0, 501 * SECOND));
     // The node itself knows best.
     controller.reports.insert(at(4), (later, Arc::default()));
-    assert_eq!(controller.observed(later, &state).silent_micros[&NodeId(4)], 0);
+    assert_eq!(controller.observed(later, &state, &many_shards()).silent_micros[&NodeId(4)], 0);
 }
 
 #[test]
@@ -73,7 +73,8 @@ fn a_node_that_a_new_controller_has_not_heard_gets_no_replica() {
     let mut report = report([0, 0, 700, 0]);
     (report.shards[0].is_stable, _) = (true, report.shards[0].members.pop());
     let (state, mut controller) = begin(report);
-    let placements = |controller: &Controller| plan(&state, &map(3), &controller.observed(NOW, &state)).placements;
+    let placements =
+        |controller: &Controller| plan(&state, &map(3), &controller.observed(NOW, &state, &many_shards())).placements;
     assert_eq!(placements(&controller), []);
     controller.reports.insert(at(4), (NOW, Arc::default()));
     assert_eq!(placements(&controller), [(ShardId(1), vec![at(1), at(2), at(4)])]);
@@ -86,7 +87,7 @@ fn a_shard_has_a_leader_until_its_report_is_old() {
     let silent = LoadReport::default();
     controller.note_shards(NOW, at(1), &silent);
     controller.reports.insert(at(1), (NOW, Arc::new(silent)));
-    let is_led = |after| controller.observed(NOW.plus(after), &state).shards.contains_key(&ShardId(1));
+    let is_led = |after| controller.observed(NOW.plus(after), &state, &many_shards()).shards.contains_key(&ShardId(1));
     assert_eq!([is_led(SECOND), is_led((REPORT_POLLS_MAX + 1) * CONTROLLER_POLL_MICROS)], [true, false]);
 }
 
@@ -126,6 +127,11 @@ fn nobody_is_told_to_start_silent_nodes_if_there_are_none() {
     assert!(state.apply(&decommission(2)).expect_err("too few").to_string().contains("--replication-factor"));
 }
 
+/// A map with all shards that these tests report.
+fn many_shards() -> ClusterMap {
+    ClusterMap::even(1, NodeId(1), 1, 8)
+}
+
 /// One shard on the first nodes.
 fn map(copies: u64) -> ClusterMap {
     let nodes: Vec<_> = (1..=copies).map(|node| (NodeId(node), 1)).collect();
@@ -155,7 +161,13 @@ fn the_only_replica_of_a_shard_is_not_forgotten_when_its_node_is_silent() {
         let description = state.node(NodeNumber(node)).expect("known").description.clone();
         let nodes = vec![NodeStatus { description, ..NodeStatus::default() }];
         let mut status = ClusterStatus { nodes, ..ClusterStatus::default() };
-        controller.count_leaderless(later, &state, &map(1), &controller.observed(later, &state), &mut status);
+        controller.count_leaderless(
+            later,
+            &state,
+            &map(1),
+            &controller.observed(later, &state, &many_shards()),
+            &mut status,
+        );
         assert_eq!((status.nodes[0].replicas, status.shards_lacking_copies), (1, 1));
     }
 }
@@ -173,7 +185,7 @@ fn pending(first: usize, node_state: NodeState) -> (u64, u32) {
     state.apply(&place).expect("a placement");
     let description = state.node(NodeNumber(4)).expect("known").description.clone();
     let mut status = NodeStatus { description, state: node_state, ..NodeStatus::default() };
-    count_replicas(&state, &controller.observed(NOW, &state), &mut status);
+    count_replicas(&state, &controller.observed(NOW, &state, &many_shards()), std::slice::from_mut(&mut status));
     (status.pending_bytes, status.pending_replicas)
 }
 
@@ -248,7 +260,7 @@ fn a_problem_becomes_a_warning_when_it_has_lasted() {
     let mut kinds = |seconds, factor| {
         let now = NOW.plus(seconds * SECOND);
         reports(&mut controller, now, &[1, 2, 3], factor, 0);
-        let observed = controller.observed(now, &state);
+        let observed = controller.observed(now, &state, &many_shards());
         controller.problems.note(now, Vec::new(), &state, &observed);
         controller.problems.warnings(now, CONTROLLER_POLL_MICROS).map(|warning| warning.kind).collect::<Vec<_>>()
     };
@@ -261,7 +273,63 @@ fn a_problem_becomes_a_warning_when_it_has_lasted() {
 fn a_disk_is_full_while_its_node_says_so() {
     let (state, mut controller) = begin(report([0; 4]));
     controller.disk_full.insert(NodeId(4), NOW);
-    let is_full =
-        |polls| controller.observed(NOW.plus(polls * CONTROLLER_POLL_MICROS), &state).disk_full.contains(&NodeId(4));
+    let is_full = |polls| {
+        controller
+            .observed(NOW.plus(polls * CONTROLLER_POLL_MICROS), &state, &many_shards())
+            .disk_full
+            .contains(&NodeId(4))
+    };
     assert_eq!([is_full(1), is_full(DISK_FULL_POLLS + 1)], [true, false]);
+}
+
+const SPLIT_ENTRY: EntryId = EntryId { index: Index(70), term: Term(2) };
+
+/// Three nodes with one settled shard of 100 bytes, which should become two.
+fn before_a_split() -> (ClusterState, Controller) {
+    let (mut state, mut controller) = begin(LoadReport::default());
+    state.raise_level(FormatLevel::SPLITS);
+    state.apply(&ClusterCommand::Change(ClusterChange::SetMinShards(2))).expect("possible");
+    reports(&mut controller, NOW, &[1, 2, 3, 4], 3, 0);
+    controller.shards.values_mut().for_each(|(_, _, load)| (load.is_stable, load.bytes) = (true, 100));
+    (state, controller)
+}
+
+#[test]
+fn a_split_is_logged_when_it_is_reported_and_not_when_it_is_ordered() {
+    let ((mut state, mut controller), map) = (before_a_split(), map(3));
+    assert_eq!(controller.plan(NOW, &state, &map).orders, [(at(1), ControlMessage::Split(ShardId(1)))]);
+    assert_eq!(controller.splits_to_log(&state, &map), []);
+    // A child's split waits for that of its parent. The other two shards cannot be split.
+    controller.note_splits(&state, &map, &[1, 3, 0, u32::MAX].map(|shard| (ShardId(shard), SPLIT_ENTRY)));
+    for (parent, children) in [(1, [2, 3]), (3, [6, 7])] {
+        let (parent, children) = (ShardId(parent), children.map(ShardId));
+        let split = ClusterCommand::Split { parent, entry: SPLIT_ENTRY, children };
+        assert_eq!(controller.splits_to_log(&state, &map), std::slice::from_ref(&split));
+        state.apply(&split).expect("logged");
+    }
+    assert_eq!(controller.splits_to_log(&state, &map), []);
+}
+
+#[test]
+fn a_split_that_was_only_ordered_is_noticed() {
+    let test = a_split_is_logged_when_it_is_reported_and_not_when_it_is_ordered;
+    crate::mutant::assert_caught("splits-logged-when-ordered", test);
+}
+
+#[test]
+fn the_status_counts_a_parent_or_its_children_and_misses_no_leader() {
+    let ((mut state, mut controller), map) = (before_a_split(), map(3));
+    let counts = |controller: &Controller, state: &ClusterState| {
+        let status = controller.status(NOW, state, &map);
+        (status.shards, status.nodes[0].replicas, status.shards_without_leader, status.splits_pending)
+    };
+    controller.note_splits(&state, &map, &[(ShardId(1), SPLIT_ENTRY)]);
+    assert_eq!(counts(&controller, &state), (2, 2, 0, 1));
+    state.apply(&controller.splits_to_log(&state, &map)[0]).expect("logged");
+    assert_eq!(counts(&controller, &state), (3, 3, 0, 0));
+    // Node 4 is empty, but the children have not reported yet.
+    let decisions = controller.plan(NOW, &state, &map);
+    assert_eq!((decisions.commands, decisions.orders, controller.problems()), (vec![], vec![], vec![]));
+    let check = controller.check_drain(NOW, &state, &map, NodeNumber(2));
+    assert_eq!(check, DrainCheck::Pending);
 }
