@@ -4,6 +4,7 @@
 //! If the older version has namespaces, the load also counts in them. `cargo xtask upgrade` builds each release and runs
 //! this test with it (the variable `DKC_OLDER_PROGRAMS` names the folder with its `dkc-server`).
 
+mod growth;
 mod secure;
 
 use std::process::{Command, Output};

@@ -1,5 +1,7 @@
 //! `dkc count` on a real text: the counts are those of `sort | uniq -c`.
 
+mod many_nodes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::Path;

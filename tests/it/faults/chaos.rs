@@ -2,6 +2,8 @@
 //! wiped disks and old images, while clients send requests. In every second round nodes also join and leave the cluster,
 //! and lose their disks for ever. No acknowledged increment may be lost, none may count twice, and no read may be stale.
 //!
+//! All through each round the shards split, so that faults hit splits that are under way.
+//!
 //! Single links are cut, too, and then every node must go on serving. If the variable `DKC_FAKETIME` is the path of
 //! `libfaketimeMT.so.1`, a minority of the nodes is restarted with clocks that are hours to years off. Counts in periods
 //! must not suffer from that (`periods`).
@@ -14,6 +16,7 @@
 //! `DKC_CHAOS_SEED`).
 
 mod periods;
+mod splits;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -30,6 +33,7 @@ use dkc::types::prng::Prng;
 use dkc::types::update::Update;
 use rustix::process::Signal;
 
+use crate::faults::chaos::splits::Splitter;
 use crate::faults::wrong_disks;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::Fault;
@@ -77,6 +81,9 @@ struct Report {
     cancelled: u64,
     lost_disks: u64,
     replaced: u64,
+    splits: u64,
+    /// Faults that began while splits were pending.
+    faults_during_splits: u64,
     answered: u64,
     /// Answered requests with bounds, and deletes.
     updates: u64,
@@ -272,7 +279,7 @@ impl Operator {
         loop {
             self.notice_end(cluster);
             let status = self.status();
-            let is_quiet = status.nodes.iter().all(|node| node.pending_replicas == 0);
+            let is_quiet = status.splits_pending == 0 && status.nodes.iter().all(|node| node.pending_replicas == 0);
             let has_all = status.shards_lacking_copies == 0 && status.shards_without_leader == 0;
             let is_given_up = self.lost.is_none_or(|lost| status.nodes[lost].replicas == 0);
             if is_quiet && has_all && is_given_up && self.leaving.is_none() {
@@ -515,16 +522,18 @@ fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: 
         std::thread::spawn(move || periods::count(client, &namespace, &watch, &load))
     };
     let mut operator = changes_nodes.then(|| Operator::new(&cluster));
-    let began = Instant::now();
+    let (began, mut splitter) = (Instant::now(), Splitter::new(&cluster, shards, lasts));
     while began.elapsed() < lasts && clients.iter().all(|client| !client.is_finished()) {
         if let Some(operator) = &mut operator {
             operator.change_nodes(&mut cluster, &mut prng, report);
         }
+        splitter.split_if_due(&mut prng, report);
         disturb(&mut cluster, nodes, operator.as_ref(), &mut prng, report);
     }
     if let Some(operator) = operator {
         operator.settle(&mut cluster);
     }
+    splitter.finish(report);
     load.stop.store(true, Ordering::SeqCst);
     clients.into_iter().for_each(|client| client.join().expect("a client"));
     let counts = in_periods.join().expect("a client");
@@ -565,7 +574,7 @@ fn nothing_is_lost_or_doubled_whatever_happens_to_the_nodes() {
             println!("{} s, after seed {seed}: {report:?}", began.elapsed().as_secs());
         }
     }
-    assert!(report.answered > 0 && report.entries > 0 && report.in_periods > 0, "{report:?}");
+    assert!(report.answered > 0 && report.entries > 0 && report.in_periods > 0 && report.splits > 0, "{report:?}");
     if FAKETIME.is_none() {
         println!("wrong clocks were NOT tested: DKC_FAKETIME is not set");
     }

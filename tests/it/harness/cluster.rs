@@ -162,6 +162,11 @@ impl Cluster {
 
     /// Starts a single server, to which no other node can connect.
     pub(crate) fn start_single(shards: u32) -> Cluster {
+        Cluster::start_single_of(shards, false)
+    }
+
+    /// The same, with this version's program or with the [`older_server`].
+    pub(crate) fn start_single_of(shards: u32, older: bool) -> Cluster {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (peers, clients) = (ReservedAddress::new(), ReservedAddress::new());
         let addresses = [(clients.address.to_string(), peers.address.to_string())];
@@ -169,8 +174,8 @@ impl Cluster {
             checkpoints: true,
             faketime: None,
             nodes: vec![None],
-            older: None,
-            runs_older: BTreeSet::new(),
+            older: older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder")),
+            runs_older: older.then_some(0).into_iter().collect(),
             faulty_disks: Vec::new(),
             folder,
             file: ClusterFile::new(&addresses, 1, shards, 1).expect("possible"),

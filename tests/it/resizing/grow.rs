@@ -152,9 +152,10 @@ fn counters() -> impl Iterator<Item = Vec<String>> {
     (0..keys).step_by(BATCH as usize).map(move |first| (first..keys.min(first + BATCH)).map(name).collect())
 }
 
-/// Whether nothing moves, and every shard has all its replicas.
+/// Whether nothing splits or moves, and every shard has all its replicas.
 pub(crate) fn is_settled(status: &ClusterStatus) -> bool {
     status.shards_lacking_copies == 0
+        && status.splits_pending == 0
         && status.shards_without_leader == 0
         && status.nodes.iter().all(|node| node.pending_replicas == 0 && node.state != NodeState::Leaving)
 }

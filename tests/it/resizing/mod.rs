@@ -3,3 +3,4 @@
 pub(crate) mod drain;
 pub(crate) mod grow;
 pub(crate) mod moves;
+mod splits;

@@ -4,7 +4,7 @@ use crate::process::cargo;
 use anyhow::Result;
 use clap::Args;
 
-/// Runs the tests of backups, damage and security at full size, on optimized programs.
+/// Runs the tests of backups, damage, security and large clusters at full size, on optimized programs.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Runs only the tests whose names end in NAME_at_full_size.

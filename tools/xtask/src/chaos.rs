@@ -15,8 +15,8 @@ const FAKETIME_FOLDERS: [&str; 5] = [
     "/usr/local/lib/faketime",
 ];
 
-/// Kills, suspends, partitions, adds and removes nodes of clusters under load, cuts single links, sets clocks wrong, and
-/// checks every answer against the logs. Wrong clocks need libfaketime.
+/// Kills, suspends, partitions, adds and removes nodes of clusters under load, splits their shards, cuts single links, sets
+/// clocks wrong, and checks every answer against the logs. Wrong clocks need libfaketime.
 #[derive(Args)]
 pub(crate) struct Chaos {
     /// Duration in minutes.

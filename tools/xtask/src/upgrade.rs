@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 /// The released commits, oldest first. Their clusters are at the format levels 0 and 3.
 const RELEASES: [&str; 2] = ["0bcafbb7050f08406ae4dc93e3b1370c5dc17e77", "2b067a515c4c2e9c7fa47fa41801c4a150e4530d"];
 
+const GROWTH_TEST: &str = "upgrade::growth::";
+
 /// Upgrades a cluster of each release under load, downgrades one node in between, adds a node, and checks every count.
 #[derive(Args)]
 pub(crate) struct Flags {
@@ -20,22 +22,42 @@ pub(crate) struct Flags {
     /// Tests only the `dkc-server` in this folder, and builds no release.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// Instead, upgrades a single server of the latest release, and adds eleven nodes, so that its shards split. The `dkc`
+    /// of each release uses it meanwhile. Builds the releases, unless their folders are given, oldest first.
+    #[arg(long, value_name = "DIR", num_args = 0.., conflicts_with_all = ["latest", "programs"])]
+    grow: Option<Vec<PathBuf>>,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
+    if let Some(folders) = &flags.grow {
+        return grow(folders);
+    }
     let test = |programs: &Path| {
-        run_tests(&["--workspace"], "upgrade::", &["--ignored"], &[("DKC_OLDER_PROGRAMS", &absolute(programs)?)])
+        let ignored = ["--ignored", "--skip", GROWTH_TEST];
+        run_tests(&["--workspace"], "upgrade::", &ignored, &[("DKC_OLDER_PROGRAMS", &absolute(programs)?)])
     };
     if let Some(programs) = &flags.programs {
         return test(programs);
     }
     let first = if flags.latest { RELEASES.len() - 1 } else { 0 };
-    RELEASES[first..].iter().try_for_each(|commit| test(&build(commit)?))
+    RELEASES[first..].iter().try_for_each(|commit| test(&build(commit, "dkc-server")?))
+}
+
+fn grow(given: &[PathBuf]) -> Result<()> {
+    let mut folders = given.to_vec();
+    if folders.is_empty() {
+        folders = RELEASES.iter().map(|commit| build(commit, "dkc")).collect::<Result<_>>()?;
+        build(RELEASES[RELEASES.len() - 1], "dkc-server")?;
+    }
+    let folders = folders.iter().map(|folder| absolute(folder)).collect::<Result<Vec<_>>>()?;
+    let tools = folders.iter().map(|folder| format!("{folder}/dkc")).collect::<Vec<_>>().join(",");
+    let variables = [("DKC_OLDER_PROGRAMS", &folders[folders.len() - 1][..]), ("DKC_RELEASED_TOOLS", &tools)];
+    run_tests(&["--workspace"], GROWTH_TEST, &["--ignored"], &variables)
 }
 
 /// The absolute path of the folder with the server of the first release. It is built unless a folder is given.
 pub(crate) fn older_programs(given: Option<PathBuf>) -> Result<String> {
-    absolute(&given.map_or_else(|| build(RELEASES[0]), Ok)?)
+    absolute(&given.map_or_else(|| build(RELEASES[0], "dkc-server"), Ok)?)
 }
 
 fn absolute(folder: &Path) -> Result<String> {
@@ -43,14 +65,14 @@ fn absolute(folder: &Path) -> Result<String> {
     Ok(folder.to_string_lossy().into_owned())
 }
 
-/// Builds the server of a commit in a folder of its own, unless it was built before.
+/// Builds a program of a commit in a folder of its own, unless it was built before. Returns that folder.
 ///
 /// Intermediate files go to this workspace's build directory, so dependencies that are compiled already are reused. The
 /// server itself is not optimized. That is faster to build, and keeps its files apart from those of this version.
-fn build(commit: &str) -> Result<PathBuf> {
+fn build(commit: &str, program: &str) -> Result<PathBuf> {
     let folder = Path::new("target/upgrade").join(&commit[..12]);
     let programs = folder.join("target/debug");
-    if programs.join("dkc-server").is_file() {
+    if programs.join(program).is_file() {
         return Ok(programs);
     }
     let is_known = output("git", &["cat-file", "-t", commit]).is_ok_and(|kind| kind.trim() == "commit");
@@ -65,7 +87,9 @@ fn build(commit: &str) -> Result<PathBuf> {
     let manifest = format!("{source}/Cargo.toml");
     let target = folder.join("target");
     let unoptimized = "profile.dev.package.distributed-key-counter.opt-level=0";
-    let build = ["build", "--locked", "--manifest-path", &manifest, "--bin", "dkc-server", "--config", unoptimized];
+    let package = if program == "dkc" { "dkc" } else { "distributed-key-counter" };
+    let build =
+        ["build", "--locked", "--manifest-path", &manifest, "-p", package, "--bin", program, "--config", unoptimized];
     let shared = std::env::var("CARGO_TARGET_DIR").unwrap_or_else(|_| "target".to_owned());
     run_program(
         "cargo",
