@@ -110,7 +110,7 @@ impl World {
             // It has not joined yet.
             None if self.prng.chance(3, 4) => {
                 return ClusterChange::Join {
-                    invitation: 1_000 + random as u64,
+                    invitation: self.invitation(random),
                     replaces: self.prng.chance(1, 4).then(|| NodeNumber(1 + self.prng.below(3) as u32)),
                     description: self.description(random),
                 };

@@ -23,6 +23,8 @@ use crate::types::prng::{Prng, mix};
 
 /// Splits are requested only up to this number of shards. After one split the planner makes all shards equally wide.
 const SHARDS_MAX: usize = 8;
+/// In worlds with at most this many stores, a node that joins may cause splits.
+const GROWING_STORES_MAX: usize = 5;
 /// The longest time for which a pause of the faults waits for leaders and lagging replicas.
 const CATCH_UP_MICROS_MAX: u64 = 800_000;
 /// The most events for which it then waits for the split entry.
@@ -184,6 +186,12 @@ impl World {
             && !self.levels.is_upgrading()
             && self.splits.prng.chance(1, 4);
         is_chosen.then_some(ClusterChange::SetMinShards(shards + 1))
+    }
+
+    /// The number of the invitation with which a node joins. With 0 it counts as a founder, for whose stores the planner
+    /// splits no shards. That keeps most worlds small.
+    pub(super) fn invitation(&self, node: usize) -> u64 {
+        if self.splits.is_enabled && self.sites() <= GROWING_STORES_MAX { 1_000 + node as u64 } else { 0 }
     }
 
     /// A node has taken a step of a split. It may get a fault soon.

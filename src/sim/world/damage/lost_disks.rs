@@ -36,7 +36,7 @@ impl World {
         for node in (0..self.nodes.len()).filter(|node| *node != lost) {
             let change = match self.roster.find(self.nodes[node].id) {
                 None => ClusterChange::Join {
-                    invitation: 1_000 + node as u64,
+                    invitation: self.invitation(node),
                     replaces: None,
                     description: self.description(node),
                 },

@@ -147,7 +147,7 @@ impl World {
         let (id, deadline) = (self.nodes[successor].id, self.now.plus(timeout_micros));
         loop {
             let description = self.description(successor);
-            self.ask_for(ClusterChange::Join { invitation: 1_000 + successor as u64, replaces, description });
+            self.ask_for(ClusterChange::Join { invitation: self.invitation(successor), replaces, description });
             let retry = self.now.plus(RETRY_MICROS);
             self.fast_forward("time does not pass", |world| world.now >= retry)?;
             self.asked_change = None;
