@@ -55,6 +55,13 @@ struct PendingWrite {
     sectors: Vec<usize>,
 }
 
+impl PendingWrite {
+    fn overlaps(&self, other: &PendingWrite) -> bool {
+        let end = |write: &PendingWrite| write.offset + write.bytes.len();
+        self.file == other.file && self.offset < end(other) && other.offset < end(self)
+    }
+}
+
 #[derive(Debug)]
 struct PendingOp {
     op: AnyOp,
@@ -92,6 +99,8 @@ pub(super) struct SimDisk {
     pending: Vec<PendingOp>,
     /// Writes of dead processes that may still reach their files.
     orphaned_writes: Vec<PendingWrite>,
+    /// Log writes of dead processes that reach their files at the worst moment: after another write to the same place.
+    late_writes: Vec<PendingWrite>,
     full: bool,
     /// Disk space that checkpoints have given back and not taken again.
     given_back: usize,
@@ -115,6 +124,7 @@ impl SimDisk {
             next_file: 0,
             pending: Vec::new(),
             orphaned_writes: Vec::new(),
+            late_writes: Vec::new(),
             full: false,
             given_back: 0,
             calls_until_crash: None,
@@ -133,6 +143,7 @@ impl SimDisk {
             checkpoints: self.checkpoints.clone(),
             pending: Vec::new(),
             orphaned_writes: self.orphaned_writes.clone(),
+            late_writes: Vec::new(),
             rotten: self.rotten.clone(),
             ..*self
         };
@@ -263,6 +274,8 @@ impl SimDisk {
                     let sectors = first..first + pending_write.bytes.len() / WAL_SECTOR_BYTES;
                     self.persist(pending_write.file, |sector| sectors.contains(&sector));
                 }
+                let late: Vec<_> = self.late_writes.extract_if(.., |late| late.overlaps(&pending_write)).collect();
+                late.iter().for_each(|late| self.write_sectors(late));
                 return (Ok(()), Some(buffer));
             }
             DiskAction::Zero { epoch, recycle, bytes } => {
@@ -311,6 +324,7 @@ impl SimDisk {
         self.undo_rot();
         for PendingOp { op, pending_write } in std::mem::take(&mut self.pending) {
             match (pending_write, op) {
+                (Some(pending_write), AnyOp::Log(_)) if self.prng.chance(1, 4) => self.late_writes.push(pending_write),
                 (Some(pending_write), _) => self.orphaned_writes.push(pending_write),
                 // Any other operation has happened completely or not at all.
                 (None, AnyOp::Log(op)) if self.prng.chance(1, 2) => drop(self.perform(op.action, None)),
@@ -355,6 +369,7 @@ impl SimDisk {
             }
         }
         self.orphaned_writes.clear();
+        self.late_writes.clear();
         let named: BTreeSet<FileId> = &self.log.ids() | &self.checkpoints.ids();
         self.files.retain(|id, _| named.contains(id));
     }

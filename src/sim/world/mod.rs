@@ -390,6 +390,7 @@ impl World {
             return self.check_at_end();
         }
         if self.has_controller() {
+            self.clear_while_a_node_lags()?;
             self.break_links()?;
             self.resize()?;
         }

@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::sim::workload::{ClientRequest, CountersAsked};
-use crate::types::ids::{FormatLevel, NamespaceId, UnixSeconds};
+use crate::types::ids::{FormatLevel, NamespaceId, ShardId, UnixSeconds};
 use crate::types::namespace::{Namespace, NamespaceChange, Periods, Scope};
 use crate::wire::client::{NamespacesRequest, Reply};
 
@@ -11,6 +11,8 @@ const NAMES: [&str; 3] = ["plain", "by the minute", "by the hour"];
 
 /// After this many events, faults begin even if there are no namespaces yet: a disk may have failed.
 const CREATION_EVENTS_MAX: u64 = 20_000;
+/// Reads of a namespace, one after another, while a node does not know of its clear.
+const LAGGING_READS: usize = 8;
 
 /// Creates the namespace with a name.
 fn create(name: usize) -> NamespacesRequest {
@@ -41,6 +43,26 @@ impl World {
         }
         self.is_healed = false;
         Ok(())
+    }
+
+    /// In some healed worlds a namespace is cleared and read, while a node that leads a shard hears nothing of the meta
+    /// shard. Other shards apply the clear much earlier.
+    pub(super) fn clear_while_a_node_lags(&mut self) -> Result<(), String> {
+        let plain = self.namespaces.iter().find(|namespace| namespace.periods.is_none()).cloned();
+        let Some(Namespace { id, cleared, .. }) = plain.filter(|_| self.is_about_namespaces) else { return Ok(()) };
+        let leader = |shard| self.leader_of(shard).map(|(store, _)| store.location().node);
+        let lagging = self.shards().filter_map(leader).find(|node| Some(*node) != leader(ShardId::META));
+        self.peers.lagging = lagging;
+        let clear = ClientRequest::Namespaces(NamespacesRequest::Clear { id, after: cleared });
+        self.ask(0, CountersAsked::default(), clear);
+        let counters = CountersAsked { namespace: id, period: Some(0), scope: Scope { namespace: id, at: None } };
+        for _ in 0..LAGGING_READS {
+            self.ask(0, counters, ClientRequest::TopK { k: 5, local: false });
+            let sent = self.now;
+            self.fast_forward("time does not pass", |world| world.now > sent)?;
+        }
+        self.peers.lagging = None;
+        self.fast_forward("a request is not answered", |world| world.raw_clients[0].waiting.is_empty())
     }
 
     /// Lists or changes the namespaces.

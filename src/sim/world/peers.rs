@@ -52,6 +52,8 @@ pub(super) struct Peers {
     prng: Prng,
     /// Directions in which nothing arrives.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// A node that gets no entries of the meta shard, and no cluster state.
+    pub(super) lagging: Option<NodeId>,
     /// The paths of each store's connections.
     detours: BTreeMap<StoreLocation, Detours>,
     /// Of a hundred messages.
@@ -77,6 +79,7 @@ impl Peers {
             old: Vec::new(),
             prng: Prng::new(prng.bits()),
             cut: BTreeSet::new(),
+            lagging: None,
             detours: BTreeMap::new(),
             lost,
             repeated,
@@ -155,7 +158,12 @@ impl World {
     pub(super) fn send_to_peer(&mut self, site: usize, to: StoreLocation, message: PeerMessage) {
         let from = self.location(site);
         let is_sabotaged = self.sabotage == Sabotage::RemovalsLost && matches!(message, PeerMessage::Removed { .. });
-        if is_sabotaged || !self.has_address(site, to) {
+        let is_withheld = self.peers.lagging == Some(to.node)
+            && match &message {
+                PeerMessage::Raft(envelope) => envelope.shard == ShardId::META,
+                message => matches!(message, PeerMessage::Control(ControlMessage::Cluster(_))),
+            };
+        if is_sabotaged || is_withheld || !self.has_address(site, to) {
             return;
         }
         let progress = if matches!(message, PeerMessage::Heartbeats { .. }) { self.progress(site) } else { None };

@@ -171,6 +171,16 @@ impl World {
         let node = &self.nodes[site / self.stores];
         let Some(process) = &node.process else { return Ok(()) };
         let gateway = &process.stores[site % self.stores].gateway;
+        // The reply to a creation may be on its way as soon as one node has the user.
+        for Change { secret, .. } in &self.admins.sent {
+            let user = self.roster.users().with_hash(Token { revision: Revision(0), secret: *secret }.hash());
+            let revision = user.map(|user| user.revision).filter(|revision| !self.admins.doomed.contains(revision));
+            if revision.is_some_and(|revision| {
+                gateway.authenticate(Token { revision, secret: *secret }).err() == Some(LoginError::Wrong)
+            }) {
+                return Err(format!("store {site} calls the new token of revision {revision:?} wrong"));
+            }
+        }
         for (revision, user) in &self.admins.created {
             let result = gateway.authenticate(user.token).map(drop);
             let is_connected =
@@ -215,7 +225,12 @@ mod tests {
 
     #[test]
     fn bugs_of_revocation_are_caught() {
-        for name in ["only-own-node-confirms-users", "unsaved-users-confirmed", "dropped-users-stay-connected"] {
+        for name in [
+            "only-own-node-confirms-users",
+            "unsaved-users-confirmed",
+            "dropped-users-stay-connected",
+            "new-tokens-called-wrong",
+        ] {
             let search = mutant::search(mutant::caught_here(name), seeds().take(200), |seed| {
                 (0, run(seed).err().map(|violation| violation.what))
             });
