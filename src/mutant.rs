@@ -356,6 +356,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "after a restart a diverged replica serves until it hears a leader",
     },
     Mutant { name: "divergence-not-in-checkpoints", what: "a checkpoint forgets which replicas have diverged" },
+    Mutant { name: "transactions-sent-in-pieces", what: "the commands of a Redis transaction are sent one by one" },
     Mutant { name: "pipelined-writes-pass-table-reads", what: "a Redis pipeline sends a write together with a DBSIZE" },
     Mutant {
         name: "pipelined-updates-of-a-key-race",

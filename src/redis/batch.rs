@@ -14,19 +14,21 @@
 //! **Time.** A command may need many rounds, so the limit is on the time between two replies, not on a request.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::mem;
 use std::ops::Range;
+use std::{iter, mem};
 
-use super::command::{Command, is_valid_key};
+use super::command::is_valid_key;
+use super::counter::plan::Plan;
 use super::order::Waves;
 use super::reply::Failure;
-use super::request::{self, Call, RequestScratch};
+use super::request::{Call, RequestScratch, Size};
 use super::task::{Arguments, Context, KeyResult, Outcome, Task, Work};
 use super::{ANSWER_MICROS_MAX, Next, Node};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros};
+use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::types::operation::{KeyState, Operations};
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
 
@@ -44,18 +46,29 @@ pub(super) enum Answer<'a> {
 
 impl Answer<'_> {
     /// The result for the key at a position of the request.
-    fn of_key(self, position: usize) -> KeyResult {
+    fn of_key(self, call: &Call, position: usize) -> KeyResult {
+        let found = |is_found| if is_found { ErrorCode::Ok } else { ErrorCode::NoKey };
         let result = match self {
-            Answer::Written(reply) => reply.values.get(position).map(|value| (reply.outcome(position), *value)),
-            Answer::Other(Reply::Get(reply)) => reply
-                .found
-                .get(position)
-                .zip(reply.counts.get(position))
-                .map(|(found, count)| (if *found == 0 { ErrorCode::NoKey } else { ErrorCode::Ok }, *count)),
+            Answer::Written(reply) if *call == Call::Operate => match reply.outcome(position) {
+                ErrorCode::Ok => reply.operation(position).map(|outcome| {
+                    let KeyState { count, deadline } = outcome.before.unwrap_or_default();
+                    KeyResult { code: found(outcome.before.is_some()), value: count, deadline, time: outcome.time }
+                }),
+                code => Some(KeyResult::of(code, 0)),
+            },
+            Answer::Written(reply) => {
+                reply.values.get(position).map(|value| KeyResult::of(reply.outcome(position), *value))
+            }
+            Answer::Other(Reply::Get(reply)) => {
+                reply.found.get(position).zip(reply.counts.get(position)).map(|(is_found, count)| {
+                    let (deadline, left) = (reply.deadline(position), reply.time_left(position).unwrap_or(0));
+                    let time = UnixMillis(deadline.unwrap_or_default().0.saturating_sub(left));
+                    KeyResult { code: found(*is_found != 0), value: *count, deadline, time }
+                })
+            }
             Answer::Other(_) => None,
         };
-        let (code, value) = result.unwrap_or((ErrorCode::Unknown, 0));
-        KeyResult { code, value }
+        result.unwrap_or(KeyResult::of(ErrorCode::Unknown, 0))
     }
 }
 
@@ -96,7 +109,11 @@ pub(super) struct Batch {
     entries: Vec<Entry>,
     /// Keys and names of sets. One that cannot exist is empty.
     words: PackedKeys,
-    /// Size of the replies that were known when their commands were read.
+    /// What its commands take of a request.
+    size: Size,
+    /// Whether any command is a conditional operation that writes.
+    has_operations: bool,
+    /// Size of the replies that were known when their commands were read, and of what plans keep.
     held_bytes: usize,
     /// The oldest command whose reply is not written.
     oldest: usize,
@@ -135,18 +152,24 @@ impl Batch {
         self.held_bytes
     }
 
-    /// Whether it takes this command, after `read_bytes` of others. All its keys together must fit into one request.
-    pub(super) fn has_room_for(&self, command: &Command<'_>, read_bytes: usize) -> bool {
-        let (keys, bytes) = match command {
-            Command::Add { key, .. } => (1, key.len()),
-            Command::Task { keys: Some(keys), .. } => (keys.len(), keys.clone().map(<[u8]>::len).sum()),
-            Command::Task { keys: None, .. } => (0, 0),
-            Command::Local(local) if local.changes_user() => return self.is_empty(),
-            // Their size is limited by `held_bytes`.
-            Command::Nothing | Command::Local(_) | Command::Refused(_) => return true,
-        };
-        let fits = request::fits(self.words.len() + keys, self.words.bytes.len() + bytes);
-        self.is_empty() || (fits && self.entries.len() < COMMANDS_MAX && read_bytes < REQUEST_BYTES_MAX)
+    /// Takes room for a command, after `read_bytes` of others. False if there is none: all keys of a batch together
+    /// must fit into one request.
+    pub(super) fn reserve(&mut self, size: Size, read_bytes: usize) -> bool {
+        let size = self.size.plus(size);
+        let fits =
+            self.is_empty() || (size.fits() && self.entries.len() < COMMANDS_MAX && read_bytes < REQUEST_BYTES_MAX);
+        if fits {
+            self.size = size;
+        }
+        fits
+    }
+
+    /// Adds a command, a script or a transaction on one counter.
+    pub(super) fn push_plan(&mut self, mut plan: Box<Plan>, version: RespVersion) {
+        self.held_bytes += plan.held_bytes;
+        self.has_operations |= plan.writes;
+        let key = plan.key.take();
+        self.push(None, key.as_deref().into_iter(), Work::Plan(plan), version);
     }
 
     /// Adds a command.
@@ -180,6 +203,9 @@ impl Batch {
 
     /// Assigns the waves, once all commands are added.
     pub(super) fn plan(&mut self) {
+        if self.has_operations {
+            self.convert_writes_to_operations();
+        }
         let mut works = self.entries.iter().filter_map(|entry| match entry {
             Entry::Unfinished(command) => Some(&command.task.work),
             Entry::Finished(_) => None,
@@ -197,6 +223,16 @@ impl Batch {
             }
         }
         self.planned.sort_unstable_by(|one, other| other.cmp(one));
+    }
+
+    /// Lets all writes of single counters share a request.
+    fn convert_writes_to_operations(&mut self) {
+        for entry in &mut self.entries {
+            let Entry::Unfinished(command @ Unfinished { set: None, .. }) = entry else { continue };
+            if command.keys.len() == 1 {
+                command.task.work.become_operation(command.arguments(&self.words).key(0));
+            }
+        }
     }
 
     /// The next request, or [`Next::Again`] after replies without one. `None` if it waits for answers, or is done.
@@ -224,13 +260,17 @@ impl Batch {
                 continue;
             }
             scratch.clear();
+            let mut operations = Operations::default();
             for position in request.commands.iter().filter(|_| request.call.has_keys()) {
                 let Entry::Unfinished(command) = &self.entries[*position as usize] else { continue };
-                let delta = command.task.work.delta();
-                command.arguments(&self.words).valid_keys().for_each(|key| scratch.push(key, delta));
+                let (work, keys) = (&command.task.work, command.arguments(&self.words).valid_keys());
+                match request.call {
+                    Call::Operate => keys.for_each(|key| work.push_operations(key, &mut operations)),
+                    _ => keys.for_each(|key| scratch.push(key, work.delta())),
+                }
             }
             *last_request += 1;
-            let next = scratch.encode(*last_request, &request.call);
+            let next = scratch.encode(*last_request, &request.call, &operations);
             self.sent.insert(*last_request, request);
             self.note_replies(now);
             return Some(next);
@@ -374,10 +414,11 @@ impl Batch {
                     Ok(answer) if request.call.has_keys() => {
                         let of_key = |key: &[u8]| {
                             let position = if key.is_empty() { None } else { key_positions.next() };
-                            position.map_or(KeyResult::MISSING, |position| answer.of_key(position))
+                            position.map_or(KeyResult::MISSING, |position| answer.of_key(&request.call, position))
                         };
                         results.clear();
-                        results.extend(arguments.keys().map(of_key));
+                        let per_key = task.work.results_per_key();
+                        results.extend(arguments.keys().flat_map(|key| iter::repeat_n(key, per_key)).map(of_key));
                         Outcome::Keys(&results, if let Answer::Written(reply) = answer { reply.limit } else { None })
                     }
                     Ok(Answer::Other(reply)) => Outcome::Reply(reply),

@@ -2,18 +2,20 @@
 
 use std::borrow::Cow;
 
-use super::command_table::{self, CommandQuery};
+use super::command_table::{self, CommandEntry, CommandQuery};
+use super::counter::command::Returned;
+use super::counter::plan::Plan;
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::local::Local;
 use super::login::Login;
 use super::reply::ReadKind;
+use super::request::Size;
 use super::task::Work;
-use super::{request, sorted_set, unsupported};
+use super::{sorted_set, unsupported};
 use crate::types::ids::{SessionEpoch, SessionId, SessionToken};
 use crate::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, NUMBER_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
 use crate::types::session::Credentials;
-use crate::types::update::{Bounds, Update};
 use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX, RespVersion, Skip, WordsOf, number};
 
 /// The longest name of a command or an option.
@@ -39,6 +41,14 @@ pub(super) enum Command<'a> {
         keys: Option<WordsOf<'a>>,
         work: Work,
     },
+    /// A command that `prepare` has yet to read, with the words behind its name.
+    Unprepared(&'static CommandEntry, WordsOf<'a>),
+    /// The words of a command within `MULTI`.
+    Queued(WordsOf<'a>),
+    /// Conditional operations on one counter.
+    Plan(Box<Plan>),
+    /// It is done, and this is its reply.
+    Reply(Returned),
     /// It concerns only the connection.
     Local(Local<'a>),
     Refused(Refusal),
@@ -52,14 +62,35 @@ impl<'a> Command<'a> {
         parse(name, words).unwrap_or_else(Command::Refused)
     }
 
+    /// The same within `MULTI`.
+    pub(super) fn in_transaction(words: WordsOf<'a>) -> Command<'a> {
+        match Command::of(words.clone()) {
+            at_once @ Command::Local(Local::Exec | Local::Discard | Local::Multi | Local::Reset | Local::Quit) => {
+                at_once
+            }
+            _ => Command::Queued(words),
+        }
+    }
+
+    /// What it takes of a request, at most. `None` if it needs none.
+    pub(super) fn size(&self) -> Option<Size> {
+        match self {
+            Command::Add { key, .. } => Some(Size::of_keys([*key].into_iter())),
+            Command::Task { keys, .. } => Some(Size::of_keys(keys.clone().into_iter().flatten())),
+            Command::Plan(plan) => Some(plan.size()),
+            _ => None,
+        }
+    }
+
     /// Whether it is about counts.
     pub(super) fn has_keys(&self) -> bool {
         match self {
-            Command::Add { .. } => true,
+            Command::Add { .. } | Command::Queued(_) | Command::Plan(_) => true,
+            Command::Unprepared(entry, _) => entry.name != "script",
             Command::Task { work, .. } => {
                 !(work.is_about_node() || matches!(work, Work::OpenSession | Work::Resolve { .. }))
             }
-            Command::Nothing | Command::Local(_) | Command::Refused(_) => false,
+            Command::Nothing | Command::Reply(_) | Command::Local(_) | Command::Refused(_) => false,
         }
     }
 
@@ -68,7 +99,8 @@ impl<'a> Command<'a> {
         match self {
             Command::Add { .. } | Command::Local(Local::Ping(_)) => true,
             Command::Task { work, .. } => !work.is_about_node(),
-            Command::Nothing | Command::Local(_) | Command::Refused(_) => false,
+            Command::Plan(plan) => plan.key.is_some(),
+            _ => false,
         }
     }
 }
@@ -116,7 +148,6 @@ pub(super) fn is(word: &[u8], name: &str) -> bool {
 fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal> {
     let mut buffer = [0; NAME_BYTES_MAX];
     let length = capitals(name, &mut buffer);
-    let arity = || Cow::from(format!("ERR wrong number of arguments for '{}' command", readable(name).to_lowercase()));
     if buffer[0] == b'Z'
         && let Some(command) = sorted_set::parse(&buffer[..length], rest.clone())
     {
@@ -145,7 +176,6 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
         (b"MGET", 1..) => task(keys(rest)?, Work::Read(ReadKind::MGet)),
         (b"EXISTS", 1..) => task(keys(rest)?, Work::Keyspace(Keyspace::exists())),
         (b"DEL" | b"UNLINK", count @ 1..) => task(keys(rest)?, Work::Keyspace(Keyspace::delete(count))),
-        (b"INCREX", 1..) => task(Some(rest.first_only()), increx(rest)?),
         (b"DBSIZE", 0) => task(None, Work::Size),
         (b"DKC.TOP", 1 | 3) => task(None, top(rest)?),
         (b"DKC.SESSION", 0) => task(None, Work::OpenSession),
@@ -159,12 +189,23 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
         (b"CONFIG", _) => Err("ERR only CONFIG GET is supported; `dkc-server --help` shows all settings".into()),
         (b"INFO", _) => task(None, Work::Info(Box::new(InfoQuery::of_sections(rest)))),
         (b"COMMAND", _) => task(None, Work::Commands(CommandQuery::parse(rest)?)),
-        (known, _) => match local(known, rest)? {
-            Some(local) => Ok(Command::Local(local)),
-            None if command_table::find(known).is_some() => Err(arity()),
-            None => Err(unsupported::refusal(name)),
-        },
+        (known, _) => local(known, rest.clone())?.map_or_else(|| other(name, rest), |local| Ok(Command::Local(local))),
     }
+}
+
+/// A command for `prepare`, or the refusal of one that is unknown or has the wrong number of arguments.
+fn other<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<Command<'a>, Refusal> {
+    let entry = command_table::find(name).ok_or_else(|| unsupported::refusal(name))?;
+    let needs_preparing = entry.is_about_counters() || entry.is_about_scripts();
+    if needs_preparing && entry.takes(1 + rest.len()) {
+        Ok(Command::Unprepared(entry, rest))
+    } else {
+        Err(wrong_arity(name))
+    }
+}
+
+pub(super) fn wrong_arity(name: &[u8]) -> Refusal {
+    format!("ERR wrong number of arguments for '{}' command", readable(name).to_lowercase()).into()
 }
 
 /// A command that concerns only the connection. `None` for other commands, and for a wrong number of arguments.
@@ -199,7 +240,13 @@ pub(super) fn is_valid_key(key: &[u8]) -> bool {
 
 /// The next word, as a key to count.
 pub(super) fn key<'a>(words: &mut WordsOf<'a>) -> Result<&'a [u8], Refusal> {
-    match words.next().unwrap_or_default() {
+    checked_key(words.next().unwrap_or_default())
+}
+
+/// A key that can exist.
+#[inline]
+pub(super) fn checked_key(key: &[u8]) -> Result<&[u8], Refusal> {
+    match key {
         key if is_valid_key(key) => Ok(key),
         [] => Err("ERR the key is empty".into()),
         key => Err(format!("ERR the key has {} bytes, at most {KEY_BYTES_MAX} are allowed", key.len()).into()),
@@ -212,7 +259,7 @@ fn integer(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
 
 /// All words, as keys to read or delete.
 pub(super) fn keys(words: WordsOf<'_>) -> Result<Option<WordsOf<'_>>, Refusal> {
-    if !request::fits(words.len(), words.clone().filter(|key| is_valid_key(key)).map(<[u8]>::len).sum()) {
+    if !Size::of_keys(words.clone()).fits() {
         return Err(format!("ERR too many keys: a command has at most {BATCH_KEYS_MAX}, with 1 MiB together").into());
     }
     Ok(Some(words))
@@ -233,38 +280,6 @@ fn top(mut rest: WordsOf<'_>) -> Result<Work, Refusal> {
         Some(_) => return Err(SYNTAX.into()),
     };
     Ok(Work::Top { k: k as u32, last_seconds })
-}
-
-/// `INCREX key [BYINT increment] [LBOUND lowest] [UBOUND highest] [SATURATE]`.
-fn increx(mut rest: WordsOf<'_>) -> Result<Work, Refusal> {
-    key(&mut rest)?;
-    let (mut delta, mut minimum, mut maximum, mut saturates) = (None, None, None, false);
-    while let Some(option) = rest.next() {
-        let value = match option {
-            word if is(word, "BYINT") => &mut delta,
-            word if is(word, "LBOUND") => &mut minimum,
-            word if is(word, "UBOUND") => &mut maximum,
-            word if is(word, "SATURATE") && !saturates => {
-                saturates = true;
-                continue;
-            }
-            word if ["EX", "PX", "EXAT", "PXAT", "PERSIST", "ENX"].iter().any(|name| is(word, name)) => {
-                return Err(format!("UNSUPPORTED {}", unsupported::NO_EXPIRY).into());
-            }
-            word if is(word, "BYFLOAT") => return Err("UNSUPPORTED counts are whole numbers; use BYINT".into()),
-            _ => return Err(SYNTAX.into()),
-        };
-        if value.is_some() || rest.len() == 0 {
-            return Err(SYNTAX.into());
-        }
-        *value = Some(integer(&mut rest)?);
-    }
-    let bounds = Bounds { minimum: minimum.unwrap_or(i64::MIN), maximum: maximum.unwrap_or(i64::MAX) };
-    if bounds.minimum > bounds.maximum {
-        return Err("ERR LBOUND must be less than or equal to UBOUND".into());
-    }
-    let update = if saturates { Update::Saturate(bounds) } else { Update::AddWithin(bounds) };
-    Ok(Work::Bounded { delta: delta.unwrap_or(1), update })
 }
 
 /// A session, as `DKC.SESSION` returned it, and the number of a request in it.

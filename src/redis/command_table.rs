@@ -65,14 +65,66 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         -2,
         Write(One),
         "string",
-        "key, [BYINT increment], [LBOUND lowest], [UBOUND highest], [SATURATE]",
-        "Adds to a count within bounds.",
+        "key, [BYINT increment], [LBOUND lowest], [UBOUND highest], [SATURATE], [EX seconds], [PX milliseconds], \
+         [EXAT unix-seconds], [PXAT unix-milliseconds], [ENX], [PERSIST]",
+        "Adds to a count within bounds, and sets its TTL.",
     ),
     entry("get", 2, Read(One), "string", "key", "Returns a count."),
     entry("mget", -2, Read(All), "string", "key...", "Returns counts."),
     entry("exists", -2, Read(All), "generic", "key...", "Returns how many of the counters or sorted sets exist."),
     entry("del", -2, Write(All), "generic", "key...", "Deletes counters or sorted sets."),
     entry("unlink", -2, Write(All), "generic", "key...", "Deletes counters or sorted sets."),
+    entry(
+        "set",
+        -3,
+        Write(One),
+        "string",
+        "key, count, [NX], [XX], [GET], [KEEPTTL], [EX seconds], [PX milliseconds], [EXAT unix-seconds], [PXAT unix-milliseconds]",
+        "Sets a count.",
+    ),
+    entry("setnx", 3, Write(One), "string", "key, count", "Sets a count if the key is missing."),
+    entry("setex", 4, Write(One), "string", "key, seconds, count", "Sets a count and its TTL."),
+    entry("psetex", 4, Write(One), "string", "key, milliseconds, count", "Sets a count and its TTL."),
+    entry("getset", 3, Write(One), "string", "key, count", "Sets a count, and returns the one before."),
+    entry("getdel", 2, Write(One), "string", "key", "Deletes a counter, and returns its count."),
+    entry(
+        "getex",
+        -2,
+        Write(One),
+        "string",
+        "key, [PERSIST], [EX seconds], [PX milliseconds], [EXAT unix-seconds], [PXAT unix-milliseconds]",
+        "Returns a count, and sets its TTL.",
+    ),
+    entry("expire", -3, Write(One), "generic", "key, seconds, [NX], [XX], [GT], [LT]", "Sets the TTL of a counter."),
+    entry(
+        "pexpire",
+        -3,
+        Write(One),
+        "generic",
+        "key, milliseconds, [NX], [XX], [GT], [LT]",
+        "Sets the TTL of a counter.",
+    ),
+    entry(
+        "expireat",
+        -3,
+        Write(One),
+        "generic",
+        "key, unix-seconds, [NX], [XX], [GT], [LT]",
+        "Sets when a counter expires.",
+    ),
+    entry(
+        "pexpireat",
+        -3,
+        Write(One),
+        "generic",
+        "key, unix-milliseconds, [NX], [XX], [GT], [LT]",
+        "Sets when a counter expires.",
+    ),
+    entry("persist", 2, Write(One), "generic", "key", "Removes the TTL of a counter."),
+    entry("ttl", 2, Read(One), "generic", "key", "Returns the TTL of a counter in seconds."),
+    entry("pttl", 2, Read(One), "generic", "key", "Returns the TTL of a counter in milliseconds."),
+    entry("expiretime", 2, Read(One), "generic", "key", "Returns when a counter expires, in seconds."),
+    entry("pexpiretime", 2, Read(One), "generic", "key", "Returns when a counter expires, in milliseconds."),
     entry("zincrby", 4, Write(One), "sorted-set", "key, increment, member", "Adds a whole number to a score."),
     entry("zscore", 3, Read(One), "sorted-set", "key, member", "Returns a score."),
     entry("zmscore", -3, Read(One), "sorted-set", "key, member...", "Returns scores."),
@@ -112,9 +164,33 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
     entry("readonly", 1, Other, "cluster", "", "Has no effect."),
     entry("readwrite", 1, Other, "cluster", "", "Has no effect."),
     entry("asking", 1, Other, "cluster", "", "Has no effect."),
-    entry("multi", 1, Other, "transactions", "", "Not supported: commands are refused until EXEC or DISCARD."),
-    entry("exec", 1, Other, "transactions", "", "Ends MULTI with an error. Nothing is applied."),
-    entry("discard", 1, Other, "transactions", "", "Ends MULTI."),
+    entry("multi", 1, Other, "transactions", "", "Begins a transaction on one counter."),
+    entry("exec", 1, Other, "transactions", "", "Applies the commands since MULTI, all at once."),
+    entry("discard", 1, Other, "transactions", "", "Ends MULTI, and applies nothing."),
+    entry(
+        "eval",
+        -3,
+        Write(No),
+        "scripting",
+        "script, numkeys, [key...], [argument...]",
+        "Runs a script without loops on one counter.",
+    ),
+    entry(
+        "evalsha",
+        -3,
+        Write(No),
+        "scripting",
+        "sha1, numkeys, [key...], [argument...]",
+        "Runs a script that was loaded.",
+    ),
+    entry(
+        "script",
+        -2,
+        Other,
+        "scripting",
+        "subcommand, [argument...]",
+        "Manages the scripts of this node: LOAD, EXISTS, FLUSH.",
+    ),
 ];
 
 /// The command with this name.
@@ -174,6 +250,20 @@ impl CommandQuery {
 }
 
 impl CommandEntry {
+    /// Whether it may have this many words, with its name.
+    pub(super) fn takes(&self, words: usize) -> bool {
+        words as i64 == self.arity || (self.arity < 0 && words as i64 >= -self.arity)
+    }
+
+    /// Whether its keys are counters. Transactions and scripts may have these commands.
+    pub(super) fn is_about_counters(&self) -> bool {
+        matches!(self.group, "string" | "generic")
+    }
+
+    pub(super) fn is_about_scripts(&self) -> bool {
+        self.group == "scripting"
+    }
+
     fn write_info(&self, replies: &mut Replies<'_>) {
         let (flag, keys) = match self.access {
             Read(keys) => (Some("readonly"), keys),

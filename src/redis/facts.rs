@@ -108,8 +108,8 @@ pub(super) struct InfoQuery {
     is_wanted: [bool; SECTIONS.len()],
     /// Whether the number of counters has still to be read.
     lacks_keys: bool,
-    /// What `DBSIZE` returns. Without it the rest is still answered.
-    keys: Option<u64>,
+    /// What `DBSIZE` returns, and how many of these keys expire. Without it the rest is still answered.
+    keys: Option<(u64, u64)>,
     statistics: Statistics,
 }
 
@@ -134,7 +134,7 @@ impl InfoQuery {
     /// Takes the outcome of its call. Breaks if it has written its reply.
     pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
         match outcome {
-            Outcome::Reply(Reply::TopK(top)) => self.keys = top.totals.map(|totals| totals.keys),
+            Outcome::Reply(Reply::TopK(top)) => self.keys = top.totals.map(|totals| (totals.keys, top.expiring)),
             Outcome::Reply(Reply::Status(status)) => replies.string(self.text(status).as_bytes()),
             _ if *call != Call::Status => {}
             Outcome::Failed(failure) => replies.error(&failure.text(Effect::Reads)),
@@ -157,7 +157,7 @@ impl InfoQuery {
 }
 
 /// The lines of each of the [`SECTIONS`].
-fn fields(status: &Status, statistics: &Statistics, keys: Option<u64>) -> [Vec<String>; SECTIONS.len()] {
+fn fields(status: &Status, statistics: &Statistics, keys: Option<(u64, u64)>) -> [Vec<String>; SECTIONS.len()] {
     let sum = |of: fn(&StoreStatus) -> u64| -> u64 { status.stores.iter().map(of).sum() };
     let memory = sum(|store| store.memory_bytes);
     let uptime = status.uptime_micros / 1_000_000;
@@ -187,6 +187,6 @@ fn fields(status: &Status, statistics: &Statistics, keys: Option<u64>) -> [Vec<S
         ],
         vec!["role:master".into(), "connected_slaves:0".into()],
         statistics.refused.iter().map(refused).collect(),
-        keys.iter().map(|keys| format!("db0:keys={keys},expires=0,avg_ttl=0")).collect(),
+        keys.iter().map(|(keys, expiring)| format!("db0:keys={keys},expires={expiring},avg_ttl=0")).collect(),
     ]
 }

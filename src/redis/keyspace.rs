@@ -25,6 +25,8 @@ use crate::wire::resp::Replies;
 #[derive(Debug)]
 pub(super) struct Keyspace {
     pub(super) deletes: bool,
+    /// Whether its counter is deleted by an operation, which shares a request with others.
+    pub(super) is_operation: bool,
     /// Whether a counter or a set was deleted.
     has_deleted: bool,
     stage: Stage,
@@ -48,7 +50,8 @@ enum Stage {
 
 impl Keyspace {
     pub(super) fn exists() -> Keyspace {
-        Keyspace { deletes: false, has_deleted: false, stage: Stage::Counters, found: 0, unmatched: Vec::new() }
+        let (stage, unmatched) = (Stage::Counters, Vec::new());
+        Keyspace { deletes: false, is_operation: false, has_deleted: false, stage, found: 0, unmatched }
     }
 
     /// With a single key, nothing is deleted before its set is looked at. So it needs no check.
@@ -65,6 +68,7 @@ impl Keyspace {
     ) -> Option<Call> {
         let refusal_of = |key: &[u8]| context.set(key).and_then(|set| refusal(set, context));
         let counters = match self.deletes {
+            true if self.is_operation => Call::Operate,
             true => Call::Write(NamespaceId::DEFAULT, Update::Delete),
             false => Call::Read(NamespaceId::DEFAULT),
         };
@@ -144,7 +148,7 @@ impl Keyspace {
                 let failure = if let Outcome::Failed(failure) = outcome { failure } else { &Failure::Late };
                 // A drop takes two steps, and the first may have been done.
                 self.has_deleted |= matches!((call, failure), (Call::Drop(_), Failure::Code(_)));
-                let is_read = !matches!(call, Call::Write(..) | Call::Drop(_));
+                let is_read = !matches!(call, Call::Write(..) | Call::Operate | Call::Drop(_));
                 let is_late = is_read && matches!(failure, Failure::Code(ErrorCode::Unknown));
                 self.fail(if is_late { &Failure::Late } else { failure }, replies);
                 return ControlFlow::Break(());

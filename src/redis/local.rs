@@ -3,11 +3,11 @@
 use super::command::Command;
 use super::facts::REDIS_VERSION;
 use super::login::{Login, NO_LOGIN};
+use super::prepare::Transaction;
 use super::reply::{Effect, Failure};
 use crate::types::limits::CLIENT_NAME_BYTES_MAX;
 use crate::wire::resp::{Replies, RespVersion};
 
-const NO_TRANSACTIONS: &str = "MULTI is not supported, nothing was applied; send a pipeline without MULTI (redis-py: pipeline(transaction=False))";
 const NO_DATABASES: &str =
     "ERR another database was selected, but only 0 exists; send SELECT 0, and use a prefix for your keys instead";
 
@@ -62,8 +62,8 @@ pub(super) struct ConnectionState {
     name: Vec<u8>,
     /// `SELECT` has failed, because only database 0 exists. Some clients ignore that error, so their commands are refused.
     has_other_database: bool,
-    /// Within `MULTI`. Nothing is applied.
-    is_in_transaction: bool,
+    /// From `MULTI` until `EXEC` or `DISCARD`.
+    pub(super) transaction: Option<Transaction>,
     /// The port is secure, and the client has not logged in.
     pub(super) lacks_login: bool,
 }
@@ -74,7 +74,7 @@ impl ConnectionState {
     }
 
     pub(super) fn may_count(&self) -> bool {
-        !(self.has_other_database || self.is_in_transaction || self.lacks_login)
+        !(self.has_other_database || self.transaction.is_some() || self.lacks_login)
     }
 
     /// The command, or a refusal if nothing may be counted in this state.
@@ -82,17 +82,10 @@ impl ConnectionState {
         let needs_login = match &command {
             Command::Nothing | Command::Refused(_) => false,
             Command::Local(local) => !(local.changes_user() || matches!(local, Local::Quit)),
-            Command::Add { .. } | Command::Task { .. } => true,
+            _ => true,
         };
         if self.lacks_login && needs_login {
             return Command::Local(Local::Unauthenticated);
-        }
-        let is_allowed = matches!(
-            &command,
-            Command::Nothing | Command::Local(Local::Exec | Local::Discard | Local::Multi | Local::Reset | Local::Quit)
-        );
-        if self.is_in_transaction && !is_allowed {
-            return Command::Refused(format!("UNSUPPORTED {NO_TRANSACTIONS}").into());
         }
         if self.has_other_database && command.has_keys() {
             return Command::Refused(NO_DATABASES.into());
@@ -102,12 +95,12 @@ impl ConnectionState {
 
     /// Runs a command, and writes its reply.
     pub(super) fn run(&mut self, local: Local<'_>, is_cut_off: bool, out: &mut Vec<u8>) {
-        let was_in_transaction = self.is_in_transaction;
+        let was_in_transaction = self.transaction.is_some();
         match local {
             Local::Reset => *self = ConnectionState::new(self.id),
             Local::Select(database) => self.has_other_database = database != 0,
-            Local::Multi => self.is_in_transaction = true,
-            Local::Exec | Local::Discard => self.is_in_transaction = false,
+            Local::Multi => _ = self.transaction.get_or_insert_with(Transaction::new),
+            Local::Discard => self.transaction = None,
             Local::Hello { version: Some(version), .. } => self.version = version,
             _ => {}
         }
@@ -122,10 +115,6 @@ impl ConnectionState {
             Local::Ping(Some(text)) | Local::Echo(text) => replies.string(text),
             Local::Select(database) if database != 0 => replies.error("ERR DB index is out of range: there is only 0"),
             Local::Multi if was_in_transaction => replies.error("ERR MULTI calls can not be nested"),
-            Local::Exec if was_in_transaction => {
-                replies
-                    .error(&format!("EXECABORT Transaction discarded because of previous errors: {NO_TRANSACTIONS}"));
-            }
             Local::Exec => replies.error("ERR EXEC without MULTI"),
             Local::Discard if !was_in_transaction => replies.error("ERR DISCARD without MULTI"),
             Local::Reset => replies.simple("RESET"),

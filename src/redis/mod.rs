@@ -10,6 +10,8 @@
 //! |---|---|
 //! | `command`, `sorted_set` | what the words of a command mean |
 //! | `command_table`, `unsupported` | which commands are offered, and how the others are refused |
+//! | `prepare`, `counter` | how expiry, `SET` and transactions become conditional operations |
+//! | `script` | what scripts may do |
 //! | `order` | which commands of a pipeline depend on each other |
 //! | `batch` | when requests are sent, and replies written |
 //! | `task`, `keyspace` | which requests a command needs |
@@ -32,13 +34,16 @@
 mod batch;
 mod command;
 mod command_table;
+mod counter;
 pub mod facts;
 mod keyspace;
 mod local;
 mod login;
 mod order;
+mod prepare;
 mod reply;
 mod request;
+mod script;
 mod sorted_set;
 mod task;
 #[cfg(test)]
@@ -47,6 +52,7 @@ pub mod unsupported;
 
 use std::mem;
 
+use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId};
 use crate::types::namespace::Namespace;
@@ -60,14 +66,18 @@ use command::Command;
 use facts::Statistics;
 use local::{ConnectionState, Local};
 use login::LoginFailure;
+use prepare::{Preparer, Transaction};
 use reply::{Effect, Failure};
 use request::RequestScratch;
+pub use script::Scripts;
 
 /// How long a client waits for its next reply. Then the unfinished commands get errors, because after a longer silence
 /// some libraries would send them again.
 pub const ANSWER_MICROS_MAX: u64 = 2_400_000;
 /// How many bytes of replies a session writes, or holds for later, before it reads more commands.
 const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
+/// How much work preparing the commands of a batch may take. Then other connections get their turn.
+const BATCH_STEPS_MAX: usize = 8 * script::STEPS_MAX;
 
 const NOT_HTTP: &str = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n\r\n\
                         This port counts, and speaks no HTTP. Metrics and status are on the port for operators, \
@@ -104,6 +114,15 @@ pub trait Node {
 pub struct Scratch {
     words: Words,
     request: RequestScratch,
+    scripts: Scripts,
+}
+
+impl Scratch {
+    /// For a store of the node that has these scripts.
+    #[must_use]
+    pub fn new(scripts: Scripts) -> Scratch {
+        Scratch { scripts, ..Scratch::default() }
+    }
 }
 
 /// What a session has done in one call of [`Session::next`]. The caller empties it.
@@ -152,6 +171,8 @@ pub struct Session {
     /// Whether the last command for the cluster was refused because the node is cut off.
     is_refusing: bool,
     last_request: u64,
+    /// See [`Session::take_steps`].
+    steps: usize,
     running: Running,
 }
 
@@ -190,6 +211,7 @@ impl Session {
             skipping: None,
             is_refusing: false,
             last_request: 0,
+            steps: 0,
             running: Running::Nothing,
         }
     }
@@ -210,7 +232,7 @@ impl Session {
         scratch: &'s mut Scratch,
         progress: &mut Progress,
     ) -> (usize, Next<'s>) {
-        let Scratch { words, request } = scratch;
+        let Scratch { words, request, scripts } = scratch;
         if !mem::replace(&mut self.has_greeted, true) {
             self.connection.lacks_login = node.requires_login();
             return (0, request.hello());
@@ -223,7 +245,7 @@ impl Session {
                 self.running = Running::Increments { count, since: now };
                 return (taken, request.increments(self.last_request, NamespaceId::DEFAULT));
             }
-            taken = self.read_batch(now, bytes, node, words, progress);
+            taken = self.read_batch(now, bytes, node, (words, &*scripts), progress);
         }
         if let Running::Batch(batch) = &mut self.running {
             if let Some(next) = batch.next_request(now, node, &mut self.last_request, request, &mut progress.replies) {
@@ -288,12 +310,15 @@ impl Session {
         now: Micros,
         bytes: &[u8],
         node: &mut impl Node,
-        words: &mut Words,
+        (words, scripts): (&mut Words, &Scripts),
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
-        let (mut batch, mut taken) = (Batch::new(now, is_cut_off), 0);
-        while self.can_read(&bytes[taken..]) && progress.replies.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX {
+        let (mut batch, mut taken, mut steps) = (Batch::new(now, is_cut_off), 0, 0);
+        while self.can_read(&bytes[taken..])
+            && progress.replies.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX
+            && steps < BATCH_STEPS_MAX
+        {
             let (command, name, length) = match self.read(&bytes[taken..], words) {
                 Read::Command(command, name, length) => (self.connection.admitted(command), name, length),
                 Read::Skipped(length) => {
@@ -302,7 +327,14 @@ impl Session {
                 }
                 Read::Nothing => break,
             };
-            if !batch.has_room_for(&command, taken) {
+            let mut preparer = Preparer { node: &*node, scripts, steps: &mut steps };
+            let command = match (command, &mut self.connection.transaction) {
+                (Command::Unprepared(entry, rest), _) => preparer.command(entry, rest).unwrap_or_else(Command::Refused),
+                (Command::Queued(words), Some(open)) => preparer.queue(open, words).unwrap_or_else(Command::Refused),
+                (command, _) => command,
+            };
+            // A command without room is read again, for the next batch.
+            if !self.reserve(&mut batch, &command, taken) {
                 break;
             }
             (taken, self.wanted) = (taken + length, 1);
@@ -314,23 +346,67 @@ impl Session {
             if command.needs_cluster() {
                 self.is_refusing = is_cut_off;
             }
-            let version = self.connection.version;
-            match command {
-                Command::Nothing => {}
-                Command::Add { key, delta } => batch.push(None, [key].into_iter(), task::Work::Add(delta), version),
-                Command::Task { set, keys, work } => batch.push(set, keys.into_iter().flatten(), work, version),
-                Command::Local(local) => batch.reply(&mut progress.replies, |out| self.run_local(local, node, out)),
-                Command::Refused(text) => {
-                    progress.refused.push(unsupported::known_name(name));
-                    batch.reply(&mut progress.replies, |out| Replies { out, version }.error(&text));
-                }
+            if matches!(command, Command::Refused(_)) {
+                progress.refused.push(unsupported::known_name(name));
             }
+            self.add(command, &mut batch, node, &mut progress.replies);
         }
+        self.steps = self.steps.saturating_add(steps);
         if !batch.is_empty() {
             batch.plan();
             self.running = Running::Batch(Box::new(batch));
         }
         taken
+    }
+
+    /// Takes room in the batch for a command, after `read_bytes` of others. False if there is none.
+    fn reserve(&self, batch: &mut Batch, command: &Command<'_>, read_bytes: usize) -> bool {
+        let size = match command {
+            Command::Local(local) if local.changes_user() => return batch.is_empty(),
+            Command::Local(Local::Exec) => self.connection.transaction.as_ref().and_then(Transaction::size),
+            command => command.size(),
+        };
+        // The replies of the others are limited by `held_bytes`.
+        size.is_none_or(|size| batch.reserve(size, read_bytes))
+    }
+
+    /// Adds a command that was prepared, or its reply, to the batch.
+    fn add(&mut self, command: Command<'_>, batch: &mut Batch, node: &mut impl Node, out: &mut Vec<u8>) {
+        let version = self.connection.version;
+        match command {
+            Command::Nothing | Command::Unprepared(..) | Command::Queued(_) => {}
+            Command::Add { key, delta } => batch.push(None, [key].into_iter(), task::Work::Add(delta), version),
+            Command::Task { set, keys, work } => batch.push(set, keys.into_iter().flatten(), work, version),
+            Command::Plan(plan) => batch.push_plan(plan, version),
+            Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies { out, version })),
+            Command::Local(Local::Exec) if let Some(transaction) = self.connection.transaction.take() => {
+                match transaction.end() {
+                    Ok(plan) if mutant!("transactions-sent-in-pieces") => {
+                        let pieces = plan.into_pieces();
+                        batch.reply(out, |out| Replies { out, version }.array(pieces.len()));
+                        pieces.for_each(|piece| batch.push_plan(Box::new(piece), version));
+                    }
+                    Ok(plan) => {
+                        self.is_refusing = node.is_cut_off();
+                        batch.push_plan(plan, version);
+                    }
+                    Err(text) => batch.reply(out, |out| Replies { out, version }.error(&text)),
+                }
+            }
+            Command::Local(local) => batch.reply(out, |out| self.run_local(local, node, out)),
+            Command::Refused(text) => {
+                if let Some(transaction) = &mut self.connection.transaction {
+                    transaction.fail(&text);
+                }
+                batch.reply(out, |out| Replies { out, version }.error(&text));
+            }
+        }
+    }
+
+    /// The work that commands and scripts have taken since the last call. A step takes about as long as reading a few
+    /// bytes of commands. A short command can take many.
+    pub fn take_steps(&mut self) -> usize {
+        mem::take(&mut self.steps)
     }
 
     /// Runs a command that concerns only the connection, and writes its reply.
@@ -381,6 +457,9 @@ impl Session {
         }
         let name = words.of(bytes).next().unwrap_or_default();
         match parsed {
+            Parsed::Command(length) if self.connection.transaction.is_some() => {
+                Read::Command(Command::in_transaction(words.of(bytes)), name, length)
+            }
             Parsed::Command(length) => Read::Command(Command::of(words.of(bytes)), name, length),
             Parsed::Unbalanced(length) => Read::Command(Command::Refused(command::UNBALANCED.into()), name, length),
             Parsed::Oversized(length, skip) => {

@@ -12,14 +12,14 @@
 //!   0        1       0            0           1        2        1        wave
 //! ```
 //!
-//! Equal updates of one key stay in one wave: they travel in one request, and a shard applies its keys in order.
+//! Writes of one kind to one key stay in one wave: they travel in one request, and a shard applies its keys in order.
+//! All conditional operations are of one kind. In a batch that has any, increments and deletes become operations, too.
 
 use std::collections::BTreeMap;
 
 use super::request::NUMBERED_MAX;
-use super::task::{Arguments, Work};
+use super::task::{Arguments, SharedWrite, Work};
 use crate::mutant::mutant;
-use crate::types::update::Update;
 
 /// What a command locks. A table is named by its sorted set; `None` is the table of counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +56,7 @@ struct Holders {
     /// For each mode, the first wave behind all that hold it.
     free_from: [u32; 4],
     /// The last write, if equal ones can join its request.
-    joinable: Option<Update>,
+    joinable: Option<SharedWrite>,
 }
 
 /// Assigns waves to the commands of a batch, in their order.
@@ -74,7 +74,7 @@ impl<'a> Waves<'a> {
     /// The wave of the next command.
     pub(super) fn assign(&mut self, work: &Work, arguments: &Arguments<'a>) -> u32 {
         self.list_locks(work, arguments);
-        let update = work.joinable_update();
+        let update = work.shared_write();
         let mut wave = self.locks.iter().map(|lock| self.first_free(lock, update)).max().unwrap_or(0);
         if work.has_long_reply() {
             // It is sent when all earlier commands have their replies.
@@ -89,7 +89,7 @@ impl<'a> Waves<'a> {
         for (resource, mode) in self.locks.drain(..) {
             let holders = self.holders.entry(resource).or_default();
             holders.free_from[mode as usize] = holders.free_from[mode as usize].max(wave + 1);
-            if mode == Mode::Write {
+            if mode == Mode::Write && matches!(resource, Resource::Key(..)) {
                 holders.joinable = update;
             }
         }
@@ -98,7 +98,7 @@ impl<'a> Waves<'a> {
     }
 
     /// The first wave in which a lock can be held.
-    fn first_free(&self, (resource, mode): &(Resource<'a>, Mode), update: Option<Update>) -> u32 {
+    fn first_free(&self, (resource, mode): &(Resource<'a>, Mode), update: Option<SharedWrite>) -> u32 {
         let Some(holders) = self.holders.get(resource) else { return 0 };
         let joins = update.is_some() && (update == holders.joinable || mutant!("pipelined-updates-of-a-key-race"));
         let free_from = |other: &Mode| {
@@ -114,6 +114,11 @@ impl<'a> Waves<'a> {
             Work::Read(_) => (Mode::IntentRead, Mode::Read),
             Work::Add(_) | Work::Bounded { .. } | Work::Remove | Work::Numbered { .. } => {
                 (Mode::IntentWrite, Mode::Write)
+            }
+            Work::Plan(plan) => {
+                let sets = arguments.valid_keys().filter(|_| plan.applies_to_sets());
+                self.locks.extend(sets.map(|name| (Resource::Table(Some(name)), Mode::Read)));
+                if plan.writes { (Mode::IntentWrite, Mode::Write) } else { (Mode::IntentRead, Mode::Read) }
             }
             Work::Keyspace(keyspace) => {
                 let modes =

@@ -35,11 +35,13 @@ pub(super) enum Effect {
     /// A numbered increment.
     CountsOnce,
     Deletes,
+    /// Any other change of a counter.
+    Writes,
     Resolves,
 }
 
 impl Failure {
-    /// The user lacks a right in a sorted set. The text is the same whether the set exists or not.
+    /// The user lacks a right for a key. The text is the same whether it exists or not.
     pub(super) fn lacks(right: Right) -> Failure {
         Failure::Forbidden(format!(
             "the user lacks the right `{}` for this key; an admin can create a user that has it",
@@ -84,6 +86,8 @@ impl Failure {
             Effect::Counts => format!("UNAVAILABLE {cause}; this attempt was not counted").into(),
             Effect::Deletes if is_unknown => partly_deleted(self),
             Effect::Deletes => format!("UNAVAILABLE {cause}; this attempt deleted nothing").into(),
+            Effect::Writes if is_unknown => "UNKNOWN it may have been applied: no answer came".into(),
+            Effect::Writes => format!("UNAVAILABLE {cause}; this attempt was not applied").into(),
             Effect::Reads => format!("UNAVAILABLE {cause}; try again").into(),
             Effect::Resolves => format!("UNAVAILABLE no answer; ask again: {cause}").into(),
         }
@@ -161,7 +165,7 @@ pub(super) fn read(kind: ReadKind, results: &[KeyResult], replies: &mut Replies<
     if matches!(kind, ReadKind::MGet | ReadKind::Scores) {
         replies.array(results.len());
     }
-    for KeyResult { code, value } in results {
+    for KeyResult { code, value, .. } in results {
         match (code, kind) {
             (ErrorCode::Ok, ReadKind::Score | ReadKind::Scores) => replies.score(*value),
             (ErrorCode::Ok, _) => replies.string(itoa::Buffer::new().format(*value).as_bytes()),
@@ -171,7 +175,7 @@ pub(super) fn read(kind: ReadKind, results: &[KeyResult], replies: &mut Replies<
 }
 
 /// The new count, and what was added.
-pub(super) fn bounded(delta: i64, update: Update, KeyResult { code, value }: KeyResult, replies: &mut Replies<'_>) {
+pub(super) fn bounded(delta: i64, update: Update, KeyResult { code, value, .. }: KeyResult, replies: &mut Replies<'_>) {
     let (count, added) = match (code, update) {
         (ErrorCode::Ok, _) => (value, delta),
         (ErrorCode::OutOfBounds, Update::Saturate(bounds)) => (bounds.reached(delta, value), value),

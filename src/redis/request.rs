@@ -3,14 +3,18 @@
 use std::ops::Range;
 
 use super::Next;
+use super::command::is_valid_key;
 use crate::types::consistency::ReadConsistency::Linearizable;
 use crate::types::ids::{NamespaceId, Sequence};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
 use crate::types::namespace::{Namespace, Scope};
+use crate::types::operation::Operations;
 use crate::types::session::Credentials;
 use crate::types::update::Update;
-use crate::wire::client::{Encoder, Hello, IncrementRequest, NamespacesRequest, PROTOCOL_VERSION, SessionStamp};
+use crate::wire::client::{
+    Encoder, Hello, IncrementRequest, NamespacesRequest, OperateOptions, PROTOCOL_VERSION, SessionStamp,
+};
 use crate::wire::frame::Frame;
 
 /// How many numbered increments of a session can be under way. A repeated one that is older may get `UNKNOWN`.
@@ -19,10 +23,36 @@ pub(super) const NUMBERED_MAX: usize = 64;
 const REQUEST_OVERHEAD_BYTES: usize = 1_024;
 /// Bytes that a key takes in a request besides its own.
 const KEY_OVERHEAD_BYTES: usize = 12;
+/// The cases of `INCRBY` as an operation: for a missing key, and for one that exists.
+const INCREMENT_CASES: usize = 2;
 
-/// Whether one request can have this many keys, with this many bytes together.
-pub(super) fn fits(keys: usize, bytes: usize) -> bool {
-    keys <= BATCH_KEYS_MAX && bytes + keys * KEY_OVERHEAD_BYTES + REQUEST_OVERHEAD_BYTES <= REQUEST_BYTES_MAX
+/// What commands take of a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Size {
+    pub(super) keys: usize,
+    /// Of the keys, and of the cases of operations.
+    pub(super) bytes: usize,
+}
+
+impl Size {
+    /// For a command with these keys. With a single key, it may become an operation.
+    pub(super) fn of_keys<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Size {
+        let of_key = |key: &[u8]| Size { keys: 1, bytes: if is_valid_key(key) { key.len() } else { 0 } };
+        match keys.map(of_key).fold(Size::default(), Size::plus) {
+            Size { keys: 1, bytes } => Size { keys: 1, bytes: Operations::bytes_of(bytes, INCREMENT_CASES) },
+            size => size,
+        }
+    }
+
+    pub(super) fn plus(self, other: Size) -> Size {
+        Size { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
+    }
+
+    /// Whether one request can have it.
+    pub(super) fn fits(self) -> bool {
+        let Size { keys, bytes } = self;
+        keys <= BATCH_KEYS_MAX && bytes + keys * KEY_OVERHEAD_BYTES + REQUEST_OVERHEAD_BYTES <= REQUEST_BYTES_MAX
+    }
 }
 
 /// A request without its keys. Commands with equal calls can share a request.
@@ -30,6 +60,8 @@ pub(super) fn fits(keys: usize, bytes: usize) -> bool {
 pub(super) enum Call {
     Read(NamespaceId),
     Write(NamespaceId, Update),
+    /// Conditional operations on counters.
+    Operate,
     Numbered(Credentials, u64),
     Top {
         namespace: NamespaceId,
@@ -53,7 +85,7 @@ impl Call {
     }
 
     pub(super) fn has_keys(&self) -> bool {
-        matches!(self, Call::Read(_) | Call::Write(..) | Call::Numbered(..))
+        matches!(self, Call::Read(_) | Call::Write(..) | Call::Operate | Call::Numbered(..))
     }
 
     /// Whether one request can serve several commands.
@@ -88,7 +120,7 @@ impl RequestScratch {
     }
 
     pub(super) fn has_room_for(&self, key: &[u8]) -> bool {
-        fits(self.keys.len() + 1, self.keys.bytes.len() + key.len())
+        Size { keys: self.keys.len() + 1, bytes: self.keys.bytes.len() + key.len() }.fits()
     }
 
     pub(super) fn push(&mut self, key: &[u8], delta: i64) {
@@ -112,8 +144,8 @@ impl RequestScratch {
         Next::Increments(id, IncrementRequest::of_columns(&self.keys.bytes, &self.key_ends, &self.deltas, scope))
     }
 
-    /// The request for a call, with the keys that were gathered.
-    pub(super) fn encode(&mut self, id: u64, call: &Call) -> Next<'_> {
+    /// The request for a call, with the keys that were gathered, or with `operations`.
+    pub(super) fn encode(&mut self, id: u64, call: &Call, operations: &Operations) -> Next<'_> {
         let namespace = match *call {
             Call::Read(namespace) | Call::Write(namespace, _) | Call::Top { namespace, .. } => namespace,
             _ => NamespaceId::DEFAULT,
@@ -134,6 +166,7 @@ impl RequestScratch {
             }
             Call::Read(_) => encoder.get(frame, id, &self.keys, Linearizable),
             Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
+            Call::Operate => encoder.operate(frame, id, operations, OperateOptions::default()),
             Call::Numbered(credentials, number) => {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));

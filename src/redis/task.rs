@@ -10,15 +10,18 @@ use std::ops::{ControlFlow, Range};
 use super::Node;
 use super::command::session_word;
 use super::command_table::CommandQuery;
+use super::counter::command::KeyCommand;
+use super::counter::plan::Plan;
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::reply::{self, Effect, Failure, ReadKind};
 use super::request::Call;
 use super::sorted_set::{RankRange, Ranked};
 use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
+use crate::types::ids::{NamespaceId, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::{Limit, Namespace};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, Operations};
 use crate::types::session::Credentials;
 use crate::types::update::Update;
 use crate::types::user::Right;
@@ -33,7 +36,9 @@ const RESTARTS_MAX: u8 = 3;
 pub(super) enum Work {
     /// Adds to a count or a score.
     Add(i64),
-    /// `INCREX`.
+    /// Conditional operations on one counter.
+    Plan(Box<Plan>),
+    /// `INCREX` below the format level that has operations.
     Bounded {
         delta: i64,
         update: Update,
@@ -70,6 +75,13 @@ pub(super) enum Work {
     Commands(CommandQuery),
 }
 
+/// A kind of write. Those of one kind in a wave share a request, so they are applied in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SharedWrite {
+    Update(Update),
+    Operation,
+}
+
 impl Work {
     pub(super) fn delta(&self) -> i64 {
         match self {
@@ -78,20 +90,51 @@ impl Work {
         }
     }
 
-    /// The update, if the command is nothing but this update of its keys. Equal ones of a wave share a request.
-    pub(super) fn joinable_update(&self) -> Option<Update> {
+    /// The kind of write that its first request is, if others can share that request.
+    pub(super) fn shared_write(&self) -> Option<SharedWrite> {
         match self {
-            Work::Add(_) => Some(Update::Add),
-            Work::Bounded { update, .. } => Some(*update),
-            Work::Remove => Some(Update::Delete),
+            Work::Add(_) => Some(SharedWrite::Update(Update::Add)),
+            Work::Bounded { update, .. } => Some(SharedWrite::Update(*update)),
+            Work::Remove => Some(SharedWrite::Update(Update::Delete)),
+            Work::Plan(plan) if plan.writes => Some(SharedWrite::Operation),
+            Work::Keyspace(keyspace) if keyspace.is_operation => Some(SharedWrite::Operation),
             _ => None,
         }
     }
 
     /// Whether both can be in one wave, whatever their keys are.
     pub(super) fn never_conflicts_with(&self, other: &Work) -> bool {
-        matches!((self, other), (Work::Read(_), Work::Read(_)))
-            || self.joinable_update().is_some_and(|update| other.joinable_update() == Some(update))
+        match (self, other) {
+            (Work::Read(_), Work::Read(_)) => true,
+            // It may go on to drop a set.
+            (Work::Keyspace(_), _) | (_, Work::Keyspace(_)) => false,
+            _ => self.shared_write().is_some_and(|write| other.shared_write() == Some(write)),
+        }
+    }
+
+    /// Lets an increment or a delete of one counter share a request with operations.
+    pub(super) fn become_operation(&mut self, key: &[u8]) {
+        match self {
+            Work::Add(delta) => *self = Work::Plan(Box::new(Plan::command(key, KeyCommand::Add(*delta), &mut 0))),
+            Work::Keyspace(keyspace) => keyspace.is_operation = keyspace.deletes,
+            _ => {}
+        }
+    }
+
+    /// Adds its share of a [`Call::Operate`].
+    pub(super) fn push_operations(&self, key: &[u8], operations: &mut Operations) {
+        match self {
+            Work::Plan(plan) => plan.operations().for_each(|cases| operations.push(key, cases)),
+            _ => operations.push(key, &[Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)]),
+        }
+    }
+
+    /// How many results a request has for each of its keys.
+    pub(super) fn results_per_key(&self) -> usize {
+        match self {
+            Work::Plan(plan) if plan.writes => plan.operations().len(),
+            _ => 1,
+        }
     }
 
     /// Whether the reply can be much longer than the command.
@@ -107,6 +150,7 @@ impl Work {
     fn effect(&self) -> Effect {
         match self {
             Work::Add(_) | Work::Bounded { .. } => Effect::Counts,
+            Work::Plan(plan) => plan.effect(),
             Work::Numbered { .. } => Effect::CountsOnce,
             Work::Remove => Effect::Deletes,
             Work::Resolve { .. } => Effect::Resolves,
@@ -162,11 +206,24 @@ impl Context<'_> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyResult {
     pub(super) code: ErrorCode,
+    /// The count. For an operation, that before it.
     pub(super) value: i64,
+    pub(super) deadline: Option<UnixMillis>,
+    /// The time of the operation, or of a read that has found a deadline.
+    pub(super) time: UnixMillis,
 }
 
 impl KeyResult {
-    pub(super) const MISSING: KeyResult = KeyResult { code: ErrorCode::NoKey, value: 0 };
+    pub(super) const MISSING: KeyResult = KeyResult::of(ErrorCode::NoKey, 0);
+
+    pub(super) const fn of(code: ErrorCode, value: i64) -> KeyResult {
+        KeyResult { code, value, deadline: None, time: UnixMillis(0) }
+    }
+
+    /// The key as a read or an operation has found it.
+    pub(super) fn state(&self) -> Option<KeyState> {
+        (self.code == ErrorCode::Ok).then_some(KeyState { count: self.value, deadline: self.deadline })
+    }
 }
 
 /// A task's share of an answer.
@@ -223,6 +280,15 @@ impl Task {
         };
         Some(match &mut self.work {
             Work::Add(_) => Call::Write(namespace, Update::Add),
+            Work::Plan(plan) => {
+                let Some(key) = arguments.keys().next() else {
+                    plan.reply(&[KeyResult::MISSING], replies);
+                    return None;
+                };
+                // No lookup: a rate limiter would then need the meta shard for each missing key.
+                plan.names_set = plan.applies_to_sets() && context.set(key).is_some();
+                if plan.writes { Call::Operate } else { Call::Read(namespace) }
+            }
             Work::Bounded { update, .. } => Call::Write(namespace, *update),
             Work::Remove => Call::Write(namespace, Update::Delete),
             Work::Numbered { number, credentials, .. } => Call::Numbered(**credentials, *number),
@@ -304,7 +370,7 @@ impl Task {
 /// Writes the reply to a command whose last request was answered.
 fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut Replies<'_>) {
     match (work, outcome) {
-        (Work::Add(_) | Work::Numbered { .. }, Outcome::Keys(&[KeyResult { code, value }], limit)) => match code {
+        (Work::Add(_) | Work::Numbered { .. }, Outcome::Keys(&[KeyResult { code, value, .. }], limit)) => match code {
             ErrorCode::Ok if is_score => replies.score(value),
             ErrorCode::Ok => replies.integer(value),
             ErrorCode::OutOfBounds if let Some(limit) = limit => {
@@ -315,6 +381,7 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
             reply::bounded(*delta, *update, result, replies);
         }
+        (Work::Plan(plan), Outcome::Keys(results, _)) => plan.reply(results, replies),
         (Work::Read(kind), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
         (Work::Remove, Outcome::Keys(results, _)) => match reply::deleted(results) {
             Ok(count) => replies.integer(count),

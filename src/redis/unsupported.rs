@@ -24,17 +24,13 @@ const fn data(names: &'static str, advice: &'static str) -> Family {
     Family { code: "UNSUPPORTED", names, advice }
 }
 
-pub(super) const NO_EXPIRY: &str = "counts do not expire; put the time into the key, such as hits:2026-12-22, or use a \
-                                    namespace that resets (dkc namespace create --every)";
-
 const FAMILIES: &[Family] = &[
-    data("expire pexpire expireat pexpireat ttl pttl persist expiretime pexpiretime getex", NO_EXPIRY),
+    data("mset msetnx msetex", "keys are in different shards, and cannot be set at once; send a pipeline of SET"),
     data(
-        "set setnx setex psetex getset getdel mset msetnx msetex append incrbyfloat setrange getrange substr strlen lcs \
-         delex digest",
-        "counts are changed by INCRBY, and deleted by DEL",
+        "append incrbyfloat setrange getrange substr strlen lcs delex digest",
+        "values are whole numbers; use INCRBY, SET, GET and DEL",
     ),
-    data("eval evalsha eval_ro evalsha_ro script function fcall fcall_ro", "there are no scripts"),
+    data("eval_ro evalsha_ro function fcall fcall_ro", "use EVAL or EVALSHA"),
     data(
         "hincrby hincrbyfloat hget hmget hgetall hset hmset hsetnx hdel hexists hkeys hvals hlen hscan hstrlen \
          hrandfield hgetdel hgetex hsetex hexpire hexpireat hexpiretime hpexpire hpexpireat hpexpiretime hpersist httl \
@@ -49,7 +45,7 @@ const FAMILIES: &[Family] = &[
     ),
     data("scan keys randomkey", "DKC.TOP returns the highest counts, and `dkc list` all keys"),
     data("wait waitaof", "what is answered is durable on a majority already"),
-    data("watch unwatch", "INCREX with LBOUND and UBOUND compares and adds in one step"),
+    data("watch unwatch", "INCREX with bounds, or a script, compares and writes in one step"),
     data(
         "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor",
         "there are no messages, only counts",

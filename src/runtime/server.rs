@@ -45,7 +45,7 @@ use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
-use crate::runtime::net::{RedisStatistics, Security};
+use crate::runtime::net::{RedisShared, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
@@ -141,7 +141,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         peers_file,
         small_files: SmallFiles::new(&config.data_dir, node.shape.stores),
         data_dir: config.data_dir.clone(),
-        redis_statistics: Arc::new(RedisStatistics::new(mailboxes.len())),
+        redis_shared: Arc::new(RedisShared::new(mailboxes.len())),
         mailboxes,
         adopted,
         logins,
@@ -319,7 +319,7 @@ struct Server {
     data_dir: PathBuf,
     /// Of each store.
     mailboxes: Vec<Arc<Mailbox>>,
-    redis_statistics: Arc<RedisStatistics>,
+    redis_shared: Arc<RedisShared>,
     adopted: Arc<AdoptedLevel>,
     /// The users, for the admin port.
     logins: Arc<Logins>,
@@ -412,7 +412,7 @@ impl Server {
                 huge_pages: config.huge_pages,
                 clients,
                 mailboxes: self.mailboxes.clone(),
-                redis_statistics: self.redis_statistics.clone(),
+                redis_shared: self.redis_shared.clone(),
                 listener,
                 peer_listener,
                 hello,

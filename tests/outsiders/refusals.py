@@ -9,10 +9,11 @@ counts = redis.Redis(port=port, decode_responses=True)
 
 transaction = counts.pipeline()
 transaction.incr("transaction")
+transaction.incr("second")
 try:
     print("a transaction was accepted:", transaction.execute())
 except redis.RedisError as error:
-    print("a transaction raises", type(error).__name__)
+    print("a transaction on two keys raises", type(error).__name__)
 
 try:
     print("another database was accepted:", redis.Redis(port=port, db=1).incr("database"))

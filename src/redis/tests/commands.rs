@@ -120,23 +120,6 @@ fn bounds_answer_the_count_and_what_was_added() {
         "increx stock byint 7 ubound 5 saturate",
     ]);
     assert_eq!(said, ["*2 :3 :3 ", "*2 :3 :0 ", "*2 :0 :-3 ", "*2 :1 :1 ", "*2 :5 :4 "]);
-    let mut subject = Subject::new();
-    assert!(
-        subject
-            .ask(b"*4\r\n$6\r\nINCREX\r\n$1\r\na\r\n$2\r\nEX\r\n$2\r\n60\r\n")
-            .starts_with("-UNSUPPORTED counts do not expire")
-    );
-    assert!(subject.counts.is_empty() && !subject.is_closed);
-}
-
-#[test]
-fn a_transaction_applies_nothing() {
-    let mut subject = Subject::new();
-    let all: String = ["MULTI", "INCR a", "GET a", "EXEC", "GET a"].map(array).concat();
-    let replies = subject.ask(all.as_bytes());
-    let starts: Vec<&str> = replies.lines().map(|line| line.split(' ').next().unwrap_or_default()).collect();
-    assert_eq!(starts, ["+OK", "-UNSUPPORTED", "-UNSUPPORTED", "-EXECABORT", "$-1"]);
-    assert!(replies.matches("pipeline(transaction=False)").count() == 3 && subject.counts.is_empty());
 }
 
 #[test]
@@ -203,9 +186,10 @@ fn refusals_say_why_and_are_counted_by_name() {
     let mut subject = Subject::new();
     let long_name = format!("ZINCRBY {} 1 a", "x".repeat(129));
     for (command, name, refusal) in [
-        ("EXPIRE a 60", "expire", "UNSUPPORTED EXPIRE is not supported: counts do not expire"),
-        ("set a 1", "set", "UNSUPPORTED set is not supported"),
-        ("EVALSHA 1 0", "evalsha", "UNSUPPORTED EVALSHA is not supported"),
+        ("PEXPIREAT a 9223372036854775807", "pexpireat", "UNSUPPORTED the expire time is more than 4,000 years ahead"),
+        ("mset a 1", "mset", "UNSUPPORTED mset is not supported"),
+        ("SET a 1 IFEQ 0", "set", "UNSUPPORTED SET does not compare"),
+        ("EVAL while 0", "eval", "UNSUPPORTED the script was not run: line 1: `while`"),
         ("HINCRBY h f 1", "hincrby", "UNSUPPORTED HINCRBY is not supported: there are no hashes; use INCRBY key:field"),
         ("LPUSH l a", "lpush", "UNSUPPORTED"),
         ("ZADD views 1 a", "zadd", "UNSUPPORTED ZADD is not supported: sorted sets have ZINCRBY"),

@@ -1,8 +1,10 @@
 //! Commands and replies of one connection, with a gateway that answers from a map.
 
 mod commands;
+mod expiry;
 mod failures;
 mod pipelines;
+mod scripts;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,12 +13,15 @@ use crate::redis::facts::Statistics;
 use crate::redis::request::whole;
 use crate::redis::{Next, Node, Progress, Scratch, Session};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken};
+use crate::types::ids::{
+    FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis,
+};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Namespace;
+use crate::types::operation::{KeyState, Operations, evaluate};
 use crate::types::session::{Credentials, Opened};
 use crate::types::totals::Totals;
-use crate::types::update::Update;
+use crate::types::update::{Bounds, Update};
 use crate::types::user::{LoginError, Right, Token};
 use crate::wire::client::{
     Encoder, GetReply, IncrementReply, IncrementRequest, NamespacesRequest, Part, Request, ResolveReply, Status,
@@ -25,6 +30,9 @@ use crate::wire::client::{
 use crate::wire::frame::Frame;
 
 type Table = BTreeMap<Vec<u8>, i64>;
+
+/// The time of the cluster, until a test changes it.
+const START: UnixMillis = UnixMillis(1_800_000_000_000);
 
 /// What the node knows.
 struct View {
@@ -76,6 +84,8 @@ struct Subject {
     progress: Progress,
     view: View,
     counts: Table,
+    deadlines: BTreeMap<Vec<u8>, UnixMillis>,
+    time: UnixMillis,
     sets: BTreeMap<NamespaceId, (Namespace, Table)>,
     last_set: NamespaceId,
     /// Bytes that the session has not taken.
@@ -101,6 +111,8 @@ impl Subject {
             progress: Progress::default(),
             view: View { namespaces: Vec::new(), level: FormatLevel::NEWEST, is_cut_off: false },
             counts: Table::new(),
+            deadlines: BTreeMap::new(),
+            time: START,
             sets: BTreeMap::new(),
             last_set: NamespaceId::DEFAULT,
             unread: Vec::new(),
@@ -170,6 +182,12 @@ impl Subject {
             Request::Get(_) | Request::TopK { .. } | Request::Status | Request::Namespaces(NamespacesRequest::List)
         );
         self.writes += usize::from(!is_read);
+        self.deadlines.retain(|key, deadline| {
+            if *deadline <= self.time {
+                self.counts.remove(key);
+            }
+            self.counts.contains_key(key)
+        });
         let table = match request.scope().namespace {
             NamespaceId::DEFAULT => Some(&mut self.counts),
             id => self.sets.get_mut(&id).map(|(_, table)| table),
@@ -181,10 +199,17 @@ impl Subject {
                 self.batches.push(request.keys.len());
                 encoder.increment_reply(&mut out, id, &write(table, &request, self.failing_key));
             }
+            (Request::Operate(request), _) => {
+                let reply = self.operate(&request.operations);
+                return self.session.incremented(self.now, id, &reply, &mut self.out);
+            }
             (Request::Get(request), Some(table)) => {
                 self.batches.push(request.keys.len());
                 let found: Vec<Option<i64>> = request.keys.iter().map(|key| table.get(key).copied()).collect();
+                let deadlines: Vec<_> = request.keys.iter().map(|key| self.deadlines.get(key).copied()).collect();
                 let reply = GetReply {
+                    millis_left: deadlines.iter().map(|at| at.map_or(0, |at| at.0 - self.time.0)).collect(),
+                    deadlines,
                     parts: vec![Part { keys: found.len() as u32, ..Part::default() }],
                     found: found.iter().map(|count| u8::from(count.is_some())).collect(),
                     counts: found.iter().map(|count| count.unwrap_or(0)).collect(),
@@ -192,7 +217,10 @@ impl Subject {
                 };
                 encoder.get_reply(&mut out, id, &reply);
             }
-            (Request::TopK { k, .. }, Some(table)) => encoder.top_k_reply(&mut out, id, &top(table, k)),
+            (Request::TopK { k, .. }, Some(table)) => {
+                let reply = TopKReply { expiring: self.deadlines.len() as u64, ..top(table, k) };
+                encoder.top_k_reply(&mut out, id, &reply);
+            }
             (Request::OpenSession { .. }, _) => {
                 let (session, token) = (SessionId(10), SessionToken(u128::MAX / 3));
                 let credentials = Credentials { session, epoch: SessionEpoch(1), token };
@@ -214,6 +242,25 @@ impl Subject {
             (other, _) => panic!("{other:?}"),
         }
         self.session.answered(self.now, &out, &mut self.out);
+    }
+
+    fn operate(&mut self, operations: &Operations) -> IncrementReply {
+        self.batches.push(operations.len());
+        let mut reply = IncrementReply::default();
+        for (key, cases) in operations.iter() {
+            if let Some((_, code)) = self.failing_key.filter(|(failing, _)| *failing == key) {
+                reply.outcomes.push(code as u8);
+                reply.operations.push(None);
+                continue;
+            }
+            let stored = self.counts.remove(key).map(|count| KeyState { count, deadline: self.deadlines.remove(key) });
+            let (outcome, after) = evaluate(cases.iter().copied(), stored, self.time, Bounds::NONE);
+            self.counts.extend(after.map(|after| (key.to_vec(), after.count)));
+            self.deadlines.extend(after.and_then(|after| after.deadline).map(|deadline| (key.to_vec(), deadline)));
+            reply.outcomes.push(ErrorCode::Ok as u8);
+            reply.operations.push(Some(outcome));
+        }
+        reply
     }
 
     /// Sends bytes, and answers nothing.

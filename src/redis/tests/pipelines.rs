@@ -13,7 +13,7 @@ const SESSION: &str = "a-1-5";
 /// A command about few keys, so that many depend on each other. Sets and counters have the same names.
 fn random_command(prng: &mut Prng, number: usize) -> String {
     let [key, other, member] = [(); 3].map(|()| format!("k{}", prng.below(5)));
-    match prng.below(24) {
+    match prng.below(30) {
         0..=3 => format!("INCRBY {key} {}", prng.below(9)),
         4..=7 => format!("ZINCRBY {key} {} {member}", prng.below(9)),
         8 => format!("GET {key}"),
@@ -31,7 +31,12 @@ fn random_command(prng: &mut Prng, number: usize) -> String {
         20 => "DKC.TOP 3".into(),
         21 => format!("HELLO {}", 2 + prng.below(2)),
         22 => "COMMAND COUNT".into(),
-        _ => format!("EXPIRE {key} 1"),
+        23 => format!("SET {key} {} KEEPTTL", prng.below(9)),
+        24 => format!("TTL {key}"),
+        25 => format!("MULTI\nINCR {key}\nGET {key}\nEXPIRE {key} {number} NX\nEXEC"),
+        26 => format!("EVAL \"return redis.call('incr', KEYS[1]) > 5 and redis.call('del', KEYS[1])\" 1 {key}"),
+        27 => format!("MULTI\nEXISTS {key}\nGET {key}\nEXEC"),
+        _ => format!("EXPIRE {key} {}", prng.below(3)),
     }
 }
 
@@ -97,7 +102,8 @@ fn commands_on_different_keys_share_log_writes() {
         (&["INCR k#", "EXPIRE k# 60", "PING"], 1),
         (&["INCR k#", "ZREVRANGE s 0 -1"], 1),
         (&["INCREX k# UBOUND 5"], 1),
-        (&["INCREX k# UBOUND #"], 16),
+        (&["INCREX k# UBOUND #"], 2),
+        (&["INCRBY k 2", "EXPIRE k 60"], 1),
         (&["INCRBY k# 1 IDMP a-1-5 #"], 32),
         (&["INCR k#", "ZINCRBY s# 1 m", "ZCARD s#", "DEL s#"], 14),
     ] {
@@ -111,7 +117,9 @@ fn all_commands_in_turns_take_one_log_write_for_ten() {
         MGET b# d#,EXISTS e# x#,DEL a#,UNLINK b# d#,ZINCRBY s 1 m#,ZSCORE s m#,ZMSCORE s m# n#,ZREM s n#,ZCARD s,\
         ZREVRANGE s 0 9,ZRANGE s 0 -1 REV,DBSIZE,DKC.TOP 5,DKC.SESSION,DKC.RESOLVE a-1-5 #,INFO,CONFIG GET save,\
         COMMAND COUNT,PING,ECHO #,RESET,SELECT 0,HELLO 3,AUTH default x,CLIENT ID,READONLY,READWRITE,ASKING,MULTI,\
-        DISCARD,EXEC";
+        DISCARD,EXEC,SET g# 1,SETNX g# 2,SETEX g# 9 3,PSETEX g# 9 4,GETSET g# 5,GETEX g# EX 9,EXPIRE g# 9,PEXPIRE g# 9,\
+        EXPIREAT h# 9,PEXPIREAT h# 9,PERSIST g#,TTL g#,PTTL g#,EXPIRETIME g#,PEXPIRETIME g#,GETDEL g#,EVAL return 0,\
+        EVALSHA # 0,SCRIPT FLUSH";
     let names: BTreeSet<String> = offered.split(',').map(|one| one.split(' ').next().unwrap().to_lowercase()).collect();
     assert!(command_table::COMMANDS.iter().all(|entry| names.contains(entry.name) || entry.name == "quit"));
     let commands: Vec<&str> = offered.split(',').flat_map(|command| [command, "EXPIRE a# 60"]).collect();
@@ -181,7 +189,7 @@ fn an_oversized_command_gets_one_error_and_is_never_held() {
 
 #[test]
 fn a_bad_line_does_not_end_a_mass_insertion() {
-    for bad in ["INCRBY a 1.5", "INCRBY \"q\"5", "nonsense", "EXPIRE a 1", "GET / HTTP/1.1", "\u{1}\u{2}"] {
+    for bad in ["INCRBY a 1.5", "INCRBY \"q\"5", "nonsense", "HSET a f 1", "GET / HTTP/1.1", "\u{1}\u{2}"] {
         let mut subject = Subject::new();
         let replies = subject.ask(format!("INCR a\n{bad}\nINCR \"caf\\xc3\\xa9\"\n"));
         assert!(replies.starts_with(":1\r\n-") && replies.ends_with("\r\n:1\r\n") && !subject.is_closed, "{replies}");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::buffered_socket::{BufferedSocket, Received};
 use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
-use super::redis_front::{RedisFront, RedisStatistics};
+use super::redis_front::{RedisFront, RedisShared};
 use super::security::Security;
 use crate::gateway::{Admission, ConnectionId, Gateway, GatewayOutput};
 use crate::redis;
@@ -166,7 +166,7 @@ impl Clients {
         inbox: Rc<Inbox>,
         limits: ClientLimits,
         store: StoreId,
-        statistics: Arc<RedisStatistics>,
+        redis_shared: Arc<RedisShared>,
         security: Arc<Security>,
     ) -> Clients {
         Clients {
@@ -180,7 +180,7 @@ impl Clients {
             partial_frames: PartialFrames::default(),
             reply_bytes: 0,
             receiving: true,
-            redis: RedisFront::new(limits.redis_protocol, store, statistics),
+            redis: RedisFront::new(limits.redis_protocol, store, redis_shared),
             security,
             handshakes: VecDeque::new(),
             evictable: BTreeSet::new(),
@@ -678,6 +678,7 @@ fn take_commands(
 ) -> ControlFlow<(), bool> {
     let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
     let (count, next) = redis.next(now, (id, session), decoder.pending(), gateway, out);
+    intake.left.bytes = intake.left.bytes.saturating_sub(session.take_steps());
     decoder.consume(count);
     if count > 0 {
         connection.note_progress(now);

@@ -41,5 +41,5 @@ mod tests;
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};
 pub use clients::{Clients, TurnBudget, Visit};
 pub use listen::{ListenError, Listener, bind};
-pub use redis_front::RedisStatistics;
+pub use redis_front::RedisShared;
 pub use security::{CertificateFiles, Security, certificate_names};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::cut_off::CutOffDetector;
 use crate::gateway::{ConnectionId, Gateway};
 use crate::redis::facts::Statistics;
-use crate::redis::{self, Next, Progress, Scratch, Session, unsupported};
+use crate::redis::{self, Next, Progress, Scratch, Scripts, Session, unsupported};
 use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
@@ -15,9 +15,10 @@ use crate::types::user::{LoginError, Right, Token};
 /// Capacity that the buffer for replies keeps, bytes.
 const REPLY_BYTES_KEPT: usize = 64 << 10;
 
-/// The statistics of all stores of a node. A client may be served by any of them, so `INFO` shows their sum.
+/// What all stores of a node share, because a client may be served by any of them: scripts, and statistics for `INFO`.
 #[derive(Debug)]
-pub struct RedisStatistics {
+pub struct RedisShared {
+    scripts: Scripts,
     stores: Vec<StoreCounts>,
     refused: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -30,11 +31,12 @@ struct StoreCounts {
     connections: AtomicU64,
 }
 
-impl RedisStatistics {
+impl RedisShared {
     /// For a node with this many stores.
     #[must_use]
-    pub fn new(stores: usize) -> RedisStatistics {
-        RedisStatistics { stores: (0..stores).map(|_| StoreCounts::default()).collect(), refused: Mutex::default() }
+    pub fn new(stores: usize) -> RedisShared {
+        let stores = (0..stores).map(|_| StoreCounts::default()).collect();
+        RedisShared { scripts: Scripts::default(), stores, refused: Mutex::default() }
     }
 
     fn refused(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
@@ -60,7 +62,7 @@ impl RedisStatistics {
         }
     }
 
-    fn sum(&self) -> Statistics {
+    fn statistics(&self) -> Statistics {
         let sum =
             |of: fn(&StoreCounts) -> &AtomicU64| self.stores.iter().map(|one| of(one).load(Ordering::Relaxed)).sum();
         let refused = self.refused().clone();
@@ -80,23 +82,24 @@ pub(super) struct RedisFront {
     pub(super) cut_off: CutOffDetector,
     scratch: Scratch,
     progress: Progress,
-    statistics: Arc<RedisStatistics>,
+    shared: Arc<RedisShared>,
     store: usize,
 }
 
 impl RedisFront {
-    pub(super) fn new(is_enabled: bool, store: StoreId, statistics: Arc<RedisStatistics>) -> RedisFront {
-        let (cut_off, scratch, progress) = Default::default();
-        RedisFront { is_enabled, cut_off, scratch, progress, statistics, store: store.0.into() }
+    pub(super) fn new(is_enabled: bool, store: StoreId, shared: Arc<RedisShared>) -> RedisFront {
+        let (cut_off, progress) = Default::default();
+        let scratch = Scratch::new(shared.scripts.clone());
+        RedisFront { is_enabled, cut_off, scratch, progress, shared, store: store.0.into() }
     }
 
     pub(super) fn count_connection(&self) {
-        add(&self.statistics.stores[self.store].connections, 1);
+        add(&self.shared.stores[self.store].connections, 1);
     }
 
     /// The refused commands of the whole node, by name.
     pub(super) fn refused(&self) -> BTreeMap<&'static str, u64> {
-        self.statistics.refused().clone()
+        self.shared.refused().clone()
     }
 
     /// Calls [`Session::next`], appends its replies to `out`, and counts its commands.
@@ -108,17 +111,16 @@ impl RedisFront {
         gateway: &mut Gateway,
         out: &mut Vec<u8>,
     ) -> (usize, Next<'_>) {
-        let mut node =
-            NodeView { gateway, connection, is_cut_off: self.cut_off.is_cut_off(), statistics: &self.statistics };
+        let mut node = NodeView { gateway, connection, is_cut_off: self.cut_off.is_cut_off(), shared: &self.shared };
         let next = session.next(now, bytes, &mut node, &mut self.scratch, &mut self.progress);
         let Progress { replies, commands, refused } = &mut self.progress;
-        add(&self.statistics.stores[self.store].commands, std::mem::take(commands));
+        add(&self.shared.stores[self.store].commands, std::mem::take(commands));
         if !replies.is_empty() {
             out.append(replies);
             replies.shrink_to(REPLY_BYTES_KEPT);
         }
         if !refused.is_empty() {
-            self.statistics.count_refused(refused.drain(..));
+            self.shared.count_refused(refused.drain(..));
         }
         next
     }
@@ -128,7 +130,7 @@ struct NodeView<'a> {
     gateway: &'a mut Gateway,
     connection: ConnectionId,
     is_cut_off: bool,
-    statistics: &'a RedisStatistics,
+    shared: &'a RedisShared,
 }
 
 impl redis::Node for NodeView<'_> {
@@ -145,7 +147,7 @@ impl redis::Node for NodeView<'_> {
     }
 
     fn statistics(&self) -> Statistics {
-        self.statistics.sum()
+        self.shared.statistics()
     }
 
     fn requires_login(&self) -> bool {

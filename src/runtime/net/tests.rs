@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{Clients, Listener, RedisStatistics, Security, TurnBudget, bind};
+use super::{Clients, Listener, RedisShared, Security, TurnBudget, bind};
 use crate::cluster::ClusterMap;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::config::ClientLimits;
@@ -65,8 +65,8 @@ fn serve(
 }
 
 fn open_port(inbox: &Rc<Inbox>, limits: ClientLimits) -> Clients {
-    let (statistics, security) = (Arc::new(RedisStatistics::new(1)), Security::for_tests(PortSecurity::Open));
-    Clients::new(inbox.clone(), limits, StoreId(0), statistics, security)
+    let (redis_shared, security) = (Arc::new(RedisShared::new(1)), Security::for_tests(PortSecurity::Open));
+    Clients::new(inbox.clone(), limits, StoreId(0), redis_shared, security)
 }
 
 fn gateway(now: Micros) -> Gateway {

@@ -16,7 +16,7 @@ use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
 use crate::runtime::driver::Driver;
 use crate::runtime::links::starts_file;
 use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
-use crate::runtime::net::{Clients, RedisStatistics, Security};
+use crate::runtime::net::{Clients, RedisShared, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::memory;
 use crate::runtime::reactor::inbox::Inbox;
@@ -46,7 +46,7 @@ pub(super) struct StoreSetup {
     pub(super) log_format: LogFormat,
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
-    pub(super) redis_statistics: Arc<RedisStatistics>,
+    pub(super) redis_shared: Arc<RedisShared>,
     pub(super) mailboxes: Vec<Arc<Mailbox>>,
     pub(super) listener: TcpListener,
     pub(super) peer_listener: Option<TcpListener>,
@@ -133,7 +133,7 @@ impl StoreSetup {
             mailbox: self.mailboxes[usize::from(id.0)].clone(),
             mesh: Mesh::new(id, self.mailboxes),
             links,
-            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_statistics, self.security.clone()),
+            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_shared, self.security.clone()),
             inbox,
             security: self.security,
             adopted: self.adopted,

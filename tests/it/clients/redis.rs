@@ -1,5 +1,7 @@
 //! The Redis protocol on real servers: log writes of pipelines, ends of connections, metrics, and partitions.
 
+use dkc::types::ids::ShardId;
+
 use crate::admin::get;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::proxy::LinkFault;
@@ -51,6 +53,27 @@ fn a_mixed_pipeline_takes_one_log_write_for_ten_commands() {
 }
 
 #[test]
+fn a_pipeline_of_rate_limits_takes_few_log_entries() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1", "--shards", "4"]);
+    let entries = || -> u64 {
+        let shards = server.connect().status().expect("it answers").stores.into_iter().flat_map(|store| store.shards);
+        shards.filter(|shard| shard.shard != ShardId::META).map(|shard| shard.applied_index.0).sum()
+    };
+    let script = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 600) end return n";
+    let scripts = (0..100).map(|number| array(["EVAL", script, "1", &format!("s{}", number % 50)])).collect();
+    let mut client = RedisClient::connect(&server.address);
+    assert_eq!(client.ask("SET ready 1 EX 600"), "+OK");
+    for commands in [repeated("INCRBY k# 1, EXPIRE k# 600", 200), repeated("INCRBY k 1, EXPIRE k 600", 200), scripts] {
+        let before = entries();
+        let replies = client.pipeline(&commands);
+        assert!(replies.iter().all(|reply| reply.starts_with(':')), "{replies:?}");
+        assert!(entries() - before < 20, "{} entries", entries() - before);
+    }
+    assert!(client.ask("INFO keyspace").contains("keys=152,expires=152,"));
+}
+
+#[test]
 fn the_commands_of_a_client_that_writes_and_closes_are_all_applied() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path(), &["--stores", "2"]);
@@ -73,19 +96,22 @@ fn a_pause_within_a_command_ends_with_an_error_that_names_the_setting() {
 }
 
 #[test]
-fn statistics_and_sets_are_those_of_the_whole_node() {
+fn statistics_scripts_and_sets_are_those_of_the_whole_node() {
     let (folder, admin) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
     let admin = admin.address.to_string();
     let server = Server::start(folder.path(), &["--stores", "2", "--admin-listen", &admin]);
     // Connections are spread over the stores.
     let ask = |command: &str| RedisClient::connect(&server.address).ask(command);
     for _ in 0..4 {
-        assert!(ask("EXPIRE k 60").starts_with("-UNSUPPORTED") && ask("my-secret").starts_with("-ERR"));
+        assert!(ask("HINCRBY k f 1").starts_with("-UNSUPPORTED") && ask("my-secret").starts_with("-ERR"));
     }
     let info = ask("INFO stats commandstats");
     assert!(info.contains("total_commands_processed:8") && info.contains("total_commands_refused:8"), "{info}");
-    assert_eq!(metric(&admin, "dkc_redis_commands_refused_total{command=\"expire\"}"), 4);
+    assert_eq!(metric(&admin, "dkc_redis_commands_refused_total{command=\"hincrby\"}"), 4);
     assert_eq!(metric(&admin, "dkc_redis_commands_refused_total{command=\"unknown\"}"), 4);
+
+    let name = ask(r#"SCRIPT LOAD "return redis.call('incr', KEYS[1])""#).replace("$40 ", "");
+    assert_eq!([(); 4].map(|()| ask(&format!("EVALSHA {name} 1 scripted"))), [":1", ":2", ":3", ":4"]);
 
     for _ in 0..3 {
         let replies = ["ZINCRBY day 1 x", "EXISTS day", "DEL day other", "EXISTS day", "ZCARD day"].map(ask);

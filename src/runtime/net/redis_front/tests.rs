@@ -61,7 +61,7 @@ impl Server {
             first_generation: 0,
         };
         let mut server = Server {
-            front: RedisFront::new(true, store, Arc::new(RedisStatistics::new(1))),
+            front: RedisFront::new(true, store, Arc::new(RedisShared::new(1))),
             gateway: Gateway::new(gateway, Micros(0)),
             host: StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), Micros(0))
                 .expect("an empty log opens"),
@@ -153,8 +153,17 @@ fn limited(right: Right, has_default: bool) -> Rights {
 const FOR_ALL: &str = "INFO,CONFIG GET save,COMMAND COUNT,PING,ECHO x,SELECT 0,HELLO,CLIENT ID,READONLY,READWRITE,ASKING,MULTI,\
                        DISCARD,EXEC";
 const OF_COUNTERS: [(Right, &str); 2] = [
-    (Right::Read, "GET k,MGET k,EXISTS k,DBSIZE,DKC.TOP 1"),
-    (Right::Count, "INCR k,INCRBY k 2,DECR k,DECRBY k 2,INCREX k,DEL k,UNLINK k"),
+    (
+        Right::Read,
+        "GET k,MGET k,EXISTS k,DBSIZE,DKC.TOP 1,TTL k,PTTL k,EXPIRETIME k,PEXPIRETIME k,GETEX k,SCRIPT LOAD return,EVALSHA x 0,\
+         EVAL return 0",
+    ),
+    (
+        Right::Count,
+        "INCR k,INCRBY k 2,DECR k,DECRBY k 2,INCREX k,DEL k,UNLINK k,SET k 1,SETNX k 1,SETEX k 9 1,\
+         PSETEX k 9000 1,GETSET k 1,GETEX k EX 9,EXPIRE k 9,PEXPIRE k 9000,EXPIREAT k 9,PEXPIREAT k 9,PERSIST k,GETDEL k,\
+         SCRIPT FLUSH",
+    ),
 ];
 const OF_SETS: [(Right, &str); 2] = [
     (Right::Read, "ZSCORE # m,ZMSCORE # m,ZCARD #,ZREVRANGE # 0 1,ZRANGE # 0 1 REV"),
@@ -170,6 +179,16 @@ fn the_table_has_every_command() {
     let tested: BTreeSet<String> = lists.flat_map(|list| list.split(',')).map(name).collect();
     let offered = Server::start(false, Rights::of(Right::Read)).text("COMMAND LIST");
     assert_eq!(tested, offered.lines().filter(|line| !line.starts_with(['*', '$'])).map(name).collect());
+}
+
+#[test]
+fn scripts_and_transactions_need_the_right_to_count_only_if_they_can_write() {
+    let mut server = Server::start(true, Rights::of(Right::Read));
+    assert_eq!(server.run(&format!("AUTH {WEB},MULTI,GET k,TTL k,EXEC")), "+OK +OK +QUEUED +QUEUED *2 $1 1 :-1");
+    assert_eq!(server.run("MULTI,GET k,EXPIRE k 0,EXEC"), "+OK +QUEUED +QUEUED -NOPERM");
+    // `\x2c` is a comma.
+    let call = |command| format!(r#"EVAL "return redis.call(ARGV[1]\x2c KEYS[1])" 1 k {command}"#);
+    assert_eq!(server.run(&format!("{},{},GET k", call("exists"), call("del"))), ":1 -NOPERM $1 1");
 }
 
 #[test]

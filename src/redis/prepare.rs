@@ -1,0 +1,169 @@
+//! Turns the words of commands on one counter, of scripts and of transactions into plans.
+//!
+//! A transaction has one operation for each command, all on one key and in one request. A shard applies them in one log
+//! entry. Keys that happen to share a shard are refused too: they would stop working after a split.
+
+use super::Node;
+use super::command::{Command, Refusal, readable, wrong_arity};
+use super::command_table::{self, CommandEntry};
+use super::counter::command::{KeyCommand, Renewal, Returned};
+use super::counter::plan::Plan;
+use super::counter::syntax::{self, ONE_KEY, Rejection};
+use super::reply::{Effect, Failure};
+use super::request::Size;
+use super::script::{Invocation, STEPS_MAX, Scripts};
+use super::task::Work;
+use super::unsupported;
+use crate::types::ids::FormatLevel;
+use crate::types::limits::REQUEST_BYTES_MAX;
+use crate::types::update::Update;
+use crate::types::user::Right;
+use crate::wire::resp::WordsOf;
+
+/// Maximum number of commands in a transaction.
+pub(super) const TRANSACTION_COMMANDS_MAX: usize = 1_024;
+/// How much work the scripts of a transaction may take. Their replies are computed without a pause.
+const TRANSACTION_STEPS_MAX: usize = 16 * STEPS_MAX;
+
+const USE_A_PIPELINE: &str = "send a pipeline without MULTI (redis-py: pipeline(transaction=False))";
+const LEVEL_TOO_LOW: &str = "UNSUPPORTED expiry, SET, MULTI and scripts need a newer format level; upgrade all nodes, \
+                             and run `dkc cluster finalize`";
+
+/// The commands since `MULTI`.
+#[derive(Debug)]
+pub(super) enum Transaction {
+    Open {
+        plan: Box<Plan>,
+        steps: usize,
+    },
+    /// A command was refused with this error, so `EXEC` applies nothing.
+    Failed(Refusal),
+}
+
+impl Transaction {
+    pub(super) fn new() -> Transaction {
+        Transaction::Open { plan: Box::new(Plan::transaction()), steps: 0 }
+    }
+
+    /// Notes that a command was refused.
+    pub(super) fn fail(&mut self, error: &Refusal) {
+        if matches!(self, Transaction::Open { .. }) {
+            *self = Transaction::Failed(error.clone());
+        }
+    }
+
+    /// What `EXEC` takes of a request.
+    pub(super) fn size(&self) -> Option<Size> {
+        if let Transaction::Open { plan, .. } = self { Some(plan.size()) } else { None }
+    }
+
+    /// What `EXEC` runs, or its error. Many libraries show only this error, so it repeats what is not supported.
+    pub(super) fn end(self) -> Result<Box<Plan>, String> {
+        const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors";
+        match self {
+            Transaction::Open { plan, .. } => Ok(plan),
+            Transaction::Failed(error) => Err(match error.strip_prefix("UNSUPPORTED ") {
+                Some(why) => format!("{ABORTED}: {why}"),
+                None => format!("{ABORTED}."),
+            }),
+        }
+    }
+
+    fn append(&mut self, next: Plan, next_steps: usize) -> Result<(), Refusal> {
+        let Transaction::Open { plan, steps } = self else { return Ok(()) };
+        if plan.key.as_ref().zip(next.key.as_ref()).is_some_and(|(key, next)| key != next) {
+            return Err(format!("UNSUPPORTED {ONE_KEY}; {USE_A_PIPELINE}").into());
+        }
+        plan.append(next);
+        *steps += next_steps;
+        let is_too_large = !plan.size().fits() || plan.held_bytes > REQUEST_BYTES_MAX || *steps > TRANSACTION_STEPS_MAX;
+        if is_too_large || plan.operations().len() > TRANSACTION_COMMANDS_MAX {
+            return Err(format!(
+                "UNSUPPORTED the transaction is too large: it has at most {TRANSACTION_COMMANDS_MAX} commands, and fewer \
+                 with long keys or scripts; {USE_A_PIPELINE}"
+            )
+            .into());
+        }
+        Ok(())
+    }
+}
+
+/// Prepares the commands of a batch.
+pub(super) struct Preparer<'a> {
+    pub(super) node: &'a dyn Node,
+    pub(super) scripts: &'a Scripts,
+    /// The work so far.
+    pub(super) steps: &'a mut usize,
+}
+
+impl Preparer<'_> {
+    /// What a command outside a transaction does. `rest` are the words behind its name.
+    pub(super) fn command<'w>(&mut self, entry: &CommandEntry, rest: WordsOf<'w>) -> Result<Command<'w>, Refusal> {
+        let (keys, words) = (Some(rest.first_only()), rest.collect::<Vec<_>>());
+        if self.node.level() < FormatLevel::DEADLINES && entry.name == "increx" {
+            let (_, command) = syntax::parse(entry.name, &words).map_err(Rejection::into_text)?;
+            if let KeyCommand::AddWithin { delta, bounds, saturates, renewal: Renewal::Keep } = command {
+                let update = if saturates { Update::Saturate(bounds) } else { Update::AddWithin(bounds) };
+                return Ok(Command::Task { set: None, keys, work: Work::Bounded { delta, update } });
+            }
+        }
+        self.check_level()?;
+        if entry.name == "script" {
+            let flushes = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"FLUSH"));
+            self.check_right(if flushes { Right::Count } else { Right::Read })?;
+            return Ok(Command::Reply(self.scripts.command(&words)?));
+        }
+        Ok(Command::Plan(Box::new(self.plan(entry, &words).map_err(Rejection::into_text)?)))
+    }
+
+    /// Adds a command to a transaction.
+    pub(super) fn queue(
+        &mut self,
+        transaction: &mut Transaction,
+        words: WordsOf<'_>,
+    ) -> Result<Command<'static>, Refusal> {
+        let (words, steps_before) = (words.collect::<Vec<_>>(), *self.steps);
+        let Some((name, rest)) = words.split_first() else { return Ok(Command::Nothing) };
+        let entry = command_table::find(name).ok_or_else(|| unsupported::refusal(name))?;
+        if !entry.takes(words.len()) {
+            return Err(wrong_arity(name));
+        }
+        self.check_level()?;
+        let plan = match (entry.name, rest) {
+            ("ping", []) => Ok(Plan::constant(Returned::Status("PONG".into()))),
+            ("ping" | "echo", [text]) => Ok(Plan::constant(Returned::Text(text.to_vec()))),
+            _ => self.plan(entry, rest),
+        };
+        let plan = match plan {
+            Ok(plan) => plan,
+            Err(Rejection::Invalid(error)) => Plan::constant(Returned::Error(error)),
+            Err(Rejection::Unsupported(error)) => return Err(error),
+        };
+        transaction.append(plan, *self.steps - steps_before)?;
+        Ok(Command::Reply(Returned::Status("QUEUED".into())))
+    }
+
+    fn plan(&mut self, entry: &CommandEntry, words: &[&[u8]]) -> Result<Plan, Rejection> {
+        if entry.is_about_counters() {
+            let (key, command) = syntax::parse(entry.name, words)?;
+            return Ok(Plan::command(key, command, self.steps));
+        }
+        if !matches!(entry.name, "eval" | "evalsha") {
+            let name = readable(entry.name.as_bytes()).to_uppercase();
+            let why = "a transaction can only count, set and expire one counter";
+            return Err(Rejection::Unsupported(format!("UNSUPPORTED {name} in MULTI: {why}; {USE_A_PIPELINE}").into()));
+        }
+        self.check_right(Right::Read).map_err(Rejection::Unsupported)?;
+        let invocation = Invocation::parse(entry.name == "evalsha", words, self.scripts)?;
+        Plan::script(invocation, self.steps).map_err(Rejection::Unsupported)
+    }
+
+    fn check_level(&self) -> Result<(), Refusal> {
+        if self.node.level() < FormatLevel::DEADLINES { Err(LEVEL_TOO_LOW.into()) } else { Ok(()) }
+    }
+
+    /// The gateway checks the rights of requests. This is for the script cache, which is changed without one.
+    fn check_right(&self, right: Right) -> Result<(), Refusal> {
+        if self.node.may(right, None) { Ok(()) } else { Err(Failure::lacks(right).text(Effect::Reads)) }
+    }
+}
