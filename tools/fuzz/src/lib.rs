@@ -6,6 +6,7 @@
 //! | [`peer_frame`] | the codec between stores |
 //! | [`gateway`] | a gateway in front of a store, with answers that arrive late and in any order |
 //! | [`redis`] | the Redis protocol, in front of a gateway that refuses everything |
+//! | [`lua`] | the parser and the interpreter of Redis scripts |
 //! | [`before_login`] | a secure port, from a client without a token |
 //! | [`wal_record`] | log records, segment headers, log entries, cluster maps |
 //! | [`checkpoint`] | the loader of checkpoints |
@@ -20,6 +21,7 @@
 //! - [`peer_frame`]: the same, without slices.
 //! - [`gateway`]: every request is answered once, by a reply of its kind, and nothing stays in flight.
 //! - [`redis`]: the replies do not depend on how the stream is sliced.
+//! - [`lua`]: a script is refused before any request, or gets its reply in every state of the key.
 //! - [`before_login`]: no request reaches a shard, and little plain text is buffered.
 //! - [`wal_record`]: what can be read is what was written. What can be decoded is the same after encoding and decoding
 //!   it again.
@@ -47,6 +49,7 @@ mod checkpoint;
 mod client_frame;
 mod damaged_log;
 mod gateway;
+mod lua;
 mod peer_frame;
 mod recovery;
 mod redis;
@@ -60,6 +63,7 @@ pub use checkpoint::checkpoint;
 pub use client_frame::client_frame;
 pub use damaged_log::damaged_log;
 pub use gateway::gateway;
+pub use lua::lua;
 pub use peer_frame::peer_frame;
 pub use recovery::recovery;
 pub use redis::redis;
@@ -103,13 +107,14 @@ pub struct Target {
 
 impl Target {
     /// All targets.
-    pub const ALL: [Target; 10] = [
+    pub const ALL: [Target; 11] = [
         Target { name: "backup", run: backup },
         Target { name: "before_login", run: before_login },
         Target { name: "checkpoint", run: checkpoint },
         Target { name: "client_frame", run: client_frame },
         Target { name: "damaged_log", run: damaged_log },
         Target { name: "gateway", run: gateway },
+        Target { name: "lua", run: lua },
         Target { name: "peer_frame", run: peer_frame },
         Target { name: "redis", run: redis },
         Target { name: "wal_record", run: wal_record },

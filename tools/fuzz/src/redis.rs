@@ -32,7 +32,13 @@ pub fn redis(input: &[u8], fault: Fault) {
 }
 
 /// A node that knows one set.
-struct OneSet(Namespace);
+pub(crate) struct OneSet(Namespace);
+
+impl OneSet {
+    pub(crate) fn new() -> OneSet {
+        OneSet(Namespace { id: NamespaceId(1), name: "views".into(), ..Namespace::default() })
+    }
+}
 
 impl Node for OneSet {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
@@ -73,7 +79,7 @@ impl Node for OneSet {
 /// The replies, and whether the session closed the connection.
 fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
     let (mut session, mut scratch, mut progress) = (Session::new(1), Scratch::default(), Progress::default());
-    let mut node = OneSet(Namespace { id: NamespaceId(1), name: "views".into(), ..Namespace::default() });
+    let mut node = OneSet::new();
     let (mut unread, mut out, mut encoder) = (Vec::new(), Vec::new(), Encoder::new());
     for bytes in input.chunks(slice) {
         unread.extend_from_slice(bytes);

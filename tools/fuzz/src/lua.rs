@@ -1,0 +1,110 @@
+//! Target `lua`: scripts of the Redis protocol. The first line of an input has the arguments, and the rest is the script.
+//!
+//! Each script is called on keys in several states. With debug assertions, the session also checks that the operation
+//! has done what the script does.
+
+use dkc::redis::{Next, Progress, Scratch, Session};
+use dkc::types::ids::{Micros, UnixMillis};
+use dkc::types::operation::{KeyState, Outcome, evaluate};
+use dkc::types::update::Bounds;
+use dkc::wire::client::{Encoder, GetReply, IncrementReply, Part, Request, decode_request};
+
+use crate::Fault;
+use crate::redis::OneSet;
+
+const TIME: UnixMillis = UnixMillis(1_800_000_000_000);
+const COUNTS: [i64; 5] = [i64::MIN, 0, 3, 1 << 53, i64::MAX];
+const MILLIS_LEFT: [Option<u64>; 3] = [None, Some(1), Some(60_000)];
+
+/// Calls a script with the key `k`.
+///
+/// # Panics
+/// If a call gets no reply, or a refusal after its request, or if the state of the key decides about a refusal.
+pub fn lua(input: &[u8], fault: Fault) {
+    let mut lines = input.splitn(2, |byte| *byte == b'\n');
+    let (arguments, script) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    let words: Vec<&[u8]> =
+        [b"EVAL", script, b"1", b"k"].into_iter().chain(arguments.split(|byte| *byte == b' ')).collect();
+    let mut command = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        command.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    }
+    let with_count =
+        |count| MILLIS_LEFT.map(|left| KeyState { count, deadline: left.map(|left| UnixMillis(TIME.0 + left)) });
+    let mut scratch = Scratch::default();
+    for state in [None].into_iter().chain(COUNTS.into_iter().flat_map(with_count).map(Some)) {
+        let (reply, has_request) = call(&command, state, &mut scratch, fault);
+        assert!(reply.ends_with(b"\r\n"), "it has a reply");
+        if !has_request {
+            assert!(state.is_none(), "whether there is a request does not depend on the key");
+            return;
+        }
+        // A script can return any error of its own.
+        let is_failure = [&b"-UNKNOWN it"[..], b"-UNSUPPORTED the"].iter().any(|start| reply.starts_with(start));
+        assert!(!is_failure || input.windows(3).any(|word| word == b"err"), "{}", reply.escape_ascii());
+    }
+}
+
+/// The reply, and whether it took a request.
+fn call(mut command: &[u8], state: Option<KeyState>, scratch: &mut Scratch, fault: Fault) -> (Vec<u8>, bool) {
+    let (mut session, mut node, mut progress) = (Session::new(1), OneSet::new(), Progress::default());
+    let mut has_request = false;
+    loop {
+        let (taken, next) = session.next(Micros(0), command, &mut node, scratch, &mut progress);
+        command = &command[taken..];
+        let frame = match next {
+            Next::Request(frame) if frame.request_id > 0 => frame,
+            Next::Request(_) | Next::Again => continue,
+            _ => return (progress.replies, has_request),
+        };
+        let (parts, mut answer) = (vec![Part { keys: 1, ..Part::default() }], Vec::new());
+        match decode_request(frame.kind, frame.payload).expect("a session makes valid requests") {
+            Request::Operate(request) => {
+                let cases = request.operations.cases(0).iter().copied();
+                let outcome: Outcome = evaluate(cases, state, TIME, Bounds::NONE).0;
+                assert!(!outcome.is_refused(), "guards leave no overflow");
+                // The planted fault: the outcome is lost.
+                let operations = vec![Some(outcome).filter(|_| !fault.is_planted())];
+                let reply = IncrementReply { parts, operations, ..IncrementReply::default() };
+                session.incremented(Micros(0), frame.request_id, &reply, &mut progress.replies);
+            }
+            Request::Get(_) => {
+                let key = state.unwrap_or_default();
+                let (found, counts) = (vec![state.is_some().into()], vec![key.count]);
+                let (deadlines, millis_left) = (vec![key.deadline], vec![key.millis_left(TIME).unwrap_or(0)]);
+                let reply = GetReply { parts, found, counts, deadlines, millis_left, ..GetReply::default() };
+                Encoder::new().get_reply(&mut answer, frame.request_id, &reply);
+                session.answered(Micros(0), &answer, &mut progress.replies);
+            }
+            other => panic!("a script sends {other:?}"),
+        }
+        has_request = true;
+    }
+}
+
+/// Scripts that use all of the language.
+pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
+    let seed = |name: &str, text: &str| (name.to_owned(), text.as_bytes().to_vec());
+    vec![
+        seed(
+            "window",
+            "60 1\nlocal n = redis.call('incrby', KEYS[1], ARGV[2]) if n == tonumber(ARGV[2]) then redis.call('expire', KEYS[1], ARGV[1], 'nx') end return {n, redis.call('pttl', KEYS[1])}",
+        ),
+        seed(
+            "compare",
+            "3\nif redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', 'k') elseif not redis.pcall('set', 'k', 0, 'px', 5, 'xx') then return {ok = 'none'} else return false end",
+        ),
+        seed(
+            "absolute",
+            "1800000000001\nredis.call('pexpireat', 'k', ARGV[1], 'gt') redis.call('increx', 'k', 'ubound', 3, 'saturate', 'ex', 1, 'enx') return redis.call('expiretime', 'k')",
+        ),
+        seed(
+            "numbers",
+            "2\nlocal a, b = redis.call('ttl', 'k'), 0x10; do a = math.floor(math.min(a * 1.5, b) / -ARGV[1]) end return a <= -3 and 2 ^ a % 5 or math.max(#ARGV, math.ceil(1e-1))",
+        ),
+        seed(
+            "strings",
+            "\n--[[ a ]] return {[=[b]=] .. \"\\65\\n\" .. tostring(1), type(nil) ~= 'x', ({1, 2})[2]} -- c",
+        ),
+    ]
+}
