@@ -2,6 +2,8 @@
 //! the folder where they are).
 
 mod compared;
+mod generator;
+mod limiters;
 mod secure;
 
 use std::io::{BufRead, BufReader, Write};
@@ -61,7 +63,7 @@ fn each_client_counts_with_ten_lines() {
 fn redis_py_counts_what_it_should_and_nothing_else() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
-    let expected = "a transaction raises ResponseError\n\
+    let expected = "a transaction on two keys raises ResponseError\n\
                     another database raises ResponseError\n\
                     an oversized command gets [1, 'ResponseError', 1]\n\
                     the last of a million is 1000000\n\

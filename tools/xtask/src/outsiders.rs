@@ -12,7 +12,7 @@ use std::path::Path;
 const SOURCES: &str = "tests/outsiders";
 const FOLDER: &str = "target/outsiders";
 /// Programs and folders that have to be there, and the Debian packages that have them.
-const DEBIAN: [(&str, &str); 9] = [
+const DEBIAN: [(&str, &str); 17] = [
     ("redis-server", "redis-server"),
     ("redis-benchmark", "redis-tools"),
     ("go", "golang-go"),
@@ -22,12 +22,44 @@ const DEBIAN: [(&str, &str); 9] = [
     ("javac", "default-jdk-headless"),
     ("curl", "curl"),
     ("openssl", "openssl"),
+    ("ruby", "ruby"),
+    ("/usr/share/doc/ruby-redis", "ruby-redis"),
+    ("/usr/share/doc/ruby-rack-attack", "ruby-rack-attack"),
+    ("/usr/share/doc/ruby-activesupport", "ruby-activesupport"),
+    ("php", "php-cli"),
+    ("/usr/share/php/Illuminate/Cache", "php-illuminate-cache"),
+    ("/usr/share/php/Illuminate/Redis", "php-illuminate-redis"),
+    ("/usr/share/doc/php-redis", "php-redis"),
 ];
-const PYTHON_PACKAGES: [&str; 2] = ["redis==8.2.1", "mypy==2.5.0"];
-const NODE_PACKAGES: [&str; 4] = ["ioredis@6.2.0", "redis@6.4.0", "typescript@7.1.2", "@types/node@20"];
+const PYTHON_PACKAGES: [&str; 11] = [
+    "redis==8.2.1",
+    "mypy==2.5.0",
+    "limits==5.8.0",
+    "Flask-Limiter==4.1.1",
+    "slowapi==0.1.10",
+    "fastapi-limiter==0.1.6",
+    "throttled-py==3.5.0",
+    "python-redis-rate-limit==0.0.10",
+    "Django==5.2.20",
+    "django-redis==7.0.0",
+    "django-ratelimit==4.1.0",
+];
+const NODE_PACKAGES: [&str; 11] = [
+    "ioredis@6.2.0",
+    "redis@6.4.0",
+    "typescript@7.1.2",
+    "@types/node@20",
+    "rate-limiter-flexible@11.7.1",
+    "express@5.3.0",
+    "@types/express@5",
+    "express-rate-limit@8.7.6",
+    "rate-limit-redis@6.0.1",
+    "fastify@5.12.10",
+    "@fastify/rate-limit@11.3.0",
+];
 
 /// Counts with redis-cli, redis-benchmark, redis-py, ioredis, node-redis and redigo, also while leaders are killed.
-/// Compares random pipelines with redis-server. Checks that they, Java, curl and openssl verify a secure cluster. Installs these programs on Debian.
+/// Runs rate limiters for Python, Node, Ruby and PHP. Compares random pipelines with redis-server. Checks that they, Java, curl and openssl verify a secure cluster. Installs these programs on Debian.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Numbered increments while leaders are killed, and as many plain ones.
@@ -79,7 +111,11 @@ fn check_python(folder: &str, scripts: &[&str]) -> Result<()> {
         run_program("python3", &["-m", "venv", &format!("{folder}/python")], &[])?;
     }
     run_program(&format!("{programs}/pip"), &[&["install", "--quiet"], &PYTHON_PACKAGES[..]].concat(), &[])?;
-    run_program(&format!("{programs}/mypy"), &[&["--strict", "--allow-untyped-calls"], scripts].concat(), &[])
+    run_program(
+        &format!("{programs}/mypy"),
+        &[&["--strict", "--allow-untyped-calls", "--ignore-missing-imports"], scripts].concat(),
+        &[],
+    )
 }
 
 fn compile_scripts(folder: &str, scripts: &[&str]) -> Result<()> {

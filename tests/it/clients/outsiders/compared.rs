@@ -6,8 +6,9 @@ use std::process::{Child, Command, Stdio};
 
 use dkc::types::prng::Prng;
 
+use super::generator::{Generator, TIMES};
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::redis_client::{RedisClient, array};
+use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, variable};
 
 const PIPELINE_COMMANDS_MAX: u64 = 3_000;
@@ -43,116 +44,68 @@ impl Drop for Redis {
     }
 }
 
-/// Makes commands whose replies Redis defines. No name is used for both a counter and a set, which Redis refuses.
-struct Generator {
-    prng: Prng,
-    /// Redis has it since 8.8.
-    has_increx: bool,
-    /// Until the first set exists, `DBSIZE` is comparable: Redis counts sets, too.
-    has_sets: bool,
+/// Whether two replies are the same, but for the moments at which the servers have applied the commands, and for the
+/// wording of errors in Lua.
+fn is_alike(ours: &str, theirs: &str) -> bool {
+    let time = |word: &str| word.strip_prefix(':')?.parse().ok().filter(|number| TIMES.contains(number));
+    let is_same_word = |(ours, theirs): (&str, &str)| match (time(ours), time(theirs)) {
+        // Five minutes, in seconds or in milliseconds.
+        (Some(ours), Some(theirs)) => ours.abs_diff(theirs) < if ours < 1 << 30 { 300 } else { 300_000 },
+        _ => ours == theirs,
+    };
+    let without_wording = |reply: &str| -> String {
+        let mut parts = reply.split("-ERR user_script:");
+        let first = parts.next().unwrap_or_default();
+        [first].into_iter().chain(parts.filter_map(|error| Some(error.split_once(", on @user_script")?.1))).collect()
+    };
+    // Redis goes on to list the arguments.
+    let is_unknown = ours.starts_with("-ERR unknown command") && theirs.starts_with(ours);
+    let (ours, theirs) = (without_wording(ours), without_wording(theirs));
+    is_unknown
+        || (ours.split(' ').count() == theirs.split(' ').count()
+            && ours.split(' ').zip(theirs.split(' ')).all(is_same_word))
 }
 
-impl Generator {
-    fn pick<'a>(&mut self, words: &[&'a str]) -> &'a str {
-        words[self.prng.below(words.len() as u64) as usize]
-    }
-
-    /// Few names are hot. Some need quotes in a line.
-    fn name(&mut self, prefix: &str) -> String {
-        let range = if self.prng.below(3) == 0 { 3 } else { 40 };
-        let suffix = self.pick(&["", "", "", "", " x", "\"", "'", "\\n", "é", "\r\n"]);
-        format!("{prefix}{}{suffix}", self.prng.below(range))
-    }
-
-    fn number(&mut self) -> String {
-        (self.prng.below(21) as i64 - 8).to_string()
-    }
-
-    fn words(&mut self) -> Vec<String> {
-        let (key, other, member) = (self.name("c"), self.name("c"), self.name("m"));
-        let (set, number, second) = (format!("s{}", self.prng.below(6)), self.number(), self.number());
-        let words: Vec<&str> = match self.prng.below(if self.has_sets { 200 } else { 100 }) {
-            0..20 => vec![self.pick(&["INCR", "incr", "DECR"]), &key],
-            20..35 => vec![self.pick(&["INCRBY", "DECRBY"]), &key, &number],
-            35..38 => vec!["INCRBY", &key, self.pick(&["9223372036854775807", "1.5", "", "x", "+1"])],
-            38..55 => vec!["GET", &key],
-            55..62 => vec!["MGET", &key, "", &other, &key],
-            62..68 => vec!["EXISTS", &key, &other, &set, &key],
-            68..76 => vec![self.pick(&["DEL", "UNLINK"]), &key],
-            76..80 => vec!["DEL", &key, "", &other, &key],
-            80..86 if self.has_increx => vec!["INCREX", &key, "BYINT", &number, "LBOUND", "-5", "UBOUND", "9"],
-            86..88 if self.has_increx => vec!["INCREX", &key, "UBOUND", "9", self.pick(&["SATURATE", "UBOUND"])],
-            88..90 if !self.has_sets => vec!["DBSIZE"],
-            90..93 => vec![self.pick(&["GET", "INCRBY", "MGET", "ZCARD", "nonsense"])],
-            93..96 => vec!["CLIENT", "SETNAME", &member],
-            96..98 => vec!["CLIENT", "GETNAME"],
-            80..100 => vec![self.pick(&["PING", "ECHO"]), &key],
-            100..150 => vec!["ZINCRBY", &set, &number, &member],
-            150..160 => vec!["ZSCORE", &set, &member],
-            160..168 => vec!["ZMSCORE", &set, "m1", "", &member],
-            168..180 => vec!["ZREM", &set, &member, "m0", &member],
-            180..186 => vec!["ZCARD", &set],
-            186..190 => vec!["ZRANGE", &set, &number, &second, "REV"],
-            190..197 => vec!["ZREVRANGE", &set, &number, &second, "WITHSCORES"],
-            197 => vec!["DEL", &key, &set, "s0"],
-            _ => vec!["DEL", &set],
-        };
-        words.into_iter().map(str::to_owned).collect()
-    }
-
-    /// A command as an array, or as a line with any quotes.
-    fn command(&mut self) -> Vec<u8> {
-        let words = self.words();
-        if self.prng.below(2) == 0 {
-            return array(words);
-        }
-        let mut line = String::new();
-        for word in words {
-            line += self.pick(&[" ", " ", "  ", "\t"]);
-            line += &match self.prng.below(4) {
-                0 | 1 if !word.is_empty() && !word.contains([' ', '"', '\'', '\n']) => word,
-                2 if !word.contains('\n') => format!("'{}'", word.replace('\'', "\\'")),
-                _ => format!("\"{}\"", word.as_bytes().escape_ascii()),
-            };
-        }
-        (line + self.pick(&["\n", "\r\n"])).into_bytes()
-    }
-}
-
-/// Sends each pipeline to the next address, so that it meets a store that has not seen the last changes of sets. Returns the
-/// first reply that says that a shard did not answer.
+/// Sends each pipeline to the next address, so that it meets a store that has not seen the last changes of sets. Redis
+/// does not get what is refused, so later replies differ if a refusal has changed anything. Returns the first reply that says
+/// that a shard did not answer.
 fn compare(addresses: &[String], total: usize, seed: u64) -> Result<(), String> {
     let redis = Redis::start();
     let has_increx = !redis.connect().ask("INCREX").starts_with("-ERR unknown command");
-    let mut generator = Generator { prng: Prng::new(seed), has_increx, has_sets: false };
-    let mut sent = 0;
+    let mut generator = Generator::new(seed, has_increx);
+    let (mut sent, mut refused) = (0, 0);
     for address in addresses.iter().cycle() {
         if sent >= total {
             break;
         }
         generator.has_sets = sent > total / 5;
         let depth = 1 + generator.prng.below(PIPELINE_COMMANDS_MAX);
-        let commands: Vec<Vec<u8>> = (0..depth).map(|_| generator.command()).collect();
+        let units: Vec<Vec<Vec<u8>>> = (0..depth).map(|_| generator.commands()).collect();
         let (mut theirs, mut ours) = (redis.connect(), RedisClient::connect(address));
         let hello = generator.pick(&["HELLO 2", "HELLO 3"]);
         assert!(!theirs.ask(hello).starts_with('-') && !ours.ask(hello).starts_with('-'));
-        for ((command, expected), reply) in
-            commands.iter().zip(theirs.pipeline(&commands)).zip(ours.pipeline(&commands))
-        {
-            if reply.starts_with("-UNKNOWN") || reply.starts_with("-UNAVAILABLE") {
-                return Err(reply);
+        let mut all_replies = ours.pipeline(&units.concat()).into_iter();
+        for commands in &units {
+            let replies: Vec<String> = all_replies.by_ref().take(commands.len()).collect();
+            let find = |code: &str| replies.iter().find(|reply| reply.starts_with(code));
+            if let Some(reply) = find("-UNKNOWN").or(find("-UNAVAILABLE")) {
+                return Err(reply.clone());
             }
-            // Redis goes on to list the arguments.
-            let is_unknown = reply.starts_with("-ERR unknown command") && expected.starts_with(&reply);
+            if find("-UNSUPPORTED").is_some() {
+                refused += 1;
+                continue;
+            }
+            let (ours, theirs) = (replies.join(" "), theirs.pipeline(commands).join(" "));
             assert!(
-                reply == expected || is_unknown,
-                "seed {seed}: {}: {reply}, not {expected}",
-                command.escape_ascii()
+                is_alike(&ours, &theirs),
+                "seed {seed}: {}: {ours}, not {theirs}",
+                commands.concat().escape_ascii()
             );
         }
-        sent += commands.len();
+        sent += units.len();
     }
-    println!("{sent} commands got the same replies; with INCREX: {has_increx}");
+    println!("{sent} commands, transactions and scripts; {refused} were refused; with INCREX: {has_increx}");
+    assert!(refused < sent / 6, "most are compared");
     Ok(())
 }
 
@@ -161,7 +114,8 @@ fn compare(addresses: &[String], total: usize, seed: u64) -> Result<(), String> 
 fn deep_pipelines_get_the_replies_of_redis() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
-    compare(std::slice::from_ref(&server.address), 50_000, variable("DKC_SEED", 1)).expect("a single server answers");
+    let total = variable("DKC_COMMANDS", 100_000) as usize;
+    compare(std::slice::from_ref(&server.address), total, variable("DKC_SEED", 1)).expect("a single server answers");
 }
 
 /// A leader may change on a busy machine, and leave commands without a result. Only then the test starts again.
