@@ -35,6 +35,8 @@ pub(crate) struct StoreCluster {
     keys: Vec<String>,
     now: Micros,
     pub(crate) cost: Cost,
+    /// This store does nothing, and gets no messages.
+    pub(crate) dead: Option<usize>,
     encoder: Encoder,
     frame: Vec<u8>,
 }
@@ -63,14 +65,14 @@ fn keys_of(map: &ClusterMap) -> Vec<String> {
 
 impl StoreCluster {
     /// A cluster with leaders. `groups` is the number of shards without the meta shard.
-    pub(crate) fn new(groups: u32) -> StoreCluster {
+    pub(crate) fn new(groups: u32, level: FormatLevel) -> StoreCluster {
         let nodes: Vec<_> = (0..3).map(|node| (place(node).node, 1)).collect();
         let map = Arc::new(ClusterMap::formatted(0, &nodes, groups, 3));
         let open = |node: usize| {
             let config = StoreConfig {
                 wal: WalConfig::with_segments_of(WAL_SEGMENT_BYTES_DEFAULT),
-                level: FormatLevel::NEWEST,
-                adopted_level: FormatLevel::NEWEST,
+                level,
+                adopted_level: level,
                 ..store_config(Arc::clone(&map), place(node))
             };
             let opened =
@@ -81,15 +83,17 @@ impl StoreCluster {
         };
         let stores = (0..3).map(open).collect();
         let (keys, cost, encoder) = (keys_of(&map), Cost::default(), Encoder::default());
-        let mut cluster = StoreCluster { stores, keys, now: Micros(1), cost, encoder, frame: Vec::new() };
+        let mut cluster = StoreCluster { stores, keys, now: Micros(1), cost, dead: None, encoder, frame: Vec::new() };
         // Time for elections, and for leaders to move to their preferred stores.
         cluster.pass(Duration::from_secs(12));
         cluster
     }
 
     fn step(&mut self, node: usize, input: Input) {
-        self.cost.steps += 1;
-        self.stores[node].0.step(self.now, input);
+        if self.dead != Some(node) {
+            self.cost.steps += 1;
+            self.stores[node].0.step(self.now, input);
+        }
     }
 
     /// Runs the stores until all are idle. Their disk operations complete and their messages arrive at once. No time passes.
@@ -97,6 +101,10 @@ impl StoreCluster {
         let mut is_quiet = false;
         while !std::mem::replace(&mut is_quiet, true) {
             for node in 0..3 {
+                if self.dead == Some(node) {
+                    self.stores[node].1 = None;
+                    continue;
+                }
                 let output = self.stores[node].0.take_output();
                 self.stores[node].1 = output.deadline;
                 self.cost.answers += output.replies.len() as u64;

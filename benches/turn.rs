@@ -5,7 +5,7 @@
 
 mod store_cluster;
 
-use dkc::types::ids::ShardId;
+use dkc::types::ids::{FormatLevel, ShardId};
 use store_cluster::StoreCluster;
 
 /// Keys in a batch, and batches with different keys.
@@ -19,14 +19,14 @@ const LOADS: [(&str, Load); 2] = [("single", single), ("batch", batch)];
 
 /// One increment at a time.
 fn single(times: u64) {
-    let mut cluster = StoreCluster::new(1);
+    let mut cluster = StoreCluster::new(1, FormatLevel::NEWEST);
     (0..times).for_each(|_| cluster.increment_each(1));
     assert!(cluster.cost.answers >= times, "each increment is answered");
 }
 
 /// Batches of increments. New keys come only in the first few.
 fn batch(times: u64) {
-    let mut cluster = StoreCluster::new(1);
+    let mut cluster = StoreCluster::new(1, FormatLevel::NEWEST);
     let keys: Vec<[u8; 16]> = (0..BATCH * BATCHES).map(|number| (number as u128).to_be_bytes()).collect();
     let batches = keys.chunks(BATCH).cycle();
     for keys in batches.take(BATCHES + times as usize) {

@@ -2,5 +2,6 @@
 
 pub(crate) mod drain;
 pub(crate) mod grow;
+pub(crate) mod idle;
 pub(crate) mod moves;
 mod splits;

@@ -20,6 +20,10 @@ const LOADS: [(&str, &str, u64, u64); 2] = [("turn", "single", 2_000, 1), ("turn
 /// a committed value.
 const TLS_LOAD: (&str, &str, u64, u64) = ("tls", "tls", 2_000, 1);
 const TLS_INSTRUCTIONS_MAX: u64 = 10_000;
+/// Idle groups that slow down must run fewer instructions by this factor.
+const IDLE_FACTOR_MIN: u64 = 4;
+/// How long idle groups run, in simulated seconds.
+const IDLE_SECONDS: u64 = 4;
 
 /// Counts the instructions of an increment with valgrind, on one core and three replicas, and fails if there are more
 /// than before.
@@ -28,10 +32,16 @@ pub(crate) struct Flags {
     /// Writes the new counts to `benches/instructions.txt`.
     #[arg(long)]
     save: bool,
+    /// Instead, compares the bytes and instructions of 1,000 idle groups with those of groups that never slow down.
+    #[arg(long, conflicts_with = "save")]
+    idle: bool,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
     output("valgrind", &["--version"]).context("install valgrind: apt-get install valgrind")?;
+    if flags.idle {
+        return compare_idle_groups();
+    }
     let before = fs::read_to_string(FILE).unwrap_or_default();
     let before = parse(&before)?;
     let (mut text, mut risen) = (String::new(), Vec::new());
@@ -50,6 +60,18 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         return fs::write(FILE, text).with_context(|| format!("cannot write {FILE}"));
     }
     ensure!(risen.is_empty(), "more instructions than in {FILE}: {}; find out why, or --save them", risen.join(", "));
+    Ok(())
+}
+
+fn compare_idle_groups() -> Result<()> {
+    // The benchmark itself checks the bytes.
+    println!("{}", output("cargo", &["bench", "--quiet", "--bench", "groups"])?);
+    for [full_rate, slowed] in [["full-rate", "slowed"], ["full-rate-one-dead", "slowed-one-dead"]] {
+        let per_second = |load| per_increment(("groups", load, IDLE_SECONDS, 1));
+        let (before, after) = (per_second(full_rate)?, per_second(slowed)?);
+        println!("1000 groups idle, instructions a second: {full_rate} {before}, {slowed} {after}");
+        ensure!(IDLE_FACTOR_MIN * after <= before, "idle groups run too many instructions");
+    }
     Ok(())
 }
 
