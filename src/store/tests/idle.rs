@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::cluster::ClusterMap;
 use crate::counters::Pool;
 use crate::mutant;
-use crate::raft::Group;
+use crate::raft::{Envelope, Group, Message};
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
 use crate::store::command::{begin_part, push_increment};
@@ -35,6 +35,8 @@ struct Cluster {
     heartbeats: u64,
     /// How many of its next heartbeats that say "idle" are lost.
     idle_heartbeats_to_lose: u32,
+    /// Requests for pre-votes of the counting shard.
+    pre_votes: u64,
     replies: Vec<PartAnswer>,
 }
 
@@ -57,11 +59,13 @@ impl Cluster {
         let now = Micros(0);
         let hosts = (0..3).map(|position| start(position, level, MemoryDir::default(), now)).collect();
         let (cuts, replies) = (Vec::new(), Vec::new());
-        let mut cluster = Cluster { hosts, level, now, cuts, heartbeats: 0, idle_heartbeats_to_lose: 0, replies };
-        // The first entry waits for the cluster's time, which nobody tells these stores.
-        cluster.pass(2 * SECOND);
+        let mut cluster =
+            Cluster { hosts, level, now, cuts, heartbeats: 0, idle_heartbeats_to_lose: 0, pre_votes: 0, replies };
+        // Leaders move to their preferred stores.
+        cluster.pass(6 * SECOND);
+        // The first entry waits a second for the cluster's time, which nobody tells these stores.
         cluster.increment();
-        cluster.pass(5 * SECOND);
+        cluster.pass(4 * SECOND);
         cluster
     }
 
@@ -108,6 +112,9 @@ impl Cluster {
                     self.idle_heartbeats_to_lose -= 1;
                     continue;
                 }
+            }
+            if let PeerMessage::Raft(Envelope { shard: SHARD, message: Message::PreVoteRequest { .. }, .. }) = message {
+                self.pre_votes += 1;
             }
             if !self.cuts.iter().any(|cut| cut.contains(&from) && cut.contains(&to)) {
                 self.hosts[to].step(Input::Peer(location(from), message));
@@ -212,6 +219,7 @@ fn a_restarted_follower_changes_no_leader() {
     let (before, follower) = (cluster.leader(), cluster.follower());
     // In the second round it reaches the other follower first.
     for cut_micros in [0, 900 * MILLI] {
+        cluster.pass(3 * SECOND);
         let dir = std::mem::take(&mut cluster.hosts[follower].dir);
         cluster.hosts[follower] = start(follower, cluster.level, dir, cluster.now);
         cluster.cuts.push([follower, before.0]);
@@ -243,19 +251,12 @@ fn a_request_wakes_a_group_and_changes_no_leader() {
 }
 
 #[test]
-fn a_lost_heartbeat_at_the_beginning_of_idleness_changes_no_leader() {
-    for delay in [0, 200 * MILLI] {
-        let mut cluster = Cluster::idle();
-        let before = cluster.leader();
-        cluster.pass(delay);
-        cluster.increment();
-        cluster.idle_heartbeats_to_lose = 2;
-        for _ in 0..2 * RAFT_IDLE_AFTER_MICROS / STEP_MICROS {
-            cluster.pass(STEP_MICROS);
-            assert!((0..3).all(|position| cluster.group(position).leader().is_some()));
-        }
-        assert_eq!((cluster.leader(), cluster.idle_heartbeats_to_lose), (before, 0));
-    }
+fn a_lost_heartbeat_at_the_beginning_of_idleness_starts_no_election() {
+    let mut cluster = Cluster::idle();
+    cluster.increment();
+    (cluster.idle_heartbeats_to_lose, cluster.pre_votes) = (2, 0);
+    cluster.pass(2 * RAFT_IDLE_AFTER_MICROS);
+    assert_eq!((cluster.idle_heartbeats_to_lose, cluster.pre_votes), (0, 0));
 }
 
 #[test]
@@ -311,7 +312,7 @@ fn the_tests_of_idle_groups_catch_their_mutants() {
         ("idle-followers-never-campaign", a_leader_that_is_cut_off_is_replaced_in_time),
         ("idle-followers-grant-pre-votes", a_restarted_follower_changes_no_leader),
         ("woken-leader-checks-quorum-at-once", a_request_wakes_a_group_and_changes_no_leader),
-        ("heartbeats-slow-down-unannounced", a_lost_heartbeat_at_the_beginning_of_idleness_changes_no_leader),
+        ("heartbeats-slow-down-unannounced", a_lost_heartbeat_at_the_beginning_of_idleness_starts_no_election),
         ("silent-members-keep-groups-active", only_a_member_that_replies_and_lags_keeps_a_group_active),
         ("lagging-members-wake-no-group", only_a_member_that_replies_and_lags_keeps_a_group_active),
         ("idle-followers-taken-for-late", a_stopping_store_hands_its_idle_groups_over_at_once),
