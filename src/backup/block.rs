@@ -6,6 +6,7 @@
 //! 32  for each key a u16: the bytes that it shares with the key before
 //!     for each key a u16: its length
 //!     for each key a u64: its count, zigzag-encoded
+//!     only in a block with deadlines, for each key a u48: its deadline in milliseconds since 1970, or 0
 //!     the bytes of all keys that are not shared
 //! ```
 //!
@@ -13,9 +14,10 @@
 //! planes: the lowest bytes of all numbers, then the next ones. Most planes have only zeros, which LZ4 removes.
 
 use super::content::{Block, Table};
-use crate::types::ids::{NamespaceId, Revision};
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::ids::{NamespaceId, Revision, UnixMillis};
+use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
 use crate::types::namespace::{PartScope, Periods};
+use crate::types::operation::KeyState;
 
 /// Maximum number of keys in a block. With the next limit, a block fits into one request.
 pub(super) const BLOCK_KEYS_MAX: usize = 4_096;
@@ -24,6 +26,8 @@ pub(super) const BLOCK_KEY_BYTES_MAX: usize = 256 << 10;
 
 const LENGTH_PLANES: usize = 2;
 const COUNT_PLANES: usize = 8;
+const DEADLINE_PLANES: usize = 6;
+const _: () = assert!(DEADLINE_MILLIS_MAX >> (8 * DEADLINE_PLANES) == 0);
 const TRUNCATED: &str = "a block is too short";
 
 /// Replaces `out` by the encoded block.
@@ -35,7 +39,7 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
     out.extend([scope.period, cleared.0].into_iter().flat_map(u64::to_le_bytes));
     out.extend((block.keys.len() as u32).to_le_bytes());
 
-    let mut rows: Vec<(&[u8], i64)> = block.keys.iter().zip(block.counts.iter().copied()).collect();
+    let mut rows: Vec<(&[u8], KeyState)> = block.rows().collect();
     rows.sort_unstable_by_key(|(key, _)| *key);
     let mut previous: &[u8] = &[];
     let mut shared = Vec::with_capacity(rows.len());
@@ -45,7 +49,14 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
     }
     put_planes(out, LENGTH_PLANES, &shared.iter().map(|shared| *shared as u64));
     put_planes(out, LENGTH_PLANES, &rows.iter().map(|(key, _)| key.len() as u64));
-    put_planes(out, COUNT_PLANES, &rows.iter().map(|(_, count)| ((count << 1) ^ (count >> 63)) as u64));
+    put_planes(
+        out,
+        COUNT_PLANES,
+        &rows.iter().map(|(_, KeyState { count, .. })| ((count << 1) ^ (count >> 63)) as u64),
+    );
+    if !block.deadlines.is_empty() {
+        put_planes(out, DEADLINE_PLANES, &rows.iter().map(|(_, state)| state.deadline.map_or(0, |at| at.0.max(1))));
+    }
     rows.iter().zip(shared).for_each(|((key, _), shared)| out.extend_from_slice(&key[shared..]));
 }
 
@@ -56,7 +67,7 @@ fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: &(impl Iterator<Item = 
 }
 
 /// Decodes a block.
-pub(super) fn decode(mut rest: &[u8]) -> Result<Block, &'static str> {
+pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'static str> {
     let namespace = NamespaceId(u32::from_le_bytes(take(&mut rest)?));
     let periods = Periods::of_numbers(u32::from_le_bytes(take(&mut rest)?), u32::from_le_bytes(take(&mut rest)?));
     let scope = PartScope { namespace, periods, period: u64::from_le_bytes(take(&mut rest)?) };
@@ -73,6 +84,13 @@ pub(super) fn decode(mut rest: &[u8]) -> Result<Block, &'static str> {
     let counts = take_planes(&mut rest, COUNT_PLANES, keys)?;
     let counts = counts.into_iter().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)).collect();
     let mut block = Block { table, counts, ..Block::default() };
+    if has_deadlines {
+        let deadlines = take_planes(&mut rest, DEADLINE_PLANES, keys)?;
+        if periods.is_some() {
+            return Err("a period has keys with deadlines");
+        }
+        block.deadlines = deadlines.into_iter().map(|millis| (millis > 0).then_some(UnixMillis(millis))).collect();
+    }
     let mut key = Vec::new();
     for (shared, length) in shared.into_iter().zip(lengths) {
         if shared > length.min(key.len() as u64) {

@@ -6,10 +6,12 @@ use crate::mutant::mutant;
 use crate::sessions::registry::SessionRegistry;
 use crate::types::cluster::ClusterSettings;
 use crate::types::ids::{
-    ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, ShardId, Term, UnixSeconds,
+    ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
+    UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::{Namespace, NamespaceList, PartScope};
+use crate::types::operation::KeyState;
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::User;
 
@@ -96,6 +98,27 @@ pub struct Block {
     pub keys: PackedKeys,
     /// The count of each key.
     pub counts: Vec<i64>,
+    /// The deadline of each key. Empty if no key has one.
+    pub deadlines: Vec<Option<UnixMillis>>,
+}
+
+impl Block {
+    /// Each key with its count and deadline.
+    pub fn rows(&self) -> impl Iterator<Item = (&[u8], KeyState)> {
+        let deadlines = self.deadlines.iter().copied().chain(std::iter::repeat(None));
+        let states = self.counts.iter().zip(deadlines).map(|(&count, deadline)| KeyState { count, deadline });
+        self.keys.iter().zip(states)
+    }
+
+    /// Adds a key.
+    pub fn push(&mut self, key: &[u8], state: KeyState) {
+        if state.deadline.is_some() || !self.deadlines.is_empty() {
+            self.deadlines.resize(self.counts.len(), None);
+            self.deadlines.push(state.deadline);
+        }
+        self.keys.push(key);
+        self.counts.push(state.count);
+    }
 }
 
 /// What the meta shard stores.

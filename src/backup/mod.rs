@@ -12,7 +12,7 @@
 //!
 //! # The file
 //!
-//! Later versions must read this format. They may add kinds of envelopes, such as blocks with deadlines. A reader refuses
+//! Later versions must read this format. They may add kinds of envelopes. A reader refuses
 //! a kind that it does not know, so it never restores a part of a backup unnoticed.
 //!
 //! ```text
@@ -32,6 +32,7 @@
 //! 5 names    list: name │ session │ option: progress │ option: input digest │ whether the input is complete
 //! 6 users    a `UserList` of schema/client.fbs
 //! 7 end      blocks │ keys
+//! 8 block    a block of which some keys have a deadline
 //!
 //! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
 //! ```

@@ -62,7 +62,8 @@ impl<R: Read> Reader<R> {
     pub fn next_item(&mut self) -> Result<Item, ReadError> {
         match self.envelopes.read()? {
             envelope::RANGE => self.range().map(Item::Range),
-            envelope::BLOCK => self.block().map(Item::Block),
+            envelope::BLOCK => self.block(false).map(Item::Block),
+            envelope::BLOCK_WITH_DEADLINES => self.block(true).map(Item::Block),
             envelope::CATALOG => self.catalog_and_end(),
             envelope::END => self.end(None),
             kind => Err(self.unexpected(kind)),
@@ -76,8 +77,9 @@ impl<R: Read> Reader<R> {
         Ok(range)
     }
 
-    fn block(&mut self) -> Result<Block, ReadError> {
-        let block = block::decode(&self.envelopes.content).map_err(|reason| self.envelopes.damaged(reason))?;
+    fn block(&mut self, has_deadlines: bool) -> Result<Block, ReadError> {
+        let block =
+            block::decode(&self.envelopes.content, has_deadlines).map_err(|reason| self.envelopes.damaged(reason))?;
         let seed = block.table.scope.namespace.routing_seed(self.header.routing_seed);
         let has_all =
             |hashes: &RangeInclusive<_>| block.keys.iter().all(|key| hashes.contains(&KeyHash::of(seed, key)));
@@ -140,7 +142,7 @@ impl<R: Read> Reader<R> {
 
     fn unexpected(&self, kind: u8) -> ReadError {
         match kind {
-            envelope::HEADER..=envelope::END => self.envelopes.damaged("an envelope is out of order"),
+            envelope::HEADER..=envelope::BLOCK_WITH_DEADLINES => self.envelopes.damaged("an envelope is out of order"),
             _ => ReadError::Newer,
         }
     }

@@ -15,7 +15,6 @@ use super::content::{Block, Catalog, Freshness, Range, Table};
 use super::summary::Summary;
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, NamespaceId};
-use crate::types::keys::PackedKeys;
 use crate::types::namespace::{Namespace, NamespaceList};
 use crate::types::update::Bounds;
 
@@ -123,12 +122,9 @@ impl<'a> Selection<'a> {
 impl Block {
     /// Keeps only the keys for which `keep` is true.
     pub fn retain(&mut self, keep: impl Fn(&[u8]) -> bool) {
-        let (mut keys, mut counts) = (PackedKeys::default(), Vec::new());
-        for (key, count) in self.keys.iter().zip(&self.counts).filter(|(key, _)| keep(key)) {
-            keys.push(key);
-            counts.push(*count);
-        }
-        (self.keys, self.counts) = (keys, counts);
+        let mut kept = Block { table: self.table, ..Block::default() };
+        self.rows().filter(|(key, _)| keep(key)).for_each(|(key, state)| kept.push(key, state));
+        *self = kept;
     }
 }
 

@@ -24,6 +24,8 @@ pub struct Summary {
     pub namespaces: NamespaceList,
     /// The number of keys in each table.
     pub tables: BTreeMap<Table, u64>,
+    /// The number of keys with a deadline in each table that has any.
+    pub deadlines: BTreeMap<Table, u64>,
     /// What the meta shard stored.
     pub catalog: Option<Catalog>,
     /// Its size and digest.
@@ -61,6 +63,10 @@ impl Summary {
                     let keys = block.keys.len() as u64;
                     summary.ranges.last_mut().expect("the reader refuses a block without a range").keys += keys;
                     *summary.tables.entry(block.table).or_default() += keys;
+                    if !block.deadlines.is_empty() {
+                        *summary.deadlines.entry(block.table).or_default() +=
+                            block.deadlines.iter().flatten().count() as u64;
+                    }
                     reader.require(summary.tables.len() <= TABLES_MAX, "there are too many tables")?;
                 }
                 Item::End(catalog, totals) => {

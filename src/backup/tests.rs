@@ -6,10 +6,12 @@ use super::envelope;
 use super::*;
 use crate::cluster::codec::Encode;
 use crate::types::ids::{
-    ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, Term, UnixSeconds,
+    ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, Term, UnixMillis,
+    UnixSeconds,
 };
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
 use crate::types::namespace::{Namespace, NamespaceList, PartScope, Periods};
+use crate::types::operation::KeyState;
 use crate::types::prng::Prng;
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::{Right, Rights, TokenHash, User};
@@ -18,6 +20,10 @@ const HEADER: Header = Header { cluster: ClusterId(u128::MAX - 7), routing_seed:
 const HALF: u64 = 1 << 63;
 
 type Counts = BTreeMap<(Table, Vec<u8>), i64>;
+
+fn lasting(count: i64) -> KeyState {
+    KeyState { count, deadline: None }
+}
 
 fn table(namespace: u32, cleared: u64) -> Table {
     Table { scope: PartScope { namespace: NamespaceId(namespace), ..PartScope::DEFAULT }, cleared: Revision(cleared) }
@@ -51,7 +57,7 @@ fn file(ranges: &[(Range, Counts)], catalog: Option<&Catalog>) -> Vec<u8> {
     for (range, counts) in ranges {
         writer.begin_range(range).unwrap();
         for ((table, key), count) in counts.iter().filter(|(key, _)| (range.first..=range.last).contains(&hash(key))) {
-            writer.add(*table, key, *count).unwrap();
+            writer.add(*table, key, lasting(*count)).unwrap();
         }
     }
     let totals = writer.finish(catalog).unwrap();
@@ -150,9 +156,36 @@ fn an_unknown_kind_of_envelope_is_refused() {
     let mut bytes = Vec::new();
     let mut envelopes = EnvelopeWriter::new(&mut bytes).unwrap();
     envelopes.write(envelope::HEADER, &HEADER.encode()).unwrap();
-    envelopes.write(envelope::END + 1, b"deadlines").unwrap();
+    envelopes.write(envelope::BLOCK_WITH_DEADLINES + 1, b"news").unwrap();
     envelopes.write(envelope::END, &[0, 0]).unwrap();
     assert!(matches!(Summary::read(&bytes[..]), Err(ReadError::Newer)));
+}
+
+#[test]
+fn deadlines_stay_with_their_keys_and_only_their_blocks_need_a_new_reader() {
+    let deadline = |number: u64| {
+        [None, Some(UnixMillis(DEADLINE_MILLIS_MAX - number))][usize::from(number % 3 == 1 && number < 99)]
+    };
+    let row =
+        |number: u64| (number.to_le_bytes().to_vec(), KeyState { count: number as i64, deadline: deadline(number) });
+    let mut rows: Vec<_> = (0..5_000).map(row).collect();
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, &HEADER).unwrap();
+    writer.begin_range(&range(0, u64::MAX, freshness(1, 1))).unwrap();
+    rows.iter().for_each(|(key, state)| writer.add(Table::default(), key, *state).unwrap());
+    writer.finish(None).unwrap();
+    assert_eq!(Summary::read(&bytes[..]).unwrap().deadlines[&Table::default()], 33);
+
+    let (mut reader, mut read, mut have_deadlines) = (Reader::new(&bytes[..]).unwrap(), Vec::new(), Vec::new());
+    reader.next_item().unwrap();
+    while let Item::Block(mut block) = reader.next_item().unwrap() {
+        have_deadlines.push(!block.deadlines.is_empty());
+        block.retain(|key| key[0] % 2 == 0);
+        read.extend(block.rows().map(|(key, state)| (key.to_vec(), state)));
+    }
+    rows.retain(|(key, _)| key[0] % 2 == 0);
+    read.sort_by_key(|(_, state)| state.count);
+    assert!(read == rows && have_deadlines == [true, false]);
 }
 
 #[test]
@@ -160,7 +193,7 @@ fn a_key_outside_its_range_is_refused() {
     let mut bytes = Vec::new();
     let mut writer = Writer::new(&mut bytes, &HEADER).unwrap();
     writer.begin_range(&range(0, 9, freshness(1, 1))).unwrap();
-    writer.add(Table::default(), b"key", 1).unwrap();
+    writer.add(Table::default(), b"key", lasting(1)).unwrap();
     writer.finish(None).unwrap();
     assert!(matches!(Summary::read(&bytes[..]), Err(ReadError::Damaged { reason: "a key is outside its range", .. })));
 }
@@ -174,7 +207,7 @@ fn a_numbered_key_of_a_billion_takes_less_than_nine_bytes_with_its_count() {
     let rows: Vec<_> = (0..keys).map(&mut row).collect();
     let mut writer = Writer::new(std::io::sink(), &HEADER).unwrap();
     writer.begin_range(&range(0, u64::MAX, freshness(1, 1))).unwrap();
-    rows.iter().for_each(|((table, key), count)| writer.add(*table, key, *count).unwrap());
+    rows.iter().for_each(|((table, key), count)| writer.add(*table, key, lasting(*count)).unwrap());
     let bytes = writer.finish(None).unwrap().bytes;
     assert!(bytes < 9 * keys, "{bytes} bytes");
 }

@@ -83,7 +83,12 @@ impl Walk {
         let is_new = self.range.replace((first, last)).is_none();
         let range = is_new.then(|| Range { first, last, shard: reply.shard, freshness, ..Range::default() });
         let scope = PartScope { namespace: request.table.0, periods: reply.periods, period: request.table.1 };
-        let block = Block { table: Table { scope, cleared: reply.cleared }, keys: reply.keys, counts: reply.counts };
+        let block = Block {
+            table: Table { scope, cleared: reply.cleared },
+            keys: reply.keys,
+            counts: reply.counts,
+            deadlines: reply.deadlines,
+        };
 
         let next_table = reply.next_table.filter(|next| self.tables.contains(next));
         self.next_table = self.next_table.into_iter().chain(next_table).min();

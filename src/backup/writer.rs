@@ -6,6 +6,7 @@ use super::block::{self, BLOCK_KEY_BYTES_MAX, BLOCK_KEYS_MAX};
 use super::content::{Block, Catalog, Header, Range, Table, Totals};
 use super::envelope::{self, EnvelopeWriter};
 use crate::cluster::codec::Encode;
+use crate::types::operation::KeyState;
 use crate::wire::calls::Payload;
 use crate::wire::calls::users::UserList;
 
@@ -42,7 +43,7 @@ impl<W: Write> Writer<W> {
     ///
     /// # Panics
     /// If no range was begun.
-    pub fn add(&mut self, table: Table, key: &[u8], count: i64) -> io::Result<()> {
+    pub fn add(&mut self, table: Table, key: &[u8], state: KeyState) -> io::Result<()> {
         assert!(self.has_range, "every key belongs to a range");
         let keys = &self.block.keys;
         let is_full = keys.len() == BLOCK_KEYS_MAX || keys.bytes.len() + key.len() > BLOCK_KEY_BYTES_MAX;
@@ -50,8 +51,7 @@ impl<W: Write> Writer<W> {
             self.write_block()?;
             self.block.table = table;
         }
-        self.block.keys.push(key);
-        self.block.counts.push(count);
+        self.block.push(key, state);
         Ok(())
     }
 
@@ -82,6 +82,9 @@ impl<W: Write> Writer<W> {
         self.block.keys.bytes.clear();
         self.block.keys.ends.clear();
         self.block.counts.clear();
-        self.envelopes.write(envelope::BLOCK, &self.encoded)
+        // A file without deadlines stays readable for versions that know none.
+        let kind = if self.block.deadlines.is_empty() { envelope::BLOCK } else { envelope::BLOCK_WITH_DEADLINES };
+        self.block.deadlines.clear();
+        self.envelopes.write(kind, &self.encoded)
     }
 }

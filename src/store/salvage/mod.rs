@@ -35,6 +35,7 @@ use crate::types::ids::{EntryId, KeyHash, Lsn, ReplicaId, ShardId};
 use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
+use crate::types::operation::KeyState;
 use crate::wal::tolerant::{Found, LogDamage, TolerantLog};
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, Record, WalConfig, WalIdentity};
 use catalog::CatalogSources;
@@ -169,7 +170,7 @@ impl<W: Write> Salvage<W> {
             let scope = PartScope { namespace, periods: table.periods, period };
             let name = Table { scope, cleared: namespaces.cleared(namespace).unwrap_or_default() };
             for counter in table.counters.counters_in(first..=last) {
-                self.writer.add(name, counter.key, counter.count)?;
+                self.writer.add(name, counter.key, KeyState { count: counter.count, deadline: counter.deadline })?;
             }
             keys += table.counters.len();
         }

@@ -2,12 +2,14 @@
 
 mod backups;
 mod columns;
+mod expiry;
 mod nodes;
 mod scope;
 mod users;
 
 pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
+pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use scope::{At, NamespaceCommand, ScopeArgs};
 pub use users::UserCommand;
@@ -147,6 +149,10 @@ pub enum Command {
         /// Instead of refusing, stop at the lowest or highest count
         #[arg(long)]
         saturate: bool,
+        /// If the key has no TTL, it expires after this time: seconds, or 500ms, 90s, 1h, 30d. With --max, this is a
+        /// rate limit
+        #[arg(long, value_name = "TIME", value_parser = expiry::parse_ttl, conflicts_with = "saturate")]
+        ttl: Option<Duration>,
         /// KEY is in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,
@@ -186,17 +192,28 @@ pub enum Command {
     },
     /// Set the count of KEY to COUNT
     ///
-    /// It reads the count and adds the difference, unless the count has changed meanwhile; then it begins again.
+    /// Without --ttl, the key keeps its TTL, if it has one.
     Set {
         /// The key
         key: OsString,
         /// Its new count
         #[arg(allow_negative_numbers = true)]
         count: i64,
+        /// The key expires after this time: seconds, or 500ms, 90s, 1h, 30d
+        #[arg(long, value_name = "TIME", value_parser = expiry::parse_ttl)]
+        ttl: Option<Duration>,
         /// KEY is in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,
     },
+    /// Make KEY expire after TIME, or never, and print its TTL
+    ///
+    /// An expired key is deleted. If KEY does not exist, the exit code is 4. Keys in a namespace that resets have no TTL.
+    Expire(ExpireArgs),
+    /// Print in how many seconds KEY expires, rounded up; or `never`, or `missing`
+    ///
+    /// JSON has the count, and "ttl_millis", which is null if the key has no TTL.
+    Ttl(TtlArgs),
     /// Delete keys, and print what each had counted; 0 for a key that does not exist (JSON: "found" is false)
     ///
     /// A deleted key that is counted again starts at 0.
@@ -268,7 +285,8 @@ pub enum Command {
     /// Write all keys and their counts, one line per key
     ///
     /// The result is a consistent snapshot of each shard; the index of its last log entry goes to standard error.
-    /// Increments may continue meanwhile. With -o json, each line is an object.
+    /// Increments may continue meanwhile. With -o json, each line is an object. Only JSON has the deadlines of keys
+    /// that expire, as "expires_at_millis".
     Export(ExportArgs),
     /// Add the counts in a file of keys and counts: an export, a table, or JSON
     ///
@@ -280,6 +298,8 @@ pub enum Command {
     /// can be read in several ways, it is refused and its columns are listed: choose them with --key-column and
     /// --count-column. Counts are whole numbers without thousands separators: 1,200 is refused, because in some countries
     /// it means 1.2.
+    ///
+    /// In JSON, "expires_at_millis" is the deadline of a key that the row creates. If it has passed, the row adds nothing.
     ///
     /// Each count is added exactly once. If an import is interrupted, run it again, and it resumes. Importing the same
     /// columns of the same file again adds nothing, unless you name another --session. Another file, or other columns,
@@ -460,7 +480,8 @@ pub struct CountArgs {
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct ExportArgs {
-    /// Write all namespaces with their periods to the folder FILE, as CSV with checksums, for `dkc import --all`
+    /// Write all namespaces with their periods to the folder FILE, with checksums, for `dkc import --all`. The
+    /// files are CSV, or JSON lines if keys expire
     #[arg(long, conflicts_with = "bom", requires = "file")]
     pub all: bool,
     /// Start with a byte order mark; without it, Excel shows "café" in CSV as "cafÃ©"

@@ -126,8 +126,8 @@ fn write_keys(
             writer.begin_range(&range)?;
         }
         let block = step.block;
-        for (key, count) in block.keys.iter().zip(&block.counts) {
-            writer.add(block.table, key, *count)?;
+        for (key, state) in block.rows() {
+            writer.add(block.table, key, state)?;
         }
         periods.extend(Some(block.table.scope).filter(|scope| scope.periods.is_some()));
         keys += block.keys.len() as u64;

@@ -14,9 +14,10 @@ mod spool;
 use crate::args::{ExportArgs, Format};
 use crate::commands::namespace;
 use crate::output::atomic_file::{AtomicFile, is_standard_output};
+use crate::output::backups::counted;
 use crate::output::keys::escape;
 use crate::output::spreadsheet::tsv_key;
-use crate::output::{Row, write_line};
+use crate::output::write_line;
 use crate::requests::periods::in_one_period;
 use crate::requests::scan::{self, Shards};
 use crate::warn;
@@ -24,6 +25,7 @@ use anyhow::{Context, anyhow};
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
 use dkc::types::ids::{Index, ShardId};
+use dkc::types::operation::KeyState;
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressStyle};
 use sort::Sorter;
 use spool::Spool;
@@ -57,10 +59,10 @@ impl RowFormat {
         if format == Format::Text && is_table { RowFormat::Tsv } else { RowFormat::Standard(format) }
     }
 
-    fn write(self, out: &mut impl Write, key: &[u8], count: i64) -> io::Result<()> {
+    fn write(self, out: &mut impl Write, key: &[u8], state: KeyState) -> io::Result<()> {
         match self {
-            RowFormat::Standard(format) => write_line(out, format, &Row { key, count: Some(count) }),
-            RowFormat::Tsv => writeln!(out, "{}\t{count}", tsv_key(key)),
+            RowFormat::Standard(format) => write_line(out, format, key, state),
+            RowFormat::Tsv => writeln!(out, "{}\t{}", tsv_key(key), state.count),
         }
     }
 }
@@ -70,7 +72,13 @@ impl RowFormat {
 /// # Errors
 /// Those of the cluster and of the output. An incomplete file is removed.
 pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<u8> {
-    in_one_period(client, |client| write(client, format, args))?;
+    let written = in_one_period(client, |client| write(client, format, args))?;
+    if written.deadlines_left_out > 0 {
+        let keys = counted(written.deadlines_left_out, "key");
+        warn(&format!(
+            "the deadlines of {keys} are left out, so they would not expire after an import; -o json, --all and `dkc backup` keep them"
+        ));
+    }
     if client.scope() == Scope::default() {
         let others = namespace::names(client);
         if !others.is_empty() {
@@ -81,11 +89,18 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> any
     Ok(0)
 }
 
-/// Exports the selected counters. Returns the number of keys.
+/// What an export has written.
+pub(crate) struct Written {
+    pub(crate) keys: u64,
+    /// The number of keys with a deadline, if the format has none.
+    pub(crate) deadlines_left_out: u64,
+}
+
+/// Exports the selected counters.
 ///
 /// # Errors
 /// As for [`run`].
-pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<u64> {
+pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<Written> {
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
     let shards = Shards::all(client)?;
@@ -102,7 +117,8 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let time = HumanDuration(started.elapsed());
     let unit = if exported.keys == 1 { "key" } else { "keys" };
     warn(&format!("{} {unit} exported in {time}: {}", HumanCount(exported.keys), at.join(", ")));
-    Ok(exported.keys)
+    let has_deadlines = matches!(format, RowFormat::Standard(Format::Json));
+    Ok(Written { keys: exported.keys, deadlines_left_out: if has_deadlines { 0 } else { exported.deadlines } })
 }
 
 /// Prints the keys that begin with `prefix`. Returns the exit code.
@@ -142,6 +158,8 @@ struct Export<'a> {
 /// What was exported.
 struct Exported {
     keys: u64,
+    /// How many of them have a deadline.
+    deadlines: u64,
     /// The applied index of each shard's counts.
     indexes: Vec<(ShardId, Index)>,
 }
@@ -190,7 +208,7 @@ impl Export<'_> {
         if self.is_sorted {
             let mut sorter = Sorter::new();
             let exported = self.scan(&mut sorter)?;
-            sorter.finish(|key, count| format.write(&mut out, key, count))?;
+            sorter.finish(|key, state| format.write(&mut out, key, state))?;
             out.flush()?;
             return Ok(exported);
         }
@@ -202,21 +220,23 @@ impl Export<'_> {
 
     /// Scans all shards, and gives each key with its count to `rows`.
     fn scan(&mut self, rows: &mut impl RowSink) -> anyhow::Result<Exported> {
-        let mut exported = Exported { keys: 0, indexes: Vec::new() };
+        let mut exported = Exported { keys: 0, deadlines: 0, indexes: Vec::new() };
         while let Some(shard) = self.shards.current() {
             self.progress.set_length((exported.indexes.len() + self.shards.len()) as u64);
             rows.begin_shard()?;
-            let mut keys = None;
-            match self.scan_shard(shard, exported.keys, &mut keys, rows) {
+            let mut tally = None;
+            match self.scan_shard(shard, exported.keys, &mut tally, rows) {
                 Ok(index) => {
-                    exported.keys += keys.unwrap_or(0);
+                    let (keys, deadlines) = tally.unwrap_or_default();
+                    exported.keys += keys;
+                    exported.deadlines += deadlines;
                     exported.indexes.push((shard, index));
                     self.shards.advance();
                     self.progress.inc(1);
                 }
                 Err(error) if !self.shards.retry(self.client, &error) => return Err(error),
                 // It was split before its turn.
-                Err(_) if keys.is_none() => {}
+                Err(_) if tally.is_none() => {}
                 Err(error) => {
                     if !rows.take_back_shard()? {
                         let text =
@@ -231,18 +251,19 @@ impl Export<'_> {
     }
 
     /// Scans one shard, and returns the applied index of its counts. `before` is the number of keys in earlier shards.
-    /// `keys` counts its own keys, from the first piece on.
+    /// `tally` counts its own keys and their deadlines, from the first piece on.
     fn scan_shard(
         &mut self,
         shard: ShardId,
         before: u64,
-        keys: &mut Option<u64>,
+        tally: &mut Option<(u64, u64)>,
         rows: &mut impl RowSink,
     ) -> anyhow::Result<Index> {
         let progress = &self.progress;
         scan::read(self.client, shard, &self.prefix, |_, found| {
-            found.iter().try_for_each(|(key, count)| rows.add(key, *count))?;
-            let keys = keys.get_or_insert(0);
+            found.iter().try_for_each(|(key, state)| rows.add(key, *state))?;
+            let (keys, deadlines) = tally.get_or_insert_default();
+            *deadlines += found.iter().filter(|(_, state)| state.deadline.is_some()).count() as u64;
             *keys += found.len() as u64;
             progress.set_message(format!("{} keys", HumanCount(before + *keys)));
             Ok(())
@@ -254,7 +275,7 @@ impl Export<'_> {
 trait RowSink {
     /// The next rows are those of another shard.
     fn begin_shard(&mut self) -> io::Result<()>;
-    fn add(&mut self, key: &[u8], count: i64) -> io::Result<()>;
+    fn add(&mut self, key: &[u8], state: KeyState) -> io::Result<()>;
     /// Drops the rows of this shard. Returns false if that is not possible.
     fn take_back_shard(&mut self) -> io::Result<bool>;
 }
@@ -265,8 +286,8 @@ impl RowSink for Sorter {
         Ok(())
     }
 
-    fn add(&mut self, key: &[u8], count: i64) -> io::Result<()> {
-        self.push(key, count)
+    fn add(&mut self, key: &[u8], state: KeyState) -> io::Result<()> {
+        self.push(key, state)
     }
 
     fn take_back_shard(&mut self) -> io::Result<bool> {
@@ -296,9 +317,9 @@ impl<W: Write> RowSink for RowWriter<'_, W> {
         Ok(())
     }
 
-    fn add(&mut self, key: &[u8], count: i64) -> io::Result<()> {
+    fn add(&mut self, key: &[u8], state: KeyState) -> io::Result<()> {
         self.has_rows = true;
-        self.format.write(&mut self.out, key, count)
+        self.format.write(&mut self.out, key, state)
     }
 
     fn take_back_shard(&mut self) -> io::Result<bool> {

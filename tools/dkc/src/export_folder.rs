@@ -67,7 +67,7 @@ struct FolderExport<'a> {
 impl FolderExport<'_> {
     /// Writes the present period of a namespace, and its kept periods that have keys.
     fn add_namespace(&mut self, client: &mut Client, namespace: &Namespace) -> anyhow::Result<()> {
-        let table = |period| Table { namespace: Some(namespace.clone()), period };
+        let table = |period| Table { namespace: Some(namespace.clone()), period, is_json: false };
         let Some(retention) = Retention::of(client, namespace)? else {
             return in_scope(client, namespace.scope(), |client| self.add(client, table(None)));
         };
@@ -81,21 +81,30 @@ impl FolderExport<'_> {
         }
         if self.files.len() == files_before {
             // All periods have expired meanwhile. An empty file carries the settings of the namespace.
-            let path = self.folder.join(manifest::file_name(files_before));
+            let table = table(Some(retention.periods.start(retention.present)));
+            let path = self.folder.join(table.file_name(files_before));
             write_atomically(&path, "").with_context(|| format!("{} was not written", path.display()))?;
-            self.record(table(Some(retention.periods.start(retention.present))), &path, 0)?;
+            self.record(table, &path, 0)?;
         }
         Ok(())
     }
 
-    /// Writes the selected counters to the next file.
-    fn add(&mut self, client: &mut Client, table: Table) -> anyhow::Result<()> {
-        let name = manifest::file_name(self.files.len());
-        warn(&format!("{name}: {}", table.description()));
-        let path = self.folder.join(name);
-        let args = ExportArgs { file: Some(path.clone()), output: Some(Format::Csv), ..self.args.clone() };
-        let rows = export::write(client, Format::Csv, &args)?;
-        self.record(table, &path, rows)
+    /// Writes the selected counters to the next file: as CSV, or as JSON if they have deadlines.
+    fn add(&mut self, client: &mut Client, mut table: Table) -> anyhow::Result<()> {
+        table.is_json = table.period.is_none() && client.top_k(1)?.expiring > 0;
+        loop {
+            let name = table.file_name(self.files.len());
+            warn(&format!("{name}: {}", table.description()));
+            let (path, format) = (self.folder.join(name), if table.is_json { Format::Json } else { Format::Csv });
+            let args = ExportArgs { file: Some(path.clone()), output: Some(format), ..self.args.clone() };
+            let written = export::write(client, format, &args)?;
+            if written.deadlines_left_out == 0 {
+                return self.record(table, &path, written.keys);
+            }
+            // The first deadlines were set a moment ago.
+            fs::remove_file(&path).with_context(|| path.display().to_string())?;
+            table.is_json = true;
+        }
     }
 
     fn record(&mut self, table: Table, path: &Path, rows: u64) -> anyhow::Result<()> {

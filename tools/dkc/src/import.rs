@@ -13,7 +13,7 @@ use crate::input::records::{Findings, ReadError, ReadOptions, read};
 use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
 use crate::input::source::{PausableReader, Source, shown};
 use crate::interrupt::Interrupt;
-use crate::output::{Row, write_line};
+use crate::output::write_line;
 use crate::requests::periods::{advise_absolute_time, in_scope};
 use crate::{EXIT_OTHER, warn};
 use anyhow::{Context, bail, ensure};
@@ -21,6 +21,7 @@ use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Named, Op};
 use dkc::types::ids::Sequence;
+use dkc::types::operation::KeyState;
 use indicatif::HumanCount;
 use std::cell::RefCell;
 use std::fs::File;
@@ -196,8 +197,12 @@ struct Shown<W> {
 
 impl<W: Write> Sink for Shown<W> {
     fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped> {
+        self.add_row(key, KeyState { count: delta, deadline: None })
+    }
+
+    fn add_row(&mut self, key: &[u8], row: KeyState) -> Result<(), Stopped> {
         self.rows += 1;
-        self.result = write_line(&mut self.out, self.format, &Row { key, count: Some(delta) });
+        self.result = write_line(&mut self.out, self.format, key, row);
         if self.result.is_ok() { Ok(()) } else { Err(Stopped) }
     }
 }
@@ -359,6 +364,11 @@ impl<S: Sink> Sink for Shared<'_, S> {
     #[inline]
     fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped> {
         self.0.borrow_mut().add(key, delta)
+    }
+
+    #[inline]
+    fn add_row(&mut self, key: &[u8], row: KeyState) -> Result<(), Stopped> {
+        self.0.borrow_mut().add_row(key, row)
     }
 
     fn begin_line(&mut self, line: InputPosition) {

@@ -21,15 +21,16 @@ mod output;
 mod requests;
 mod restore;
 
-use args::{Args, Command, Format, SessionCommand, UsageError};
+use args::{Args, Command, ExpireArgs, Format, SessionCommand, TtlArgs, UsageError};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use commands::{change, cluster, namespace, operator, resolve, session, status, user};
-use dkc::client::ClientError;
+use commands::{change, cluster, expiry, namespace, operator, resolve, session, status, user};
 use dkc::client::blocking::{Client, survey_with};
+use dkc::client::{ClientError, TimeToLive};
 use dkc::types::error::ErrorCode;
 use dkc::types::totals::Totals;
+use dkc::types::update::Update;
 use dkc_cli::args;
 use indicatif::HumanCount;
 use interactive::{batch, prompt, usage};
@@ -128,22 +129,23 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
         keys.iter().map(|key| keys::from_argument(key, escaped)).collect()
     };
     match command {
-        Command::Incr { key, delta, min, max, saturate, escaped } => {
+        Command::Incr { key, delta, min, max, saturate, ttl, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
             let update = change::update_of(*min, *max, *saturate, *delta)?;
-            match change::increment(client, &key, *delta, update).map_err(not_applied)? {
-                Ok(count) => output::write_one(&mut out, format, &Row { key: &key, count: Some(count) })?,
-                Err(at_limit) => {
-                    // The exit code has to say that it was refused, even if nobody reads the output.
-                    let _ = at_limit.report(&mut out, format, &key).and_then(|()| out.flush());
-                    return Ok(EXIT_REFUSED);
-                }
-            }
+            return increment(client, &mut out, format, (&key, *delta), update, *ttl);
         }
-        Command::Set { key, count, escaped } => {
+        Command::Set { key, count, ttl, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
-            change::set(client, &key, *count, namespace::bounds())?;
-            output::write_one(&mut out, format, &Row { key: &key, count: Some(*count) })?;
+            change::set(client, &key, *count, *ttl)?;
+            expiry::write_count(&mut out, format, &key, TimeToLive { count: *count, time_left: *ttl })?;
+        }
+        Command::Expire(ExpireArgs { key, lifetime, escaped }) => {
+            let key = keys::from_argument(key, *escaped)?;
+            expiry::write_ttl(&mut out, format, &key, Some(expiry::expire(client, &key, lifetime.0)?))?;
+        }
+        Command::Ttl(TtlArgs { key, escaped }) => {
+            let key = keys::from_argument(key, *escaped)?;
+            expiry::write_ttl(&mut out, format, &key, client.ttl(&key)?)?;
         }
         Command::Delete { prefix: Some(prefix), escaped, all_periods, .. } => {
             change::delete_prefix(client, &keys::from_argument(prefix, *escaped)?, *all_periods)?;
@@ -232,6 +234,32 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
             return inspect::run(format, what);
         }
         Command::Status { details, .. } => return print_status(client, &mut out, format, *details),
+    }
+    out.flush()?;
+    Ok(0)
+}
+
+/// Sends the increment of `incr`, and prints the result. Returns the exit code.
+fn increment(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    (key, delta): (&[u8], i64),
+    update: Update,
+    ttl: Option<Duration>,
+) -> anyhow::Result<u8> {
+    let lasting = |count| TimeToLive { count, time_left: None };
+    let result = match ttl {
+        Some(ttl) => expiry::increment(client, key, delta, update, ttl),
+        None => change::increment(client, key, delta, update).map(|result| result.map(lasting)),
+    };
+    match result.map_err(not_applied)? {
+        Ok(state) => expiry::write_count(out, format, key, state)?,
+        Err(at_limit) => {
+            // The exit code has to say that it was refused, even if nobody reads the output.
+            let _ = at_limit.report(out, format, key).and_then(|()| out.flush());
+            return Ok(EXIT_REFUSED);
+        }
     }
     out.flush()?;
     Ok(0)

@@ -16,12 +16,16 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
+use dkc::types::operation::KeyState;
 use dkc::wire::client::{Resolution, ResolvedPart};
 use keys::escape;
 use serde_json::{Value, json};
 use spreadsheet::csv_key;
 use std::io::{self, Write};
 use terminal::JsonEscaper;
+
+/// The field of a JSON object with the deadline of its key, in milliseconds since 1970.
+pub(crate) const DEADLINE_FIELD: &str = "expires_at_millis";
 
 /// A key and its count; `None` if it does not exist.
 pub(crate) struct Row<'a> {
@@ -55,12 +59,19 @@ pub(crate) fn write_one_or_many(out: &mut impl Write, format: Format, rows: &[Ro
     }
 }
 
-/// Prints a key and its count as one of many lines.
-pub(crate) fn write_line(out: &mut impl Write, format: Format, row: &Row<'_>) -> io::Result<()> {
+/// Prints a key and its count as one of many lines. Only JSON has its deadline.
+pub(crate) fn write_line(out: &mut impl Write, format: Format, key: &[u8], state: KeyState) -> io::Result<()> {
+    let row = Row { key, count: Some(state.count) };
     match format {
-        Format::Text => write_text(out, row),
-        Format::Json => writeln!(JsonEscaper::new(out, format), "{}", json_of(row)),
-        Format::Csv => write_csv(out, row),
+        Format::Text => write_text(out, &row),
+        Format::Json => {
+            let mut object = json_of(&row);
+            if let Some(deadline) = state.deadline {
+                object[DEADLINE_FIELD] = json!(deadline.0);
+            }
+            writeln!(JsonEscaper::new(out, format), "{object}")
+        }
+        Format::Csv => write_csv(out, &row),
     }
 }
 
@@ -72,7 +83,7 @@ fn write_csv(out: &mut impl Write, row: &Row<'_>) -> io::Result<()> {
     writeln!(out, "{},{}", csv_key(row.key), row.count.unwrap_or(0))
 }
 
-fn json_of(row: &Row<'_>) -> Value {
+pub(crate) fn json_of(row: &Row<'_>) -> Value {
     let mut object = json!({"count": row.count.unwrap_or(0), "found": row.count.is_some()});
     add_bytes(&mut object, "key", row.key);
     object

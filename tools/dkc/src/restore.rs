@@ -184,6 +184,9 @@ impl Restore<'_> {
         backups::warn_of_names_in_doubt(&names);
         let (keys, names) = (counted(sender.keys, "key"), counted(names.len() as u64, "session name"));
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
+        if self.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
+            warn("keys keep their deadlines; a key whose deadline has passed is in that number, but was not added");
+        }
         if sender.overflows > 0 {
             warn(&format!("{} not changed: the sum would overflow", counted(sender.overflows, "key")));
             return Ok(EXIT_REFUSED);

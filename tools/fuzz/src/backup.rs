@@ -9,8 +9,9 @@ use dkc::backup::{
     Catalog, EnvelopeWriter, Header, Item, Range, ReadError, Reader, Selection, SourceId, Summary, Table, Writer,
 };
 use dkc::cluster::codec::Encode;
-use dkc::types::ids::{KeyHash, NamespaceId, SessionId};
+use dkc::types::ids::{KeyHash, NamespaceId, SessionId, UnixMillis};
 use dkc::types::namespace::Namespace;
+use dkc::types::operation::KeyState;
 use dkc::types::session::SavedName;
 
 use crate::allocator::peak_of;
@@ -23,7 +24,7 @@ const SEALED: u8 = 1;
 /// Memory for checking a file, whatever lengths it claims: a few envelopes.
 const MEMORY_BYTES_MAX: usize = 24 << 20;
 
-type Row = (Table, Vec<u8>, i64);
+type Row = (Table, Vec<u8>, i64, Option<UnixMillis>);
 
 /// All that a file holds. The keys of each range are sorted.
 #[derive(Debug, PartialEq, Eq)]
@@ -94,7 +95,7 @@ fn read(file: &[u8]) -> Result<Content, ReadError> {
         match reader.next_item()? {
             Item::Range(range) => ranges.push((range, Vec::new())),
             Item::Block(block) => {
-                let rows = block.keys.iter().zip(&block.counts).map(|(key, count)| (block.table, key.to_vec(), *count));
+                let rows = block.rows().map(|(key, state)| (block.table, key.to_vec(), state.count, state.deadline));
                 ranges.last_mut().expect("a block has a range").1.extend(rows);
             }
             Item::End(catalog, _) => {
@@ -112,8 +113,9 @@ fn write(content: &Content, fault: Fault) -> Vec<u8> {
         let mut writer = Writer::new(&mut file, &content.header)?;
         for (range, rows) in &content.ranges {
             writer.begin_range(range)?;
-            for (table, key, count) in rows {
-                writer.add(*table, key, if fault.is_planted() { count.wrapping_abs() } else { *count })?;
+            for (table, key, count, deadline) in rows {
+                let count = if fault.is_planted() { count.wrapping_abs() } else { *count };
+                writer.add(*table, key, KeyState { count, deadline: *deadline })?;
             }
         }
         writer.finish(content.catalog.as_deref())
@@ -131,14 +133,17 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let catalog = Catalog { last_namespace: views.id, namespaces: vec![views], names, ..Catalog::default() };
     // The default table, and two keys: "ab" with 1, and "ac" with -2.
     let block = [&[0; 28][..], &[2, 0, 0, 0], &[0, 1, 0, 0], &[2, 2, 0, 0], &[2, 3], &[0; 14], b"abc"].concat();
+    // "ad" with 1, and a deadline.
+    let expiring = [&[0; 28][..], &[1, 0, 0, 0], &[0, 0], &[2, 0], &[2], &[0; 7], &[9; 6], b"ad"].concat();
     let envelopes = [
         (1, header.encode()),
         (2, range.encode()),
         (3, block),
+        (8, expiring),
         (2, Range { first: KeyHash(1 << 63), ..range }.encode()),
         (4, catalog.encode()),
         (5, catalog.names.encode()),
-        (7, vec![1, 2]),
+        (7, vec![2, 3]),
     ];
     let framed =
         |(kind, content): &(u8, Vec<u8>)| [&[*kind], &(content.len() as u16).to_le_bytes()[..], content].concat();

@@ -1,6 +1,7 @@
 //! Commands that change counts in other ways than by adding: bounds, `set` and `delete`.
 
 use crate::args::{Format, UsageError};
+use crate::commands::expiry::{TTL_FIELD, whole_seconds};
 use crate::commands::namespace;
 use crate::output::{Row, add_bytes};
 use crate::requests;
@@ -18,6 +19,7 @@ use indicatif::HumanCount;
 use jiff::Timestamp;
 use serde_json::json;
 use std::io::{self, Write};
+use std::time::Duration;
 
 /// How often `set` reads the count again because somebody else has changed it meanwhile.
 const ATTEMPTS_MAX: u32 = 1_000;
@@ -30,22 +32,33 @@ pub(crate) struct AtLimit {
     bound: Bounds,
     /// The end of the period.
     resets_at: Option<Timestamp>,
+    /// The time until the key expires.
+    time_left: Option<Duration>,
 }
 
 impl AtLimit {
-    fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit) -> AtLimit {
+    pub(crate) fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit) -> AtLimit {
         let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
         let resets_at = resets_at.and_then(|end| Timestamp::from_second(end.0.try_into().ok()?).ok());
         AtLimit {
             count,
             bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
             resets_at,
+            time_left: None,
         }
+    }
+
+    pub(crate) fn expiring_in(self, time_left: Option<Duration>) -> AtLimit {
+        AtLimit { time_left, ..self }
     }
 
     /// Says why on standard error. Only JSON is printed as well: a script would take a bare number for the new count.
     pub(crate) fn report(&self, out: &mut impl Write, format: Format, key: &[u8]) -> io::Result<()> {
-        let end = self.resets_at.map_or(String::new(), |end| format!("; the period ends at {end}"));
+        let end = match (self.resets_at, self.time_left) {
+            (Some(end), _) => format!("; the period ends at {end}"),
+            (None, Some(left)) => format!("; it expires in {} s", whole_seconds(left)),
+            (None, None) => String::new(),
+        };
         warn(&(Limit { bounds: self.bound, resets_at: None }.explain(self.count) + &end));
         if format != Format::Json {
             return Ok(());
@@ -58,6 +71,9 @@ impl AtLimit {
         }
         if let Some(end) = self.resets_at {
             object["resets_at"] = json!(end.to_string());
+        }
+        if let Some(left) = self.time_left {
+            object[TTL_FIELD] = json!(left.as_millis());
         }
         writeln!(out, "{object}")
     }
@@ -110,15 +126,21 @@ pub(crate) fn increment(
     }
 }
 
-/// Sets a count, however it changes meanwhile.
+/// Sets a count, and with `ttl` also the TTL. Without, it reads the count and adds the difference, until the count has not
+/// changed in between. That keeps the TTL, and works below format level 6.
 ///
 /// # Errors
 /// Those of the cluster; also if the count is not within the bounds, or changes all the time.
-pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, bounds: Bounds) -> anyhow::Result<()> {
+pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, ttl: Option<Duration>) -> anyhow::Result<()> {
+    let bounds = namespace::bounds();
     if !bounds.contains(count) {
         let (side, bound) = if count < bounds.minimum { ("least", bounds.minimum) } else { ("most", bounds.maximum) };
         let text = format!("the namespace allows counts of at {side} {bound}; `dkc namespace set` changes that");
         return Err(ClientError::Refused { code: ErrorCode::OutOfBounds, text }.into());
+    }
+    if ttl.is_some() {
+        client.set(key, count, ttl)?;
+        return Ok(());
     }
     for _ in 0..ATTEMPTS_MAX {
         let before = client.get(&[key])?.into_iter().next().flatten().unwrap_or(0);

@@ -2,6 +2,7 @@
 
 pub(crate) mod change;
 pub(crate) mod cluster;
+pub(crate) mod expiry;
 pub(crate) mod namespace;
 mod open_nodes;
 pub(crate) mod operator;

@@ -1,5 +1,7 @@
 //! External merge sort, for more keys than fit in memory: sorted runs in a temporary file, merged at the end.
 
+use dkc::types::ids::UnixMillis;
+use dkc::types::operation::KeyState;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
@@ -11,8 +13,8 @@ use std::os::unix::fs::FileExt;
 const RUN_BYTES: usize = 64 << 20;
 /// Bytes per read of a run.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes before each key in the file: its length and its count.
-const HEAD_BYTES: usize = 4 + 8;
+/// Bytes before each key in the file: its length, its count, and its deadline or 0.
+const HEAD_BYTES: usize = 4 + 8 + 8;
 
 /// Accepts keys with their counts in any order, and returns them sorted by key, byte by byte.
 pub(super) struct Sorter {
@@ -38,7 +40,17 @@ struct Mark {
 struct Entry {
     start: u32,
     length: u32,
-    count: i64,
+    row: StoredRow,
+}
+
+/// A count and a deadline, or 0 for none.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct StoredRow(i64, u64);
+
+impl StoredRow {
+    fn state(self) -> KeyState {
+        KeyState { count: self.0, deadline: (self.1 > 0).then_some(UnixMillis(self.1)) }
+    }
 }
 
 impl Sorter {
@@ -52,11 +64,12 @@ impl Sorter {
 
     /// # Errors
     /// The temporary file cannot be written.
-    pub(super) fn push(&mut self, key: &[u8], count: i64) -> io::Result<()> {
+    pub(super) fn push(&mut self, key: &[u8], state: KeyState) -> io::Result<()> {
         if self.keys.len() + self.entries.len() * size_of::<Entry>() >= self.run_bytes {
             self.write_run()?;
         }
-        self.entries.push(Entry { start: self.keys.len() as u32, length: key.len() as u32, count });
+        let row = StoredRow(state.count, state.deadline.map_or(0, |deadline| deadline.0));
+        self.entries.push(Entry { start: self.keys.len() as u32, length: key.len() as u32, row });
         self.keys.extend_from_slice(key);
         Ok(())
     }
@@ -89,10 +102,10 @@ impl Sorter {
     ///
     /// # Errors
     /// Those of the temporary file and of `out`.
-    pub(super) fn finish(mut self, mut out: impl FnMut(&[u8], i64) -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn finish(mut self, mut out: impl FnMut(&[u8], KeyState) -> io::Result<()>) -> io::Result<()> {
         if self.file.is_none() {
             self.sort();
-            return self.entries.iter().try_for_each(|entry| out(self.key(entry), entry.count));
+            return self.entries.iter().try_for_each(|entry| out(self.key(entry), entry.row.state()));
         }
         self.mark = Mark::default();
         self.write_run()?;
@@ -102,13 +115,13 @@ impl Sorter {
         let mut runs: Vec<_> = starts.zip(&self.ends).map(run).collect();
         let mut heads = BinaryHeap::with_capacity(runs.len());
         for (number, run) in runs.iter_mut().enumerate() {
-            heads.extend(read_entry(run)?.map(|(key, count)| Reverse((key, number, count))));
+            heads.extend(read_entry(run)?.map(|(key, row)| Reverse((key, number, row))));
         }
         while let Some(mut head) = heads.peek_mut() {
-            let Reverse((key, number, count)) = &*head;
-            out(key, *count)?;
+            let Reverse((key, number, row)) = &*head;
+            out(key, row.state())?;
             match read_entry(&mut runs[*number])? {
-                Some((key, count)) => *head = Reverse((key, *number, count)),
+                Some((key, row)) => *head = Reverse((key, *number, row)),
                 None => drop(PeekMut::pop(head)),
             }
         }
@@ -125,7 +138,7 @@ impl Sorter {
         self.entries = entries;
     }
 
-    /// Sorts the keys in memory, and appends them to the file: length, count and bytes of each key. Those from before the
+    /// Sorts the keys in memory, and appends them to the file: length, count, deadline and bytes of each key. Those from before the
     /// mark are a run of their own; then the others stay in memory.
     fn write_run(&mut self) -> io::Result<()> {
         let later = self.entries.split_off(if self.mark.entries > 0 { self.mark.entries } else { self.entries.len() });
@@ -138,7 +151,8 @@ impl Sorter {
         let mut end = self.ends.last().copied().unwrap_or(0);
         for entry in &self.entries {
             run.write_all(&entry.length.to_le_bytes())?;
-            run.write_all(&entry.count.to_le_bytes())?;
+            run.write_all(&entry.row.0.to_le_bytes())?;
+            run.write_all(&entry.row.1.to_le_bytes())?;
             run.write_all(self.key(entry))?;
             end += (HEAD_BYTES + entry.length as usize) as u64;
         }
@@ -173,32 +187,39 @@ impl Read for Run<'_> {
     }
 }
 
-/// The next key of a run with its count; `None` at the run's end.
-fn read_entry(run: &mut BufReader<Run<'_>>) -> io::Result<Option<(Vec<u8>, i64)>> {
+/// The next key of a run with its count and deadline; `None` at the run's end.
+fn read_entry(run: &mut BufReader<Run<'_>>) -> io::Result<Option<(Vec<u8>, StoredRow)>> {
     if run.fill_buf()?.is_empty() {
         return Ok(None);
     }
-    let (mut length, mut count) = ([0; 4], [0; 8]);
+    let (mut length, mut count, mut deadline) = ([0; 4], [0; 8], [0; 8]);
     run.read_exact(&mut length)?;
     run.read_exact(&mut count)?;
+    run.read_exact(&mut deadline)?;
     let mut key = vec![0; u32::from_le_bytes(length) as usize];
     run.read_exact(&mut key)?;
-    Ok(Some((key, i64::from_le_bytes(count))))
+    Ok(Some((key, StoredRow(i64::from_le_bytes(count), u64::from_le_bytes(deadline)))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Keys with an odd count have a deadline.
+    fn state_of(count: i64) -> KeyState {
+        KeyState { count, deadline: (count % 2 == 1).then_some(UnixMillis(count.unsigned_abs())) }
+    }
+
     fn sorted(run_bytes: usize, keys: &[Vec<u8>]) -> (Vec<(Vec<u8>, i64)>, usize) {
         let mut sorter = Sorter::with_run_bytes(run_bytes);
         for (count, key) in (-5..).zip(keys) {
-            sorter.push(key, count).expect("there is room");
+            sorter.push(key, state_of(count)).expect("there is room");
         }
         let runs = sorter.ends.len();
         let mut sorted = Vec::new();
-        let collect = |key: &[u8], count| {
-            sorted.push((key.to_vec(), count));
+        let collect = |key: &[u8], state: KeyState| {
+            assert_eq!(state, state_of(state.count));
+            sorted.push((key.to_vec(), state.count));
             Ok(())
         };
         sorter.finish(collect).expect("the file can be read");
@@ -226,9 +247,9 @@ mod tests {
     fn keys_that_were_added_after_a_mark_are_dropped_whether_they_are_in_the_file_or_not() {
         // A run has some 40 keys. So there are marks with all keys in memory, in the file, and in both.
         for (before, dropped) in [(10, 10), (10, 500), (500, 10), (500, 500), (0, 500), (35, 10)] {
-            let mut sorter = Sorter::with_run_bytes(1_000);
+            let mut sorter = Sorter::with_run_bytes(1_100);
             let add = |sorter: &mut Sorter, numbers: std::ops::Range<u32>| {
-                numbers.for_each(|number| sorter.push(&number.to_be_bytes(), 1).expect("there is room"));
+                numbers.for_each(|number| sorter.push(&number.to_be_bytes(), state_of(1)).expect("there is room"));
             };
             add(&mut sorter, 0..before);
             sorter.mark();

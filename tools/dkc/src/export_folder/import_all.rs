@@ -47,7 +47,7 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
     let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
     let mut code = 0;
     for (number, file) in files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0) {
-        let name = manifest::file_name(number);
+        let name = file.table.file_name(number);
         let mut scope = Scope::default();
         if let Some(namespace) = file.table.namespace.as_ref().map(|exported| &namespaces[&exported.name]) {
             scope = Scope { namespace: namespace.id, at: file.table.period };
@@ -74,7 +74,7 @@ fn check_export(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
     let folder = args.file.as_path();
     let entries = read_manifest(&folder.join(manifest::FILE)).context(manifest::FILE)?;
     if entries.iter().any(|(_, summary)| summary.is_none()) {
-        let next = manifest::file_name(entries.len());
+        let next = Table::default().file_name(entries.len());
         ensure!(
             !folder.join(&next).exists(),
             "{} does not list {next}, so it seems truncated; if {next} is left from another export, remove it",
@@ -83,7 +83,7 @@ fn check_export(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
         warn("this export of an older version has no checksums, so some kinds of damage cannot be noticed");
     }
     let check = |(number, (table, listed)): (usize, (Table, Option<Summary>))| {
-        let name = manifest::file_name(number);
+        let name = table.file_name(number);
         // An export always has escapes, so --plain does not apply.
         let args = ImportArgs { all: false, plain: false, file: folder.join(&name), ..args.clone() };
         let summary = check_file(&args, listed).context(name)?;
@@ -128,7 +128,7 @@ fn check_file(args: &ImportArgs, listed: Option<Summary>) -> anyhow::Result<Summ
 fn print_files(format: Format, files: &[CheckedFile]) -> io::Result<()> {
     let mut out = JsonEscaper::new(io::BufWriter::new(io::stdout().lock()), format);
     for (number, CheckedFile { table, summary: Summary { rows, .. }, .. }) in files.iter().enumerate() {
-        let name = manifest::file_name(number);
+        let name = table.file_name(number);
         match format {
             Format::Text => writeln!(out, "{name}\t{}\t{rows}", table.description())?,
             Format::Csv => {

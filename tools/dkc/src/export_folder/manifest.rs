@@ -1,4 +1,5 @@
 //! The manifest of an export, `namespaces.json`: one JSON object per line, for the files `0.csv`, `1.csv` and so on.
+//! CSV has no deadlines, so counters with deadlines are in JSON lines instead, such as `1.jsonl`.
 //!
 //! | field | meaning |
 //! |---|---|
@@ -33,6 +34,8 @@ pub(super) struct Table {
     pub(super) namespace: Option<Namespace>,
     /// The start of the period, if the namespace has periods.
     pub(super) period: Option<UnixSeconds>,
+    /// Whether the file can hold deadlines.
+    pub(super) is_json: bool,
 }
 
 impl Table {
@@ -42,9 +45,14 @@ impl Table {
         format!("namespace {}{period}", escape(namespace.name.as_bytes()))
     }
 
+    /// The name of its file, if line `number` of the manifest describes that, from 0 on.
+    pub(super) fn file_name(&self, number: usize) -> String {
+        format!("{number}.{}", if self.is_json { "jsonl" } else { "csv" })
+    }
+
     pub(super) fn to_json(&self, number: usize) -> Value {
         let mut object = self.namespace.as_ref().map_or_else(|| json!({}), settings_of);
-        object["file"] = json!(file_name(number));
+        object["file"] = json!(self.file_name(number));
         if let Some(start) = self.period {
             object["at"] = json!(start.0);
         }
@@ -57,11 +65,6 @@ impl Table {
 pub(super) struct Summary {
     pub(super) rows: u64,
     pub(super) content: Content,
-}
-
-/// The name of the file that line `number` describes, from 0 on.
-pub(super) fn file_name(number: usize) -> String {
-    format!("{number}.csv")
 }
 
 pub(super) fn encode(files: &[(Table, Summary)]) -> String {
@@ -115,9 +118,10 @@ fn decode_summary(object: &Value, lines: usize) -> anyhow::Result<Summary> {
 }
 
 fn decode_table(object: &Value, number: usize) -> anyhow::Result<Table> {
-    let file = file_name(number);
+    let is_json = object["file"] == format!("{number}.jsonl");
+    let table = Table { namespace: of_settings(object), period: object["at"].as_u64().map(UnixSeconds), is_json };
+    let file = table.file_name(number);
     ensure!(object["file"] == file, "it should name {file}");
-    let table = Table { namespace: of_settings(object), period: object["at"].as_u64().map(UnixSeconds) };
     ensure!(table.namespace.is_some() == (number > 0), "only the first line has no namespace");
     let has_periods = table.namespace.as_ref().is_some_and(|namespace| namespace.periods.is_some());
     ensure!(has_periods == table.period.is_some(), "every_seconds and at belong together");
@@ -132,7 +136,10 @@ mod tests {
     fn files() -> Vec<(Table, Summary)> {
         let periods = Some(Periods { seconds: 60, kept: 2 });
         let minutes = Namespace { name: "é\"".into(), periods, ..Namespace::default() };
-        let tables = [Table::default(), Table { namespace: Some(minutes), period: Some(UnixSeconds(120)) }];
+        let tables = [
+            Table { is_json: true, ..Table::default() },
+            Table { namespace: Some(minutes), period: Some(UnixSeconds(120)), is_json: false },
+        ];
         tables.map(|table| (table, Summary { rows: 3, content: Content { bytes: 12, hash: u128::MAX - 5 } })).into()
     }
 

@@ -36,6 +36,7 @@ use crate::input::sink::{InputPosition, Sink, Stopped};
 use crate::output::keys::{escape, excerpt, has_hex_escapes, is_escaped, unescape};
 use anyhow::anyhow;
 use dkc::types::limits::KEY_BYTES_MAX;
+use dkc::types::operation::KeyState;
 use memchr::memchr;
 use std::cell::Cell;
 use std::io::{self, BufRead, Cursor, Read};
@@ -267,23 +268,27 @@ impl<S: Sink> Rows<'_, S> {
                 format!("line {line}: {} is not UTF-8, and its bytes are kept unchanged; {CONVERT}", excerpt(key))
             });
         }
-        self.add_exact(line, key, count)
+        self.add_exact(line, key, KeyState { count, deadline: None })
     }
 
     /// Adds a key whose bytes are certain. Notes spaces, which may not be intended.
-    fn add_exact(&mut self, line: u64, key: &[u8], count: i64) -> Result<(), ReadError> {
+    fn add_exact(&mut self, line: u64, key: &[u8], row: KeyState) -> Result<(), ReadError> {
         if key.trim_ascii().len() < key.len() {
             let record = self.record;
             self.note(Note::Spaces, || {
                 format!("{record} {line}: {} has spaces at its ends, which are part of the key", excerpt(key))
             });
         }
-        self.add(line, key, count)
+        self.add_row(line, key, row)
     }
 
-    /// A key.
+    /// A key without a deadline.
     fn add(&mut self, line: u64, key: &[u8], count: i64) -> Result<(), ReadError> {
-        let (record, length) = (self.record, key.len());
+        self.add_row(line, key, KeyState { count, deadline: None })
+    }
+
+    fn add_row(&mut self, line: u64, key: &[u8], row: KeyState) -> Result<(), ReadError> {
+        let (record, length, count) = (self.record, key.len(), row.count);
         if length == 0 {
             return Err(anyhow!("{record} {line}: the key is empty; remove this {record}, or give it a key").into());
         }
@@ -294,7 +299,7 @@ impl<S: Sink> Rows<'_, S> {
         self.sum += i128::from(count);
         self.last = is_total(key).then(|| TotalRow { key: key.to_vec(), count });
         self.sink.begin_line(InputPosition { file: 0, line });
-        Ok(self.sink.add(key, count)?)
+        Ok(self.sink.add_row(key, row)?)
     }
 
     /// Records how versions before 0.1 read a part of the file. The largest difference counts.

@@ -2,9 +2,11 @@
 
 use crate::input::key_reader::ReadState;
 use dkc::client::ClientError;
+use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Tally;
 use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
+use dkc::types::operation::KeyState;
 use std::os::fd::BorrowedFd;
 
 /// Increments per request. Under a named session this must never change: the number of a request identifies its
@@ -20,10 +22,24 @@ pub(crate) struct Stopped;
 pub(crate) trait Sink {
     /// Adds `delta` to a key.
     fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped>;
+    /// Adds a row of an import, which may have a deadline. Only the sinks of `dkc import` need that.
+    fn add_row(&mut self, key: &[u8], row: KeyState) -> Result<(), Stopped> {
+        self.add(key, row.count)
+    }
     /// Tells the line that the next keys are from. Some callers do not do this.
     fn begin_line(&mut self, _: InputPosition) {}
     /// Tells which columns or fields the keys are from, if options select them. Called before the first key.
     fn select_columns(&mut self, _identity: &str) {}
+}
+
+/// Adds a row of an import or a restore to a batch. Its deadline goes only to a key that it creates, and the shard
+/// decides whether that has passed. So the batches depend on no clock, and a resumed run sends the same ones.
+#[inline]
+pub(crate) fn push_row(batch: &mut Batch, key: &[u8], row: KeyState) -> Result<(), BatchError> {
+    match row.deadline {
+        None => batch.push(key, row.count),
+        Some(deadline) => batch.push_expiring(key, row.count, deadline),
+    }
 }
 
 /// A position in the input.

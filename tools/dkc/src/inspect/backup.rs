@@ -50,6 +50,10 @@ fn tables<'a>(summary: &Summary, selection: &'a Selection<'_>) -> Tables<'a> {
     tables.into_values().collect()
 }
 
+fn keys_with_deadline(summary: &Summary, selection: &Selection<'_>) -> u64 {
+    summary.deadlines.iter().filter(|(table, _)| selection.includes(0, **table)).map(|(_, keys)| keys).sum()
+}
+
 fn write_text(
     out: &mut impl Write,
     summary: &Summary,
@@ -61,6 +65,9 @@ fn write_text(
     writeln!(out, "intact: {}, {size}, digest {:016x}", counted(keys, "key"), summary.totals.digest)?;
     for (name, scope, keys) in tables {
         writeln!(out, "  {}: {}", backups::table(*name, *scope), counted(*keys, "key"))?;
+    }
+    if let keys @ 1.. = keys_with_deadline(summary, selection) {
+        writeln!(out, "{} with a deadline; a restore adds none whose deadline has passed", counted(keys, "key"))?;
     }
     if summary.header.salvaged.is_some() {
         for RangeSummary { range, .. } in &summary.ranges {
@@ -109,6 +116,7 @@ fn json_of(summary: &Summary, selection: &Selection<'_>, tables: &Tables<'_>) ->
         "bytes": summary.totals.bytes,
         "digest": format!("{:016x}", summary.totals.digest),
         "keys": tables.iter().map(|(_, _, keys)| keys).sum::<u64>(),
+        "keys_with_deadline": keys_with_deadline(summary, selection),
         "has_all_hashes": !selection.has_gaps(),
         "ranges": summary.ranges.iter().map(range).collect::<Value>(),
         "namespaces": selection.namespaces.values().map(settings_of).collect::<Value>(),

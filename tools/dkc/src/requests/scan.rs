@@ -6,6 +6,7 @@ use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Index, KeyHash, ShardId};
+use dkc::types::operation::KeyState;
 use dkc::wire::client::ScanRequest;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -77,7 +78,7 @@ impl Shards {
     }
 }
 
-/// Gives the keys of a shard that begin with `prefix` to `each`, piece by piece, with their counts. Returns the applied
+/// Gives the keys of a shard that begin with `prefix` to `each`, piece by piece, with their counts and deadlines. Returns the applied
 /// index of the counts.
 ///
 /// # Errors
@@ -86,7 +87,7 @@ pub(crate) fn read(
     client: &mut Client,
     shard: ShardId,
     prefix: &[u8],
-    mut each: impl FnMut(&mut Client, &[(&[u8], i64)]) -> anyhow::Result<()>,
+    mut each: impl FnMut(&mut Client, &[(&[u8], KeyState)]) -> anyhow::Result<()>,
 ) -> anyhow::Result<Index> {
     // A random id, so that concurrent scans do not read from each other.
     let scan = RandomState::new().hash_one(shard.0);
@@ -97,8 +98,10 @@ pub(crate) fn read(
         let Answer::Scanned(reply) = client.call(op)? else { bail!("unexpected answer to a scan") };
         cursor = reply.cursor;
         // An older server returns all keys.
-        let all = reply.keys.iter().zip(reply.counts.iter().copied());
-        let found: Vec<(&[u8], i64)> = all.filter(|(key, _)| key.starts_with(prefix)).collect();
+        let deadlines = reply.deadlines.iter().copied().chain(std::iter::repeat(None));
+        let states = reply.counts.iter().zip(deadlines).map(|(&count, deadline)| KeyState { count, deadline });
+        let all = reply.keys.iter().zip(states);
+        let found: Vec<(&[u8], KeyState)> = all.filter(|(key, _)| key.starts_with(prefix)).collect();
         each(client, &found)?;
         if reply.last {
             return Ok(reply.applied_index);

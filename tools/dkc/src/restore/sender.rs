@@ -5,7 +5,7 @@
 //! any more still uses up its numbers.
 
 use super::target::Target;
-use crate::input::sink::WINDOW;
+use crate::input::sink::{WINDOW, push_row};
 use anyhow::bail;
 use dkc::backup::Block;
 use dkc::client::ClientError;
@@ -80,7 +80,7 @@ impl Sender {
         } else {
             // A count may be outside the bounds of its namespace, as it was in the old cluster.
             let mut batch = Batch::of(if table.is_default() { Update::Add } else { Update::AddWithin(Bounds::NONE) });
-            block.keys.iter().zip(&block.counts).try_for_each(|(key, count)| batch.push(key, *count))?;
+            block.rows().try_for_each(|(key, state)| push_row(&mut batch, key, state))?;
             let delivery = Delivery::Tracked { number: request.number, input_digest: self.target.digest() };
             client.select(scope);
             self.in_flight.insert(client.submit(Op::Increment { batch, want_values: false, delivery })?, request);

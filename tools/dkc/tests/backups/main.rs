@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
 
+mod deadlines;
 mod export_folder;
 mod restore;
 

@@ -11,6 +11,7 @@ use dkc::client::Options;
 use dkc::client::blocking::Client;
 use dkc::sim::host::Server;
 use dkc::types::ids::{EntryId, Index, KeyHash, NodeId, Revision, SessionId, Term, UnixSeconds};
+use dkc::types::operation::KeyState;
 use dkc::types::prng::Prng;
 use dkc::types::user::{Right, Rights, Token, User};
 use dkc::wire::calls::users::{CreateUser, ListUsers};
@@ -19,7 +20,7 @@ use crate::{DAY, START, Site};
 
 impl Site {
     /// Runs a command with these bytes in a pipe. Returns its exit code.
-    fn piped(&self, line: &str, input: &[u8]) -> Option<i32> {
+    pub(crate) fn piped(&self, line: &str, input: &[u8]) -> Option<i32> {
         let mut command = self.command(line);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         // It may stop reading at the damage.
@@ -27,11 +28,11 @@ impl Site {
         child.wait().unwrap().code()
     }
 
-    fn run_all(&self, lines: &[&str]) {
+    pub(crate) fn run_all(&self, lines: &[&str]) {
         lines.iter().for_each(|line| drop(self.printed(line)));
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.folder.path().join(name).display().to_string()
     }
 
@@ -233,7 +234,7 @@ fn write_salvaged(path: &str, (first, last): (u64, u64), term: u64, count: i64) 
         Range { first: KeyHash(first), last: KeyHash(last), freshness, last_session: SessionId(1), ..Range::default() };
     writer.begin_range(&range).unwrap();
     for key in (b'a'..b'u').filter(|key| (first..=last).contains(&KeyHash::of(0, &[*key]).0)) {
-        writer.add(Table::default(), &[key], count).unwrap();
+        writer.add(Table::default(), &[key], KeyState { count, deadline: None }).unwrap();
     }
     writer.finish(None).unwrap();
 }

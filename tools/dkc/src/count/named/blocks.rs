@@ -12,14 +12,16 @@
 //! So if the input was changed anywhere before that point, it is refused, and nothing of it is counted. No earlier run
 //! has counted what comes after it.
 
+use crate::input::sink::push_row;
 use dkc::client::batch::Batch;
-use dkc::types::ids::Sequence;
+use dkc::types::ids::{Sequence, UnixMillis};
 use dkc::types::keys::PackedKeys;
+use dkc::types::operation::{KeyState, Operations};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Identifies all input up to a block: XXH3-64 of the block's keys, their end offsets and the deltas, all
 /// little-endian, with the digest of the previous block as the seed. The digest of an empty input is 0; no other input
-/// has 0. If options select columns, the seed of the first block is a hash of the selection.
+/// has 0. The position and the deadline of each row that has one follow the deltas. If options select columns, the seed of the first block is a hash of the selection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Digest(pub(crate) u64);
 
@@ -28,13 +30,14 @@ struct Columns<'a> {
     keys: &'a PackedKeys,
     ends: Vec<u8>,
     deltas: Vec<u8>,
+    deadlines: Vec<Option<UnixMillis>>,
 }
 
 impl<'a> Columns<'a> {
     fn of(batch: &'a Batch) -> Columns<'a> {
         let ends = batch.keys().ends.iter().flat_map(|end| end.to_le_bytes()).collect();
         let deltas = batch.deltas().iter().flat_map(|delta| delta.to_le_bytes()).collect();
-        Columns { keys: batch.keys(), ends, deltas }
+        Columns { keys: batch.keys(), ends, deltas, deadlines: deadlines_of(batch) }
     }
 
     /// The digest after the first `increments` of the block, which is at least one.
@@ -43,8 +46,20 @@ impl<'a> Columns<'a> {
         hasher.update(&self.keys.bytes[..self.keys.ends[increments - 1] as usize]);
         hasher.update(&self.ends[..increments * size_of::<u32>()]);
         hasher.update(&self.deltas[..increments * size_of::<i64>()]);
+        for (position, deadline) in (0u64..).zip(&self.deadlines).take(increments) {
+            if let Some(deadline) = deadline {
+                hasher.update(&position.to_le_bytes());
+                hasher.update(&deadline.0.to_le_bytes());
+            }
+        }
         Digest(hasher.digest().max(1))
     }
+}
+
+/// The deadline of each row of a block. Empty if none has one.
+fn deadlines_of(batch: &Batch) -> Vec<Option<UnixMillis>> {
+    let operations = batch.operations().into_iter().flat_map(Operations::iter);
+    operations.map(|(_, cases)| cases.first()?.until).collect()
 }
 
 /// What the cluster knows about earlier runs under the same name.
@@ -154,9 +169,10 @@ impl Blocks {
 
     /// Processes only the first `count` increments of a block, after which the input of an earlier run ended.
     fn cut(&mut self, number: Sequence, batch: &Batch, count: usize) -> BlockAction {
-        let mut first = Batch::of(batch.update());
-        for (key, delta) in batch.keys().iter().zip(batch.deltas()).take(count) {
-            first.push(key, *delta).expect("it had room for more");
+        let (mut first, deadlines) = (Batch::of(batch.update()), deadlines_of(batch));
+        for (position, (key, delta)) in batch.keys().iter().zip(batch.deltas()).enumerate().take(count) {
+            let deadline = deadlines.get(position).copied().flatten();
+            push_row(&mut first, key, KeyState { count: *delta, deadline }).expect("it had room for more");
         }
         let BlockAction::Send(blocks) = self.take(first) else {
             unreachable!("block {number} is the last known one, and fits")

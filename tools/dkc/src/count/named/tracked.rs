@@ -4,7 +4,7 @@
 use super::Requests;
 use super::blocks::{self, BlockAction, Blocks, Digest, EarlierRuns};
 use crate::input::sink::{
-    ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW,
+    ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, push_row,
 };
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;
@@ -13,6 +13,7 @@ use dkc::client::{ClientError, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Sequence;
 use dkc::types::limits::CLIENT_SESSION_MICROS_MIN;
+use dkc::types::operation::KeyState;
 use dkc::types::session::InputProgress;
 use dkc::types::update::{Bounds, Update};
 use std::os::fd::BorrowedFd;
@@ -192,11 +193,16 @@ fn session_age_max(named: &Named) -> Duration {
 impl Sink for Tracked<'_> {
     #[inline]
     fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped> {
-        match self.batch.push(key, delta) {
+        self.add_row(key, KeyState { count: delta, deadline: None })
+    }
+
+    #[inline]
+    fn add_row(&mut self, key: &[u8], row: KeyState) -> Result<(), Stopped> {
+        match push_row(&mut self.batch, key, row) {
             Ok(()) => {}
             Err(BatchError::Full) => {
                 self.take()?;
-                return self.add(key, delta);
+                return self.add_row(key, row);
             }
             Err(error) => return Err(self.requests.stop(error.into())),
         }

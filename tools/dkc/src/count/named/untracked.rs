@@ -7,12 +7,13 @@
 //! counts again what the other has counted.
 
 use super::Requests;
-use crate::input::sink::{ClusterSink, Difference, EndReason, Outcome, REQUEST_KEYS, Sink, Stopped};
+use crate::input::sink::{ClusterSink, Difference, EndReason, Outcome, REQUEST_KEYS, Sink, Stopped, push_row};
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Delivery, Named};
 use dkc::types::ids::Sequence;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
+use dkc::types::operation::KeyState;
 use dkc::types::session::SESSION_SUCCESSOR_MARK;
 use std::os::fd::BorrowedFd;
 use xxhash_rust::xxh3::xxh3_128;
@@ -121,12 +122,17 @@ impl<'a> Untracked<'a> {
 impl Sink for Untracked<'_> {
     #[inline]
     fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped> {
-        match self.batch.push(key, delta) {
+        self.add_row(key, KeyState { count: delta, deadline: None })
+    }
+
+    #[inline]
+    fn add_row(&mut self, key: &[u8], row: KeyState) -> Result<(), Stopped> {
+        match push_row(&mut self.batch, key, row) {
             Ok(()) if self.batch.len() < REQUEST_KEYS => Ok(()),
             Ok(()) => self.send(),
             Err(BatchError::Full) => {
                 self.send()?;
-                self.add(key, delta)
+                self.add_row(key, row)
             }
             Err(error) => Err(self.requests.stop(error.into())),
         }

@@ -7,10 +7,14 @@ use crate::args::{Column, ColumnArgs};
 use crate::input::columns::{OBJECT_BYTES_MAX, column_name, json_field, json_key, list_fields, may_be_rounded};
 use crate::input::decode::CONVERT;
 use crate::input::sink::Sink;
+use crate::output::DEADLINE_FIELD;
 use crate::output::keys::excerpt;
 use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dkc::types::ids::UnixMillis;
+use dkc::types::limits::DEADLINE_MILLIS_MAX;
+use dkc::types::operation::KeyState;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use std::cell::Cell;
@@ -155,7 +159,16 @@ fn add(
         count if may_be_rounded(count) => bail!("{}; {count} is too large, or may have been rounded", count::COUNT),
         count => count.as_i64().map_or_else(|| count::parse(count.to_string().as_bytes()), Ok)?,
     };
-    Ok(rows.add_exact(number, &key, count))
+    let deadline = deadline(&value[DEADLINE_FIELD])?;
+    Ok(rows.add_exact(number, &key, KeyState { count, deadline }))
+}
+
+fn deadline(field: &Value) -> anyhow::Result<Option<UnixMillis>> {
+    match field.as_u64() {
+        _ if field.is_null() => Ok(None),
+        Some(millis @ 1..=DEADLINE_MILLIS_MAX) => Ok(Some(UnixMillis(millis))),
+        _ => bail!("{DEADLINE_FIELD} must be null, or milliseconds since 1970 from 1 to {DEADLINE_MILLIS_MAX}"),
+    }
 }
 
 /// Calls `take` with each object in a JSON value. Holds only one object at a time.

@@ -261,7 +261,7 @@ proptest! {
         for (format, written) in FORMATS {
             let mut out = Vec::new();
             for (key, count) in &expected {
-                write_line(&mut out, written, &Row { key, count: Some(*count) }).expect("a Vec takes everything");
+                write_line(&mut out, written, key, KeyState { count: *count, deadline: None }).expect("a Vec takes everything");
             }
             let read = read_as(ReadOptions::new(format), &out).map(|(found, _)| found);
             prop_assert_eq!(read.as_ref(), Ok(&expected), "{}", out.escape_ascii());

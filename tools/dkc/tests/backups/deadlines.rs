@@ -1,0 +1,145 @@
+//! Tests keys that expire: the commands, and deadlines in exports and backups.
+
+use std::fs;
+
+use dkc::types::ids::UnixSeconds;
+use serde_json::{Value, json};
+
+use crate::{START, Site};
+
+const HOUR: u64 = 3_600;
+
+impl Site {
+    fn json(&self, code: i32, line: &str) -> Value {
+        serde_json::from_str(&self.run(code, &format!("-o json {line}")).0).expect("JSON")
+    }
+
+    /// Checks that a key expires in this number of seconds, less what the test has taken.
+    #[track_caller]
+    fn assert_ttl(&self, key: &str, seconds: u64) {
+        let left: u64 = self.printed(&format!("ttl {key}")).trim().parse().expect("a number");
+        assert!((seconds - HOUR / 4..=seconds).contains(&left), "{key}: {left}");
+    }
+
+    /// Makes keys that expire in one hour, in ten hours, and never.
+    fn with_deadlines() -> Site {
+        let site = Site::start();
+        let lines = ["set short 1 --ttl 1h", "set long 2 --ttl 10h", "set plain 3", "namespace create shop --max 9"];
+        site.run_all(&lines);
+        site.run_all(&["namespace create other", "-n shop incr long 50 --max 50 --ttl 10h", "-n other incr plain"]);
+        site
+    }
+
+    /// An empty server whose clock is two hours later.
+    fn later() -> Site {
+        let site = Site::start();
+        site.server.set_time(UnixSeconds(START + 2 * HOUR));
+        site
+    }
+
+    /// The rows of [`Site::with_deadlines`] that have not expired, with their deadlines.
+    fn lasting_rows(&self) -> [String; 3] {
+        ["", "-n shop ", "-n other "].map(|scope| {
+            let listed = self.printed(&format!("{scope}-o json list --sorted"));
+            listed.lines().filter(|line| !line.contains("short")).collect()
+        })
+    }
+}
+
+#[test]
+fn a_limit_says_when_it_ends_and_then_ends() {
+    let site = Site::start();
+    assert_eq!(site.printed("incr login --max 2 --ttl 1h"), "1\n");
+    assert_eq!(site.printed("incr login --max 2 --ttl 9h"), "2\n");
+    site.assert_ttl("login", HOUR);
+    site.assert_says(4, "incr login --max 2 --ttl 1h", "the count is 2, and may not go above 2; it expires in 3");
+    let refused = site.json(4, "incr login --max 2 --ttl 1h");
+    assert!(
+        refused["max"] == 2 && refused["ttl_millis"].as_u64().is_some_and(|left| left <= 1_000 * HOUR),
+        "{refused}"
+    );
+    site.server.set_time(UnixSeconds(START + 2 * HOUR));
+    assert_eq!(site.printed("ttl login"), "missing\n");
+    let counted = json!({"key": "login", "count": 1, "found": true, "ttl_millis": 1_500});
+    assert_eq!(site.json(0, "incr login --max 2 --ttl 1.5"), counted);
+
+    site.run_all(&["namespace create quota --max 1", "-n quota incr a --ttl 1h", "namespace create daily --every 1d"]);
+    site.assert_says(4, "-n quota incr a --ttl 1h", "may not go above 1; it expires in");
+    site.assert_says(4, "-n quota set a 2 --ttl 1h", "at most 1");
+    site.assert_says(4, "-n daily incr a --ttl 1h", "period");
+}
+
+#[test]
+fn a_ttl_is_set_kept_and_removed() {
+    let site = Site::start();
+    site.assert_says(4, "expire a 1h", "the key does not exist");
+    assert_eq!(site.printed("set a 7 --ttl 30d"), "7\n");
+    site.assert_ttl("a", 720 * HOUR);
+    assert_eq!(site.printed("expire a 1h"), "3600\n");
+    site.run_all(&["set a 8", "incr a"]);
+    site.assert_ttl("a", HOUR);
+    assert_eq!(site.printed("-o csv expire a never"), "a,never\n");
+    assert_eq!(site.json(0, "ttl a"), json!({"key": "a", "count": 9, "found": true, "ttl_millis": null}));
+    assert_eq!(site.json(0, "ttl b"), json!({"key": "b", "count": 0, "found": false, "ttl_millis": null}));
+    for wrong in
+        ["expire a 0", "expire a soon", "set a 1 --ttl 1e30", "incr a --ttl never", "incr a --ttl 1h --saturate"]
+    {
+        site.run(2, wrong);
+    }
+    assert_eq!(site.piped("-o json", b"set c 1 --ttl 1h\nexpire c 2h\nttl c\n"), Some(0));
+    site.assert_ttl("c", 2 * HOUR);
+}
+
+#[test]
+fn only_json_exports_have_deadlines_and_others_say_so() {
+    let site = Site::with_deadlines();
+    for (format, rows) in [("text", "long\t2\nplain\t3\nshort\t1\n"), ("csv", "long,2\nplain,3\nshort,1\n")] {
+        let (printed, said) = site.run(0, &format!("-o {format} export --sorted"));
+        assert!(printed == rows && said.contains("deadlines of 2 keys are left out"), "{printed}{said}");
+    }
+    assert!(!site.run(0, "export all.json").1.contains("left out"));
+    let file = site.path("all.json");
+    assert_eq!(site.printed("-o json import --dry-run all.json"), fs::read_to_string(&file).unwrap());
+
+    let to = Site::later();
+    to.run_all(&["set long 10", "set short 10 --ttl 5h", &format!("import {file}")]);
+    assert_eq!(to.printed("list --sorted"), "long\t12\nplain\t3\nshort\t10\n", "an expired row adds nothing");
+    assert_eq!(to.printed("ttl long"), "never\n", "a key that exists gets no deadline");
+    to.assert_ttl("short", 5 * HOUR);
+    to.assert_says(0, &format!("import {file}"), "nothing was counted");
+}
+
+#[test]
+fn an_import_checks_its_deadlines_and_compares_them_when_it_resumes() {
+    let site = Site::start();
+    let import = |code, deadlines: &[&str], expected| {
+        let row = |(key, deadline)| format!("{{\"key\":\"{key}\",\"count\":1,\"expires_at_millis\":{deadline}}}\n");
+        fs::write(site.path("rows.json"), ('a'..).zip(deadlines).map(row).collect::<String>()).unwrap();
+        site.assert_says(code, "import --session job rows.json", expected);
+    };
+    for wrong in ["0", "-1", "1.5", "\"soon\"", "281474976710656"] {
+        import(1, &["null", wrong], "line 2: expires_at_millis must be");
+    }
+    import(0, &["null", "4000000000000"], "");
+    import(4, &["null", "4000000000001"], "job");
+    import(4, &["null", "4000000000000", "4000000000000"], "grown");
+    assert_eq!(site.printed("list --sorted"), "a\t1\nb\t1\n");
+}
+
+#[test]
+fn an_export_of_all_namespaces_and_a_backup_keep_deadlines() {
+    let from = Site::with_deadlines();
+    from.run_all(&["export --all folder", "backup night.dkc"]);
+    for name in ["0.jsonl", "1.jsonl", "2.csv"] {
+        assert!(fs::exists(from.path(&format!("folder/{name}"))).unwrap(), "{name}");
+    }
+    assert_eq!(from.json(0, "inspect backup night.dkc")["keys_with_deadline"], 3);
+    assert!(from.printed("inspect backup night.dkc").contains("3 keys with a deadline"));
+    for line in [format!("import --all {}", from.path("folder")), format!("restore {}", from.path("night.dkc"))] {
+        let to = Site::later();
+        to.printed(&line);
+        assert_eq!(to.lasting_rows(), from.lasting_rows());
+        assert_eq!(to.printed("list --sorted"), "long\t2\nplain\t3\n");
+        to.assert_ttl("long", 8 * HOUR);
+    }
+}
