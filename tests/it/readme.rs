@@ -3,13 +3,13 @@
 //! Only addresses and process ids are others, because those in the README may be taken.
 
 use std::io::{BufRead, BufReader, Lines, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc};
 
 const README: &str = concat!(include_str!("../../README.md"), include_str!("../../USAGE.md"));
@@ -123,11 +123,12 @@ impl Reader {
     /// Does what `redis-cli -p PORT COMMAND` would do, which may not be installed.
     fn ask_redis(&self, command: &str, shown: &[&str]) {
         let (_, command) = command.split_once(" 7400 ").expect("the port of the quick start");
-        let mut server = TcpStream::connect(self.translate("127.0.0.1:7400")).expect("it listens");
-        writeln!(server, "{command}").expect("sent");
-        let mut reply = String::new();
-        BufReader::new(server).read_line(&mut reply).expect("a line");
-        assert_eq!(reply.trim().replace(':', "(integer) "), shown.join("\n"), "{command}");
+        let reply = RedisClient::connect(&self.translate("127.0.0.1:7400")).ask(command).replace(':', "(integer) ");
+        // redis-cli numbers the items of a list.
+        let items: Vec<&str> =
+            shown.iter().map(|line| line.trim_start_matches(|c| matches!(c, '0'..='9' | ')' | ' '))).collect();
+        let list = if items.len() > 1 { format!("*{} ", items.len()) } else { String::new() };
+        assert_eq!(reply, list + &items.join(" "), "{command}");
     }
 
     fn run(&self, command: &str, shown: &[&str]) {
