@@ -125,3 +125,70 @@ pub(super) fn time_to_live(reply: &GetReply) -> Option<TimeToLive> {
 fn refusal(code: ErrorCode) -> ClientError {
     if code == ErrorCode::Ok { unexpected_reply() } else { ClientError::from_code(code, code.advice().to_owned(), 1) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::blocking::Client;
+    use crate::client::core::{Delivery, Op};
+    use crate::sim::host::Server;
+    use crate::types::ids::UnixMillis;
+    use crate::types::limits::DEADLINE_MILLIS_MAX;
+    use crate::types::operation::{KeyState, evaluate};
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    #[test]
+    fn an_expiring_increment_applies_exactly_when_the_new_count_is_within_its_bounds() {
+        let numbers = [i64::MIN, i64::MIN + 1, -1, 0, 1, 5, i64::MAX - 1, i64::MAX];
+        let pairs = || numbers.into_iter().flat_map(|one| numbers.map(|other| (one, other)));
+        for ((minimum, maximum), (count, delta)) in pairs().flat_map(|bounds| pairs().map(move |step| (bounds, step))) {
+            let bounds = Bounds { minimum, maximum };
+            for stored in [Some(KeyState::from(count)), None] {
+                let increment = ExpiringIncrement::new(delta, bounds, HOUR);
+                let (outcome, _) = evaluate(increment.cases.clone(), stored, UnixMillis(1), Bounds::NONE);
+                let result =
+                    increment.result(&IncrementReply { operations: vec![Some(outcome)], ..IncrementReply::default() });
+                let before = stored.map_or(0, |state| state.count);
+                let expected = match before.checked_add(delta).filter(|sum| bounds.contains(*sum)) {
+                    Some(sum) => Some(ExpiringCount { count: BoundedCount::Applied(sum), time_left: Some(HOUR) }),
+                    None if bounds == Bounds::NONE => None,
+                    None => Some(ExpiringCount { count: BoundedCount::OutOfBounds(before), time_left: None }),
+                };
+                assert_eq!(result.ok(), expected, "{bounds:?} {stored:?} {delta}");
+            }
+        }
+    }
+
+    #[test]
+    fn operations_apply_once_although_connections_break() {
+        let server = Server::start_breaking(5);
+        let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(60)).expect("connected");
+        for attempt in 1..=12 {
+            let ExpiringCount { count, time_left } = client.increment_expiring("a", 1, ..=10, HOUR).expect("answered");
+            assert_eq!(
+                count,
+                if attempt <= 10 { BoundedCount::Applied(attempt) } else { BoundedCount::OutOfBounds(10) }
+            );
+            assert!(time_left.is_some_and(|left| left <= HOUR));
+        }
+        assert_eq!((client.set("a", 3, None), client.set("b", 4, Some(HOUR))), (Ok(Some(10)), Ok(None)));
+        assert_eq!(client.ttl("a"), Ok(Some(TimeToLive { count: 3, time_left: None })));
+        assert_eq!((client.expire("b", Some(Duration::ZERO)), client.expire("b", None)), (Ok(Some(4)), Ok(None)));
+    }
+
+    #[test]
+    fn an_imported_row_gives_its_deadline_only_to_a_new_key_and_adds_nothing_once_it_has_passed() {
+        let server = Server::start();
+        let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(60)).expect("connected");
+        let (mut batch, future) = (Batch::new(), UnixMillis(DEADLINE_MILLIS_MAX));
+        batch.push(b"old", 1).expect("it fits");
+        for (key, deadline) in [("old", future), ("old", UnixMillis(1)), ("new", future), ("expired", UnixMillis(1))] {
+            batch.push_expiring(key.as_bytes(), 10, deadline).expect("it fits");
+        }
+        batch.push(b"new", 2).expect("it fits");
+        client.call(Op::Increment { batch, want_values: false, delivery: Delivery::ExactlyOnce }).expect("applied");
+        let read = client.get_local(&["old", "new", "expired"]).expect("read");
+        assert_eq!((read.to_vec(), read.deadlines), (vec![Some(11), Some(12), None], vec![None, Some(future), None]));
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests of a gateway alone: splitting requests, merging answers, limits and timeouts.
 
 mod clock;
+mod expiry;
 mod lookups;
 mod lost_nodes;
 mod operators;

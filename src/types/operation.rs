@@ -330,3 +330,67 @@ impl Operations {
         self.keys.iter().enumerate().map(|(position, key)| (key, self.cases(position)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: UnixMillis = UnixMillis(1_000);
+
+    fn key(count: i64, deadline: u64) -> Option<KeyState> {
+        Some(KeyState { count, deadline: (deadline > 0).then_some(UnixMillis(deadline)) })
+    }
+
+    #[test]
+    fn guards_hold_up_to_their_ends() {
+        let exists = |deadline| Guard::Exists((2..=3).into(), deadline);
+        let states = [None, key(2, 1_000), key(2, 0), key(3, 1_001), key(3, 1_002), key(4, 0)];
+        for (guard, expected) in [
+            (Guard::Always, "xxxxxx"),
+            (Guard::Missing, "xx----"),
+            (exists(DeadlineGuard::Any), "--xxx-"),
+            (exists(DeadlineGuard::Never), "--x---"),
+            (exists(DeadlineGuard::Left((..=1).into())), "---x--"),
+            (exists(DeadlineGuard::At((1_002..).into())), "----x-"),
+        ] {
+            let case = Case::new(guard, CountEffect::Keep, DeadlineEffect::Keep);
+            let holds = |case, state| evaluate([case], state, NOW, Bounds::NONE).0.verdict == Verdict::Applied(0);
+            let marks = |case| states.map(|state| if holds(case, state) { "x" } else { "-" }).concat();
+            assert_eq!(marks(case), expected, "{guard:?}");
+            assert_eq!(marks(Case { until: Some(UnixMillis(1_001)), ..case }), expected);
+            assert_eq!(marks(Case { until: Some(NOW), ..case }), "------");
+        }
+    }
+
+    #[test]
+    fn effects_give_the_state_after() {
+        use CountEffect::{Add, Delete, Keep, Set};
+        use DeadlineEffect::{At, Clear, In};
+        let applied = Verdict::Applied(0);
+        for (stored, count, deadline, verdict, after) in [
+            (None, Keep, In(5), applied, None),
+            (None, Add(2), In(5), applied, key(2, 1_005)),
+            (key(7, 1_000), Add(2), DeadlineEffect::Keep, applied, key(2, 0)),
+            (key(7, 1_001), Add(2), DeadlineEffect::Keep, applied, key(9, 1_001)),
+            (key(7, 1_001), Set(1), Clear, applied, key(1, 0)),
+            (key(7, 0), Delete, In(5), applied, None),
+            (key(7, 0), Keep, In(0), applied, None),
+            (key(7, 0), Set(1), At(UnixMillis(3)), applied, None),
+            (key(7, 0), Keep, In(u64::MAX), applied, key(7, DEADLINE_MILLIS_MAX)),
+            (key(7, 0), Keep, At(UnixMillis(u64::MAX)), applied, key(7, DEADLINE_MILLIS_MAX)),
+            (key(7, 0), Add(4), In(5), Verdict::OutOfBounds, key(7, 0)),
+            (None, Set(11), In(5), Verdict::OutOfBounds, None),
+            (key(20, 0), Add(-1), Clear, applied, key(19, 0)),
+            (key(i64::MIN, 0), Add(-1), In(5), Verdict::Overflow, key(i64::MIN, 0)),
+        ] {
+            let cases = [Case::new(Guard::Always, count, deadline)];
+            let (outcome, state) = evaluate(cases, stored, NOW, (..=10).into());
+            assert_eq!(
+                (outcome.verdict, state, outcome.after(&cases)),
+                (verdict, after, after),
+                "{stored:?} {cases:?}"
+            );
+            assert_eq!(Outcome::of_words(outcome.to_words()), outcome);
+        }
+    }
+}

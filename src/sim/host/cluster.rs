@@ -23,36 +23,50 @@ use crate::types::location::{StoreAddress, StoreLocation};
 use crate::wal::WalConfig;
 
 /// The secret of every hosted cluster.
-pub(super) const SECRET: SessionSecret = SessionSecret([7; 16]);
+pub(crate) const SECRET: SessionSecret = SessionSecret([7; 16]);
 /// Sessions expire at this age.
-pub(super) const SESSION_AGE_MICROS: u64 = 600_000_000;
+pub(crate) const SESSION_AGE_MICROS: u64 = 600_000_000;
 /// Time passes in steps of at most this length, so that no heartbeat is late.
-pub(super) const STEP_MICROS_MAX: u64 = 20_000;
+pub(crate) const STEP_MICROS_MAX: u64 = 20_000;
 /// Steps after which all shards have to be split.
 const SPLIT_STEPS_MAX: u32 = 500;
 
 /// A node with one store.
-pub(super) struct HostedNode {
-    pub(super) gateway: Gateway,
-    host: StoreHost,
+pub(crate) struct HostedNode {
+    pub(crate) gateway: Gateway,
+    pub(crate) host: StoreHost,
+    /// Its clock, if that differs from the others.
+    pub(crate) own_clock: Option<WallClock>,
+    /// Whether messages between its store and other stores are lost.
+    pub(crate) is_cut_off: bool,
     /// Frames for its clients.
-    pub(super) replies: Vec<(ReplyFrame, Vec<u8>)>,
+    pub(crate) replies: Vec<(ReplyFrame, Vec<u8>)>,
 }
 
 /// A cluster at the newest format level. Node `n` is at position `n - 1`.
-pub(super) struct ClusterHost {
-    pub(super) nodes: Vec<HostedNode>,
+pub(crate) struct ClusterHost {
+    pub(crate) nodes: Vec<HostedNode>,
     /// The shards after the splits of [`ClusterHost::split_all`].
-    pub(super) map: PresentMap,
-    pub(super) now: Micros,
-    pub(super) wall_clock: WallClock,
+    pub(crate) map: PresentMap,
+    pub(crate) now: Micros,
+    pub(crate) wall_clock: WallClock,
     /// This shard refuses all increments, with this code.
-    pub(super) refusing: Option<(ShardId, ErrorCode)>,
+    pub(crate) refusing: Option<(ShardId, ErrorCode)>,
 }
 
 impl ClusterHost {
     /// Founds a cluster with a node for each address. The replication factor is 3, or 1 with fewer nodes.
-    pub(super) fn found(addresses: &[String], shards: u32, wall_clock: WallClock) -> ClusterHost {
+    pub(crate) fn found(addresses: &[String], shards: u32, wall_clock: WallClock) -> ClusterHost {
+        ClusterHost::found_with(addresses, shards, wall_clock, &|config| config)
+    }
+
+    /// The same, with a function that changes the configuration of each store.
+    pub(crate) fn found_with(
+        addresses: &[String],
+        shards: u32,
+        wall_clock: WallClock,
+        tune: &dyn Fn(StoreConfig) -> StoreConfig,
+    ) -> ClusterHost {
         let describe = |(number, address): (u64, &String)| NodeDescription {
             node: NodeId(number),
             stores: 1,
@@ -64,7 +78,7 @@ impl ClusterHost {
         let founders: Arc<[NodeDescription]> = (1..).zip(addresses).map(describe).collect();
         let stores: Vec<_> = founders.iter().map(|founder| (founder.node, founder.stores)).collect();
         let map = Arc::new(ClusterMap::formatted(9, &stores, shards, if stores.len() < 3 { 1 } else { 3 }));
-        let nodes = founders.iter().map(|own| HostedNode::start(own, &founders, &map)).collect();
+        let nodes = founders.iter().map(|own| HostedNode::start(own, &founders, &map, tune)).collect();
         let mut cluster = ClusterHost { nodes, map: PresentMap::new(map), now: Micros(0), wall_clock, refusing: None };
         // Long enough for elections, and for the controller to get the reports of all nodes.
         cluster.advance(2_000_000);
@@ -72,13 +86,13 @@ impl ClusterHost {
     }
 
     /// Lets time pass, and does all the work that is due.
-    pub(super) fn advance(&mut self, micros: u64) {
+    pub(crate) fn advance(&mut self, micros: u64) {
         let until = self.now.plus(micros);
         loop {
             self.now = self.now.plus(STEP_MICROS_MAX).min(until);
             for node in &mut self.nodes {
                 node.host.now = self.now;
-                node.host.store.set_wall_clock(self.wall_clock);
+                node.host.store.set_wall_clock(node.own_clock.unwrap_or(self.wall_clock));
                 node.host.step(Input::Tick);
                 node.gateway.set_clock(node.host.store.clock());
                 node.gateway.tick(self.now);
@@ -91,7 +105,7 @@ impl ClusterHost {
     }
 
     /// Splits each shard once, and lets time pass until all children have leaders.
-    pub(super) fn split_all(&mut self) {
+    pub(crate) fn split_all(&mut self) {
         let parents: Vec<ShardId> = self.map.ids().collect();
         self.map.add_splits(parents.iter().copied());
         for _ in 0..SPLIT_STEPS_MAX {
@@ -109,7 +123,7 @@ impl ClusterHost {
     }
 
     /// Does all the work that needs no time to pass.
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         while (0..self.nodes.len()).fold(false, |busy, node| self.run_gateway(node) | self.run_store(node) | busy) {}
     }
 
@@ -161,7 +175,9 @@ impl ClusterHost {
             gateway.deliver(host.now, &mut host.store, broadcast);
         }
         for (to, message) in messages {
-            self.node(to).host.step(Input::Peer(from, message));
+            if to == from || !(self.node(from).is_cut_off || self.node(to).is_cut_off) {
+                self.node(to).host.step(Input::Peer(from, message));
+            }
         }
         for reply in turn.output.replies {
             self.node(reply.ticket.origin).gateway.answer(reply);
@@ -171,7 +187,12 @@ impl ClusterHost {
 }
 
 impl HostedNode {
-    fn start(own: &NodeDescription, founders: &Arc<[NodeDescription]>, map: &Arc<ClusterMap>) -> HostedNode {
+    fn start(
+        own: &NodeDescription,
+        founders: &Arc<[NodeDescription]>,
+        map: &Arc<ClusterMap>,
+        tune: &dyn Fn(StoreConfig) -> StoreConfig,
+    ) -> HostedNode {
         let (node, store, now, level) = (own.node, StoreId(0), Micros(0), FormatLevel::NEWEST);
         let address = |of: &NodeDescription| StoreAddress { node: of.node, store, address: of.clients.clone() };
         let gateway = GatewayConfig {
@@ -202,7 +223,14 @@ impl HostedNode {
             adopted_level: level,
             ..store_config(Arc::clone(map), StoreLocation { node, store })
         };
-        let host = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), now).expect("an empty log opens");
-        HostedNode { gateway: Gateway::new(gateway, now), host, replies: Vec::new() }
+        let host =
+            StoreHost::start(Pool::borrowed(), tune(config), MemoryDir::default(), now).expect("an empty log opens");
+        HostedNode {
+            gateway: Gateway::new(gateway, now),
+            host,
+            own_clock: None,
+            is_cut_off: false,
+            replies: Vec::new(),
+        }
     }
 }

@@ -7,6 +7,8 @@ mod ports;
 mod server;
 mod store;
 
+#[cfg(test)]
+pub(crate) use cluster::{ClusterHost, SECRET};
 pub use memory_dir::{LogWrite, MemoryDir};
 pub use ports::{ClosedPort, start_http_server};
 pub use server::Server;

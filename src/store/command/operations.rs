@@ -173,3 +173,35 @@ impl<'a> CommandReader<'a> {
         Ok(Case { guard, until, count, deadline })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::command::{begin_part, is_increment_part, push_increment};
+    use crate::types::update::Update;
+
+    #[test]
+    fn equal_lists_are_shared_and_a_part_without_its_list_is_invalid() {
+        let far = Guard::Exists(Bounds::NONE, DeadlineGuard::At((i64::MIN..=-1).into()));
+        let long = Case {
+            until: Some(UnixMillis(u64::MAX)),
+            ..Case::new(far, CountEffect::Set(-7), DeadlineEffect::In(u64::MAX))
+        };
+        let short = Case::new(Guard::Missing, CountEffect::Delete, DeadlineEffect::Clear);
+        let (mut writer, lists) =
+            (CaseListsWriter::default(), [vec![long, short], vec![], vec![long], vec![long, short]]);
+        let offsets = lists.each_ref().map(|cases| writer.add(cases));
+        assert_eq!(offsets[0], offsets[3]);
+        for (offset, expected) in offsets.into_iter().zip(lists) {
+            let mut cases = vec![short];
+            assert_eq!((writer.lists().read(offset, &mut cases), cases), (Ok(()), expected));
+        }
+        for (offset, is_valid) in [(offsets[2], true), (-1, false), (writer.bytes.len() as i64, false), (1, false)] {
+            let mut part = Vec::new();
+            writer.lists().push_to(&mut part);
+            begin_part(&mut part, Update::Add, 1, None);
+            push_increment(&mut part, b"key", offset);
+            assert_eq!(is_increment_part(&part, 1, None), is_valid, "{offset}");
+        }
+    }
+}

@@ -3,6 +3,7 @@
 mod calls;
 mod checkpoint;
 mod checks;
+mod expiry;
 mod follower;
 mod idle;
 mod install;

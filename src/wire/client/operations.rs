@@ -230,3 +230,71 @@ pub(super) fn decode_outcomes(
     };
     Ok(outcomes.iter().map(decode).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ids::{Sequence, SessionId};
+    use crate::types::limits::{OPERATIONS_BYTES_MAX, REQUEST_BYTES_MAX};
+    use crate::types::session::Credentials;
+    use crate::wire::frame::Frame;
+
+    /// Decodes a request with two keys and these columns.
+    fn decode(cases: &[fb::Case], case_ends: &[u32]) -> Result<Operations, ErrorCode> {
+        let mut builder = flatbuffers::FlatBufferBuilder::new();
+        let args = fb::OperateRequestArgs {
+            keys: Some(builder.create_vector(b"ab")),
+            key_ends: Some(builder.create_vector(&[1u32, 2])),
+            cases: Some(builder.create_vector(cases)),
+            case_ends: Some(builder.create_vector(case_ends)),
+            ..Default::default()
+        };
+        let root = fb::OperateRequest::create(&mut builder, &args);
+        builder.finish_minimal(root);
+        decoded(builder.finished_data())
+    }
+
+    fn decoded(payload: &[u8]) -> Result<Operations, ErrorCode> {
+        match super::super::decode_request(FrameKind::Operate as u8, payload) {
+            Ok(Request::Operate(request)) => Ok(request.operations),
+            other => Err(other.expect_err("it is no other request").code),
+        }
+    }
+
+    #[test]
+    fn invalid_columns_of_cases_are_refused() {
+        let (case, mut unknown) = (fb::Case::default(), fb::Case::default());
+        unknown.set_guard(fb::Guard(6));
+        assert_eq!(decode(&[case; 2], &[0, 2]).map(|operations| operations.cases(1).len()), Ok(2));
+        for ends in [&[2][..], &[2, 1], &[1, 3], &[1, 1], &[u32::MAX, 2]] {
+            assert_eq!(decode(&[case; 2], ends), Err(ErrorCode::Malformed), "{ends:?}");
+        }
+        assert_eq!(decode(&[case; 65], &[0, 65]), Err(ErrorCode::TooLarge));
+        assert_eq!(decode(&[case, unknown], &[1, 2]), Err(ErrorCode::Unsupported));
+    }
+
+    #[test]
+    fn the_largest_batch_fits_in_a_frame_and_is_decoded_as_it_was() {
+        let guards = [
+            DeadlineGuard::Any,
+            DeadlineGuard::Never,
+            DeadlineGuard::Left((1..).into()),
+            DeadlineGuard::At((..=9).into()),
+        ];
+        let case =
+            |deadline| Case::new(Guard::Exists((3..=4).into(), deadline), CountEffect::Set(5), DeadlineEffect::In(6));
+        let (mut operations, cases) = (Operations::default(), guards.map(case));
+        while operations.bytes() + Operations::bytes_of(1_000, 4) <= OPERATIONS_BYTES_MAX {
+            operations.push(&[7; 500], &cases);
+        }
+        operations.push(&vec![7; OPERATIONS_BYTES_MAX - operations.bytes() - Operations::bytes_of(0, 4)], &cases);
+        let (credentials, sequence) = (Credentials { session: SessionId(1), ..Credentials::default() }, Sequence(1));
+        let stamp = Some(SessionStamp { credentials, sequence, acked_up_to: Sequence(0) });
+        let (mut frame, options) =
+            (Vec::new(), OperateOptions { stamp, input_digest: NonZero::new(1), unbounded: true });
+        let scope = scope(1, 1);
+        Encoder::new().within(scope).operate(&mut frame, 1, &operations, options);
+        let frame = Frame::parse(&frame, REQUEST_BYTES_MAX).expect("it fits").expect("whole");
+        assert_eq!(decoded(frame.payload), Ok(operations));
+    }
+}

@@ -45,13 +45,23 @@ fn run_clients<T: Send + 'static>(
     clients: u64,
     count: impl Fn(Client, u64) -> Vec<(u64, T)> + Clone + Send + 'static,
 ) -> (Vec<Vec<T>>, u32) {
+    run_clients_on(cluster, clients, size().1, count)
+}
+
+/// The same, for this number of keys.
+fn run_clients_on<T: Send + 'static>(
+    cluster: &mut Cluster,
+    clients: u64,
+    keys: u64,
+    count: impl Fn(Client, u64) -> Vec<(u64, T)> + Clone + Send + 'static,
+) -> (Vec<Vec<T>>, u32) {
     let spawn = |number| {
         let (client, count) = (cluster.client(TEST_TIMEOUT), count.clone());
         std::thread::spawn(move || count(client, number))
     };
     let clients: Vec<_> = (0..clients).map(spawn).collect();
     let kills = cluster.kill_leaders_until(|| clients.iter().all(JoinHandle::is_finished));
-    let mut answers: Vec<Vec<T>> = (0..size().1).map(|_| Vec::new()).collect();
+    let mut answers: Vec<Vec<T>> = (0..keys).map(|_| Vec::new()).collect();
     for (key, answer) in clients.into_iter().flat_map(|client| client.join().expect("every answer was right")) {
         answers[key as usize].push(answer);
     }
@@ -96,6 +106,35 @@ fn every_count_reaches_its_maximum_and_none_passes_it() {
 #[test]
 fn all_stock_is_sold_and_none_twice() {
     count_to_bound(MAXIMUM, 0, Bounds { minimum: 0, ..Bounds::NONE });
+}
+
+/// Like a rate limiter: 64 clients try each key with a maximum and a TTL.
+fn count_with_a_ttl(keys: u64) {
+    const TTL: Duration = Duration::from_secs(3_600);
+    let mut cluster = start();
+    let (answers, kills) = run_clients_on(&mut cluster, CLIENTS, keys, move |mut client, _| {
+        let attempt = |key| {
+            let result =
+                client.increment_expiring(format!("key-{key}"), 1, ..=MAXIMUM, TTL).expect("it is answered in time");
+            assert!(result.time_left.is_some_and(|left| left <= TTL + Duration::from_secs(1)), "{result:?}");
+            if let BoundedCount::Applied(count) = result.count { Some((key, count)) } else { None }
+        };
+        (0..keys).flat_map(|key| [key; 3]).filter_map(attempt).collect()
+    });
+    let mut client = cluster.client(TEST_TIMEOUT);
+    for (key, mut counts) in answers.into_iter().enumerate() {
+        counts.sort_unstable();
+        assert_eq!(counts, (1..=MAXIMUM).collect::<Vec<_>>(), "the answers for key {key}");
+        let stored = client.ttl(format!("key-{key}")).expect("read").expect("it exists");
+        assert!(stored.count == MAXIMUM && stored.time_left.is_some(), "key {key}: {stored:?}");
+    }
+    println!("{kills} kills: {keys} keys reached exactly {MAXIMUM}, and have a deadline");
+}
+
+#[test]
+#[ignore = "192,000 attempts"]
+fn every_key_with_a_ttl_reaches_its_maximum_at_full_size() {
+    count_with_a_ttl(variable("DKC_KEYS", 1_000));
 }
 
 /// The answer to an increment in a namespace with periods.

@@ -1,0 +1,147 @@
+//! What reads see of due keys.
+
+use super::*;
+use crate::types::ids::NamespaceId;
+use crate::types::totals::Totals;
+use crate::wire::calls::Payload;
+use crate::wire::calls::backups::{RangeReply, ReadRange};
+use crate::wire::client::{ScanRequest, TopKReply};
+
+impl Rig {
+    pub(super) fn top(&mut self) -> TopKReply {
+        match self.ask(|encoder, out, id| encoder.top_k(out, id, 10, ReadConsistency::Linearizable)) {
+            Reply::TopK(reply) => reply,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Three nodes with a key that lasts and one that has just become due. The client is at a follower.
+    fn with_due_key() -> Rig {
+        let mut rig = Rig::new(3, 1);
+        rig.set("lasting", 1, HOUR_MILLIS);
+        rig.node = (rig.leader() + 1) % 3;
+        rig.add_due_key();
+        rig
+    }
+
+    fn add_due_key(&mut self) {
+        self.pass_tick();
+        self.set("due", 9, 20);
+        self.pass(20 * MILLI);
+        assert_eq!(self.stored_keys(), 2);
+    }
+}
+
+fn a_follower_is_read_locally() {
+    let mut rig = Rig::with_due_key();
+    assert_eq!((rig.get_local("due"), rig.get_local("lasting")), (None, Some(1)));
+    let digests: Vec<Vec<_>> = rig.cluster.nodes.iter().map(|node| node.host.store.digests().collect()).collect();
+    assert!(digests.iter().all(|of_node| *of_node == digests[0]), "{digests:?}");
+}
+
+#[test]
+fn a_local_read_hides_a_due_key_and_deletes_nothing() {
+    a_follower_is_read_locally();
+    assert_caught("replicas-expire-by-their-clocks", a_follower_is_read_locally);
+}
+
+/// The renewal has an earlier time than the deadline, and is still on its way to the disk when the key is read.
+fn a_key_is_renewed_at_the_last_moment() {
+    let mut rig = Rig::new(1, 1);
+    rig.set("a", 5, 20);
+    rig.pass(19 * MILLI);
+    rig.cluster.nodes[0].host.held = Some(Vec::new());
+    let renewal = one("a", &always(CountEffect::Keep, DeadlineEffect::In(HOUR_MILLIS)));
+    rig.send(|encoder, out, id| encoder.operate(out, id, &renewal, OperateOptions::default()));
+    rig.pass(2 * MILLI);
+    let read = rig.send(|encoder, out, id| encoder.get(out, id, &packed("a"), ReadConsistency::Linearizable));
+    rig.pass(MILLI);
+    let host = &mut rig.cluster.nodes[0].host;
+    let writes = host.held.take().expect("held");
+    host.perform(writes);
+    assert!(matches!(rig.reply(read), Reply::Get(reply) if reply.to_vec() == [Some(5)]));
+    assert_eq!((rig.cluster.nodes[0].host.store.swept_keys(), rig.get("a")), (1, Ok(Some(5))));
+}
+
+#[test]
+fn neither_a_read_nor_a_sweep_loses_a_key_that_was_renewed_in_time() {
+    a_key_is_renewed_at_the_last_moment();
+    assert_caught("reads-hide-due-keys", a_key_is_renewed_at_the_last_moment);
+    assert_caught("sweeps-delete", a_key_is_renewed_at_the_last_moment);
+}
+
+fn a_follower_is_read_in_each_way() {
+    let mut rig = Rig::with_due_key();
+    let top = rig.top();
+    assert_eq!((top.keys, top.totals, top.expiring), (packed("lasting"), Some(Totals { keys: 1, sum: 1 }), 1));
+
+    rig.add_due_key();
+    assert_eq!((rig.get("due"), rig.stored_keys()), (Ok(None), 1));
+
+    rig.add_due_key();
+    let recent = rig.ask(|encoder, out, id| encoder.top_recent(out, id, 10, 60, ReadConsistency::Linearizable));
+    assert!(matches!(recent, Reply::TopK(top) if top.keys == packed("lasting")));
+
+    let deadlines = rig.read("lasting", ReadConsistency::Linearizable).expect("read").deadlines;
+    rig.add_due_key();
+    let scan = ScanRequest { shard: SHARD, scan: 1, piece: 0, cursor: 0 };
+    let Reply::Scan(piece) = rig.ask(|encoder, out, id| encoder.scan(out, id, &scan, b"l")) else { panic!("no piece") };
+    assert_eq!((piece.keys_total, piece.keys, &piece.deadlines), (1, packed("lasting"), &deadlines));
+
+    rig.add_due_key();
+    let call = ReadRange { table: (NamespaceId::DEFAULT, 0), ..ReadRange::default() }.into();
+    let Reply::Call(bytes) = rig.ask(|encoder, out, id| encoder.call(out, id, &call)) else { panic!("no range") };
+    let range = RangeReply::decode(&bytes).expect("valid");
+    assert_eq!((range.keys, range.deadlines), (packed("lasting"), deadlines));
+}
+
+#[test]
+fn no_linearizable_read_shows_a_due_key() {
+    a_follower_is_read_in_each_way();
+    assert_caught("top-lists-due-keys", a_follower_is_read_in_each_way);
+}
+
+fn keys_expire_all_the_time() {
+    let mut rig = Rig::new(1, 1);
+    rig.fill(0..100, |number| DeadlineEffect::In(1 + number)).expect("set");
+    rig.pass(5 * MILLI);
+    let read = rig.send(|encoder, out, id| encoder.top_k(out, id, 1, ReadConsistency::Linearizable));
+    (0..10).for_each(|_| rig.pass(2 * MILLI));
+    assert!(matches!(rig.try_reply(read), Some(Reply::TopK(top)) if top.expiring <= 95));
+}
+
+#[test]
+fn a_top_is_answered_although_keys_keep_expiring() {
+    keys_expire_all_the_time();
+    assert_caught("read-time-moves-on", keys_expire_all_the_time);
+}
+
+#[test]
+fn a_read_goes_on_with_the_next_leader_if_its_sweep_is_lost() {
+    let mut rig = Rig::with_due_key();
+    let leader = rig.leader();
+    let read = rig.send(|encoder, out, id| encoder.top_k(out, id, 10, ReadConsistency::Linearizable));
+    rig.cluster.nodes[leader].is_cut_off = true;
+    assert!(matches!(rig.reply(read), Reply::TopK(top) if top.keys == packed("lasting")));
+    assert_eq!(rig.cluster.nodes[leader].host.store.swept_keys(), 1, "the old leader has tried");
+}
+
+#[test]
+fn with_a_full_disk_only_a_linearizable_read_of_a_due_key_is_refused() {
+    let wal = WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: true };
+    let mut rig = Rig::with(1, 1, &|config| StoreConfig { wal, ..config });
+    rig.set("lasting", 1, HOUR_MILLIS);
+    rig.set("due", 1, 400);
+    rig.cluster.nodes[0].host.dir.full = true;
+    // Entries of the sweep are smaller than those of clients, so it goes on for longer.
+    rig.fill(0..80, |number| DeadlineEffect::In(1 + number)).expect("set");
+    let refusal = (0..1_000).find_map(|_| rig.increment("lasting").err());
+    assert_eq!(refusal, Some(ErrorCode::DiskFull));
+    for number in 0..80 {
+        rig.pass(MILLI);
+        let _ = rig.get(&format!("key-{number:012}"));
+    }
+    rig.pass(320 * MILLI);
+    assert_eq!((rig.get("due"), rig.get_local("due")), (Err(ErrorCode::DiskFull), None));
+    assert!(matches!(rig.get("lasting"), Ok(Some(_))));
+}
