@@ -390,7 +390,7 @@ mod tests {
         let bytes = sample().archive();
         assert_eq!(format!("{:08x} {}", crc32fast::hash(&bytes), bytes.len()), "e7d2b6e2 88");
         let bytes = DeadlinePagePiece { page: sample(), deadlines: vec![NO_DEADLINE, 5] }.archive();
-        assert_eq!(format!("{:08x} {}", crc32fast::hash(&bytes), bytes.len()), "PIN");
+        assert_eq!(format!("{:08x} {}", crc32fast::hash(&bytes), bytes.len()), "c25396c8 112");
     }
 
     #[test]

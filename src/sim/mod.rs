@@ -9,6 +9,7 @@
 //! | `lineage` | how shards that were split relate to their children |
 //! | `replay` | what a log means, implemented a second time and as simply as possible |
 //! | `model` | checks every answer against the replayed log |
+//! | `deadlines` | conditional operations, implemented a second time, and checks of expiry against the clocks |
 //! | `recent` | checks answers about windows of time |
 //! | `disasters` | salvages damaged copies of some nodes' disks, and checks counts and reports |
 //! | `ranges` | checks replies to range reads |
@@ -24,6 +25,7 @@
 
 pub mod audit;
 pub mod consensus;
+mod deadlines;
 mod disasters;
 mod disk;
 pub mod host;

@@ -17,30 +17,36 @@
 //!    was sent;
 //! 10. changes of namespaces take effect in all shards (`namespace_changes`);
 //! 11. a range read has exactly the keys of its range, as of the log index that it named (`ranges`);
-//! 12. a shard counts and reads only keys of its own range, and a TopK has each hash from exactly one shard.
+//! 12. a shard counts and reads only keys of its own range, and a TopK has each hash from exactly one shard;
+//! 13. the totals of a TopK are those of the log;
+//! 14. keys expire by the cluster's time (`deadlines`).
 //!
 //! The log of a child goes on from that of its parent (`lineage`), so these rules also hold across splits.
 
+mod table;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::deadlines::{ClockLog, ClockMark, KeyOutcome, TimeSpan, check_column, check_get, check_none_due};
 use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
-use super::recent::{History, ShardWindow};
+use super::recent::ShardWindow;
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::tables::{DEFAULT_TABLE, TableKey};
 use super::workload::{ClientRequest, CountersAsked};
 use crate::cluster::ClusterMap;
-use crate::counters::IncrementOutcome;
-use crate::counters::simple::updated;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, NamespaceId, Revision, Sequence, SessionId, ShardId};
 use crate::types::keys::PackedKeys;
+use crate::types::operation::Outcome;
+use crate::types::totals::Totals;
 use crate::types::update::Update;
 use crate::wal::Record;
 use crate::wire::client::{
     IncrementReply, NamespacesRequest, Reply, Resolution, ResolvedPart, ScanReply, ScanRequest, TopKReply,
 };
+pub(super) use table::ModelTable;
 
 /// A request and its answer.
 #[derive(Debug)]
@@ -54,6 +60,10 @@ pub(super) struct ModelRequest {
     /// when this request was sent.
     pub(super) acked_up_to: BTreeMap<ShardId, (Index, u32)>,
     asked_at: Micros,
+    /// When it was sent. No two requests have the same mark.
+    mark: ClockMark,
+    /// The times that the stores had until it was answered.
+    clocks: Option<TimeSpan>,
     pub(super) reply: Option<Reply>,
     pub(super) checked: bool,
     /// The whole result of a scan, if this is the request for its last piece.
@@ -67,6 +77,7 @@ type LogPosition = (Index, u32);
 pub(super) struct Model {
     pub(super) requests: Vec<ModelRequest>,
     now: Micros,
+    pub(super) clocks: ClockLog,
     acked_up_to: BTreeMap<ShardId, LogPosition>,
     /// The last change that has deleted all keys of a namespace, in every shard.
     cleared: Revision,
@@ -97,7 +108,10 @@ pub(super) struct Model {
 
 /// The answer to one increment: the position of its part in the log, its outcome and its value. A split changes which
 /// shard gives it, and nothing else.
-type KeyAnswer = (LogPosition, ErrorCode, Option<i64>);
+type KeyAnswer = (LogPosition, ErrorCode, Option<i64>, Option<Outcome>);
+
+/// For each TopK: the totals of the shards that were checked so far, and how many of their keys have a deadline.
+type TopTotals = BTreeMap<ClockMark, (Totals, u64)>;
 
 impl Model {
     /// Sets the time of the requests and answers that follow. It never goes back.
@@ -116,7 +130,19 @@ impl Model {
         }
         let (acked_up_to, asked_at) = (self.acked_up_to.clone(), self.now);
         let (reply, checked, scanned, cleared) = (None, false, None, self.cleared);
-        self.requests.push(ModelRequest { ask, counters, cleared, acked_up_to, asked_at, reply, checked, scanned });
+        let (mark, clocks) = (self.clocks.mark(), None);
+        self.requests.push(ModelRequest {
+            ask,
+            counters,
+            cleared,
+            acked_up_to,
+            asked_at,
+            mark,
+            clocks,
+            reply,
+            checked,
+            scanned,
+        });
         self.requests.len() - 1
     }
 
@@ -160,7 +186,13 @@ impl Model {
         {
             self.cleared = self.cleared.max(namespace.cleared);
         }
+        // A scan begins with the first request for it.
+        let scan_of = |one: &ModelRequest| if let ClientRequest::Scan(scan) = one.ask { Some(scan.scan) } else { None };
+        let first =
+            scan_of(&self.requests[op]).and_then(|id| self.requests.iter().find(|one| scan_of(one) == Some(id)));
+        let clocks = self.clocks.since(first.unwrap_or(&self.requests[op]).mark);
         let op = &mut self.requests[op];
+        op.clocks = clocks;
         if op.reply.replace(reply).is_some() {
             return Err("a request was answered twice".into());
         }
@@ -228,7 +260,10 @@ impl Model {
         }
         if reply.last && pieces.len() as u64 == piece + 1 {
             let mut whole = ScanReply { keys: PackedKeys::default(), counts: Vec::new(), ..reply.clone() };
+            whole.deadlines.clear();
             for part in pieces.values() {
+                whole.deadlines.resize(whole.counts.len(), None);
+                whole.deadlines.extend(&part.deadlines);
                 part.keys.iter().for_each(|key| whole.keys.push(key));
                 whole.counts.extend(&part.counts);
             }
@@ -299,6 +334,13 @@ impl Model {
         (sum(|replay| replay.repeats), sum(|replay| replay.expired))
     }
 
+    /// Conditional operations in the log: those of clients, and those that only delete a due key.
+    pub(super) fn operations(&self) -> (u64, u64) {
+        let applied = || self.found.values().flat_map(Replay::own_changes).filter_map(LoggedChange::applied);
+        let sweeps = applied().filter(|item| item.is_sweep()).count() as u64;
+        (applied().filter(|item| item.cases.is_some()).count() as u64 - sweeps, sweeps)
+    }
+
     /// How often all keys of a namespace or of a period were deleted in a shard.
     pub(super) fn tables_emptied(&self) -> u64 {
         let changes = self.found.values().flat_map(Replay::own_changes);
@@ -329,9 +371,10 @@ impl Model {
             }
         }
         self.has_times = found.values().all(Replay::has_times);
+        let mut totals = TopTotals::new();
         for (shard, replay) in &found {
             check_owner(map, *shard, replay)?;
-            self.check_shard(map, *shard, replay)?;
+            self.check_shard(map, (*shard, replay), &mut totals)?;
         }
         for (shard, index) in std::mem::take(&mut self.ranges).into_keys() {
             if found.get(&shard).is_none_or(|replay| replay.entries.iter().all(|(entry, _)| *entry != index)) {
@@ -359,6 +402,7 @@ impl Model {
                     ));
                 }
             }
+            check_totals(op, &totals)?;
             op.checked |= op.reply.is_some();
         }
         self.windows.values_mut().flatten().for_each(|answer| answer.checked = true);
@@ -370,7 +414,7 @@ impl Model {
     fn check_no_duplicates(&self, found: &BTreeMap<ShardId, Replay>) -> Result<(), String> {
         let mut allowed: BTreeMap<(NamespaceId, &[u8], Update, i64), usize> = BTreeMap::new();
         for op in &self.requests {
-            let ClientRequest::Increment { items, update, .. } = &op.ask else { continue };
+            let Some((items, update)) = op.ask.writes() else { continue };
             for (position, (key, delta)) in items.iter().enumerate() {
                 let refused = match &op.reply {
                     Some(Reply::Error { code, .. }) => code.is_definite(),
@@ -381,15 +425,17 @@ impl Model {
                         .is_some_and(|code| code.is_definite() && !depends_on_count(code)),
                     _ => false,
                 };
-                *allowed.entry((op.counters.namespace, key, *update, *delta)).or_default() += usize::from(!refused);
+                *allowed.entry((op.counters.namespace, key, update, *delta)).or_default() += usize::from(!refused);
             }
         }
         let changes = found.values().flat_map(Replay::own_changes);
-        for item in changes.filter_map(LoggedChange::applied) {
+        for item in changes.filter_map(LoggedChange::applied).filter(|item| !item.is_sweep()) {
             match allowed.get_mut(&(item.table.0, &item.key[..], item.update, item.delta)) {
                 Some(left) if *left > 0 => *left -= 1,
                 _ => {
-                    let asks = |op: &&ModelRequest| matches!(&op.ask, ClientRequest::Increment { items, .. } if items.contains(&(item.key.clone(), item.delta)));
+                    let asks = |op: &&ModelRequest| {
+                        op.ask.writes().is_some_and(|(items, _)| items.contains(&(item.key.clone(), item.delta)))
+                    };
                     let holds = |(index, changes): &(Index, Vec<LoggedChange>)| {
                         changes.iter().any(|change| change.applied() == Some(item)).then_some(*index)
                     };
@@ -407,10 +453,15 @@ impl Model {
         Ok(())
     }
 
-    fn check_shard(&self, map: &ClusterMap, shard: ShardId, replay: &Replay) -> Result<(), String> {
+    fn check_shard(
+        &self,
+        map: &ClusterMap,
+        (shard, replay): (ShardId, &Replay),
+        totals: &mut TopTotals,
+    ) -> Result<(), String> {
         let mut tables: BTreeMap<TableKey, ModelTable<'_>> = BTreeMap::new();
         let nothing = ModelTable::default();
-        let mut outcomes: BTreeMap<LogPosition, (&AppliedIncrement, IncrementOutcome)> = BTreeMap::new();
+        let mut outcomes: BTreeMap<LogPosition, (&AppliedIncrement, KeyOutcome)> = BTreeMap::new();
         let mut reads: BTreeMap<Index, Vec<&ModelRequest>> = BTreeMap::new();
         for op in self.requests.iter().filter(|op| !op.checked) {
             for index in read_points(op, shard) {
@@ -419,8 +470,8 @@ impl Model {
         }
         for (index, changes) in &replay.entries {
             let time = replay.times.get(index).copied();
-            let ModelTable { counts, history } = tables.entry(DEFAULT_TABLE).or_default();
-            history.begin_entry(time, counts);
+            let located = |what| format!("shard {shard} at {index}: {what}");
+            tables.entry(DEFAULT_TABLE).or_default().begin_entry(time);
             for change in changes {
                 let item = match change {
                     LoggedChange::Applied(item) => item,
@@ -437,21 +488,14 @@ impl Model {
                         continue;
                     }
                 };
-                let ModelTable { counts, history } = tables.entry(item.table).or_default();
-                history.begin_entry(time, counts);
-                let before = counts.get(&item.key[..]).copied();
-                let (after, outcome) = updated(item.update_of(before.unwrap_or(0)), before, item.delta);
-                history.changed(&item.key, before.unwrap_or(0), after.unwrap_or(0));
-                match after {
-                    Some(count) => _ = counts.insert(&item.key, count),
-                    None => _ = counts.remove(&item.key[..]),
-                }
+                let table = tables.entry(item.table).or_default();
+                table.begin_entry(time);
+                let outcome = table.apply(item, &self.clocks).map_err(located)?;
                 outcomes.insert((*index, item.position), (item, outcome));
             }
             let windows = self.windows.get(&(shard, *index)).map_or(&[][..], |windows| windows);
-            let located = |what| format!("shard {shard} at {index}: {what}");
             for answer in windows.iter().filter(|answer| !answer.checked) {
-                let ModelTable { counts, history } = tables.get(&answer.asked.table).unwrap_or(&nothing);
+                let ModelTable { counts, history, .. } = tables.get(&answer.asked.table).unwrap_or(&nothing);
                 history.check_shard(answer, counts).map_err(located)?;
             }
             for answer in self.ranges.get(&(shard, *index)).into_iter().flatten() {
@@ -460,22 +504,17 @@ impl Model {
                 let next =
                     tables.iter().find(|(other, one)| **other > table && !one.counts.is_empty()).map(|(next, _)| *next);
                 answer
-                    .check(map, &tables.get(&table).unwrap_or(&nothing).counts, cleared.unwrap_or_default(), next)
+                    .check(map, tables.get(&table).unwrap_or(&nothing), cleared.unwrap_or_default(), next)
                     .map_err(located)?;
             }
             for op in reads.remove(index).unwrap_or_default() {
-                let table = (op.counters.namespace, op.counters.period.unwrap_or(0));
-                let ModelTable { counts: state, history } = tables.get(&table).unwrap_or(&nothing);
+                let key = (op.counters.namespace, op.counters.period.unwrap_or(0));
+                let table = tables.get(&key).unwrap_or(&nothing);
                 check_freshness(map, op, shard, *index)?;
-                match (&op.ask, &op.reply) {
-                    (ClientRequest::TopRecent { k, .. }, Some(Reply::TopK(reply))) => {
-                        let own = reply.parts.iter().find(|part| part.shard == shard).map_or(0, |part| part.keys);
-                        let answers: Vec<_> = windows.iter().filter(|answer| answer.asked.table == table).collect();
-                        let lengths = (*k as usize, own as usize);
-                        history.check_merged(reply, lengths, &answers, !self.has_times, state).map_err(located)?;
-                    }
-                    _ => check_read(map, op, shard, *index, state)?,
-                }
+                let answers: Vec<_> = windows.iter().filter(|answer| answer.asked.table == key).collect();
+                self.check_read(map, op, (shard, table), &answers).map_err(located)?;
+                let (sum, expiring) = totals.entry(op.mark).or_default();
+                (*sum, *expiring) = (*sum + table.totals(), *expiring + table.deadlines.len() as u64);
             }
         }
         for op in self.requests.iter().filter(|op| !op.checked) {
@@ -483,22 +522,56 @@ impl Model {
         }
         Ok(())
     }
-}
 
-/// The counters of a namespace, or of one of its periods.
-#[derive(Default)]
-struct ModelTable<'a> {
-    counts: BTreeMap<&'a [u8], i64>,
-    history: History<'a>,
-}
-
-impl ModelTable<'_> {
-    /// Keeps what a child gets of it.
-    fn divide(&mut self, map: &ClusterMap, child: ShardId, namespace: NamespaceId) {
-        self.counts.retain(|key, _| owns(map, child, namespace, key));
-        if map.is_upper_child(child) {
-            self.history.restart_sums();
+    /// Checks a read against a table of one shard. `windows` are the shard's answers about that table in this state.
+    fn check_read(
+        &self,
+        map: &ClusterMap,
+        op: &ModelRequest,
+        (shard, table): (ShardId, &ModelTable<'_>),
+        windows: &[&ShardWindow],
+    ) -> Result<(), String> {
+        let ModelTable { counts, deadlines, history } = table;
+        if !is_local(&op.ask) && !matches!(op.ask, ClientRequest::Get { .. }) {
+            check_none_due(deadlines.values().copied(), op.clocks)?;
         }
+        match (&op.ask, &op.reply) {
+            (ClientRequest::Get { keys, local }, Some(Reply::Get(reply))) => {
+                for position in part_positions(&reply.parts, &reply.order, shard) {
+                    if !owns(map, shard, op.counters.namespace, &keys[position]) {
+                        return Err("a key of another shard was read".into());
+                    }
+                    check_get((reply, position), table.state(&keys[position]), *local, op.clocks)?;
+                }
+                Ok(())
+            }
+            (ClientRequest::TopK { k, .. }, Some(Reply::TopK(reply))) => check_top(*k as usize, reply, shard, counts),
+            (ClientRequest::TopRecent { k, .. }, Some(Reply::TopK(reply))) => {
+                let own = reply.parts.iter().find(|part| part.shard == shard).map_or(0, |part| part.keys);
+                history.check_merged(reply, (*k as usize, own as usize), windows, !self.has_times, counts)
+            }
+            (ClientRequest::Scan(_), Some(Reply::Scan(_))) => {
+                let whole = op.scanned.as_ref().ok_or("a scan that is not whole")?;
+                let mut shown: Vec<(&[u8], i64)> = whole.keys.iter().zip(whole.counts.iter().copied()).collect();
+                shown.sort_unstable();
+                if !shown.iter().copied().eq(counts.iter().map(|(key, count)| (*key, *count))) {
+                    return Err(format!("a scan shows {shown:?}, the log says {counts:?}"));
+                }
+                check_column(&whole.keys, &whole.deadlines, deadlines, op.clocks)
+            }
+            _ => Err("an answer of another kind than its request".into()),
+        }
+    }
+}
+
+/// The totals of a TopK are the sums over its shards. Servers of the first release send none.
+fn check_totals(op: &ModelRequest, totals: &TopTotals) -> Result<(), String> {
+    let (ClientRequest::TopK { .. }, Some(Reply::TopK(reply))) = (&op.ask, &op.reply) else { return Ok(()) };
+    match reply.totals.map(|shown| (shown, reply.expiring)).zip(totals.get(&op.mark)) {
+        Some((shown, logged)) if shown != *logged => {
+            Err(format!("a TopK has the totals {shown:?}, the log says {logged:?}"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -573,56 +646,14 @@ fn check_freshness(map: &ClusterMap, op: &ModelRequest, shard: ShardId, index: I
     Ok(())
 }
 
-fn check_read(
-    map: &ClusterMap,
-    op: &ModelRequest,
-    shard: ShardId,
-    index: Index,
-    state: &BTreeMap<&[u8], i64>,
-) -> Result<(), String> {
-    match (&op.ask, &op.reply) {
-        (ClientRequest::Get { keys, .. }, Some(Reply::Get(reply))) => {
-            for position in part_positions(&reply.parts, &reply.order, shard) {
-                if !owns(map, shard, op.counters.namespace, &keys[position]) {
-                    return Err(format!("shard {shard} at {index}: a key of another shard was read"));
-                }
-                let expected = state.get(&keys[position][..]).copied();
-                let found = (reply.found[position] != 0).then_some(reply.counts[position]);
-                if found != expected {
-                    return Err(format!("shard {shard} at {index}: read {found:?}, the log says {expected:?}"));
-                }
-            }
-            Ok(())
-        }
-        (ClientRequest::TopK { k, .. }, Some(Reply::TopK(reply))) => check_top(*k as usize, reply, shard, index, state),
-        (ClientRequest::Scan(_), Some(Reply::Scan(_))) => {
-            let whole = op.scanned.as_ref().ok_or("a scan that is not whole")?;
-            let mut shown: Vec<(&[u8], i64)> = whole.keys.iter().zip(whole.counts.iter().copied()).collect();
-            shown.sort_unstable();
-            if shown.iter().copied().eq(state.iter().map(|(key, count)| (*key, *count))) {
-                Ok(())
-            } else {
-                Err(format!("shard {shard} at {index}: a scan shows {shown:?}, the log says {state:?}"))
-            }
-        }
-        _ => Err("an answer of another kind than its request".into()),
-    }
-}
-
 /// Of the keys in a TopK answer, those of one shard must be the shard's highest, in order and with the right counts. No
 /// key that is missing may rank before the last one of the answer.
-fn check_top(
-    k: usize,
-    reply: &TopKReply,
-    shard: ShardId,
-    index: Index,
-    state: &BTreeMap<&[u8], i64>,
-) -> Result<(), String> {
+fn check_top(k: usize, reply: &TopKReply, shard: ShardId, state: &BTreeMap<&[u8], i64>) -> Result<(), String> {
     let mut expected: Vec<(i64, &[u8])> = state.iter().map(|(key, count)| (*count, *key)).collect();
     expected.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(b.1)));
     let all: Vec<(i64, &[u8])> = reply.counts.iter().copied().zip(reply.keys.iter()).collect();
     let own: Vec<(i64, &[u8])> = all.iter().filter(|(_, key)| state.contains_key(key)).copied().collect();
-    let wrong = |what: &str| Err(format!("shard {shard} at {index}: TopK {what}"));
+    let wrong = |what: &str| Err(format!("TopK {what}"));
     if !all.is_sorted_by(|a, b| (b.0, a.1) < (a.0, b.1)) || all.len() > k {
         return wrong("is out of order or too long");
     }
@@ -644,12 +675,10 @@ fn check_increments(
     map: &ClusterMap,
     op: &ModelRequest,
     (shard, origin): (ShardId, Index),
-    outcomes: &BTreeMap<LogPosition, (&AppliedIncrement, IncrementOutcome)>,
+    outcomes: &BTreeMap<LogPosition, (&AppliedIncrement, KeyOutcome)>,
 ) -> Result<(), String> {
-    let (ClientRequest::Increment { items, want_values, .. }, Some(Reply::Increment(reply))) = (&op.ask, &op.reply)
-    else {
-        return Ok(());
-    };
+    let (Some((items, _)), Some(Reply::Increment(reply))) = (op.ask.writes(), &op.reply) else { return Ok(()) };
+    let want_values = matches!(op.ask, ClientRequest::Increment { want_values: true, .. });
     let Some(part) = reply.parts.iter().find(|part| part.shard == shard && part.applied_index > Index(0)) else {
         return Ok(());
     };
@@ -670,14 +699,15 @@ fn check_increments(
             Some((logged, outcome))
                 if (&logged.key, logged.delta) == (key, *delta) && op.counters.include(logged.table) =>
             {
-                match outcome {
-                    outcome
-                        if outcome.is_refused() == refused && value.is_none_or(|value| value == outcome.value()) => {}
-                    _ => {
-                        return Err(format!(
-                            "shard {shard} at {point:?}: answered {value:?}, the log says {outcome:?}"
-                        ));
-                    }
+                let operation = reply.operation(position);
+                if !outcome.agrees(refused, value, operation) {
+                    let answer = (refused, value, operation);
+                    return Err(format!("shard {shard} at {point:?}: answered {answer:?}, the log says {outcome:?}"));
+                }
+                if let Some((time, clocks)) = logged.millis.zip(op.clocks).filter(|(time, all)| !all.contains(*time)) {
+                    return Err(format!(
+                        "shard {shard} at {point:?} has the time {time}; the clocks showed {clocks:?}"
+                    ));
                 }
             }
             other => {
@@ -695,7 +725,8 @@ fn key_answers(reply: &IncrementReply) -> BTreeMap<usize, KeyAnswer> {
     for part in &reply.parts {
         for position in part_positions(&reply.parts, &reply.order, part.shard) {
             let point = (part.applied_index, part.first_position);
-            answers.insert(position, (point, reply.outcome(position), reply.values.get(position).copied()));
+            let value = reply.values.get(position).copied();
+            answers.insert(position, (point, reply.outcome(position), value, reply.operation(position)));
         }
     }
     answers

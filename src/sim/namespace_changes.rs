@@ -100,7 +100,7 @@ impl NamespaceChanges {
                     ));
                 }
                 let newest = seen.last().map_or(upgrade, |(_, cleared)| *cleared);
-                let is_read = !matches!(requests[number].ask, ClientRequest::Increment { .. });
+                let is_read = requests[number].ask.writes().is_none();
                 let shown = if is_read { latest } else { earliest };
                 seen.extend(shown.filter(|shown| *shown > newest).map(|shown| (next, shown)));
             }

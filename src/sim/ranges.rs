@@ -1,7 +1,7 @@
 //! Checks the replies to range reads against the log.
 
-use std::collections::BTreeMap;
-
+use super::deadlines::{TimeSpan, check_column};
+use super::model::ModelTable;
 use super::tables::TableKey;
 use crate::cluster::ClusterMap;
 use crate::types::ids::{Index, KeyHash, Revision};
@@ -14,6 +14,8 @@ pub(super) struct RangeAnswer {
     pub(super) reply: RangeReply,
     /// The last entry of the shard that any client had seen when the request was sent.
     pub(super) seen_before: Index,
+    /// The times that the stores had during the read.
+    pub(super) clocks: Option<TimeSpan>,
 }
 
 impl RangeAnswer {
@@ -22,7 +24,7 @@ impl RangeAnswer {
     pub(super) fn check(
         &self,
         map: &ClusterMap,
-        counts: &BTreeMap<&[u8], i64>,
+        ModelTable { counts, deadlines, .. }: &ModelTable<'_>,
         cleared: Revision,
         next_table: Option<TableKey>,
     ) -> Result<(), String> {
@@ -52,7 +54,7 @@ impl RangeAnswer {
         } else if next_table.is_some_and(|table| reply.next_table.is_none_or(|next| next > table)) {
             format!("skips table {next_table:?}")
         } else {
-            return Ok(());
+            return check_column(&reply.keys, &reply.deadlines, deadlines, self.clocks);
         };
         Err(format!("a range read {wrong}: {self:?}"))
     }

@@ -6,14 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::deadlines::fingerprint;
 use super::tables::{ReplayTables, TableKey};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::name_version;
 use crate::store::command::{self, Batch, BoundsFrom, Command, CommandPart, MetaPart};
-use crate::types::ids::{Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixSeconds};
+use crate::types::ids::{
+    Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis, UnixSeconds,
+};
 use crate::types::namespace::NamespaceList;
+use crate::types::operation::Case;
 use crate::types::session::{RequestSeq, SavedName};
 use crate::types::update::{Bounds, Update};
 use crate::wal::Record;
@@ -34,7 +38,12 @@ pub(super) struct AppliedIncrement {
     pub(super) update: Update,
     /// The bounds of its namespace, if they apply.
     pub(super) bounds: Bounds,
+    /// For a conditional operation, the hash of its cases.
     pub(super) delta: i64,
+    /// The cases, if it is a conditional operation.
+    pub(super) cases: Option<Vec<Case>>,
+    /// The time by which its entry deletes due keys.
+    pub(super) millis: Option<UnixMillis>,
     /// The request that it belongs to, if that has a sequence number.
     pub(super) number: Option<RequestKey>,
 }
@@ -173,14 +182,15 @@ impl Replay {
     fn batch(&mut self, index: Index, mut batch: Batch<'_>) -> Result<(), String> {
         self.times.extend(batch.time.map(|time| (index, time)));
         let mut items: Vec<_> = self.tables.expire(batch.time).into_iter().map(LoggedChange::Emptied).collect();
-        let mut position = 0;
+        let (mut position, millis) = (0, batch.millis);
         let text = |error: command::CommandError| error.to_string();
         while let Some(part) = batch.next_part().map_err(text)? {
             match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped, .. } => {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: lists } => {
                     let request_outcome = ReplayOutcome::Applied { index, first_position: position, increments: count };
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
-                    let is_refused = !was_applied && !self.tables.admit(scope, bounds_from, batch.time);
+                    let lacks_time = lists.is_some() && millis.is_none();
+                    let is_refused = !was_applied && (lacks_time || !self.tables.admit(scope, bounds_from, batch.time));
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
                     let table = (scope.namespace, scope.period);
@@ -193,8 +203,10 @@ impl Replay {
                     for _ in 0..count {
                         let one = batch.next_increment(0).map_err(text)?;
                         if applies {
-                            let (key, delta) = (one.key.to_vec(), one.delta);
-                            let applied = AppliedIncrement { position, table, key, update, bounds, delta, number };
+                            let cases = lists.map(|lists| cases_at(lists, one.delta)).transpose().map_err(text)?;
+                            let (key, delta) = (one.key.to_vec(), cases.as_deref().map_or(one.delta, fingerprint));
+                            let applied =
+                                AppliedIncrement { position, table, key, update, bounds, delta, cases, millis, number };
                             items.push(LoggedChange::Applied(applied));
                         }
                         position += 1;
@@ -284,6 +296,11 @@ fn replay_entries(map: &ClusterMap, records: &[Record]) -> Result<(BTreeMap<Shar
         }
     }
     Ok((found, meta))
+}
+
+fn cases_at(lists: command::CaseLists<'_>, offset: i64) -> Result<Vec<Case>, command::CommandError> {
+    let mut cases = Vec::new();
+    lists.read(offset, &mut cases).map(|()| cases)
 }
 
 fn decode_call(encoded: &[u8]) -> Result<AnyCall, String> {

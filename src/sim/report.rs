@@ -103,6 +103,8 @@ report! {
     windows: "answers of shards about a window of time",
     windows_with_errors: "answers of shards about a window with an error above 0",
     windows_shortened: "answers of shards about a shorter window than was asked for",
+    operations: "conditional operations applied",
+    swept: "keys named by sweeps, or read in the log",
     range_reads: "range reads that were answered",
     names_restored: "session names that were restored",
     windows_reset: "resets of time windows",

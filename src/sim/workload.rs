@@ -1,6 +1,7 @@
 //! The requests of simulated clients: few keys, so that requests collide, and deltas of any sign and size, so that
 //! counts tie, become negative and overflow.
 
+use super::deadlines;
 use super::tables::TableKey;
 use crate::client::ClientError;
 use crate::client::batch::Batch;
@@ -11,6 +12,7 @@ use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::namespace::Scope;
+use crate::types::operation::Operations;
 use crate::types::prng::Prng;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{NamespacesRequest, Reply, ScanRequest};
@@ -26,6 +28,13 @@ pub enum ClientRequest {
         update: Update,
         /// Whether the reply is to hold the new counts.
         want_values: bool,
+    },
+    /// Conditional operations.
+    Operate {
+        /// The key of each, and a hash of its cases.
+        items: Vec<(Vec<u8>, i64)>,
+        /// The operations.
+        operations: Operations,
     },
     /// Reads counts.
     Get {
@@ -58,6 +67,9 @@ pub enum ClientRequest {
     Status,
 }
 
+/// The keys of a request, each with a number.
+type Items = [(Vec<u8>, i64)];
+
 /// The counters that a request is about, as they are in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CountersAsked {
@@ -77,6 +89,15 @@ impl CountersAsked {
 }
 
 impl ClientRequest {
+    /// The keys that it may change, each with its delta or the hash of its cases, and the update.
+    pub(super) fn writes(&self) -> Option<(&Items, Update)> {
+        match self {
+            ClientRequest::Increment { items, update, .. } => Some((items, *update)),
+            ClientRequest::Operate { items, .. } => Some((items, Update::Add)),
+            _ => None,
+        }
+    }
+
     /// The request as an operation of the client library.
     #[must_use]
     pub fn operation(&self, delivery: Delivery) -> Op {
@@ -87,6 +108,13 @@ impl ClientRequest {
                     batch.push(key, *delta).expect("a small batch");
                 }
                 Op::Increment { batch, want_values: *want_values, delivery }
+            }
+            ClientRequest::Operate { operations, .. } => {
+                let mut batch = Batch::of(Update::Add);
+                for (key, cases) in operations.iter() {
+                    batch.push_operation(key, cases).expect("a small batch");
+                }
+                Op::Increment { batch, want_values: false, delivery }
             }
             ClientRequest::Get { keys, local } => {
                 Op::Get { keys: packed(keys.iter()), reading: ReadConsistency::of(*local) }
@@ -155,6 +183,7 @@ pub struct Workload {
     batch_max: u64,
     /// The cluster's format level, which says what it can do.
     level: FormatLevel,
+    has_deadlines: bool,
 }
 
 impl Workload {
@@ -171,15 +200,32 @@ impl Workload {
             key
         };
         let keys = (0..count).map(|number| key(number, prng)).collect();
-        Workload { keys, next_delta: 1, step: 1, batch_max: 1 + prng.below(12), level }
+        Workload { keys, next_delta: 1, step: 1, batch_max: 1 + prng.below(12), level, has_deadlines: false }
     }
 
     /// For one of several clients that send requests at the same time: all use the same few keys, and no two use the
-    /// same delta. It has the requests of all format levels.
+    /// same delta. It has the requests of all format levels, except for conditional operations.
     #[must_use]
     pub fn shared(who: u64, of: u64) -> Workload {
         let keys = (0..24).map(|number| format!("k{number}").into_bytes()).collect();
-        Workload { keys, next_delta: 1 + who as i64, step: of as i64, batch_max: 8, level: FormatLevel::NEWEST }
+        Workload {
+            keys,
+            next_delta: 1 + who as i64,
+            step: of as i64,
+            batch_max: 8,
+            level: FormatLevel::NEWEST,
+            has_deadlines: false,
+        }
+    }
+
+    /// From now on, half of the requests that change keys are conditional operations.
+    pub(super) fn use_deadlines(&mut self) {
+        self.has_deadlines = true;
+    }
+
+    /// Whether keys get deadlines.
+    pub(super) fn has_deadlines(&self) -> bool {
+        self.has_deadlines
     }
 
     /// All keys.
@@ -191,6 +237,7 @@ impl Workload {
     /// Generates a request.
     pub fn next(&mut self, prng: &mut Prng) -> ClientRequest {
         match prng.below(20) {
+            0..=6 if self.has_deadlines => self.operate(prng),
             0..=12 => {
                 let count = 1 + prng.below(self.batch_max);
                 let update =
@@ -207,6 +254,17 @@ impl Workload {
             17..=18 => ClientRequest::TopK { k: 1 + prng.below(30) as u32, local: prng.chance(1, 6) },
             _ => ClientRequest::Status,
         }
+    }
+
+    fn operate(&mut self, prng: &mut Prng) -> ClientRequest {
+        let (mut items, mut operations) = (Vec::new(), Operations::default());
+        for _ in 0..=prng.below(self.batch_max) {
+            let (key, delta) = (self.key(prng), self.delta(prng));
+            let cases = deadlines::cases(prng, delta);
+            operations.push(&key, &cases);
+            items.push((key, deadlines::fingerprint(&cases)));
+        }
+        ClientRequest::Operate { items, operations }
     }
 
     fn key(&self, prng: &mut Prng) -> Vec<u8> {

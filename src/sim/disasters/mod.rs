@@ -23,12 +23,13 @@ use crate::counters::Pool;
 use crate::store::StoreConfig;
 use crate::store::salvage::{Salvage, SalvageConfig};
 use crate::types::ids::{KeyHash, NodeId, ShardId, StoreId};
+use crate::types::operation::KeyState;
 use crate::types::prng::Prng;
 use crate::wal::WalIdentity;
 use truth::{TrueLog, TrueStore};
 
-/// Counts by table and key.
-type Counts = BTreeMap<(Table, Vec<u8>), i64>;
+/// Counts and deadlines by table and key.
+type Counts = BTreeMap<(Table, Vec<u8>), KeyState>;
 
 /// A node that has survived.
 pub(super) struct Survivor {
@@ -148,8 +149,8 @@ fn read_ranges(file: &[u8], filter: impl Fn(usize, &mut Block)) -> Result<Vec<Co
             Item::Block(mut block) => {
                 let range = ranges.len() - 1;
                 filter(range, &mut block);
-                for (key, count) in block.keys.iter().zip(&block.counts) {
-                    if ranges[range].insert((block.table, key.to_vec()), *count).is_some() {
+                for (key, state) in block.rows() {
+                    if ranges[range].insert((block.table, key.to_vec()), state).is_some() {
                         return Err(format!("key {key:?} is twice in a salvaged range"));
                     }
                 }

@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use super::Counts;
 use crate::cluster::ClusterMap;
-use crate::counters::simple::updated;
 use crate::raft::configuration::SPLIT;
 use crate::sim::host::MemoryDir;
 use crate::sim::ledger::Ledger;
@@ -14,6 +13,7 @@ use crate::sim::replay::{LoggedChange, Replay, replay_shard};
 use crate::sim::tables::TableKey;
 use crate::store::salvage::{SalvagedReplica, SalvagedStore};
 use crate::types::ids::{EntryId, Index, Lsn, ShardId, Term};
+use crate::types::operation::KeyState;
 use crate::wal::segment::SegmentEnd;
 use crate::wal::tolerant::{Found, TolerantLog};
 use crate::wal::{LogSummary, Record, WalConfig, WalIdentity};
@@ -183,8 +183,8 @@ fn compare_counts(
     if found == expected { Ok(true) } else { Err(format!("the counts are {found:?}, and not {expected:?}")) }
 }
 
-fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), i64> {
-    let mut counts = BTreeMap::<(TableKey, &[u8]), i64>::new();
+fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), KeyState> {
+    let mut counts = BTreeMap::<(TableKey, &[u8]), KeyState>::new();
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
         match change {
             LoggedChange::Emptied(emptied) => counts.retain(|(table, _), _| table != emptied),
@@ -192,9 +192,8 @@ fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'
             LoggedChange::Divided(child) => counts.retain(|(table, key), _| owns(map, *child, table.0, key)),
             LoggedChange::Applied(item) => {
                 let key = (item.table, &item.key[..]);
-                let before = counts.remove(&key);
-                let (after, _) = updated(item.update_of(before.unwrap_or(0)), before, item.delta);
-                counts.extend(after.map(|count| (key, count)));
+                let (after, _) = item.apply(item.unless_due(counts.remove(&key)));
+                counts.extend(after.map(|state| (key, state)));
             }
         }
     }

@@ -171,7 +171,7 @@ impl World {
         while self.scripts.entry(name.clone()).or_default().len() < number.0 as usize {
             let ask = loop {
                 match self.workload.next(&mut self.prng) {
-                    ask @ ClientRequest::Increment { .. } => break ask,
+                    ask if ask.writes().is_some() => break ask,
                     _ => continue,
                 }
             };
@@ -188,10 +188,8 @@ impl World {
         let application = &mut self.applications[position];
         let which = self.prng.below(application.unknown.len() as u64) as usize;
         let (id, op) = application.unknown.swap_remove(which);
-        let keys = match &self.model.requests[op].ask {
-            ClientRequest::Increment { items, .. } if self.prng.chance(1, 2) => {
-                Some(packed(items.iter().map(|(key, _)| key)))
-            }
+        let keys = match self.model.requests[op].ask.writes() {
+            Some((items, _)) if self.prng.chance(1, 2) => Some(packed(items.iter().map(|(key, _)| key))),
             _ => None,
         };
         self.submit(position, Op::Resolve { id, keys }, OpPurpose::Resolve(id, op))

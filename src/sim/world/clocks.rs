@@ -181,6 +181,15 @@ impl World {
         Some(shown.abs_diff(self.clocks.true_micros(self.now)))
     }
 
+    /// Tells the model which time a running store has.
+    pub(super) fn note_store_clock(&mut self, site: usize) {
+        if let Some(process) = &self.nodes[site / self.stores].process {
+            self.model
+                .clocks
+                .note(process.stores[site % self.stores].store.clock(), process.clocks.monotonic(self.now));
+        }
+    }
+
     /// Checks the time of a store that has just read its wall clock.
     pub(super) fn check_time(&mut self, site: usize) -> Result<(), String> {
         self.note_clock_majority();

@@ -251,7 +251,10 @@ impl World {
             .collect();
         let config = store_config(&mut prng, Arc::clone(&map), (copies + spare, stores), levels.present);
         let founders = copies;
-        let workload = Workload::new(&mut prng, levels.last);
+        let mut workload = Workload::new(&mut prng, levels.last);
+        if levels.last >= FormatLevel::DEADLINES && mix(seed ^ 0x771).is_multiple_of(2) {
+            workload.use_deadlines();
+        }
         let (raw, real) = (prng.below(4), 1 + prng.below(4));
         let age = config.session_age_micros;
         let mut world = World {
@@ -337,6 +340,7 @@ impl World {
         let outcome = self.run_phases();
         self.report.virtual_micros = self.now.0;
         (self.report.repeats, self.report.expired) = self.model.copies();
+        (self.report.operations, self.report.swept) = self.model.operations();
         (self.report.scans, self.report.emptied) = (self.model.whole_scans, self.model.tables_emptied());
         (self.report.splits, self.report.split_worlds) = (self.splits.count(), self.splits.count().min(1));
         self.report.newest_worlds = u64::from(self.levels.present == FormatLevel::NEWEST);

@@ -27,6 +27,7 @@ use crate::types::ids::{Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::wal::recovery::RecoveryCase;
 use crate::wal::{DiskAction, GroupState, Record, Removal, WalIdentity, recover};
 use crate::wire::client::{Encoder, Reply, Request, SessionStamp, decode_reply, decode_request};
@@ -123,6 +124,7 @@ impl OwnedFrame {
     pub(super) fn stamp(&self) -> Option<SessionStamp> {
         match decode_request(self.kind, &self.payload) {
             Ok(Request::Increment(request)) => request.stamp,
+            Ok(Request::Operate(request)) => request.options.stamp,
             _ => None,
         }
     }
@@ -132,16 +134,27 @@ impl OwnedFrame {
         self.stamp().map(|stamp| (stamp.credentials.session, stamp.sequence))
     }
 
-    /// A different request with the same sequence number: the same keys, other deltas.
+    /// A different request with the same sequence number: the same keys, other deltas or cases.
     pub(super) fn with_other_deltas(&self, encoder: &mut Encoder) -> Option<OwnedFrame> {
-        let Ok(Request::Increment(request)) = decode_request(self.kind, &self.payload) else { return None };
-        let mut keys = PackedKeys::default();
-        request.keys.iter().for_each(|key| keys.push(key));
-        let deltas: Vec<i64> = request.deltas().map(|delta| delta ^ 1).collect();
         let mut frame = Vec::new();
-        let stamp = request.stamp.as_ref();
-        encoder.within(request.scope);
-        encoder.increment(&mut frame, self.request_id, &keys, &deltas, request.want_values, stamp);
+        match decode_request(self.kind, &self.payload) {
+            Ok(Request::Increment(request)) => {
+                let mut keys = PackedKeys::default();
+                request.keys.iter().for_each(|key| keys.push(key));
+                let deltas: Vec<i64> = request.deltas().map(|delta| delta ^ 1).collect();
+                let stamp = request.stamp.as_ref();
+                encoder.within(request.scope);
+                encoder.increment(&mut frame, self.request_id, &keys, &deltas, request.want_values, stamp);
+            }
+            Ok(Request::Operate(request)) => {
+                let mut operations = Operations::default();
+                let other = [Case::new(Guard::Missing, CountEffect::Set(0), DeadlineEffect::Keep)];
+                request.keys.iter().for_each(|key| operations.push(key, &other));
+                encoder.within(request.scope);
+                encoder.operate(&mut frame, self.request_id, &operations, request.options);
+            }
+            _ => return None,
+        }
         Some(OwnedFrame::of_bytes(&frame))
     }
 
@@ -195,6 +208,7 @@ impl World {
         core.store.set_wall_clock(wall_clock);
         core.store.set_scrub_every(pass_micros);
         core.gateway.set_clock(core.store.clock());
+        self.model.clocks.note(core.store.clock(), now);
         let mut about_levels = Vec::new();
         for event in core.inbox.drain(..take.min(core.inbox.len())) {
             match event {
@@ -215,9 +229,11 @@ impl World {
                 Event::Part(request) => core.store.step(now, Input::Part(request)),
                 Event::Reply(reply) => core.gateway.answer(reply),
             }
+            self.model.clocks.note(core.store.clock(), now);
         }
         core.store.step(now, Input::Tick);
         core.store.step(now, Input::RunLongReads);
+        self.model.clocks.note(core.store.clock(), now);
         core.gateway.tick(now);
         let front = core.gateway.take_output();
         self.check_time(site)?;
@@ -245,6 +261,7 @@ impl World {
         // As the driver does, so that the log is written before committed entries are applied.
         let early = core.store.take_log_ops();
         let output = core.store.take_output();
+        self.note_store_clock(site);
         self.check_applied(site)?;
         let Some(core) = self.core(site) else { return Ok(()) };
         if core.store.segment() > segment {

@@ -11,7 +11,7 @@ use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::REPLY_BYTES_MAX;
 use crate::types::update::Update;
-use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, ScanRequest, decode_reply};
+use crate::wire::client::{Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, decode_reply};
 use crate::wire::frame::{Frame, FrameKind};
 
 pub(super) struct RawClient {
@@ -101,6 +101,9 @@ impl World {
                     Update::Add => self.encoder.increment(&mut frame, id, &keys, &deltas, *want_values, None),
                     update => self.encoder.update(&mut frame, id, (&keys, &deltas), *update, None),
                 }
+            }
+            ClientRequest::Operate { operations, .. } => {
+                self.encoder.operate(&mut frame, id, operations, OperateOptions::default());
             }
             ClientRequest::Get { keys, local } => {
                 self.encoder.get(&mut frame, id, &pack(&mut keys.iter()), ReadConsistency::of(*local));

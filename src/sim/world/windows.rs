@@ -59,7 +59,8 @@ impl World {
             return Ok(());
         }
         let is_long = !self.is_cluster() && self.prng.chance(1, 8);
-        let (steps, jump_odds) = if is_long { (160, 80) } else { (5, 4) };
+        let steps = if self.workload.has_deadlines() { 12 } else { 5 };
+        let (steps, jump_odds) = if is_long { (160, 80) } else { (steps, 4) };
         for _ in 0..steps {
             for _ in 0..if is_long { 1 } else { 3 } {
                 let ask = self.workload.next(&mut self.prng);

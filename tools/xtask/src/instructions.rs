@@ -24,6 +24,8 @@ const TLS_INSTRUCTIONS_MAX: u64 = 10_000;
 const IDLE_FACTOR_MIN: u64 = 4;
 /// How long idle groups run, in simulated seconds.
 const IDLE_SECONDS: u64 = 4;
+/// Dividing a table of 10 million keys takes at most this many instructions.
+const DIVIDE_INSTRUCTIONS_MAX: u64 = 20_000_000;
 
 /// Counts the instructions of an increment with valgrind, on one core and three replicas, and fails if there are more
 /// than before.
@@ -35,12 +37,18 @@ pub(crate) struct Flags {
     /// Instead, compares the bytes and instructions of 1,000 idle groups with those of groups that never slow down.
     #[arg(long, conflicts_with = "save")]
     idle: bool,
+    /// Instead, counts the instructions of dividing 10 million keys between the children of a shard.
+    #[arg(long, conflicts_with_all = ["save", "idle"])]
+    divide: bool,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
     output("valgrind", &["--version"]).context("install valgrind: apt-get install valgrind")?;
     if flags.idle {
         return compare_idle_groups();
+    }
+    if flags.divide {
+        return count_division();
     }
     let before = fs::read_to_string(FILE).unwrap_or_default();
     let before = parse(&before)?;
@@ -72,6 +80,13 @@ fn compare_idle_groups() -> Result<()> {
         println!("1000 groups idle, instructions a second: {full_rate} {before}, {slowed} {after}");
         ensure!(IDLE_FACTOR_MIN * after <= before, "idle groups run too many instructions");
     }
+    Ok(())
+}
+
+fn count_division() -> Result<()> {
+    let instructions = count("divide", "splits", 1)?.saturating_sub(count("divide", "splits", 0)?);
+    println!("dividing 10 million keys: {instructions} instructions, limit {DIVIDE_INSTRUCTIONS_MAX}");
+    ensure!(instructions <= DIVIDE_INSTRUCTIONS_MAX, "dividing a table takes too many instructions");
     Ok(())
 }
 

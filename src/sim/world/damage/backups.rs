@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::backup::Walk;
 use crate::client::ClientError;
 use crate::client::core::{Answer, Named, Op};
+use crate::sim::deadlines::ClockMark;
 use crate::sim::lineage::of_relatives;
 use crate::sim::ranges::RangeAnswer;
 use crate::sim::world::World;
@@ -28,8 +29,8 @@ pub(in crate::sim::world) enum BackupCall {
 /// What all applications know of their backups and restores.
 #[derive(Default)]
 pub(in crate::sim::world) struct Backups {
-    /// The walk of each application, and what had been acknowledged when it sent its last read.
-    walks: BTreeMap<usize, (Walk, BTreeMap<ShardId, Index>)>,
+    /// The walk of each application, when it sent its last read, and what had been acknowledged by then.
+    walks: BTreeMap<usize, (Walk, ClockMark, BTreeMap<ShardId, Index>)>,
     /// The names that were sent to be restored, and whether that was acknowledged.
     names: Vec<(SavedName, bool)>,
 }
@@ -67,10 +68,10 @@ impl World {
             }
             _ if is_reading => None,
             _ => {
-                let walk = self.backups.walks.remove(&position).map(|(walk, _)| walk);
+                let walk = self.backups.walks.remove(&position).map(|(walk, ..)| walk);
                 let walk = walk.filter(|walk| walk.request().is_some()).unwrap_or_else(Walk::everything);
                 let request = walk.request()?.clone();
-                self.backups.walks.insert(position, (walk, self.model.last_seen()));
+                self.backups.walks.insert(position, (walk, self.model.clocks.mark(), self.model.last_seen()));
                 Some((Op::Call(request.into()), BackupCall::Range))
             }
         }
@@ -87,12 +88,13 @@ impl World {
         match call {
             BackupCall::Range => {
                 let reply = RangeReply::decode(&reply).map_err(|error| error.to_string())?;
-                let (walk, seen) = self.backups.walks.get_mut(&position).ok_or("a reply without a walk")?;
+                let (walk, mark, seen) = self.backups.walks.get_mut(&position).ok_or("a reply without a walk")?;
                 let request = walk.request().ok_or("a reply after the end of a walk")?.clone();
                 walk.advance(reply.clone()).map_err(|error| format!("{error}: {request:?}, {reply:?}"))?;
                 let seen = of_relatives(&self.config.founding_map, reply.shard, seen);
                 let seen_before = seen.copied().max().unwrap_or_default();
-                self.model.range_answered(RangeAnswer { request, reply, seen_before });
+                let clocks = self.model.clocks.since(*mark);
+                self.model.range_answered(RangeAnswer { request, reply, seen_before, clocks });
                 self.report.range_reads += 1;
             }
             BackupCall::Name(number) => {

@@ -1,0 +1,63 @@
+//! What the stores have taken for the cluster's time, over a whole run.
+
+use std::collections::BTreeSet;
+
+use crate::types::clock::WallClock;
+use crate::types::ids::{Micros, UnixMillis};
+
+/// The earliest and the latest time that any store had during a part of the run.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct TimeSpan {
+    pub(super) earliest: UnixMillis,
+    pub(super) latest: UnixMillis,
+}
+
+impl TimeSpan {
+    pub(in crate::sim) fn contains(self, time: UnixMillis) -> bool {
+        (self.earliest..=self.latest).contains(&time)
+    }
+
+    fn join(self, other: TimeSpan) -> TimeSpan {
+        TimeSpan { earliest: self.earliest.min(other.earliest), latest: self.latest.max(other.latest) }
+    }
+}
+
+/// A point of the run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::sim) struct ClockMark(usize);
+
+/// The times of all stores. It stays empty for real servers, whose clocks are not known.
+#[derive(Debug, Default)]
+pub(in crate::sim) struct ClockLog {
+    /// From each mark to the next.
+    spans: Vec<Option<TimeSpan>>,
+    shown: BTreeSet<UnixMillis>,
+}
+
+impl ClockLog {
+    /// Notes the clock of a store, whenever the store may use it.
+    pub(in crate::sim) fn note(&mut self, clock: Option<WallClock>, now: Micros) {
+        let Some(time) = clock.map(|clock| UnixMillis(clock.unix_micros(now) / 1_000)) else { return };
+        self.shown.insert(time);
+        if let Some(span) = self.spans.last_mut() {
+            let point = TimeSpan { earliest: time, latest: time };
+            *span = Some(span.map_or(point, |span| span.join(point)));
+        }
+    }
+
+    /// The present point of the run.
+    pub(in crate::sim) fn mark(&mut self) -> ClockMark {
+        self.spans.push(None);
+        ClockMark(self.spans.len() - 1)
+    }
+
+    /// The times since a mark. `None` if no store had one.
+    pub(in crate::sim) fn since(&self, mark: ClockMark) -> Option<TimeSpan> {
+        self.spans[mark.0..].iter().flatten().copied().reduce(TimeSpan::join)
+    }
+
+    /// Whether an entry can have this time.
+    pub(in crate::sim) fn admits(&self, time: UnixMillis) -> bool {
+        self.shown.is_empty() || self.shown.contains(&time)
+    }
+}

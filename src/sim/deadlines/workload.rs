@@ -1,0 +1,45 @@
+//! The conditional operations of simulated clients: rate limits, TTLs that are set, extended and removed, and imports.
+
+use crate::types::ids::UnixMillis;
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard};
+use crate::types::prng::Prng;
+use crate::types::update::Bounds;
+
+/// When simulated worlds begin.
+const WORLD_BEGINS_MILLIS: u64 = 1_700_000_000_000;
+
+/// From a millisecond to days. Most end within the run, because clocks leap and jump.
+fn ttl_millis(prng: &mut Prng) -> u64 {
+    let bits = 1 + prng.below(30);
+    let longest = 2 << prng.below(bits);
+    1 + prng.below(longest)
+}
+
+/// The cases of a random operation. `delta` is one that no other request uses.
+pub(in crate::sim) fn cases(prng: &mut Prng, delta: i64) -> Vec<Case> {
+    let (add, keep) = (CountEffect::Add(delta), CountEffect::Keep);
+    let (ttl, at) = (ttl_millis(prng), UnixMillis(WORLD_BEGINS_MILLIS + ttl_millis(prng)));
+    let exists = |deadlines| Guard::Exists(Bounds::NONE, deadlines);
+    let limited = |deadlines| Guard::Exists((..=delta.saturating_mul(3)).into(), deadlines);
+    let case = Case::new;
+    match prng.below(16) {
+        // A rate limit.
+        0..=4 => vec![
+            case(Guard::Missing, add, DeadlineEffect::In(ttl)),
+            case(limited(DeadlineGuard::Never), add, DeadlineEffect::In(ttl)),
+            case(limited(DeadlineGuard::Any), add, DeadlineEffect::Keep),
+        ],
+        5..=7 => vec![case(Guard::Always, CountEffect::Set(delta), DeadlineEffect::In(ttl))],
+        8 => vec![case(Guard::Always, CountEffect::Set(delta), DeadlineEffect::Clear)],
+        9 => vec![case(Guard::Always, keep, DeadlineEffect::In([0, ttl, u64::MAX][prng.below(3) as usize]))],
+        10 => vec![case(exists(DeadlineGuard::Left((..=ttl as i64).into())), keep, DeadlineEffect::In(ttl))],
+        11 => vec![case(exists(DeadlineGuard::At((at.0 as i64..).into())), keep, DeadlineEffect::At(at))],
+        12 => vec![case(exists(DeadlineGuard::Any), keep, DeadlineEffect::Clear)],
+        13 => vec![case(limited(DeadlineGuard::Any), CountEffect::Delete, DeadlineEffect::Keep)],
+        // A row of an import.
+        14 => [case(Guard::Missing, add, DeadlineEffect::At(at)), case(Guard::Always, add, DeadlineEffect::Keep)]
+            .map(|case| Case { until: Some(at), ..case })
+            .into(),
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,65 @@
+//! One table of a shard, as the replayed log makes it.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::ClusterMap;
+use crate::sim::deadlines::{ClockLog, Deadlines, KeyOutcome};
+use crate::sim::lineage::owns;
+use crate::sim::recent::History;
+use crate::sim::replay::AppliedIncrement;
+use crate::types::ids::{NamespaceId, ShardId, UnixSeconds};
+use crate::types::operation::KeyState;
+use crate::types::totals::Totals;
+
+/// The counters of a namespace, or of one of its periods.
+#[derive(Default)]
+pub(in crate::sim) struct ModelTable<'a> {
+    pub(in crate::sim) counts: BTreeMap<&'a [u8], i64>,
+    pub(in crate::sim) deadlines: Deadlines<'a>,
+    pub(super) history: History<'a>,
+}
+
+impl<'a> ModelTable<'a> {
+    pub(super) fn state(&self, key: &[u8]) -> Option<KeyState> {
+        self.counts.get(key).map(|&count| KeyState { count, deadline: self.deadlines.get(key).copied() })
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        Totals { keys: self.counts.len() as u64, sum: self.counts.values().copied().map(i128::from).sum() }
+    }
+
+    pub(super) fn begin_entry(&mut self, time: Option<UnixSeconds>) {
+        self.history.begin_entry(time, &self.counts);
+    }
+
+    /// Applies an increment or an operation, and checks the time of its entry.
+    pub(super) fn apply(&mut self, item: &'a AppliedIncrement, clocks: &ClockLog) -> Result<KeyOutcome, String> {
+        if !item.millis.map_or(!self.deadlines.contains_key(&item.key[..]), |time| clocks.admits(time)) {
+            return Err(format!("an entry lacks the cluster's time: {item:?}"));
+        }
+        let stored = self.state(&item.key);
+        let before = item.unless_due(stored);
+        if before != stored {
+            self.set(&item.key, None);
+        }
+        let (after, outcome) = item.apply(before);
+        self.set(&item.key, after);
+        Ok(outcome)
+    }
+
+    fn set(&mut self, key: &'a [u8], state: Option<KeyState>) {
+        self.history.changed(key, self.counts.remove(key).unwrap_or(0), state.map_or(0, |state| state.count));
+        self.counts.extend(state.map(|state| (key, state.count)));
+        self.deadlines.remove(key);
+        self.deadlines.extend(state.and_then(|state| Some((key, state.deadline?))));
+    }
+
+    /// Keeps what a child gets of it.
+    pub(super) fn divide(&mut self, map: &ClusterMap, child: ShardId, namespace: NamespaceId) {
+        self.counts.retain(|key, _| owns(map, child, namespace, key));
+        self.deadlines.retain(|key, _| self.counts.contains_key(key));
+        if map.is_upper_child(child) {
+            self.history.restart_sums();
+        }
+    }
+}
