@@ -5,7 +5,7 @@ use crate::counters::Increment;
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
 use crate::types::cluster::ClusterStatus;
-use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId};
+use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId, UnixMillis};
 use crate::types::location::StoreLocation;
 use crate::types::update::Update;
 
@@ -34,6 +34,13 @@ impl Store {
         };
         let key = key.unwrap_or_default();
         counters.update(update, &[Increment { hash: KeyHash::of(seed, &key), key: &key, delta }], &mut Vec::new());
+    }
+
+    /// Whether a replica here may have a key that is due at `time`, by the bounds of its pages.
+    #[must_use]
+    pub fn may_have_due_keys(&self, shard: ShardId, time: UnixMillis) -> bool {
+        let state = self.replicas.iter().find(|replica| replica.shard == shard).and_then(|one| one.machine.counting());
+        state.is_some_and(|state| state.tables.iter().any(|(_, table)| table.counters.may_have_due(time)))
     }
 
     /// The location of this store.

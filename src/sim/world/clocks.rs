@@ -5,12 +5,12 @@
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - A single server deletes nothing by a time that has not held yet.
-//! - In a healed world every store gets the true time.
+//! - In a healed world every store gets the true time, and due keys go without any request.
 
 use super::World;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
-use crate::types::ids::{FormatLevel, Micros};
+use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
 use crate::types::namespace::Periods;
 use crate::types::prng::Prng;
@@ -23,6 +23,8 @@ const RIGHT_MICROS_MAX: u64 = 100_000;
 const ERROR_MICROS_MAX: u64 = 3 * CLOCK_SKEW_MICROS_MAX;
 /// The shortest leap of the true time.
 const LEAP_MICROS_MIN: u64 = 2_000_000;
+/// For how long keys go on expiring while no request comes.
+const QUIET_MICROS: u64 = 300_000;
 /// Periods that are kept for longer than any hold.
 const DAILY: Periods = Periods { seconds: 86_400, kept: 1 };
 
@@ -214,6 +216,19 @@ impl World {
             Some(micros) if micros > ERROR_MICROS_MAX => Err(format!("the time of store {site} is {micros} us off")),
             _ => Ok(()),
         }
+    }
+
+    /// In a healed world with right clocks, leaders delete due keys by themselves.
+    pub(super) fn await_sweeps(&mut self) -> Result<(), String> {
+        // A single server takes a faster time of day for one jump after another, and pauses its sweep.
+        if !self.workload.has_deadlines() || (self.clocks.pace > 1 && self.clocks.hold_micros > 0) {
+            return Ok(());
+        }
+        let due_at = UnixMillis(self.clocks.true_micros(self.now.plus(QUIET_MICROS)) / 1_000);
+        let is_swept = |world: &World, shard| {
+            world.leader_of(shard).is_some_and(|(store, _)| !store.may_have_due_keys(shard, due_at))
+        };
+        self.fast_forward("due keys stay", |world| world.shards().all(|shard| is_swept(world, shard)))
     }
 
     /// In a healed world with right clocks, every running store of the cluster gets the true time.

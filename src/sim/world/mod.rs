@@ -379,6 +379,7 @@ impl World {
         self.await_true_time()?;
         self.fill_windows()?;
         self.repair_clocks();
+        self.await_sweeps()?;
         if let Some(lost) = self.lost {
             self.replace_lost(lost)?;
             return self.check_at_end();
