@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::envelope;
 use super::*;
 use crate::cluster::codec::Encode;
+use crate::mutant::assert_caught;
 use crate::types::ids::{
-    ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, Term, UnixMillis,
+    ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
     UnixSeconds,
 };
 use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
@@ -223,6 +224,20 @@ fn each_hash_comes_from_the_newest_range_in_any_order_of_the_files() {
     let expected: Counts = of(0).into_keys().map(|key| (key.clone(), source(hash(&key)))).collect();
     assert_eq!(restored(&[&deposed, &halves, &quarter]), expected);
     assert_eq!(restored(&[&quarter, &halves, &halves, &deposed]), expected);
+}
+
+#[test]
+fn a_child_wins_over_a_parent_with_a_later_term() {
+    let test = || {
+        let of = |count| counts(&[Table::default()], count);
+        let parent = file(&[(Range { shard: ShardId(1), ..range(0, u64::MAX, freshness(4, 100)) }, of(1))], None);
+        let upper = file(&[(Range { shard: ShardId(3), ..range(HALF, u64::MAX, freshness(3, 120)) }, of(2))], None);
+        let source = |KeyHash(hash)| if hash < HALF { 1 } else { 2 };
+        let expected: Counts = of(0).into_keys().map(|key| (key.clone(), source(hash(&key)))).collect();
+        assert_eq!(restored(&[&parent, &upper]), expected);
+    };
+    test();
+    assert_caught("parents-outrank-children", test);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Raft consensus for one shard: leader election, log replication, membership changes, linearizable reads, snapshot
-//! transfer.
+//! transfer, splits.
 //!
 //! # Words
 //!

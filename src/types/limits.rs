@@ -527,8 +527,8 @@ const _: () = {
     assert!(BATCH_KEYS_MAX * 40 + SHARDS_MAX * 32 + 4_096 <= REPLY_BYTES_MAX);
     assert!(SHARDS_MAX + STORES_MAX + 16 <= FLATBUFFER_TABLES_MAX && CLUSTER_STORES_MAX < FLATBUFFER_TABLES_MAX);
     assert!(WAL_SEGMENT_BYTES_MIN <= WAL_SEGMENT_BYTES_DEFAULT && WAL_SEGMENT_BYTES_DEFAULT <= WAL_SEGMENT_BYTES_MAX);
-    // The table of groups in a segment's header fits in one write.
-    assert!(SHARDS_MAX * 192 + WAL_BLOCK_BYTES <= WAL_WRITE_BYTES_MAX);
+    // The table of groups in a segment's header fits in one write. It also has all shards that were split.
+    assert!(2 * SHARDS_MAX * 192 + WAL_BLOCK_BYTES <= WAL_WRITE_BYTES_MAX);
     // Up to two writes' worth of space is wasted at the end of a segment; most of the segment must remain usable.
     assert!(8 * WAL_WRITE_BYTES_MAX as u64 <= WAL_SEGMENT_BYTES_MIN);
     assert!(WAL_SEGMENTS_AHEAD >= 2);
