@@ -8,7 +8,8 @@ use std::sync::Arc;
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
-use crate::types::ids::{EntryId, FormatLevel, Revision, ShardId, Term};
+use crate::types::ids::{EntryId, FormatLevel, NodeId, Revision, ShardId, Term};
+use crate::types::location::StoreLocation;
 
 /// A message from or to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +44,23 @@ pub enum ControlMessage {
     /// These shards were split, each by this committed entry; parents come before their children. A store tells the
     /// controller, and also the stores that may still have a replica of such a shard.
     Splits(Vec<(ShardId, EntryId)>),
+    /// A new leader asks the controller to announce it. Needs [`FormatLevel::SPLITS`], like the next one.
+    Announce(Announcement),
+    /// The controller tells a node the new leaders of shards that have no replica there, each with its term.
+    Leaders(Vec<(ShardId, (StoreLocation, Term))>),
+}
+
+/// The new leader of a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    /// The shard.
+    pub shard: ShardId,
+    /// The term in which it leads.
+    pub term: Term,
+    /// Where it is.
+    pub leader: StoreLocation,
+    /// The nodes with a replica, which learn of it from Raft.
+    pub nodes: Vec<NodeId>,
 }
 
 /// Identifies a request for the time. The reply repeats it.
@@ -70,6 +88,7 @@ pub struct ClockReading {
 }
 
 encode_structs! {
+    Announcement { shard term leader nodes }
     ClockProbe { epoch sent }
     ClockReading { probe own is_synchronized cluster held_micros }
 }
@@ -85,6 +104,7 @@ impl ControlMessage {
             }
             ControlMessage::NamespacesKnown(_) => FormatLevel::RETENTION,
             ControlMessage::Split(_) | ControlMessage::Splits(_) => FormatLevel::SPLITS,
+            ControlMessage::Announce(_) | ControlMessage::Leaders(_) => FormatLevel::SPLITS,
             _ => FormatLevel::CLUSTERS,
         }
     }
@@ -103,6 +123,8 @@ const CLOCK_REPLY: u8 = 8;
 const DISK_FULL: u8 = 9;
 const SPLIT: u8 = 40;
 const SPLITS: u8 = 41;
+const ANNOUNCE: u8 = 50;
+const LEADERS: u8 = 51;
 
 impl Encode for ControlMessage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -149,6 +171,14 @@ impl Encode for ControlMessage {
                 reading.put(out);
             }
             ControlMessage::DiskFull => out.push(DISK_FULL),
+            ControlMessage::Announce(announcement) => {
+                out.push(ANNOUNCE);
+                announcement.put(out);
+            }
+            ControlMessage::Leaders(leaders) => {
+                out.push(LEADERS);
+                leaders.put(out);
+            }
             ControlMessage::Split(shard) => {
                 out.push(SPLIT);
                 shard.put(out);
@@ -173,6 +203,8 @@ impl Encode for ControlMessage {
             CLOCK_REQUEST => ControlMessage::ClockRequest(Encode::take(rest)?),
             CLOCK_REPLY => ControlMessage::ClockReply(Encode::take(rest)?),
             DISK_FULL => ControlMessage::DiskFull,
+            ANNOUNCE => ControlMessage::Announce(Encode::take(rest)?),
+            LEADERS => ControlMessage::Leaders(Encode::take(rest)?),
             SPLIT => ControlMessage::Split(Encode::take(rest)?),
             SPLITS => ControlMessage::Splits(Encode::take(rest)?),
             _ => return Err(DecodeError("unknown message of the controller")),

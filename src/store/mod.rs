@@ -343,6 +343,7 @@ impl Store {
                 self.run_timers();
                 self.run_clock();
                 self.run_controller();
+                self.relay_announcements();
                 self.end_idle_scans();
             }
             Input::RunLongReads => {
@@ -393,7 +394,8 @@ impl Store {
         let own = self.schedule.deadline();
         let (commit_updates, checkpoints) =
             (self.outbox.deadline(), self.checkpoints.deadline(self.now, self.draining));
-        let controller = self.controller_deadline().into_iter().chain(self.clock_deadline()).min();
+        let controller =
+            self.controller_deadline().into_iter().chain(self.clock_deadline()).chain(self.relay_deadline()).min();
         let deadlines = [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller];
         let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
         output.deadline = deadlines.into_iter().flatten().chain(scans).min();

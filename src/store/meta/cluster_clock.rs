@@ -394,7 +394,7 @@ impl Store {
             Synchronization::Synchronized { .. } => true,
         };
         let map = self.cluster.map();
-        let shards = self.cluster.present.ids().chain([ShardId::META]);
+        let shards = state.shards(map).chain([ShardId::META]);
         let locations = |shard| state.placement(shard).map_or(map.locations_of(shard), |placed| &placed.locations[..]);
         let with_replicas: BTreeSet<NodeId> = shards.flat_map(locations).map(|at| at.node).collect();
         let votes =

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
-use crate::cluster::{ClusterMap, PresentMap};
 use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::output::Broadcast;
@@ -32,8 +32,7 @@ pub(crate) struct ClusterView {
     pub(crate) state: Arc<ClusterState>,
     /// The revision of the users that its node has saved.
     pub(crate) saved_users: Revision,
-    /// The shards that exist, as far as the cluster state knows.
-    pub(crate) present: PresentMap,
+    map: Arc<ClusterMap>,
     /// All stores, ascending.
     stores: Arc<[StoreLocation]>,
     /// The latest controller, and the term in which it leads the meta shard.
@@ -48,14 +47,13 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     pub(crate) fn new(now: Micros, config: &StoreConfig) -> ClusterView {
-        let state = Arc::clone(&config.cluster_state);
-        let present = PresentMap::new(Arc::clone(&config.founding_map));
+        let (state, map) = (Arc::clone(&config.cluster_state), Arc::clone(&config.founding_map));
         let stores = if state.is_empty() { Arc::clone(&config.stores) } else { state.stores().into() };
         let saved_users = state.users().revision();
         ClusterView {
             state,
             saved_users,
-            present,
+            map,
             stores,
             controller: None,
             polled_at: now,
@@ -66,7 +64,7 @@ impl ClusterView {
 
     /// The founding map, which has the range and the first locations of every shard.
     pub(crate) fn map(&self) -> &ClusterMap {
-        self.present.founding()
+        &self.map
     }
 
     /// All stores of the cluster, ascending.
@@ -95,7 +93,9 @@ impl Store {
         match message {
             ControlMessage::Poll(term) => {
                 if self.cluster.controller.is_none_or(|(known, _)| known <= term) {
-                    self.cluster.controller = Some((term, from));
+                    if self.cluster.controller.replace((term, from)) != Some((term, from)) {
+                        self.controller_changed(from, term);
+                    }
                     self.cluster.polled_at = self.now;
                     self.report_load();
                     self.report_namespaces(from);
@@ -108,6 +108,10 @@ impl Store {
             ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
             ControlMessage::Split(shard) => self.begin_split(shard),
             ControlMessage::Splits(splits) => self.take_splits(from, &splits),
+            ControlMessage::Announce(announcement) => self.queue_announcement(announcement),
+            ControlMessage::Leaders(leaders) => {
+                leaders.into_iter().for_each(|(shard, (leader, term))| self.take_announcement(leader, shard, term));
+            }
             ControlMessage::DiskFull => self.controller.note_disk_full(self.now, from.node),
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}

@@ -7,6 +7,7 @@ mod expiry;
 mod follower;
 mod idle;
 mod install;
+mod leaders;
 mod moved_node;
 mod scan;
 mod scrub;

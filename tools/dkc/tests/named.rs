@@ -6,6 +6,7 @@ use dkc::client::blocking::Client;
 use dkc::client::core::{Delivery, Op};
 use dkc::client::request_id::RequestId;
 use dkc::sim::host::Server;
+use dkc::wire::frame::FrameKind;
 use std::fs;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -100,6 +101,15 @@ fn the_same_input_counts_once_and_another_one_is_refused() {
     assert_said(&setup.count("job", &lines(0..8_192)), 4, &["another input than this one: that was longer"]);
     assert_said(&setup.count("job", ""), 4, &["that was longer"]);
     assert_eq!(setup.counted(), (9_000, 10_000));
+}
+
+#[test]
+fn a_killed_run_is_resumed_after_a_split_and_counts_once() {
+    let (setup, text) = (Setup::new(), lines(0..5_000));
+    setup.count_and_kill("job", &text, "line 0");
+    setup.server.split_after(FrameKind::AttachSession, 0);
+    assert_said(&setup.count("job", &text), 0, &[]);
+    assert_eq!((setup.counted(), setup.server.shards()), ((5_000, 5_000), 2));
 }
 
 /// Inputs that are shorter than a request must be compared, too.

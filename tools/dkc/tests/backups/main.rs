@@ -5,6 +5,7 @@
 mod deadlines;
 mod export_folder;
 mod restore;
+mod splits;
 
 use std::process::Command;
 
