@@ -71,9 +71,15 @@ fn code_of(reply: &Reply) -> ErrorCode {
 }
 
 impl Server {
-    /// Creates the namespace as soon as the store is ready, before its controller has run.
+    /// Creates the namespace as soon as the store is ready.
     fn with(periods: Option<Periods>, bounds: impl Into<Bounds>) -> Server {
-        let host = boot(MemoryDir::default(), u64::MAX, START);
+        let mut host = boot(MemoryDir::default(), u64::MAX, START);
+        // It waits for the controller's first entry.
+        while !host.store.is_ready() && host.now < Micros(1_000_000) {
+            host.now = host.now.plus(20_000);
+            host.step(Input::Tick);
+            while host.turn().had_work {}
+        }
         assert!(host.store.is_ready());
         let mut server = Server { gateways: gateways(), host, lost: None, at: None };
         let namespace = Namespace { name: "a".into(), periods, bounds: bounds.into(), ..Namespace::default() };
