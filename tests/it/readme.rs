@@ -2,7 +2,7 @@
 //!
 //! Only addresses and process ids are others, because those in the README may be taken.
 
-use std::io::{BufRead, BufReader, Lines, Write};
+use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
 use std::time::Instant;
