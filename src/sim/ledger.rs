@@ -91,9 +91,10 @@ impl Ledger {
         Ok(())
     }
 
-    /// The entries of one shard and its ancestors, in order.
+    /// The entries of one shard and its ancestors, in order. Those of its ancestors may be all that is known.
     pub(super) fn entries(&self, shard: ShardId) -> &[Record] {
-        self.logs.get(&shard).map_or(&[], |log| log)
+        let mut lineage = std::iter::once(shard).chain(self.map.ancestors_of(shard));
+        lineage.find_map(|one| self.logs.get(&one)).map_or(&[], |log| log)
     }
 
     /// All entries, each once. Parents come before their children.

@@ -266,7 +266,7 @@ impl World {
             nodes,
             stores,
             peers: Peers::new(&mut Prng::new(mix(seed ^ 0xfeed))),
-            splits: Splits::new(seed, Arc::clone(&map), levels.last),
+            splits: Splits::new(seed, Arc::clone(&map), levels.last, (copies + spare, stores)),
             raw_clients: Vec::new(),
             admins: Admins::new(Prng::new(mix(seed ^ 0xad31)), levels.last >= FormatLevel::CALLS),
             applications: Vec::new(),

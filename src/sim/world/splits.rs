@@ -45,9 +45,11 @@ pub(super) struct Splits {
 }
 
 impl Splits {
-    pub(super) fn new(seed: u64, map: Arc<ClusterMap>, level: FormatLevel) -> Splits {
+    /// A world without a second node requests splits only if it has one store. Its checks need each shard in one log, and
+    /// the planner would move children to another store.
+    pub(super) fn new(seed: u64, map: Arc<ClusterMap>, level: FormatLevel, (nodes, stores): (usize, usize)) -> Splits {
         let mut prng = Prng::new(mix(seed ^ 0x5b11));
-        let is_enabled = level >= FormatLevel::SPLITS && prng.chance(1, 3);
+        let is_enabled = level >= FormatLevel::SPLITS && prng.chance(1, 3) && (nodes > 1 || stores == 1);
         Splits { prng, is_enabled, present: PresentMap::new(map), are_faults_paused: false, aimed_fault: None }
     }
 

@@ -77,6 +77,12 @@ impl World {
     /// The last phase of a world that [will forge](World::will_forge).
     pub(in crate::sim::world) fn forge_replica(&mut self) -> Result<(), String> {
         self.come_to_rest()?;
+        // Splits are followed by moves, and the snapshots of a forged leader would give its counts a majority.
+        if let Some(state) = self.cluster_state().filter(|_| self.splits.count() > 0) {
+            let settings = ClusterSettings { balance: false, ..*state.settings() };
+            self.ask_and_wait(Some(ClusterChange::Configure(settings)))?;
+            self.fast_forward("a move does not end", |world| world.is_placed() && world.agree())?;
+        }
         let shard = self.random_counting_shard();
         let Some((store, group)) = self.leader_of(shard) else { return Ok(()) };
         let (leader, members) = (store.location(), group.configuration().1.members().to_vec());
