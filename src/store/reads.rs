@@ -241,9 +241,8 @@ impl Store {
             if replica.has_deadlines() && what.consistency() == Some(ReadConsistency::Linearizable) {
                 let read = ConfirmedRead { ticket, scope, body: what.clone().body(), time };
                 let Some(read) = self.admit_read(position, read) else {
-                    // A range read has gone through its keys.
-                    keys_left =
-                        keys_left.saturating_sub(if matches!(what, LongReadKind::Call(_)) { keys_left } else { 1 });
+                    // The check of a range read costs as much as the read.
+                    keys_left = if matches!(what, LongReadKind::Call(_)) { 0 } else { keys_left - 1 };
                     continue;
                 };
                 time = read.time;

@@ -39,8 +39,8 @@ type WaitingRead = (Micros, ConfirmedRead);
 /// What the sweeps of a store share.
 #[derive(Default)]
 pub(crate) struct SweepTotals {
-    /// No pass continues before this time, unless a read waits for it.
-    paused_until: Micros,
+    /// The slices so far have used the rate limit up to this time. Each shard pauses behind the others, so they take turns.
+    booked_until: Micros,
     /// How many keys their entries have named.
     pub(crate) keys: u64,
 }
@@ -57,7 +57,8 @@ pub(crate) struct Sweeper {
     search: Option<Search>,
     /// The last table that the present pass has begun.
     passed: Option<TableKey>,
-    next_pass_at: Micros,
+    /// Its search does not go on before this time, unless a read waits for it.
+    paused_until: Micros,
     /// The last entry of clients' parts that the replica has proposed with a time, and that time.
     last_timed: (Index, UnixMillis),
 }
@@ -261,26 +262,23 @@ impl Store {
         wanted: Option<(TableKey, UnixMillis)>,
         entry: &mut SweepEntry,
     ) -> Option<Micros> {
-        if wanted.is_none() {
-            if self.now < self.replicas[position].sweeper.next_pass_at
-                || self.draining
-                || self.pauses_sweep(position, now)
-            {
-                return None;
-            }
-            if self.now < self.sweeps.paused_until {
-                return Some(self.sweeps.paused_until);
-            }
+        let paused_until = self.replicas[position].sweeper.paused_until;
+        if wanted.is_none() && self.now < paused_until {
+            return Some(paused_until);
+        }
+        if wanted.is_none() && (self.draining || self.pauses_sweep(position, now)) {
+            return None;
         }
         let Replica { machine, sweeper, .. } = &mut self.replicas[position];
         let (tables, time) = (&mut machine.counting_mut()?.tables, wanted.map_or(now, |(_, time)| time));
         if !sweeper.choose_table(tables, time, wanted.map(|(table, _)| table)) {
-            sweeper.next_pass_at = self.now.next_tick(MAINTENANCE_MICROS);
+            sweeper.paused_until = self.now.next_tick(MAINTENANCE_MICROS);
             return None;
         }
         let (visited, due) = sweeper.search(tables, time, entry);
         if wanted.is_none() && due * DUE_DIVISOR <= visited {
-            self.sweeps.paused_until = self.now.plus((visited / VISITS_PER_MICRO_MAX) as u64);
+            sweeper.paused_until = self.sweeps.booked_until.max(self.now).plus((visited / VISITS_PER_MICRO_MAX) as u64);
+            self.sweeps.booked_until = sweeper.paused_until;
         }
         Some(self.now)
     }
