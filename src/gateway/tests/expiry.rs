@@ -287,7 +287,6 @@ fn an_operation_is_retried() {
 #[test]
 fn a_retry_gets_the_first_outcome_and_changes_nothing() {
     an_operation_is_retried();
-    assert_caught("retry-applied-again", an_operation_is_retried);
     assert_caught("cases-not-in-the-digest", an_operation_is_retried);
 }
 

@@ -76,7 +76,10 @@ fn a_follower_is_read_in_each_way() {
     assert_eq!((top.keys, top.totals, top.expiring), (packed("lasting"), Some(Totals { keys: 1, sum: 1 }), 1));
 
     rig.add_due_key();
-    assert_eq!((rig.get("due"), rig.stored_keys()), (Ok(None), 1));
+    assert_eq!(rig.get("due"), Ok(None));
+    // Followers learn of the commit a little later.
+    rig.pass(10 * MILLI);
+    assert_eq!(rig.stored_keys(), 1);
 
     rig.add_due_key();
     let recent = rig.ask(|encoder, out, id| encoder.top_recent(out, id, 10, 60, ReadConsistency::Linearizable));

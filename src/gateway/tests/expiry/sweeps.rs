@@ -1,7 +1,7 @@
 //! Keys go without any request, and free their memory.
 
 use super::*;
-use crate::types::limits::{PAGE_KEYS_MAX, WAL_SEGMENT_BYTES_MIN};
+use crate::types::limits::{MEMORY_BYTES_MIN, PAGE_KEYS_MAX, WAL_SEGMENT_BYTES_MIN};
 use crate::types::totals::Totals;
 
 impl Rig {
@@ -37,10 +37,12 @@ fn keys_share_a_deadline(keys: u64) {
     assert_eq!((rig.stored_keys(), logs(&rig)), (keys, before), "a shard without due keys writes no sweep");
     rig.pass_until_stored(0);
 
-    let deadline = UnixMillis(rig.time().0 + 2_000);
+    // Between two passes of the sweep, so the read has to start one.
+    rig.pass_tick();
+    let deadline = UnixMillis(rig.time().0 + 2_200);
     rig.fill(keys..2 * keys, |_| DeadlineEffect::At(deadline)).expect("the memory is free again");
     rig.pass((deadline.0 - rig.time().0) * MILLI);
-    assert!(rig.stored_keys() > keys / 2);
+    assert_eq!(rig.stored_keys(), keys);
     let top = rig.top();
     assert_eq!((top.keys.len(), top.totals, top.expiring), (0, Some(Totals::default()), 0));
     assert_eq!(rig.cluster.nodes[0].host.store.swept_keys(), 2 * keys, "each key was named once");
@@ -72,7 +74,11 @@ fn an_idle_group_sweeps_all_its_namespaces() {
 }
 
 fn memory_is_full() {
-    let mut rig = Rig::with(1, 1, &|config| StoreConfig { memory_bytes_max: 200 << 10, ..config });
+    let mut rig = Rig::with(1, 1, &|config| StoreConfig {
+        memory_bytes_max: MEMORY_BYTES_MIN,
+        page_keys_max: PAGE_KEYS_MAX,
+        ..config
+    });
     assert_eq!(rig.increment("user"), Ok(1));
     assert_eq!(rig.fill(0..100_000, |_| DeadlineEffect::In(100)), Err(ErrorCode::MemoryFull));
     let expire = always(CountEffect::Keep, DeadlineEffect::In(HOUR_MILLIS));
