@@ -26,6 +26,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::control::{ClockProbe, ClockReading, ControlMessage};
@@ -394,11 +395,13 @@ impl Store {
             Synchronization::Synchronized { .. } => true,
         };
         let map = self.cluster.map();
-        let shards = state.shards(map).chain([ShardId::META]);
-        let locations = |shard| state.placement(shard).map_or(map.locations_of(shard), |placed| &placed.locations[..]);
-        let with_replicas: BTreeSet<NodeId> = shards.flat_map(locations).map(|at| at.node).collect();
+        // Mostly all nodes have answered, so the shards need not be visited.
+        let with_replicas = LazyCell::new(|| -> BTreeSet<NodeId> {
+            let shards = state.shards(map).chain([ShardId::META]);
+            shards.flat_map(|shard| state.locations_of(map, shard)).map(|at| at.node).collect()
+        });
         let votes =
-            |node: &NodeId| !has_waited || with_replicas.contains(node) || self.clock.samples.contains_key(node);
+            |node: &NodeId| !has_waited || self.clock.samples.contains_key(node) || with_replicas.contains(node);
         let nodes = self.cluster.stores().iter().filter(|at| at.store == StoreId(0)).map(|at| at.node);
         let voters: Vec<NodeId> = nodes.filter(votes).collect();
         let samples: Vec<_> =
