@@ -1,4 +1,4 @@
-//! The time of one plan for a cluster of 100 nodes with 8 stores each and 3,200 shards, in different situations.
+//! The time of one plan for a cluster of 100 nodes with 8 stores each and 1,536 shards, in different situations.
 //!
 //! The controller plans every second, on a core that also serves requests. In test mode everything runs once.
 
@@ -15,7 +15,7 @@ use dkc::types::location::StoreLocation;
 
 const NODES: u64 = 100;
 const STORES: u16 = 8;
-const SHARDS: u32 = 3_200;
+const SHARDS: u32 = 1_536;
 const SHARD_BYTES: u64 = 100 << 20;
 
 fn description(node: u64) -> NodeDescription {
@@ -54,6 +54,20 @@ fn observed(map: &ClusterMap, silent: &[u64]) -> Observed {
     observed
 }
 
+/// Three nodes with 48 shards, which all other nodes have just joined.
+fn before_growth() -> (ClusterState, ClusterMap, Observed) {
+    let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 1, &[1, 2, 3].map(|node| (NodeId(node), STORES)), 48, 3);
+    let mut state = ClusterState::default();
+    state.raise_level(FormatLevel::NEWEST);
+    state.apply(&ClusterCommand::Found((1..=3).map(description).collect(), 3)).expect("a valid cluster");
+    for node in 4..=NODES {
+        let join = ClusterChange::Join { invitation: node, replaces: None, description: description(node) };
+        state.apply(&ClusterCommand::Change(join)).expect("a valid change");
+    }
+    let observed = observed(&map, &[]);
+    (state, map, observed)
+}
+
 fn planner(c: &mut Criterion) {
     let nodes: Vec<(NodeId, u16)> = (1..=NODES).map(|node| (NodeId(node), STORES)).collect();
     let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 1, &nodes, SHARDS, 3);
@@ -85,6 +99,11 @@ fn planner(c: &mut Criterion) {
     group.sample_size(10);
     let (state, observed) = (changed(&join, 10), observed(&map, &[]));
     group.bench_function("forecast: 10 nodes join", |b| {
+        b.iter(|| forecast(black_box(&state), &map, &observed).replicas);
+    });
+    let (state, map, observed) = before_growth();
+    group.bench_function("3 nodes become 100", |b| b.iter(|| plan(black_box(&state), &map, &observed).splits.len()));
+    group.bench_function("forecast: 3 nodes become 100", |b| {
         b.iter(|| forecast(black_box(&state), &map, &observed).replicas);
     });
     group.finish();

@@ -12,7 +12,7 @@ use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::namespace::Scope;
-use crate::types::operation::Operations;
+use crate::types::operation::{Case, Operations};
 use crate::types::prng::Prng;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{NamespacesRequest, Reply, ScanRequest};
@@ -89,6 +89,14 @@ impl CountersAsked {
 }
 
 impl ClientRequest {
+    /// One conditional operation.
+    #[must_use]
+    pub fn operate(key: &[u8], cases: &[Case]) -> ClientRequest {
+        let mut operations = Operations::default();
+        operations.push(key, cases);
+        ClientRequest::Operate { items: vec![(key.to_vec(), deadlines::fingerprint(cases))], operations }
+    }
+
     /// The keys that it may change, each with its delta or the hash of its cases, and the update.
     pub(super) fn writes(&self) -> Option<(&Items, Update)> {
         match self {

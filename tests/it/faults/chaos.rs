@@ -6,7 +6,7 @@
 //!
 //! Single links are cut, too, and then every node must go on serving. If the variable `DKC_FAKETIME` is the path of
 //! `libfaketimeMT.so.1`, a minority of the nodes is restarted with clocks that are hours to years off. Counts in periods
-//! must not suffer from that (`periods`).
+//! and keys with a TTL must not suffer from that (`periods`, `limits`).
 //!
 //! With the variable `DKC_OLDER_PROGRAMS`, the first release begins every third round. Nodes change their program between
 //! the faults, and halfway through the round the upgrade is finalized.
@@ -15,11 +15,13 @@
 //! `cargo xtask chaos --minutes 60` runs for long (variables `DKC_CHAOS_SECONDS`, `DKC_CHAOS_NODES` and
 //! `DKC_CHAOS_SEED`).
 
+mod limits;
 mod periods;
 mod splits;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use dkc::client::blocking::Client;
@@ -91,6 +93,9 @@ struct Report {
     windows: u64,
     /// Increments that were found in their true period.
     in_periods: u64,
+    /// Keys that were created with a TTL and have expired, and attempts that their limits refused.
+    expired: u64,
+    rate_limited: u64,
     unknown: u64,
     entries: usize,
 }
@@ -495,6 +500,17 @@ fn upgrade(cluster: &mut Cluster, lasts: Duration, prng: &mut Prng, report: &mut
     report.finalized += 1;
 }
 
+/// Starts a client that works in a namespace of its own.
+fn spawn_client<T: Send + 'static>(
+    cluster: &Cluster,
+    namespace: Namespace,
+    (watch, load): (&Arc<Mutex<TimedAudit>>, &Arc<Load>),
+    run: fn(Client, &Namespace, &Mutex<TimedAudit>, &Load) -> T,
+) -> JoinHandle<T> {
+    let (client, watch, load) = (cluster.client(TIMEOUT), Arc::clone(watch), Arc::clone(load));
+    std::thread::spawn(move || run(client, &namespace, &watch, &load))
+}
+
 fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: u64, report: &mut Report) {
     let mut prng = Prng::new(seed);
     let (shards, proxied) = (1 + prng.below(6) as u32, prng.chance(3, 4));
@@ -516,11 +532,9 @@ fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: 
     }
     load.is_finalized.store(true, Ordering::SeqCst);
     let namespace = periods::create_namespace(&mut cluster.client(TEST_TIMEOUT));
-    let in_periods = {
-        let (client, watch, load) = (cluster.client(TIMEOUT), Arc::clone(&watch), Arc::clone(&load));
-        let namespace = namespace.clone();
-        std::thread::spawn(move || periods::count(client, &namespace, &watch, &load))
-    };
+    let in_periods = spawn_client(&cluster, namespace.clone(), (&watch, &load), periods::count);
+    let limited = limits::create_namespace(&mut cluster.client(TEST_TIMEOUT));
+    let limited = spawn_client(&cluster, limited, (&watch, &load), limits::attempt);
     let mut operator = changes_nodes.then(|| Operator::new(&cluster));
     let (began, mut splitter) = (Instant::now(), Splitter::new(&cluster, shards, lasts));
     while began.elapsed() < lasts && clients.iter().all(|client| !client.is_finished()) {
@@ -536,7 +550,9 @@ fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: 
     splitter.finish(report);
     load.stop.store(true, Ordering::SeqCst);
     clients.into_iter().for_each(|client| client.join().expect("a client"));
-    let counts = in_periods.join().expect("a client");
+    let (counts, limits) = (in_periods.join().expect("a client"), limited.join().expect("a client"));
+    report.expired += limits.lifetimes();
+    report.rate_limited += limits.refused;
     let checked = periods::check(&mut cluster.client(TIMEOUT), &namespace, &counts);
     report.in_periods += checked.unwrap_or_else(|why| panic!("seed {seed}, {nodes} nodes: {why}"));
     let mut watch = Arc::into_inner(watch).expect("the clients have ended").into_inner().unwrap();
@@ -574,7 +590,10 @@ fn nothing_is_lost_or_doubled_whatever_happens_to_the_nodes() {
             println!("{} s, after seed {seed}: {report:?}", began.elapsed().as_secs());
         }
     }
-    assert!(report.answered > 0 && report.entries > 0 && report.in_periods > 0 && report.splits > 0, "{report:?}");
+    assert!(
+        report.answered > 0 && report.entries > 0 && report.in_periods > 0 && report.splits > 0 && report.expired > 0,
+        "{report:?}"
+    );
     if FAKETIME.is_none() {
         println!("wrong clocks were NOT tested: DKC_FAKETIME is not set");
     }

@@ -18,7 +18,7 @@ use super::{Load, TimedAudit};
 /// No period of a round expires before it is checked.
 const PERIODS: Periods = Periods { seconds: 2, kept: 300 };
 /// How far the cluster's clock may be from that of this machine.
-const CLOCK_ERROR_MAX: Duration = Duration::from_millis(500);
+pub(super) const CLOCK_ERROR_MAX: Duration = Duration::from_millis(500);
 /// The pause between two increments. Each has a key of its own, which is read in every period.
 const PAUSE: Duration = Duration::from_millis(20);
 const KEYS_PER_READ: usize = 500;
