@@ -36,7 +36,7 @@ fn a_single_server_that_grows_to_twelve_nodes_gets_32_shards() {
 
 #[test]
 fn shards_split_before_they_move_as_the_forecast_says() {
-    let mut world = world(3, PLAIN, 12, 3, 200 << 20);
+    let mut world = world(3, PLAIN, 12, 3, 100 << 20);
     (4..=12).for_each(|node| world.join(node, PLAIN));
     let expected = forecast(&world.state, &world.map, &world.observe());
     assert_eq!((expected.splits, splits_pending(&world.state, &world.map)), (36, 36));
@@ -45,7 +45,7 @@ fn shards_split_before_they_move_as_the_forecast_says() {
     let moved: Vec<_> = world.copied.iter().filter(|(shard, _)| *shard != ShardId::META).collect();
     assert!(moved.iter().all(|(shard, _)| world.map.depth_of(*shard) == 2), "{moved:?}");
     // Nine of twelve nodes are new. The forecast also counts two replicas of the meta shard.
-    assert_eq!((moved.len(), expected.replicas, expected.bytes), (108, 110, 108 * (50 << 20)));
+    assert_eq!((moved.len(), expected.replicas, expected.bytes), (108, 110, 108 * (25 << 20)));
 }
 
 #[test]
