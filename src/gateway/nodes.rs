@@ -48,6 +48,12 @@ impl Gateway {
         }
     }
 
+    /// The epoch of the map that clients get: 1, plus the number of splits that this gateway knows.
+    #[must_use]
+    pub fn map_epoch(&self) -> u64 {
+        self.routes.map().epoch()
+    }
+
     /// All nodes that were not removed, by number. Below format level 1 these are the configured ones.
     pub(super) fn present_nodes(&self) -> Vec<NodeId> {
         if !self.cluster.is_empty() {

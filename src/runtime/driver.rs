@@ -625,6 +625,7 @@ impl Driver {
             node_numbers: self.store.node_numbers(),
             clock_offset_micros: self.store.clock_offset_micros(),
             scrub: self.store.scrub_status(),
+            map_epoch: self.gateway.map_epoch(),
         };
         self.add_runtime_status(&mut report.status);
         report.metrics.log_writes = self.disk.append_times().clone();

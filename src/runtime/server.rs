@@ -343,7 +343,6 @@ impl Server {
         let admin = Admin {
             cluster: self.node.cluster,
             node: self.node.node,
-            map_epoch: self.node.cluster_map().epoch,
             clock: self.clock,
             lifecycle: self.lifecycle.clone(),
             security: self.security.clone(),

@@ -39,8 +39,6 @@ pub struct Admin {
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
-    /// Epoch of its map.
-    pub map_epoch: u64,
     /// Shows the time since the start.
     pub clock: Clock,
     /// The phase of the server.
@@ -131,7 +129,7 @@ impl Admin {
             cluster_id: self.cluster,
             node: self.node,
             uptime_micros: self.clock.now().0,
-            map_epoch: self.map_epoch,
+            map_epoch: reports.iter().flatten().map(|report| report.map_epoch).max().unwrap_or(1),
             level_newest: FormatLevel::NEWEST,
             stores: reports.into_iter().flatten().map(|report| report.status).collect(),
         };

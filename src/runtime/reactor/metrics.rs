@@ -90,6 +90,8 @@ pub struct StoreReport {
     pub clock_offset_micros: Option<i64>,
     /// What scrubbing has done.
     pub scrub: ScrubStatus,
+    /// The epoch of its gateway's map.
+    pub map_epoch: u64,
 }
 
 /// What a store has counted since the server was started.
