@@ -10,9 +10,6 @@
 use rkyv::rancor::Error;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::types::ids::UnixMillis;
-use crate::types::operation::KeyState;
-
 /// The first archive of a checkpoint: where replay begins (A), and all small values as of A.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointHeader {
@@ -318,22 +315,6 @@ pub fn page(bytes: &[u8]) -> Result<&ArchivedPagePiece, &'static str> {
 /// The bytes are not an archive of such a page.
 pub fn deadline_page(bytes: &[u8]) -> Result<&ArchivedDeadlinePagePiece, &'static str> {
     rkyv::access::<ArchivedDeadlinePagePiece, Error>(bytes).map_err(|_| NOT_AN_ARCHIVE)
-}
-
-impl ArchivedDeadlinePagePiece {
-    /// The counters, as keys and states.
-    ///
-    /// # Errors
-    /// The columns have contradictory lengths.
-    pub fn counters(&self) -> Result<impl Iterator<Item = (&[u8], KeyState)>, &'static str> {
-        if self.deadlines.len() != self.page.counts.len() {
-            return Err("the columns of a page have contradictory lengths");
-        }
-        Ok(self.page.counters()?.zip(self.deadlines.iter()).map(|((key, count), deadline)| {
-            let deadline = Some(deadline.to_native()).filter(|deadline| *deadline != NO_DEADLINE);
-            (key, KeyState { count, deadline: deadline.map(UnixMillis) })
-        }))
-    }
 }
 
 impl ArchivedPagePiece {

@@ -15,9 +15,9 @@ use super::recent::Recent;
 use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
 use super::{CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, PageView, RoutingHash};
-use crate::archive::{DeadlinePagePiece, NO_DEADLINE, SlicePiece};
+use crate::archive::{ArchivedDeadlinePagePiece, DeadlinePagePiece, NO_DEADLINE, SlicePiece};
 use crate::mutant::mutant;
-use crate::types::ids::{Index, KeyHash};
+use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::operation::KeyState;
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
@@ -60,6 +60,22 @@ impl PageView<'_> {
             let deadline = |offset| self.page.entry(offset).deadline.map_or(NO_DEADLINE, |deadline| deadline.0);
             deadlines.extend(self.page.offsets().map(deadline));
         }
+    }
+}
+
+impl ArchivedDeadlinePagePiece {
+    /// The counters, as keys and states.
+    ///
+    /// # Errors
+    /// The columns have contradictory lengths.
+    pub fn counters(&self) -> Result<impl Iterator<Item = (&[u8], KeyState)>, &'static str> {
+        if self.deadlines.len() != self.page.counts.len() {
+            return Err("the columns of a page have contradictory lengths");
+        }
+        Ok(self.page.counters()?.zip(self.deadlines.iter()).map(|((key, count), deadline)| {
+            let deadline = Some(deadline.to_native()).filter(|deadline| *deadline != NO_DEADLINE);
+            (key, KeyState { count, deadline: deadline.map(UnixMillis) })
+        }))
     }
 }
 
