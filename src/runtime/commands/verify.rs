@@ -97,7 +97,7 @@ fn check(config: &Config, node: &Node, map: &Arc<ClusterMap>, id: StoreId, text:
     let mut rejected: Vec<_> = found.shards.iter().flat_map(|shard| shard.rejected.clone()).collect();
     let identity = store_config.identity();
     rejected.extend(check_unread(&CheckpointChecker { store: identity, map, pool: &pool }, &mut directory, &found));
-    describe(&found, &status, text);
+    describe(map, &found, &status, text);
     for (_, error) in &rejected {
         text.push_str(&format!(
             "store {id}: DAMAGED: {error}; start the server: it does without this checkpoint, and replaces it\n"
@@ -153,7 +153,7 @@ fn run_until_ready(store: &mut Store, now: Micros) -> Result<(), String> {
     Err(format!("it would not become ready within {VERIFY_TURNS_MAX} loop iterations"))
 }
 
-fn describe(found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
+fn describe(map: &ClusterMap, found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
     let (store, log) = (status.store, &found.log);
     let end = match log.case {
         RecoveryCase::NeverOpened => "never written".to_string(),
@@ -175,14 +175,20 @@ fn describe(found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
         let shard = restored.shard;
         let group = log.groups.get(&shard).copied().unwrap_or_default();
         let (base, last) = (log.base_of(shard, group.replica).last_index, group.last_index);
-        let from = match restored.checkpoint {
-            Some(one) => format!("checkpoint {} of entries {} to {}", one.number, one.from.index, one.to.index),
-            None => "no checkpoint".to_string(),
+        // The log of a child continues that of its parent.
+        let origin = map.parent_of(shard).and_then(|parent| Some((parent, log.groups.get(&parent)?.split_entry()?)));
+        let origin = origin.filter(|(_, entry)| entry.index <= last);
+        let base = origin.map_or(base, |(_, entry)| base.max(entry.index));
+        let from = match (restored.checkpoint, origin) {
+            (Some(one), _) => format!("checkpoint {} of entries {} to {}", one.number, one.from.index, one.to.index),
+            (None, Some((parent, _))) => format!("its half of shard {parent}"),
+            (None, None) => "no checkpoint".to_string(),
         };
         let entries =
             if last > base { format!("entries {} to {last} in the log", base.next()) } else { "no entries".into() };
         let counters = match status.shards.iter().find(|one| one.shard == shard) {
             Some(status) if shard != ShardId::META => format!("; {} counters", status.keys),
+            _ if group.is_split => "; was split".to_string(),
             _ => String::new(),
         };
         text.push_str(&format!("store {store}, shard {shard}: {from}; {entries}{counters}\n"));

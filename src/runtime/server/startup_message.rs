@@ -49,6 +49,7 @@ pub(crate) fn print_startup_message(
         },
     );
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    let shards = node.shape.shards as usize + nodes.splits().len();
     print_to_stdout(&format!(
         "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  stores   {stores}, shards {shards}\n{member}  \
          admin    {admin}\n{try_it}ready {first}\n",
@@ -56,10 +57,9 @@ pub(crate) fn print_startup_message(
         data = Path::display(&data_dir),
         state = if is_new { "new" } else { "opened" },
         stores = node.shape.stores,
-        shards = node.shape.shards,
         try_it = first_commands(&[first], config.security.of_port(first), &config.data_dir),
     ));
-    tracing::info!(address = %first, stores = node.shape.stores, shards = node.shape.shards, "serving");
+    tracing::info!(address = %first, stores = node.shape.stores, shards, "serving");
 }
 
 /// The number of this node, and how many nodes the cluster has, as far as this one knows.

@@ -8,14 +8,20 @@ use std::collections::BTreeMap;
 use super::FoundReplica;
 use super::replay::Replay;
 use crate::cluster::ClusterMap;
-use crate::types::ids::{EntryId, Lsn, ShardId};
+use crate::types::ids::{EntryId, Lsn, ReplicaId, ShardId};
 use crate::wal::tolerant::Found;
 
 /// Marks the parents of the children that were not added by a leader, and adds their other children.
 pub(super) fn link_children(map: &ClusterMap, replicas: &mut BTreeMap<ShardId, FoundReplica>) {
     let children: Vec<_> = replicas.iter().filter(|(_, one)| !one.was_added).map(|(shard, _)| *shard).collect();
-    for parent in children.into_iter().filter_map(|child| map.parent_of(child)) {
+    for (child, parent) in children.into_iter().filter_map(|child| Some((child, map.parent_of(child)?))) {
+        let child_id = replicas[&child].logged_id;
         let Some(found) = replicas.get_mut(&parent).filter(|found| !found.has_ended) else { continue };
+        // A split passes the id on. So the record that has added this child is no longer in the log.
+        if found.logged_id != child_id && ![found.logged_id, child_id].contains(&ReplicaId::NONE) {
+            replicas.entry(child).or_default().was_added = true;
+            continue;
+        }
         found.is_split = true;
         map.children_of(parent).into_iter().flatten().for_each(|child| _ = replicas.entry(child).or_default());
     }

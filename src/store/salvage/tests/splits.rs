@@ -80,3 +80,9 @@ fn the_log_of_a_freed_parent_serves_children_that_have_lost_their_checkpoints() 
     let salvaged = split(false).write(record()).write(freed).salvage();
     assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([2, 1], vec![(2, 4, 0), (3, 4, 0)]));
 }
+
+#[test]
+fn a_child_that_was_added_again_takes_nothing_from_its_parent() {
+    let added = Record::ReplicaAdded { shard: CHILDREN[0], replica: ReplicaId(7) };
+    assert_eq!(split(false).write(record()).write(added).salvage().replicas(), [(3, 4, 0)]);
+}

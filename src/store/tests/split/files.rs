@@ -41,7 +41,7 @@ fn damaged(mut dir: MemoryDir, shard: ShardId) -> MemoryDir {
 /// Checks that a start on this disk leads to these shards and counts, and in the end frees all parents.
 #[track_caller]
 fn assert_recovers(cluster: &mut Cluster, mut dir: MemoryDir, shards: &[ShardId], count: i64) {
-    dir.unwritable = None;
+    (dir.unwritable, dir.reserve_full, cluster.has_background_work) = (None, false, true);
     cluster.hosts[0] = cluster.start(0, dir).expect("it starts");
     cluster.assert_counts(0, shards, count);
     cluster.run_until(|cluster| {
@@ -163,7 +163,7 @@ fn on_a_full_disk_a_parent_frees_its_older_checkpoint() {
         cluster.hosts[0].dir.reserve_full = true;
         cluster.hosts[0].store.checkpoints.scheduler.want_reserve(1 << 30);
         cluster.run_until(|cluster| shards_of_files(cluster) == [PARENT]);
-        let dir = MemoryDir { reserve_full: false, ..cluster.hosts[0].dir.clone() };
+        let dir = cluster.hosts[0].dir.clone();
         assert_recovers(&mut cluster, dir, &CHILDREN, 2);
     };
     test();
