@@ -4,8 +4,8 @@
 //!
 //! Each rule prevents a history in which a count would be lost, counted twice or answered wrongly. C is about
 //! checkpoints, W about the write-ahead log, S and N about sessions, T about top-k, M about shards that are split or
-//! moved. Besides, the simulated nodes and clusters (`dkc-sim`) check every answer and every recovered state against
-//! the log, and `tests/it/faults/chaos.rs` does the same with real processes.
+//! moved, X about expiry. Besides, the simulated nodes and clusters (`dkc-sim`) check every answer and every recovered
+//! state against the log, and `tests/it/faults/chaos.rs` does the same with real processes.
 //!
 //! | rule | in short | shown by |
 //! |---|---|---|
@@ -49,3 +49,14 @@
 //! | M11 | no child begins beside its parent, and a split shard never begins again | `children-begin-beside-their-parent` `split-shards-begin-again` |
 //! | M12 | a parent's files stay until each child has a checkpoint or has left the store | `parents-freed-at-once` `grandparents-freed-early` |
 //! | M13 | at a start only the record of a split divides, and it commits all entries before the split entry | `split-record-commits-nothing` `a_crash_after_any_log_write_of_a_split_loses_nothing` |
+//! | X1 | every write first deletes its key if that is due at the time of its entry | `due-keys-are-incremented` `namespaces-keep-due-keys` |
+//! | X2 | only entries delete keys | `replicas-expire-by-their-clocks` |
+//! | X3 | the time of entries may go back | `entry-time-never-goes-back` |
+//! | X4 | a linearizable read notes its time once, and waits until no key that it covers is due then | `reads-hide-due-keys` `read-time-moves-on` `top-lists-due-keys` |
+//! | X5 | a sweep names keys, and deletes only those that are still due | `sweeps-delete` |
+//! | X6 | the bound of a page includes its due keys | `bound-without-due-keys` `a_read_goes_on_with_the_next_leader_if_its_sweep_is_lost` |
+//! | X7 | a deadline is saved with its page, and replay skips the operations that a page has | `deadlines-not-saved` `operations-replayed-over-newer-pages` |
+//! | X8 | a retry of an operation gets the first outcome, and renews nothing | `cases-not-in-the-digest` `across_a_split_a_retry_gets_its_first_outcomes_and_the_children_sweep` |
+//! | X9 | a count that is set is reported like an increment | `set-not-reported` |
+//! | X10 | keys expire only by the cluster's time; a single server pauses its sweep after a jump | `keys-expire-by-the-own-clock` `deadlines-served-without-a-time` `sweeps-right-after-a-jump` |
+//! | X11 | full memory takes sweeps, and operations that create no key | `no-sweeps-when-memory-is-full` `operations-refused-when-memory-is-full` |
