@@ -211,6 +211,18 @@ mod tests {
         assert!(matches!(&listed, ClientAnswer::Sessions(sessions) if sessions.open == 0), "{listed:?}");
     }
 
+    #[test]
+    fn a_large_cluster_gets_batches_by_shard_unless_they_would_change_the_load() {
+        let server = Server::start_cluster(BY_SHARD_NODES_MIN, 18);
+        let endpoint = server.endpoint();
+        let others = [&["--mixed-batches"][..], &["--distribution", "zipf:0.99"], &["--keys", "9"]];
+        for (flags, by_shard) in others.map(|flags| (flags, false)).into_iter().chain([(&[][..], true)]) {
+            let mut plan = plan(&[&["--endpoints", &endpoint, "--requests", "4", "--batch", "3"], flags].concat());
+            let outcome = run(&mut plan).expect("reachable");
+            assert_eq!((plan.by_shard, outcome.measured.tallies.of(Operation::Increment).requests), (by_shard, 4));
+        }
+    }
+
     fn acknowledge(stream: &mut TcpStream) -> bool {
         stream.write_all(b":1\r\n").is_ok()
     }
