@@ -9,6 +9,8 @@
 //! 4. a local read hides only keys that were due by some store's clock.
 
 mod clocks;
+#[cfg(test)]
+mod tests;
 mod workload;
 
 use std::collections::BTreeMap;

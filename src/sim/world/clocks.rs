@@ -218,6 +218,12 @@ impl World {
         }
     }
 
+    /// Whether clients give their keys deadlines.
+    #[cfg(test)]
+    pub(in crate::sim) fn has_deadlines(&self) -> bool {
+        self.workload.has_deadlines()
+    }
+
     /// In a healed world with right clocks, leaders delete due keys by themselves.
     pub(super) fn await_sweeps(&mut self) -> Result<(), String> {
         // A single server takes a faster time of day for one jump after another, and pauses its sweep.
