@@ -22,6 +22,7 @@ use super::counter::plan::Plan;
 use super::order::Waves;
 use super::reply::Failure;
 use super::request::{Call, RequestScratch, Size};
+use super::script::HeldScripts;
 use super::task::{Arguments, Context, KeyResult, Outcome, Task, Work};
 use super::{ANSWER_MICROS_MAX, Next, Node};
 use crate::types::error::ErrorCode;
@@ -115,6 +116,7 @@ pub(super) struct Batch {
     has_operations: bool,
     /// Size of the replies that were known when their commands were read, and of what plans keep.
     held_bytes: usize,
+    scripts: HeldScripts,
     /// The oldest command whose reply is not written.
     oldest: usize,
     wave: u32,
@@ -149,7 +151,7 @@ impl Batch {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.held_bytes
+        self.held_bytes + self.scripts.bytes
     }
 
     /// Takes room for a command, after `read_bytes` of others. False if there is none: all keys of a batch together
@@ -167,6 +169,7 @@ impl Batch {
     /// Adds a command, a script or a transaction on one counter.
     pub(super) fn push_plan(&mut self, mut plan: Box<Plan>, version: RespVersion) {
         self.held_bytes += plan.held_bytes;
+        self.scripts.add(&plan.scripts);
         self.has_operations |= plan.writes;
         let key = plan.key.take();
         self.push(None, key.as_deref().into_iter(), Work::Plan(plan), version);

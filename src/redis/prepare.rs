@@ -76,7 +76,9 @@ impl Transaction {
         }
         plan.append(next);
         *steps += next_steps;
-        let is_too_large = !plan.size().fits() || plan.held_bytes > REQUEST_BYTES_MAX || *steps > TRANSACTION_STEPS_MAX;
+        let is_too_large = !plan.size().fits()
+            || plan.held_bytes + plan.scripts.bytes > REQUEST_BYTES_MAX
+            || *steps > TRANSACTION_STEPS_MAX;
         if is_too_large || plan.operations().len() > TRANSACTION_COMMANDS_MAX {
             return Err(format!(
                 "UNSUPPORTED the transaction is too large: it has at most {TRANSACTION_COMMANDS_MAX} commands, and fewer \

@@ -5,7 +5,7 @@ use super::key::{Key, Region, Stop};
 use crate::redis::command::Refusal;
 use crate::redis::reply::{Effect, Failure};
 use crate::redis::request::Size;
-use crate::redis::script::{self, Invocation, STEPS_MAX};
+use crate::redis::script::{self, HeldScripts, Invocation, STEPS_MAX};
 use crate::redis::task::KeyResult;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixMillis;
@@ -76,6 +76,7 @@ pub(in crate::redis) struct Plan {
     cases: usize,
     /// About how much memory it keeps for arguments and replies.
     pub(in crate::redis) held_bytes: usize,
+    pub(in crate::redis) scripts: HeldScripts,
     /// Whether the user knows a sorted set with the name of the key.
     pub(in crate::redis) names_set: bool,
 }
@@ -100,9 +101,9 @@ impl Plan {
 
     /// Adds its work to `steps`, also if it is refused.
     pub(in crate::redis) fn script(invocation: Invocation, steps: &mut usize) -> Result<Plan, Refusal> {
-        let bytes = invocation.bytes();
+        let (bytes, scripts) = (invocation.bytes(), invocation.script());
         let plan = Plan::explore(Program::Script(invocation), None, steps).map_err(|why| script::refusal(&why))?;
-        Ok(Plan { held_bytes: plan.held_bytes + bytes, ..plan })
+        Ok(Plan { held_bytes: plan.held_bytes + bytes, scripts, ..plan })
     }
 
     /// Runs the program on each region, depth first. So the cases for earlier times come first.
@@ -139,6 +140,7 @@ impl Plan {
         self.writes |= other.writes;
         self.cases += other.cases;
         self.held_bytes += other.held_bytes;
+        self.scripts.add(&other.scripts);
     }
 
     /// A plan for each command of a transaction.

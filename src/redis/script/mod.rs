@@ -35,6 +35,10 @@ use cache::ScriptCache;
 /// Maximum size of the source, with comments.
 const SOURCE_BYTES_MAX: usize = 16 << 10;
 const TOKENS_MAX: usize = 2_048;
+/// About how much memory the syntax tree takes for each token.
+const TOKEN_BYTES: usize = 96;
+/// How many variables may be in scope.
+const VARIABLES_MAX: usize = 64;
 /// How deep blocks, expressions and lists may be nested. It bounds all recursion.
 const DEPTH_MAX: usize = 32;
 /// Maximum size of a string or a list that a script makes or returns.
@@ -73,7 +77,7 @@ struct Script {
     /// The SHA-1 of its source.
     name: String,
     body: Vec<parser::Statement>,
-    /// Size of its source.
+    /// About how much memory it takes.
     bytes: usize,
     /// How many variables it needs.
     slots: usize,
@@ -119,9 +123,32 @@ impl Invocation {
         run::run(self, key, name)
     }
 
-    /// About how much memory it keeps, with its script.
+    /// Size of its keys and arguments.
     pub(super) fn bytes(&self) -> usize {
-        self.words.bytes.len() + self.script.bytes
+        self.words.size_bytes()
+    }
+
+    pub(super) fn script(&self) -> HeldScripts {
+        HeldScripts { scripts: vec![Arc::clone(&self.script)], bytes: self.script.bytes }
+    }
+}
+
+/// The scripts that waiting commands keep in memory, even if the cache drops them. Each counts once.
+#[derive(Debug, Default)]
+pub(super) struct HeldScripts {
+    scripts: Vec<Arc<Script>>,
+    /// About how much memory they take.
+    pub(super) bytes: usize,
+}
+
+impl HeldScripts {
+    pub(super) fn add(&mut self, other: &HeldScripts) {
+        for script in &other.scripts {
+            if !self.scripts.iter().any(|held| Arc::ptr_eq(held, script)) {
+                self.scripts.push(Arc::clone(script));
+                self.bytes += script.bytes;
+            }
+        }
     }
 }
 
@@ -149,9 +176,10 @@ impl Scripts {
         if let Some(script) = self.cache().find(&name) {
             return Ok(script);
         }
-        let parsed = lexer::tokens(source).and_then(|tokens| parser::parse(&tokens));
-        let (body, slots) = parsed.map_err(|LoadError { line, what }| refusal(&format!("line {line}: {what}")))?;
-        let script = Arc::new(Script { name, body, slots, bytes: source.len() });
+        let parsed = lexer::tokens(source).and_then(|tokens| Ok((parser::parse(&tokens)?, tokens.len())));
+        let ((body, slots), tokens) =
+            parsed.map_err(|LoadError { line, what }| refusal(&format!("line {line}: {what}")))?;
+        let script = Arc::new(Script { name, body, slots, bytes: source.len() + tokens * TOKEN_BYTES });
         self.cache().insert(Arc::clone(&script));
         Ok(script)
     }

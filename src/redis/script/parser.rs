@@ -1,7 +1,7 @@
 //! Turns tokens into a syntax tree, by recursive descent. It knows only what scripts may use, and refuses the rest.
 
 use super::lexer::Token;
-use super::{DEPTH_MAX, Line, LoadError};
+use super::{DEPTH_MAX, Line, LoadError, VARIABLES_MAX};
 use crate::redis::command::readable;
 use crate::redis::command_table::{self, CommandEntry};
 
@@ -234,6 +234,9 @@ impl<'a> Parser<'a> {
             let values = if self.accept("=") { self.list(Self::expression)? } else { Vec::new() };
             let first = self.variables.len();
             self.variables.extend(names);
+            if self.variables.len() > VARIABLES_MAX {
+                return Err(self.error(format!("it has more than {VARIABLES_MAX} variables")));
+            }
             self.slots = self.slots.max(self.variables.len());
             return Ok(Statement::Assign((first..self.variables.len()).collect(), values));
         }

@@ -102,7 +102,7 @@ fn commands_on_different_keys_share_log_writes() {
         (&["INCR k#", "EXPIRE k# 60", "PING"], 1),
         (&["INCR k#", "ZREVRANGE s 0 -1"], 1),
         (&["INCREX k# UBOUND 5"], 1),
-        (&["INCREX k# UBOUND #"], 2),
+        (&["INCREX k# UBOUND #"], 1),
         (&["INCRBY k 2", "EXPIRE k 60"], 1),
         (&["INCRBY k# 1 IDMP a-1-5 #"], 32),
         (&["INCR k#", "ZINCRBY s# 1 m", "ZCARD s#", "DEL s#"], 14),

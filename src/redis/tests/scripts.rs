@@ -118,6 +118,7 @@ fn what_the_language_lacks_is_refused_at_load_by_name_and_line() {
         (format!("return 1{}", "+1".repeat(500)), "nested more than 32"),
         ("do ".repeat(500), "nested more than 32"),
         ("local a ".repeat(1_100), "more than 2048"),
+        ("local a ".repeat(100), "more than 64 variables"),
         (" ".repeat(20_000), "more than 16384 bytes"),
     ] {
         let reply = Subject::new().ask(array(&["SCRIPT", "LOAD", &script]));
@@ -167,12 +168,23 @@ fn scripts_are_known_by_name_until_others_take_their_place() {
     assert!(subject.say(format!("EVAL 'return 1' 0\n{call}SCRIPT FLUSH\n{call}")).starts_with(":1 :1 +OK -NOSCRIPT"));
 }
 
+#[test]
+fn a_transaction_keeps_few_large_scripts_in_memory() {
+    let script = |number: usize| array(&["EVAL", &format!("local a {} return {number}", "a = 1 ".repeat(600)), "0"]);
+    for (distinct, start) in [(1, "*10 :0"), (10, "-EXECABORT")] {
+        let mut subject = Subject::new();
+        subject.ask(format!("MULTI\n{}", (0..10).map(|number| script(number % distinct)).collect::<String>()));
+        assert!(subject.say("EXEC\n").starts_with(start));
+    }
+}
+
 /// A short command can name a script that takes long. The runtime gives other connections a turn after each step.
 #[test]
 fn slow_scripts_are_run_a_few_at_a_time() {
     let paths: String = (0..200).map(|count| format!("if n == {count} then return end ")).collect();
     let mut subject = Subject::new();
-    let loaded = subject.ask(array(&["SCRIPT", "LOAD", &format!("local n = redis.call('incr', 'k') {paths}")]));
+    let loaded =
+        subject.ask(array(&["SCRIPT", "LOAD", &format!("local n = tonumber(redis.call('get', 'k')) {paths}")]));
     let calls = format!("EVALSHA {} 0\n", loaded.lines().nth(1).unwrap()).repeat(100);
     let Subject { session, view, scratch, progress, now, .. } = &mut subject;
     let (taken, _) = session.next(*now, calls.as_bytes(), view, scratch, progress);

@@ -85,17 +85,22 @@ fn compare(addresses: &[String], total: usize, seed: u64) -> Result<(), String> 
         let hello = generator.pick(&["HELLO 2", "HELLO 3"]);
         assert!(!theirs.ask(hello).starts_with('-') && !ours.ask(hello).starts_with('-'));
         let mut all_replies = ours.pipeline(&units.concat()).into_iter();
+        let mut compared = Vec::new();
         for commands in &units {
             let replies: Vec<String> = all_replies.by_ref().take(commands.len()).collect();
             let find = |code: &str| replies.iter().find(|reply| reply.starts_with(code));
             if let Some(reply) = find("-UNKNOWN").or(find("-UNAVAILABLE")) {
                 return Err(reply.clone());
             }
-            if find("-UNSUPPORTED").is_some() {
-                refused += 1;
-                continue;
+            match find("-UNSUPPORTED") {
+                Some(_) => refused += 1,
+                None => compared.push((commands, replies.join(" "))),
             }
-            let (ours, theirs) = (replies.join(" "), theirs.pipeline(commands).join(" "));
+        }
+        let accepted: Vec<Vec<u8>> = compared.iter().flat_map(|(commands, _)| commands.to_vec()).collect();
+        let mut expected = theirs.pipeline(&accepted).into_iter();
+        for (commands, ours) in compared {
+            let theirs = expected.by_ref().take(commands.len()).collect::<Vec<_>>().join(" ");
             assert!(
                 is_alike(&ours, &theirs),
                 "seed {seed}: {}: {ours}, not {theirs}",
