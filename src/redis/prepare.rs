@@ -115,7 +115,12 @@ impl Preparer<'_> {
             self.check_right(if flushes { Right::Count } else { Right::Read })?;
             return Ok(Command::Reply(self.scripts.command(&words)?));
         }
-        Ok(Command::Plan(Box::new(self.plan(entry, &words).map_err(Rejection::into_text)?)))
+        match self.plan(entry, &words) {
+            Ok(plan) => Ok(Command::Plan(Box::new(plan))),
+            // Libraries expect `NOSCRIPT`, so it is not counted and logged as a refusal.
+            Err(Rejection::Invalid(error)) if entry.name == "evalsha" => Ok(Command::Reply(Returned::Error(error))),
+            Err(rejection) => Err(rejection.into_text()),
+        }
     }
 
     /// Adds a command to a transaction.

@@ -153,7 +153,7 @@ fn scripts_are_known_by_name_until_others_take_their_place() {
     const NAME: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     let mut subject = Subject::new();
     let call = format!("EVALSHA {} 0\n", NAME.to_uppercase());
-    assert!(subject.ask(&call).starts_with("-NOSCRIPT"));
+    assert!(subject.ask(&call).starts_with("-NOSCRIPT") && subject.progress.refused.is_empty());
     assert_eq!(
         subject.say(format!("SCRIPT LOAD 'return 1'\n{call}SCRIPT EXISTS {NAME} x\n")),
         format!("$40 {NAME} :1 *2 :1 :0 ")

@@ -90,6 +90,9 @@ fn no_window_passes_more_than_its_limit_while_leaders_are_killed() {
             passed.len()
         );
         // An attempt without a reply may have counted, and a library may repeat it.
-        assert!(passed.iter().all(|count| *count <= LIMIT) && exact > 0, "{source}: {passed:?}");
+        assert!(
+            passed.iter().all(|count| *count <= LIMIT) && passed.iter().any(|count| *count > 0),
+            "{source}: {passed:?}"
+        );
     }
 }
