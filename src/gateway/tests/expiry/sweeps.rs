@@ -76,6 +76,8 @@ fn an_idle_group_sweeps_all_its_namespaces() {
 fn memory_is_full() {
     let mut rig = Rig::with(1, 1, &|config| StoreConfig {
         memory_bytes_max: MEMORY_BYTES_MIN,
+        // The sketch of trending keys stays when keys go, and would take much of this limit.
+        sketch_members_max: Some(16),
         page_keys_max: PAGE_KEYS_MAX,
         ..config
     });
