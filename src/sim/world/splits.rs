@@ -252,11 +252,12 @@ impl World {
         }
     }
 
-    /// Whether the controller knows of all splits, and wants no more.
+    /// Whether the controller knows of all splits, and wants no more. A lost node blocks splits until it is replaced.
     pub(super) fn are_splits_done(&self, state: &ClusterState) -> bool {
         let status = || self.leader_of(ShardId::META).and_then(|(store, _)| store.controller_status());
+        let is_blocked = self.lost.is_some_and(|lost| !self.was_removed(lost));
         state.splits().keys().copied().eq(self.splits.present.splits())
-            && status().is_some_and(|status| status.splits_pending == 0)
+            && (is_blocked || status().is_some_and(|status| status.splits_pending == 0))
     }
 
     /// At rest, a store has nothing left of the shards that were split.
