@@ -244,10 +244,11 @@ impl Store {
         }
         let log_stalled = self.disk_health.log_stalls(self.now);
         let disk_full = self.disk_health.was_full_lately(self.now);
-        let may_idle = self.level() >= FormatLevel::SPLITS;
+        let knows_idle_groups = self.level() >= FormatLevel::SPLITS;
         while let Some(shard) = self.schedule.next_due(self.now) {
             let Some(position) = self.position_of(shard) else { continue };
             let campaigns_full = self.schedule.campaigns_besides(shard) >= STORE_CAMPAIGNS_MAX;
+            let may_idle = knows_idle_groups && !(shard == ShardId::META && self.must_replace_controller_fast());
             let replica = &mut self.replicas[position];
             let leads_last = disk_full || replica.checks.is_quarantined;
             let conditions = Conditions { log_stalled, campaigns_full, leads_last, may_idle };

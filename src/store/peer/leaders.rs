@@ -82,6 +82,15 @@ impl Store {
         }
     }
 
+    /// Whether some nodes learn of new leaders only through the controller. Then the meta shard is never idle. Otherwise
+    /// a node that hangs with the controller would delay the announcements of active shards, too.
+    pub(in crate::store) fn must_replace_controller_fast(&self) -> bool {
+        let state = &self.cluster.state;
+        let replication_factor =
+            if state.is_empty() { self.config.founding_map.meta.len() } else { state.settings().copies.into() };
+        self.first_stores().nth(replication_factor).is_some()
+    }
+
     fn first_stores(&self) -> impl Iterator<Item = StoreLocation> {
         self.cluster.stores().iter().copied().filter(|location| location.store == StoreId(0))
     }

@@ -27,7 +27,6 @@ const STEP_MICROS: u64 = 10 * MILLI;
 
 struct Cluster {
     hosts: Vec<StoreHost>,
-    level: FormatLevel,
     now: Micros,
     /// Pairs of stores between which all messages are lost.
     cuts: Vec<[usize; 2]>,
@@ -44,10 +43,12 @@ fn location(position: usize) -> StoreLocation {
     StoreLocation { node: NodeId(position as u64 + 1), store: StoreId(0) }
 }
 
-fn start(position: usize, level: FormatLevel, dir: MemoryDir, now: Micros) -> StoreHost {
+/// Nodes beyond the third one have no replicas, and never run.
+fn start(position: usize, (level, all_nodes): (FormatLevel, usize), dir: MemoryDir, now: Micros) -> StoreHost {
     let nodes: Vec<_> = (0..3).map(|position| (location(position).node, 1)).collect();
     let map = Arc::new(ClusterMap::formatted(0, &nodes, 1, 3));
-    let config = StoreConfig { level, adopted_level: level, ..store_config(map, location(position)) };
+    let stores = (0..all_nodes).map(location).collect();
+    let config = StoreConfig { stores, level, adopted_level: level, ..store_config(map, location(position)) };
     let mut host = StoreHost::start(Pool::borrowed(), config, dir, now).expect("the disk is intact");
     host.store.set_wall_clock(WallClock::showing(Micros(0), 1_800_000_000 * SECOND));
     host
@@ -55,12 +56,12 @@ fn start(position: usize, level: FormatLevel, dir: MemoryDir, now: Micros) -> St
 
 impl Cluster {
     /// A cluster that has had no work for several seconds.
-    fn at_level(level: FormatLevel) -> Cluster {
+    fn new(level: FormatLevel, all_nodes: usize) -> Cluster {
         let now = Micros(0);
-        let hosts = (0..3).map(|position| start(position, level, MemoryDir::default(), now)).collect();
+        let hosts = (0..3).map(|position| start(position, (level, all_nodes), MemoryDir::default(), now)).collect();
         let (cuts, replies) = (Vec::new(), Vec::new());
         let mut cluster =
-            Cluster { hosts, level, now, cuts, heartbeats: 0, idle_heartbeats_to_lose: 0, pre_votes: 0, replies };
+            Cluster { hosts, now, cuts, heartbeats: 0, idle_heartbeats_to_lose: 0, pre_votes: 0, replies };
         // Leaders move to their preferred stores.
         cluster.pass(6 * SECOND);
         // The first entry waits a second for the cluster's time, which nobody tells these stores.
@@ -70,7 +71,7 @@ impl Cluster {
     }
 
     fn idle() -> Cluster {
-        let cluster = Cluster::at_level(FormatLevel::SPLITS);
+        let cluster = Cluster::new(FormatLevel::SPLITS, 3);
         assert!((0..3).all(|position| cluster.group(position).is_idle()));
         cluster
     }
@@ -116,7 +117,7 @@ impl Cluster {
             if let PeerMessage::Raft(Envelope { shard: SHARD, message: Message::PreVoteRequest { .. }, .. }) = message {
                 self.pre_votes += 1;
             }
-            if !self.cuts.iter().any(|cut| cut.contains(&from) && cut.contains(&to)) {
+            if to < 3 && !self.cuts.iter().any(|cut| cut.contains(&from) && cut.contains(&to)) {
                 self.hosts[to].step(Input::Peer(location(from), message));
             }
         }
@@ -184,8 +185,17 @@ impl Cluster {
 
 #[test]
 fn an_idle_group_sends_a_tenth_of_the_heartbeats_from_its_format_level_on() {
-    assert_eq!(Cluster::at_level(FormatLevel::CALLS).heartbeats_in_a_second(), 40);
+    assert_eq!(Cluster::new(FormatLevel::CALLS, 3).heartbeats_in_a_second(), 40);
     assert_eq!(Cluster::idle().heartbeats_in_a_second(), 4);
+}
+
+#[test]
+fn the_meta_shard_is_idle_only_if_no_node_needs_the_controller_to_learn_of_leaders() {
+    let idle_groups = |all_nodes| {
+        let cluster = Cluster::new(FormatLevel::SPLITS, all_nodes);
+        [ShardId::META, SHARD].map(|shard| cluster.hosts[0].store.group(shard).is_some_and(Group::is_idle))
+    };
+    assert_eq!([3, 4].map(idle_groups), [[true, true], [false, true]]);
 }
 
 #[test]
@@ -221,7 +231,7 @@ fn a_restarted_follower_changes_no_leader() {
     for cut_micros in [0, 900 * MILLI] {
         cluster.pass(3 * SECOND);
         let dir = std::mem::take(&mut cluster.hosts[follower].dir);
-        cluster.hosts[follower] = start(follower, cluster.level, dir, cluster.now);
+        cluster.hosts[follower] = start(follower, (FormatLevel::SPLITS, 3), dir, cluster.now);
         cluster.cuts.push([follower, before.0]);
         cluster.pass(cut_micros);
         cluster.cuts.clear();
