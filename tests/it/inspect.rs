@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use dkc::client::batch::Batch;
 use dkc::types::prng::Prng;
 
-use crate::harness::server::{Server, command, dkc};
+use crate::harness::server::{Server, command, dkc, run_dkc, stdout};
 
 /// Runs `dkc inspect`.
 fn inspect(args: &[&str], path: &Path) -> Output {
@@ -349,4 +349,17 @@ fn a_checkpoint_without_a_log_is_printed_but_not_verified() {
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output).contains("cluster map"), "{}", text(&output));
     assert!(inspect(&["checkpoint", "--verify"], &meta).status.success());
+}
+
+#[test]
+fn the_keys_and_cases_of_conditional_operations_are_printed() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path(), &["--stores", "1", "--shards", "1"]);
+    stdout(&run_dkc(&server, &["incr", "login", "--max", "5", "--ttl", "1h"]));
+    server.kill();
+    let printed = |format| text(&inspect(&["wal", "--keys", "-o", format], folder.path()));
+    let cases =
+        "if missing: add 1, expire in 3600000 ms; if the count is in [..4] without a deadline: add 1, expire in";
+    assert!(printed("text").contains(&format!("    login\t{cases}")), "{}", printed("text"));
+    assert!(printed("json").contains(cases) && printed("csv").contains(",login,\n"));
 }

@@ -199,3 +199,17 @@ fn backup_files_of_the_third_release_are_restored() {
         assert_eq!(Client::with_options(&options.token(token)).get(&["two"]).expect("the old token works"), [Some(2)]);
     }
 }
+
+#[test]
+fn a_backup_file_with_deadlines_is_restored() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let (server, file) = (Server::start(folder.path(), &["--stores", "1"]), format!("{THIRD}/deadlines.dkc"));
+    let printed = |line: &str| stdout(&run_dkc(&server, &line.split(' ').collect::<Vec<_>>()));
+    assert!(stdout(&run_dkc(&server, &["inspect", "backup", &file])).contains("2 keys with a deadline"));
+    stdout(&run_dkc(&server, &["restore", &file]));
+    assert_eq!(printed("list --sorted"), "lasting\t7\nplain\t3\n");
+    for line in ["-o json list --prefix lasting", "-o json -n quotas list"] {
+        let row: Value = serde_json::from_str(&printed(line)).expect("one row");
+        assert_eq!((row["count"].as_i64(), row["expires_at_millis"].as_u64()), (Some(7), Some(7_258_118_400_000)));
+    }
+}

@@ -302,6 +302,9 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
         let applied =
             contents.applied.map_or(String::new(), |(first, last)| format!(", as of entries {first} to {last}"));
         writeln!(out, "    {} counters on {} pages{applied}", HumanCount(contents.pages.1), contents.pages.0)?;
+        if contents.deadlines > 0 {
+            writeln!(out, "    {} counters have a deadline", HumanCount(contents.deadlines))?;
+        }
         writeln!(
             out,
             "    sessions: {} with {} outcomes at A, {} at B; expired up to {}",
@@ -364,6 +367,7 @@ fn json_of(found: &InspectedCheckpoint) -> Value {
             "mark_at_end": foot.mark,
             "pages": contents.pages.0,
             "counters": contents.pages.1,
+            "deadlines": contents.deadlines,
             "sessions": contents.windows.1,
             "sessions_at_end": contents.windows_at_end.1,
             "outcomes": contents.outcomes,

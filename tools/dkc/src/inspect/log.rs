@@ -1,5 +1,6 @@
 //! Prints write-ahead logs: segments, records, and where and why each log ends.
 
+use super::cases;
 use super::folder::{self, ReadOnlyDir};
 use crate::args::{Format, InspectWalArgs, UsageError};
 use crate::output::keys::escape;
@@ -183,6 +184,9 @@ impl Printer<'_> {
             for (key, delta) in &content.increments {
                 writeln!(self.out, "    {}\t{delta}", escape(key))?;
             }
+            for (key, cases) in &content.operations {
+                writeln!(self.out, "    {}\t{cases}", escape(key))?;
+            }
         }
         Ok(())
     }
@@ -218,6 +222,14 @@ impl Printer<'_> {
                 increment
             };
             line["keys"] = content.increments.iter().map(increment).collect();
+            let operation = |(key, cases): &(&[u8], String)| {
+                let mut operation = json!({"cases": cases});
+                add_bytes(&mut operation, "key", key);
+                operation
+            };
+            if !content.operations.is_empty() {
+                line["operations"] = content.operations.iter().map(operation).collect();
+            }
         }
         writeln!(self.out, "{line}")
     }
@@ -231,8 +243,12 @@ impl Printer<'_> {
         if !self.keys {
             return writeln!(self.out, "{line}");
         }
-        if content.increments.is_empty() {
+        if content.increments.is_empty() && content.operations.is_empty() {
             return writeln!(self.out, "{line},,");
+        }
+        // An operation has no delta.
+        for (key, _) in &content.operations {
+            writeln!(self.out, "{line},{},", csv_field(&escape(key)))?;
         }
         content
             .increments
@@ -487,11 +503,13 @@ struct RecordContent<'a> {
     /// Number of increments.
     count: usize,
     increments: Vec<(&'a [u8], i64)>,
+    /// The key of each conditional operation, and the description of its cases.
+    operations: Vec<(&'a [u8], String)>,
 }
 
 impl<'a> RecordContent<'a> {
     fn of(record: &'a Record) -> Result<RecordContent<'a>, CommandError> {
-        let says = |what: String| RecordContent { what, count: 0, increments: Vec::new() };
+        let says = |what: String| RecordContent { what, count: 0, increments: Vec::new(), operations: Vec::new() };
         Ok(match record {
             Record::HardState { vote, .. } => says(format!("vote {vote}")),
             Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } => says(text_of_kept(kept)),
@@ -527,13 +545,17 @@ impl<'a> RecordContent<'a> {
 
     fn of_batch(mut batch: Batch<'a>) -> Result<RecordContent<'a>, CommandError> {
         let (mut parts, mut stamped_parts, mut is_update, mut lists) = (0, 0, false, "");
-        let (mut increments, mut operations) = (Vec::new(), 0);
+        let (mut increments, mut operations) = (Vec::new(), Vec::new());
         while let Some(part) = batch.next_part()? {
             parts += 1;
-            if let CommandPart::Increments { count, stamped, cases: Some(_), .. } = part {
+            if let CommandPart::Increments { count, stamped, cases: Some(case_lists), .. } = part {
                 stamped_parts += usize::from(stamped.is_some());
-                operations += count;
-                batch.skip_increments(count)?;
+                let mut cases = Vec::new();
+                for _ in 0..count {
+                    let operation = batch.next_increment(0)?;
+                    case_lists.read(operation.delta, &mut cases)?;
+                    operations.push((operation.key, cases::describe(&cases)));
+                }
             } else if let CommandPart::Increments { update, count, stamped, .. } = part {
                 is_update |= update != Update::Add;
                 stamped_parts += usize::from(stamped.is_some());
@@ -549,12 +571,17 @@ impl<'a> RecordContent<'a> {
             }
         }
         let count = increments.len();
-        let operations = if operations > 0 { format!("; {operations} conditional operations") } else { String::new() };
+        let conditional = if operations.is_empty() {
+            String::new()
+        } else {
+            format!("; {} conditional operations", operations.len())
+        };
         let content = if is_update { "increments, some with bounds, or deletes" } else { "increments" };
         Ok(RecordContent {
-            what: format!("batch of {parts} parts, {stamped_parts} of sessions; {count} {content}{operations}{lists}"),
+            what: format!("batch of {parts} parts, {stamped_parts} of sessions; {count} {content}{conditional}{lists}"),
             count,
             increments,
+            operations,
         })
     }
 }

@@ -11,6 +11,7 @@
 //! but they change meanwhile: the end of its log may look torn, and files may disappear.
 
 mod backup;
+mod cases;
 mod checkpoint;
 mod folder;
 mod log;
