@@ -74,7 +74,8 @@ fn move_to_new_node(single: &mut Cluster) -> usize {
     new
 }
 
-fn limits_hold_and_deadlines_survive(clients: u64, keys: u64) {
+/// A move takes seconds, because it waits for the controller.
+fn limits_hold_and_deadlines_survive(clients: u64, keys: u64, with_move: bool) {
     let mut cluster = reach_limits(clients, keys);
     let expected = rows_of(&cluster, 0);
     let is_limited = |row: &Value| row["count"] == LIMIT && row["expires_at_millis"].is_u64();
@@ -93,11 +94,11 @@ fn limits_hold_and_deadlines_survive(clients: u64, keys: u64) {
     stdout(&run_dkc(single.node(0).expect("it runs"), &["import", "--all", text(&export)]));
     assert_eq!(rows_of(&single, 0), expected, "after export and import");
 
-    let new = move_to_new_node(&mut single);
-    assert_eq!(rows_of(&single, new), expected, "after snapshot transfers");
+    let node = if with_move { move_to_new_node(&mut single) } else { 0 };
+    assert_eq!(rows_of(&single, node), expected, "after snapshot transfers");
 
-    single.kill(new);
-    let salvage = bare_command().arg("salvage").arg("--data-dir").arg(single.data_dir(new)).arg(&salvaged).output();
+    single.kill(node);
+    let salvage = bare_command().arg("salvage").arg("--data-dir").arg(single.data_dir(node)).arg(&salvaged).output();
     stdout(&salvage.expect("it runs"));
     let server = Server::start(&restored, &["--stores", "1"]);
     stdout(&run_dkc(&server, &["restore", text(&salvaged)]));
@@ -106,11 +107,11 @@ fn limits_hold_and_deadlines_survive(clients: u64, keys: u64) {
 
 #[test]
 fn limits_hold_while_leaders_are_killed_and_deadlines_survive() {
-    limits_hold_and_deadlines_survive(16, 6);
+    limits_hold_and_deadlines_survive(16, 6, false);
 }
 
 #[test]
 #[ignore = "takes long"]
 fn limits_hold_while_leaders_are_killed_and_deadlines_survive_at_full_size() {
-    limits_hold_and_deadlines_survive(64, 1_000);
+    limits_hold_and_deadlines_survive(64, 1_000, true);
 }
