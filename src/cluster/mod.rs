@@ -125,6 +125,12 @@ impl ClusterMap {
         made.copied().collect::<BTreeSet<StoreLocation>>().into_iter().collect()
     }
 
+    /// The replication factor that the cluster was created with. The meta shard of a large cluster has more replicas.
+    #[must_use]
+    pub fn replication_factor(&self) -> usize {
+        self.shards.first().map_or(self.meta.len(), |home| home.locations.len())
+    }
+
     /// Where the replicas of the meta shard, or of a shard's founding ancestor, were created. Empty for a number that no
     /// shard can have.
     #[must_use]
@@ -329,5 +335,12 @@ mod tests {
         assert_eq!((at(0), at(1), at(2)), (vec![0, 1, 3], vec![2, 4], vec![]));
         assert_eq!(map.locations_of(ShardId(2)), [StoreLocation { node: NodeId(1), store: StoreId(1) }]);
         assert_eq!(map.range_of(ShardId(9_000)), None);
+    }
+
+    #[test]
+    fn a_larger_meta_shard_does_not_raise_the_replication_factor() {
+        let nodes: Vec<_> = (1..=RING_NODES_MIN as u64).map(|node| (NodeId(node), 1)).collect();
+        let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 0, &nodes, 18, 3);
+        assert_eq!((map.meta.len(), map.replication_factor()), (5, 3));
     }
 }

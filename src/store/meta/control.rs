@@ -77,7 +77,7 @@ impl Store {
         let (now, term) = (self.now, self.replicas[META].group.term());
         self.controller.begin_run(now, term, self.config.controller_poll_micros);
         if state_of(&self.replicas).is_empty() {
-            let (founders, factor) = (&self.config.founders, self.config.founding_map.meta.len() as u8);
+            let (founders, factor) = (&self.config.founders, self.config.founding_map.replication_factor() as u8);
             let found = (!founders.is_empty()).then(|| ClusterCommand::Found(founders.to_vec(), factor));
             return self.propose_cluster(found.into_iter().collect());
         }

@@ -86,8 +86,11 @@ impl Store {
     /// a node that hangs with the controller would delay the announcements of active shards, too.
     pub(in crate::store) fn must_replace_controller_fast(&self) -> bool {
         let state = &self.cluster.state;
-        let replication_factor =
-            if state.is_empty() { self.config.founding_map.meta.len() } else { state.settings().copies.into() };
+        let replication_factor = if state.is_empty() {
+            self.config.founding_map.replication_factor()
+        } else {
+            state.settings().copies.into()
+        };
         self.first_stores().nth(replication_factor).is_some()
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dkc::types::ids::ShardId;
 
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{Server, await_that, run_dkc, stdout, variable};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, run_dkc, stdout, variable};
 use crate::harness::writers::print_beside_limit;
 
 /// Unused links must be closed after this time.
@@ -71,6 +71,8 @@ fn measure(nodes: u64, shards_per_node: u32) -> (f64, f64) {
     for server in servers(&cluster) {
         await_that("each node reaches all shards", || run_dkc(server, &["top"]).status.success());
     }
+    let status = cluster.client(TEST_TIMEOUT).cluster_status().expect("there is a controller");
+    assert_eq!(status.settings.copies, 3);
     let idle_since = Instant::now();
     assert!(!needless_sockets(&cluster).is_empty(), "requests have opened links");
     std::thread::sleep(CLOSED_AFTER.saturating_sub(idle_since.elapsed()));
