@@ -64,6 +64,11 @@ impl Age {
         }
     }
 
+    /// For a child shard: it begins as fresh as its parent's state. Until a majority has left the parent, no child commits.
+    pub(super) fn inherited(at: Option<Micros>) -> Age {
+        Age { at, ..Age::default() }
+    }
+
     /// Forgets the open question, which was for another leader.
     pub(super) fn reset_question(&mut self) {
         self.question = None;

@@ -11,6 +11,7 @@
 //!
 //! A later leader that has the entry appends only its no-op behind it, which commits it and is never applied.
 
+use super::age::Age;
 use super::configuration::SPLIT;
 use super::{Effects, Group, GroupSetup, RecoveredReplica, Refusal, Role};
 use crate::mutant::mutant;
@@ -109,7 +110,8 @@ impl Group {
             configuration: (at.min(before.index), configuration.clone()),
             ..RecoveredReplica::default()
         };
-        Group { last_contact: self.last_contact(now), ..Group::new(setup, state, now) }
+        let age = Age::inherited(self.caught_up_at(now));
+        Group { last_contact: self.last_contact(now), age, ..Group::new(setup, state, now) }
     }
 
     /// Starts an election without a pre-vote. For the children of a parent that this replica led: they have no leader yet.

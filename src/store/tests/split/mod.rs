@@ -14,7 +14,7 @@ use crate::store::output::ReplicaEvent;
 use crate::store::part::PartAnswer;
 use crate::store::peer::PeerMessage;
 use crate::types::cluster::{NodeDescription, Placement};
-use crate::types::ids::{FormatLevel, Revision, ShardId, Term};
+use crate::types::ids::{FormatLevel, Micros, Revision, ShardId, Term};
 use crate::types::limits::SHARDS_MAX;
 use cluster::{CHILDREN, Cluster, PARENT, location};
 
@@ -57,6 +57,18 @@ fn all_replicas_split_and_waiting_parts_go_back() {
         }
         assert!(!cluster.events.iter().any(|(_, event)| matches!(event, ReplicaEvent::CaughtUpByCheckpoint { .. })));
     }
+}
+
+/// Otherwise all nodes of a shard would fail their readiness checks at the same moment.
+#[test]
+fn children_are_caught_up_from_the_start() {
+    let mut cluster = Cluster::new(3);
+    let [_, follower, _] = cluster.roles();
+    cluster.run_for(LONG_MICROS);
+    cluster.lose(|_, message| matches!(message, PeerMessage::Raft(Envelope { shard, .. }) if CHILDREN.contains(shard)));
+    cluster.order(PARENT);
+    cluster.run_until(|cluster| cluster.group(follower, CHILDREN[0]).is_some());
+    assert!(cluster.group(follower, CHILDREN[0]).and_then(|child| child.caught_up_at(Micros(0))).is_some());
 }
 
 #[test]

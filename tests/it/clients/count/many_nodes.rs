@@ -10,16 +10,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{TEXT, expected, top_csv, words};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, dkc, run_dkc, stdout, variable};
 
-/// How often the text is counted. The node is killed after half of them.
-const REPEATS: usize = 40;
-
 #[test]
 #[ignore = "it starts 100 processes, with 5 GiB of log files: cargo xtask acceptance killed_node"]
 fn a_hundred_nodes_count_a_real_text_despite_a_killed_node_at_full_size() {
-    let (nodes, folder) = (variable("DKC_LOCAL_NODES", 100).to_string(), tempfile::tempdir().unwrap());
+    // The text is counted once for each node.
+    let (nodes, folder) = (variable("DKC_LOCAL_NODES", 100) as usize, tempfile::tempdir().unwrap());
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TEXT)).unwrap() + "\n";
     let mut local = bare_command();
-    local.args(["local", "--listen", "127.0.0.1:0", "--nodes", &nodes, "--data-dir"]).arg(folder.path());
+    local.args(["local", "--listen", "127.0.0.1:0", "--nodes", &nodes.to_string(), "--data-dir"]).arg(folder.path());
     let cluster = Server::await_ready(&mut local);
     await_that("the cluster is healthy", || run_dkc(&cluster, &["status"]).status.success());
 
@@ -27,9 +25,9 @@ fn a_hundred_nodes_count_a_real_text_despite_a_killed_node_at_full_size() {
     count.args(["--endpoints", &cluster.address, "--timeout", &TEST_TIMEOUT.as_secs().to_string(), "count", "--words"]);
     let mut count = count.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut input = count.stdin.take().expect("it is piped");
-    for repeat in 0..REPEATS {
+    for repeat in 0..nodes {
         input.write_all(text.as_bytes()).expect("dkc reads on");
-        if repeat == REPEATS / 2 {
+        if repeat == nodes / 2 {
             await_that("counting has begun", || !top_csv(&cluster, 1).is_empty());
             // The second node has a replica of the meta shard, too.
             let pid = std::fs::read_to_string(folder.path().join("node-2/LOCK")).unwrap().trim().parse().ok();
@@ -39,7 +37,7 @@ fn a_hundred_nodes_count_a_real_text_despite_a_killed_node_at_full_size() {
     drop(input);
     stdout(&count.wait_with_output().unwrap());
 
-    let expected = expected(words(&text.repeat(REPEATS)));
+    let expected = expected(words(&text.repeat(nodes)));
     assert_eq!(top_csv(&cluster, 10_000), expected, "every word, to the last tie");
     await_that("the node is back", || run_dkc(&cluster, &["status"]).status.success());
     let (distinct, total) = (expected.len(), expected.iter().map(|(_, count)| count).sum::<i64>());
