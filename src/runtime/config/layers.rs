@@ -288,7 +288,7 @@ mod tests {
             ("listen = \"127.0.0.1:1\"", &format!("file: {file}:2")),
             ("# advertise = \"\"", "default: the address listened on, or the one in cluster.toml"),
             ("stores = 3", &format!("file: {file}:1")),
-            ("# shards = 12", "default for a new data directory; an existing one keeps its own"),
+            ("# shards = 6", "default for a new data directory; an existing one keeps its own"),
             ("memory_max = \"3GiB\"", "flag"),
             ("session_age = \"90m\"", "environment: DKC_SESSION_AGE"),
             ("idle_timeout = \"10m\"", "default"),
