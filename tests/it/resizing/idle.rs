@@ -67,7 +67,10 @@ fn needless_sockets(cluster: &Cluster) -> Vec<[usize; 2]> {
 fn measure(nodes: u64, shards_per_node: u32) -> (f64, f64) {
     let nodes = variable("DKC_NODES", nodes) as usize;
     let cluster = Cluster::start(Setup { nodes, shards: shards_per_node * nodes as u32, ..Setup::default() });
-    cluster.await_progress();
+    await_that("no replica moves", || {
+        let status = cluster.client(TEST_TIMEOUT).cluster_status();
+        status.is_ok_and(|status| status.nodes.iter().all(|node| node.replicas > 0 && node.pending_replicas == 0))
+    });
     for server in servers(&cluster) {
         await_that("each node reaches all shards", || run_dkc(server, &["top"]).status.success());
     }
