@@ -338,7 +338,8 @@ pub enum Command {
     /// log, or a disk is full or stalled. CSV output has one line per replica: node, store, shard, role, term, last,
     /// committed and applied index, keys, bytes of memory, index of the newest checkpoint.
     Status {
-        /// Print all details of each store, as for a single node
+        /// Print all details of each store, as for a single node. In a large cluster, also list the nodes and shards without
+        /// a problem
         #[arg(long)]
         details: bool,
         /// Print the nodes again and again, with what moves between them and what cannot be done at the moment; the
