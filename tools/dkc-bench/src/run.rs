@@ -69,14 +69,21 @@ pub(crate) struct Outcome {
 /// A connection could not be opened; then nothing was sent. Connections that fail later are part of the outcome.
 pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
     let mut control = control::connect(plan, &plan.options)?;
+    let mut addresses = addresses(plan, &control);
     let nodes: BTreeSet<_> = control.welcome().stores.iter().map(|store| store.node).collect();
     // Every connection sends at the same rate, which fits only keys that are spread evenly over the shards.
     let has_enough_keys = plan.keys >= BY_SHARD_KEYS_MIN * control.welcome().shards.len() as u64;
     let is_even = matches!(plan.distribution, Distribution::Uniform) && has_enough_keys;
     if plan.allows_by_shard && is_even && nodes.len() >= BY_SHARD_NODES_MIN {
-        // A store that leads nothing, such as one of a drained node, would leave its connections without keys.
-        plan.owners = Owners::of(control.welcome()).ok().map(Arc::new);
-        plan.by_shard = plan.owners.is_some();
+        // Connections to a store that leads nothing, such as one of a drained node, would have no keys.
+        let mut map = control.welcome().clone();
+        map.stores
+            .retain(|store| map.shards.iter().any(|range| (range.node, range.store) == (store.node, store.store)));
+        // A server that has just started may still name a leader on a node that was removed.
+        if let Ok(owners) = Owners::of(&map) {
+            (plan.owners, plan.by_shard) = (Some(Arc::new(owners)), true);
+            addresses = map.stores.into_iter().map(|store| store.address).take(plan.connections).collect();
+        }
     } else if plan.route {
         let deadline = Instant::now() + SPREAD_MAX;
         let owners = loop {
@@ -87,8 +94,8 @@ pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
             control = control::connect(plan, &plan.options)?;
         };
         plan.owners = Some(Arc::new(owners));
+        addresses = self::addresses(plan, &control);
     }
-    let addresses = addresses(plan, &control);
     let measured = measure::<DkcProtocol>(plan, &addresses)?;
     Ok(Outcome { addresses, measured, control })
 }
