@@ -43,12 +43,14 @@ fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
     }
 }
 
-/// The variable `DKC_MUTANT` selects a single bug.
+/// The variable `DKC_MUTANT` selects a single bug, also one that other tests have to find.
 #[test]
 fn every_mutant_is_caught() {
     let only = std::env::var("DKC_MUTANT").ok();
-    let is_wanted = |mutant: &&mutant::Mutant| only.as_ref().is_none_or(|only| only == mutant.name);
-    let mutants: Vec<_> = mutant::NODE.iter().chain(mutant::CLUSTER).filter(is_wanted).collect();
+    let mutants: Vec<_> = match only {
+        Some(only) => mutant::all().filter(|mutant| mutant.name == only).take(1).collect(),
+        None => mutant::NODE.iter().chain(mutant::CLUSTER).collect(),
+    };
     let next = AtomicUsize::new(0);
     let work = || {
         while let Some(mutant) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
