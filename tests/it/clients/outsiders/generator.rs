@@ -90,7 +90,7 @@ impl Generator {
         let seconds = if unit.ends_with("AT") { seconds + 4_000_000_000 } else { seconds };
         match self.prng.below(16) {
             0 => self
-                .pick(&["0", "-1", "-9223372036854775808", "9223372036854775807", "9223372036854775", "x", "07"])
+                .pick(&["0", "-1", "-9223372036854775808", "9223372036854775807", "9223372036854775", "x", "070"])
                 .into(),
             // Redis 7 still counts such a key in DBSIZE.
             1 if unit.ends_with("AT") && self.has_increx => "1000".into(),
