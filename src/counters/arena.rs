@@ -26,9 +26,8 @@
 //!
 //! **Growing.** Table entries are only appended. When a count outgrows its width, its table entry is appended again
 //! with a wider count, and the old one becomes a gap. The same happens when a key gains or loses a deadline, and a
-//! deleted entry becomes a gap too. When gaps make up an eighth of the arena,
-//! the page is repacked, and counts become as narrow as possible again. Table entries move only then and when the page
-//! splits.
+//! deleted entry becomes a gap too. When gaps make up an eighth of the arena, the page is repacked, and counts become as
+//! narrow as possible again. Table entries move only then and when the page splits.
 //!
 //! **Order.** Table entries are returned in the order in which they are stored. It depends only on the history of the
 //! page.

@@ -79,8 +79,8 @@ impl DirectorySizeCheck {
     }
 
     /// Whether a table can be restored from this many pages. It cannot if the table grew many times over while its
-    /// pages were saved. All subtables together may have as many slots as the main directory of a founding shard. Without that limit, a few
-    /// pages in each of many subtables could ask for any amount of memory.
+    /// pages were saved. All subtables together may have as many slots as the main directory of a founding shard.
+    /// Without that limit, a few pages in each of many subtables could ask for any amount of memory.
     #[must_use]
     pub fn is_within_limit(self) -> bool {
         let depth_max = depth_allowed(self.pages);
