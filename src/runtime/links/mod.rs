@@ -83,7 +83,6 @@ use handshake::LinkError;
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
 use relay::{RELAYED_MAX, RelayedLink};
-use timers::Timer;
 use transport::set_options;
 
 /// Maximum number of incoming connections from other stores that have not sent `PeerHello` yet. When there are more,
@@ -103,6 +102,13 @@ struct Superseded {
     until: Micros,
     parts: Vec<(Ticket, StoreLocation)>,
     new_leader: StoreLocation,
+}
+
+/// The link that a timer belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Outgoing(Route),
+    Relayed(LinkId),
 }
 
 /// The links of one store: its connections to and from the stores of other nodes.

@@ -4,18 +4,11 @@
 //! link only gets a new one.
 
 use super::relay::RelayedLink;
-use super::{LinkEvent, Links, Superseded};
+use super::{LinkEvent, Links, Superseded, Timer};
 use crate::mutant::mutant;
 use crate::runtime::net::TurnBudget;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
 use crate::types::ids::Micros;
-
-/// The link that a timer belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timer {
-    Outgoing(Route),
-    Relayed(LinkId),
-}
 
 impl Links {
     /// When to call [`Links::tick`] at the latest.
