@@ -6,9 +6,7 @@ use super::refusals::Refusals;
 use super::reply_builder::ReplyBuilder;
 use crate::store::command::{self, BoundsFrom, CaseListsWriter, Original};
 use crate::store::part::{PartBody, Ticket};
-use crate::types::error::ErrorCode;
 use crate::types::namespace::PartScope;
-use crate::types::operation::{Outcome, Verdict};
 use crate::types::update::Update;
 use crate::wire::client::{IncrementReply, OperateRequest};
 
@@ -53,16 +51,4 @@ impl Gateway {
         let (update, deltas, refused) = (Update::Add, Vec::new(), Refusals::default());
         (ReplyBuilder::Increment { reply, ends, update, has_bounds: false, deltas, want_values: true, refused }, parts)
     }
-}
-
-/// Puts the outcome of the operation at a position of the request into the reply.
-pub(super) fn note_outcome(reply: &mut IncrementReply, position: usize, outcome: Outcome) {
-    reply.operations[position] = Some(outcome);
-    let code = match outcome.verdict {
-        Verdict::Applied(_) | Verdict::NoCase => return,
-        Verdict::OutOfBounds => ErrorCode::OutOfBounds,
-        Verdict::Overflow => ErrorCode::Overflow,
-    };
-    reply.outcomes.resize(reply.operations.len(), ErrorCode::Ok as u8);
-    reply.outcomes[position] = code as u8;
 }

@@ -7,7 +7,6 @@ use super::calls::PendingCall;
 use super::finalize::Finalization;
 use super::key_order::PartEnds;
 use super::namespaces::AskedNamespaces;
-use super::operations::note_outcome;
 use super::operators::ClusterRequest;
 use super::refusals::Refusals;
 use super::top_k::{ShardTop, TopKMerge};
@@ -17,7 +16,7 @@ use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{SessionId, ShardId};
 use crate::types::location::StoreLocation;
-use crate::types::operation::Outcome;
+use crate::types::operation::{Outcome, Verdict};
 use crate::types::status::StoreStatus;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{
@@ -338,4 +337,16 @@ fn resolved(shard: ShardId, fate: RequestOutcome) -> ResolvedPart {
         RequestOutcome::Fenced(index) => ResolvedPart { resolution: Resolution::Fenced, applied_index: index, ..part },
         RequestOutcome::Forgotten => ResolvedPart { resolution: Resolution::Forgotten, ..part },
     }
+}
+
+/// Puts the outcome of the operation at a position of the request into the reply.
+fn note_outcome(reply: &mut IncrementReply, position: usize, outcome: Outcome) {
+    reply.operations[position] = Some(outcome);
+    let code = match outcome.verdict {
+        Verdict::Applied(_) | Verdict::NoCase => return,
+        Verdict::OutOfBounds => ErrorCode::OutOfBounds,
+        Verdict::Overflow => ErrorCode::Overflow,
+    };
+    reply.outcomes.resize(reply.operations.len(), ErrorCode::Ok as u8);
+    reply.outcomes[position] = code as u8;
 }

@@ -198,8 +198,9 @@ impl Rig {
     }
 
     /// Creates a namespace, and selects it.
-    fn create(&mut self, namespace: Namespace) {
-        let request = NamespacesRequest::Create(Namespace { name: "limits".into(), ..namespace });
+    fn create(&mut self, mut namespace: Namespace) {
+        namespace.name = "limits".into();
+        let request = NamespacesRequest::Create(namespace);
         let Reply::Namespaces(all) = self.ask(|encoder, out, id| encoder.namespaces(out, id, &request)) else {
             panic!("it is created");
         };

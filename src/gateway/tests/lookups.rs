@@ -37,9 +37,9 @@ impl Cluster {
         Cluster { subject, has_controller, contacted: BTreeSet::new(), lookups: Vec::new() }
     }
 
-    fn answer(&mut self, to: StoreLocation, part: PartRequest) -> Option<PartReply> {
+    fn answer(&mut self, to: StoreLocation, part: &PartRequest) -> Option<PartReply> {
         self.contacted.insert(to.node);
-        let PartRequest { ticket, shard, .. } = part;
+        let PartRequest { ticket, shard, .. } = *part;
         let redirect = |leader| PartAnswer::Redirect { leader, members: Vec::new(), body: Box::new(part.body.clone()) };
         let body = match shard {
             ShardId::META if to != at(3, 0) => redirect(Some(at(3, 0))),
@@ -48,7 +48,7 @@ impl Cluster {
                 let replicas = (1..=SHARDS).map(ShardId).map(|shard| (shard, leader(shard))).collect();
                 self.has_controller.then(|| PartAnswer::Called(Payload::encode(&ShardLocations { replicas })))?
             }
-            _ if to == leader(shard) => applied(&part, 1, Vec::new()).body,
+            _ if to == leader(shard) => applied(part, 1, Vec::new()).body,
             _ => redirect(None),
         };
         Some(PartReply { ticket, shard, body })
@@ -67,7 +67,7 @@ impl Cluster {
             }
             self.subject.gateway.tick(self.subject.now);
             for (to, part) in output.parts {
-                self.answer(to, part).into_iter().for_each(|reply| self.subject.gateway.answer(reply));
+                self.answer(to, &part).into_iter().for_each(|reply| self.subject.gateway.answer(reply));
             }
         }
     }

@@ -84,7 +84,7 @@ impl ConfirmedRead {
         match &self.body {
             PartBody::Get { .. } if mutant!("reads-hide-due-keys") => {}
             PartBody::Get { keys, .. } => {
-                find_among(counters, table.0.routing_seed(routing_seed), keys, time, &mut due)
+                find_among(counters, table.0.routing_seed(routing_seed), keys, time, &mut due);
             }
             PartBody::Call(call) if let AnyCall::ReadRange(range) = &**call => {
                 let found = keys_in_range(counters, range).counters.into_iter();

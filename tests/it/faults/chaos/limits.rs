@@ -82,7 +82,7 @@ pub(super) fn attempt(mut client: Client, namespace: &Namespace, watch: &Mutex<T
         let result = client.call(operation);
         match &result {
             Ok(Answer::Incremented(reply)) if let Some(outcome) = reply.operation(0) => {
-                limits.note(key, began, outcome)
+                limits.note(key, began, outcome);
             }
             Err(ClientError::Unknown { .. } | ClientError::Unreachable { .. }) => {}
             Err(ClientError::Refused { code, .. }) if code.is_transient() => {}
