@@ -93,7 +93,9 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     }
     print_to_stdout(&format!(
         "{path}: a cluster of {count} nodes, {shards} shards, {copies} replicas of each\n\
-         on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server --member\n"
+         on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server --member\n\
+         with the package, run format with sudo and --data-dir /var/lib/dkc, set member = true, and start the unit\n\
+         {path} holds the cluster's secret: delete every copy once all nodes are formatted\n"
     ));
     Ok(())
 }

@@ -252,9 +252,8 @@ mod tests {
         let refusal = |text: String| InvitationFile::parse(text.as_bytes()).err().unwrap_or_default();
         assert!(refusal(file.to_text().replace("replaces = 0", "replaces = 1")).contains("checksum"));
         assert!(refusal(InvitationFile { ca: None, ..file.clone() }.to_text()).contains("certificate"));
-        assert!(
-            refusal(InvitationFile { format: file.format + 1, ..file.clone() }.to_text()).contains("newer version")
-        );
+        let newer = InvitationFile { format: FORMAT + FormatLevel::NEWEST.0 + 1, ..file.clone() };
+        assert!(refusal(newer.to_text()).contains("newer version"));
         assert!(InvitationFile { expires_unix_seconds: unix_seconds().0, ..file }.is_expired());
     }
 }

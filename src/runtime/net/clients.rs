@@ -195,12 +195,6 @@ impl Clients {
         self.slots.len() - self.free.len()
     }
 
-    /// The bytes of replies that the kernel has not taken.
-    #[cfg(test)]
-    pub(super) fn queued_bytes(&self) -> usize {
-        self.reply_bytes
-    }
-
     /// Whether the kernel has taken all replies.
     #[must_use]
     pub fn is_flushed(&self) -> bool {

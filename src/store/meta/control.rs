@@ -61,6 +61,8 @@ impl Store {
     pub(crate) fn controller_deadline(&self) -> Option<Micros> {
         let poll_micros = self.config.controller_poll_micros;
         match self.leads_meta() {
+            // A new cluster gets its state at once: nobody can log in before.
+            true if self.awaits_users() && !self.is_controller() => Some(self.now),
             true => Some(self.controller.deadline(state_of(&self.replicas), poll_micros)),
             false => self.cluster.ask_deadline(self.here.store, poll_micros),
         }

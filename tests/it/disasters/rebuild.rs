@@ -68,7 +68,10 @@ fn fail_without_a_majority(cluster: &mut SecureCluster) {
 fn check_rebuilt(cluster: &mut SecureCluster) {
     let mut client = cluster.admin();
     await_that("the old files are deleted", || !cluster.data_dir(DAMAGED).join("replaced").exists());
-    await_that("the successor has all replicas", || client.cluster_status().unwrap().nodes[3].replicas == 3);
+    await_that("the successor has all replicas", || {
+        let status = client.cluster_status().unwrap();
+        status.splits_pending == 0 && status.nodes[3].replicas == status.shards
+    });
     let states: Vec<NodeState> = client.cluster_status().unwrap().nodes.iter().map(|node| node.state).collect();
     assert_eq!(states, [NodeState::Active, NodeState::Active, NodeState::Removed, NodeState::Active]);
     cluster.stop(0);

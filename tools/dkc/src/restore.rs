@@ -19,6 +19,7 @@ mod target;
 
 use crate::args::RestoreArgs;
 use crate::commands::change::failed_after;
+use crate::commands::expiry::check_level_of_deadlines;
 use crate::commands::session;
 use crate::input::backups::{self as input, CHUNK_BYTES, Checked};
 use crate::input::source::shown;
@@ -120,6 +121,9 @@ impl Restore<'_> {
     fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<(String, Target)>> {
         // It changes nothing, but needs the right and the format level that later requests need.
         client.call(RestoreNames { session: SessionId::NONE, names: Vec::new() })?;
+        if self.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
+            check_level_of_deadlines(client)?;
+        }
         let mut target = Target::find(client, &self.part)?;
         let name = names::of_restore(self.summaries, &self.part, &target);
         let forget = format!("`dkc session forget {}`", shell::quote(&name));

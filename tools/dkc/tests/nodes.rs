@@ -129,8 +129,8 @@ fn a_plan_changes_nothing() {
         &["cluster", "plan", "--without", &format!("{},3", server.endpoints()[1]), "--with", "3x8GiB", "-o", "csv"],
     );
     let figures: Vec<u64> = plan.trim_end().split(',').map(|figure| figure.parse().expect("a number")).collect();
-    // The two nodes have 6 of the 12 replicas. Others move to balance the new nodes.
-    assert!(matches!(figures[..], [6..=12, bytes, busiest] if (1..bytes).contains(&busiest)), "{plan}");
+    // The three shards split twice, which gives 39 replicas. About half are on the two nodes, and others move for balance.
+    assert!(matches!(figures[..], [18..=39, bytes, busiest] if (1..bytes).contains(&busiest)), "{plan}");
     assert!(!printed(&server, &["node", "list"]).contains("leaving"));
     assert_fails(&operator(&server, &["cluster", "plan", "--without", "9"]), 2, "there is no node 9");
 }

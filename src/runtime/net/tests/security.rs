@@ -168,16 +168,18 @@ fn a_connection_that_comes_from_another_store_sends_its_unsent_bytes_first() {
 
 #[test]
 fn a_client_without_a_login_cannot_pile_up_replies() {
-    let (mut store, (_client, server)) = (SecureStore::new(PATIENT), sockets());
-    let commands = b"PING\r\n".repeat(BEFORE_LOGIN_BYTES_MAX / 6);
-    store.clients.admit_redis(store.now, moved(server), commands.clone(), &mut store.gateway);
-    let Some(Source::Connection(id)) = store.inbox.next() else { panic!("it has commands") };
-    // Nothing is flushed, as if the client read nothing.
-    for _ in 0..commands.len() {
-        store.clients.visit(store.now, id, &mut store.gateway, &mut TurnBudget::of_a_turn());
-    }
-    let queued = store.clients.queued_bytes();
-    assert!((BEFORE_LOGIN_BYTES_MAX / 2..2 * BEFORE_LOGIN_BYTES_MAX).contains(&queued), "{queued} bytes");
+    let is_served = |unsent_bytes| {
+        let (mut store, (_client, server)) = (SecureStore::new(PATIENT), sockets());
+        let socket = MovedSocket { unsent: vec![0; unsent_bytes], ..moved(server) };
+        store.clients.admit_redis(store.now, socket, b"PING\r\n".to_vec(), &mut store.gateway);
+        let Some(Source::Connection(id)) = store.inbox.next() else { panic!("it has a command") };
+        let mut budget = TurnBudget::of_a_turn();
+        store.clients.visit(store.now, id, &mut store.gateway, &mut budget);
+        budget != TurnBudget::of_a_turn()
+    };
+    assert!(is_served(0));
+    // More than the kernel takes, and less than a user may leave unread.
+    assert!(!is_served(32 << 20));
 }
 
 #[test]

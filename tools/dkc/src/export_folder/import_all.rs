@@ -3,6 +3,7 @@
 use super::manifest::{self, Summary, Table};
 use super::note_unused_scope;
 use crate::args::{Format, ImportArgs};
+use crate::commands::expiry::check_level_of_deadlines;
 use crate::commands::namespace::settings_of;
 use crate::import::{self, Content};
 use crate::output::csv_field;
@@ -43,6 +44,9 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
         print_files(format, &files)?;
         warn("the export has passed all checks; nothing was counted");
         return Ok(0);
+    }
+    if files.iter().any(|file| file.table.is_json) {
+        check_level_of_deadlines(client).context("nothing was counted")?;
     }
     let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
     let mut code = 0;

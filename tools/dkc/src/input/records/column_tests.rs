@@ -36,6 +36,13 @@ fn assert_refused(arguments: &str, text: &str, expected: &[&str]) {
 const TEAS: [(&str, i64); 2] = [("sencha", 14), ("assam", 6)];
 
 #[test]
+fn a_field_that_was_not_selected_is_no_deadline() {
+    let text = "{\"tea\":\"sencha\",\"cups\":14,\"expires_at_millis\":\"soon\"}\n{\"tea\":\"assam\",\"cups\":6}\n";
+    let (found, _) = import("--key-column tea --count-column cups t.jsonl", text).expect("it is read");
+    assert_eq!(found, counts(&TEAS));
+}
+
+#[test]
 fn a_file_with_several_readings_is_refused_with_its_columns_and_the_options() {
     for (file, text, columns) in [
         ("t.tsv", "sencha\t14\t250\nassam\t6\t80\n", r#"line 1 has the columns 1 "sencha", 2 "14", 3 "250""#),

@@ -159,7 +159,8 @@ fn add(
         count if may_be_rounded(count) => bail!("{}; {count} is too large, or may have been rounded", count::COUNT),
         count => count.as_i64().map_or_else(|| count::parse(count.to_string().as_bytes()), Ok)?,
     };
-    let deadline = deadline(&value[DEADLINE_FIELD])?;
+    // With selected fields the file is not an export, and its other fields mean nothing to us.
+    let deadline = if rows.findings.columns.is_none() { deadline(&value[DEADLINE_FIELD])? } else { None };
     Ok(rows.add_exact(number, &key, KeyState { count, deadline }))
 }
 
