@@ -66,7 +66,7 @@ use command::Command;
 use facts::Statistics;
 use local::{ConnectionState, Local};
 use login::LoginFailure;
-use prepare::{Preparer, Transaction};
+use prepare::{LargeTransactions, Preparer, Transaction};
 use reply::{Effect, Failure};
 use request::RequestScratch;
 pub use script::Scripts;
@@ -115,6 +115,7 @@ pub struct Scratch {
     words: Words,
     request: RequestScratch,
     scripts: Scripts,
+    large_transactions: LargeTransactions,
 }
 
 impl Scratch {
@@ -232,7 +233,7 @@ impl Session {
         scratch: &'s mut Scratch,
         progress: &mut Progress,
     ) -> (usize, Next<'s>) {
-        let Scratch { words, request, scripts } = scratch;
+        let Scratch { words, request, scripts, large_transactions } = scratch;
         if !mem::replace(&mut self.has_greeted, true) {
             self.connection.lacks_login = node.requires_login();
             return (0, request.hello());
@@ -245,7 +246,7 @@ impl Session {
                 self.running = Running::Increments { count, since: now };
                 return (taken, request.increments(self.last_request, NamespaceId::DEFAULT));
             }
-            taken = self.read_batch(now, bytes, node, (words, &*scripts), progress);
+            taken = self.read_batch(now, bytes, node, (words, &*scripts, &*large_transactions), progress);
         }
         if let Running::Batch(batch) = &mut self.running {
             if let Some(next) = batch.next_request(now, node, &mut self.last_request, request, &mut progress.replies) {
@@ -310,7 +311,7 @@ impl Session {
         now: Micros,
         bytes: &[u8],
         node: &mut impl Node,
-        (words, scripts): (&mut Words, &Scripts),
+        (words, scripts, large_transactions): (&mut Words, &Scripts, &LargeTransactions),
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
@@ -327,7 +328,7 @@ impl Session {
                 }
                 Read::Nothing => break,
             };
-            let mut preparer = Preparer { node: &*node, scripts, steps: &mut steps };
+            let mut preparer = Preparer { node: &*node, scripts, large_transactions, steps: &mut steps };
             let command = match (command, &mut self.connection.transaction) {
                 (Command::Unprepared(entry, rest), _) => preparer.command(entry, rest).unwrap_or_else(Command::Refused),
                 (Command::Queued(words), Some(open)) => preparer.queue(open, words).unwrap_or_else(Command::Refused),

@@ -3,6 +3,8 @@
 //! A transaction has one operation for each command, all on one key and in one request. A shard applies them in one log
 //! entry. Keys that happen to share a shard are refused too: they would stop working after a split.
 
+use std::sync::Arc;
+
 use super::Node;
 use super::command::{Command, Refusal, readable, wrong_arity};
 use super::command_table::{self, CommandEntry};
@@ -24,10 +26,27 @@ use crate::wire::resp::WordsOf;
 pub(super) const TRANSACTION_COMMANDS_MAX: usize = 1_024;
 /// How much work the scripts of a transaction may take. Their replies are computed without a pause.
 const TRANSACTION_STEPS_MAX: usize = 16 * STEPS_MAX;
+/// An open transaction that takes more memory than this is large.
+const SMALL_TRANSACTION_BYTES_MAX: usize = 32 << 10;
+/// How many large transactions the connections of a store may have open.
+pub(super) const LARGE_TRANSACTIONS_MAX: usize = 32;
 
 const USE_A_PIPELINE: &str = "send a pipeline without MULTI (redis-py: pipeline(transaction=False))";
 const LEVEL_TOO_LOW: &str = "UNSUPPORTED expiry, SET, MULTI and scripts need a newer format level; upgrade all nodes, \
                              and run `dkc cluster finalize`";
+
+/// Counts the large transactions of a store. Each holds a clone until it ends, or until its connection does.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LargeTransactions(Arc<()>);
+
+impl LargeTransactions {
+    fn permit(&self) -> Result<LargeTransactions, Refusal> {
+        if Arc::strong_count(&self.0) > LARGE_TRANSACTIONS_MAX {
+            return Err("UNAVAILABLE too many large transactions are open; try again, or send smaller ones".into());
+        }
+        Ok(self.clone())
+    }
+}
 
 /// The commands since `MULTI`.
 #[derive(Debug)]
@@ -35,6 +54,8 @@ pub(super) enum Transaction {
     Open {
         plan: Box<Plan>,
         steps: usize,
+        /// Once it is large.
+        permit: Option<LargeTransactions>,
     },
     /// A command was refused with this error, so `EXEC` applies nothing.
     Failed(Refusal),
@@ -42,7 +63,7 @@ pub(super) enum Transaction {
 
 impl Transaction {
     pub(super) fn new() -> Transaction {
-        Transaction::Open { plan: Box::new(Plan::transaction()), steps: 0 }
+        Transaction::Open { plan: Box::new(Plan::transaction()), steps: 0, permit: None }
     }
 
     /// Notes that a command was refused.
@@ -69,8 +90,8 @@ impl Transaction {
         }
     }
 
-    fn append(&mut self, next: Plan, next_steps: usize) -> Result<(), Refusal> {
-        let Transaction::Open { plan, steps } = self else { return Ok(()) };
+    fn append(&mut self, next: Plan, next_steps: usize, large: &LargeTransactions) -> Result<(), Refusal> {
+        let Transaction::Open { plan, steps, permit } = self else { return Ok(()) };
         if plan.key.as_ref().zip(next.key.as_ref()).is_some_and(|(key, next)| key != next) {
             return Err(format!("UNSUPPORTED {ONE_KEY}; {USE_A_PIPELINE}").into());
         }
@@ -86,6 +107,9 @@ impl Transaction {
             )
             .into());
         }
+        if permit.is_none() && plan.memory_bytes() > SMALL_TRANSACTION_BYTES_MAX {
+            *permit = Some(large.permit()?);
+        }
         Ok(())
     }
 }
@@ -94,6 +118,7 @@ impl Transaction {
 pub(super) struct Preparer<'a> {
     pub(super) node: &'a dyn Node,
     pub(super) scripts: &'a Scripts,
+    pub(super) large_transactions: &'a LargeTransactions,
     /// The work so far.
     pub(super) steps: &'a mut usize,
 }
@@ -146,7 +171,7 @@ impl Preparer<'_> {
             Err(Rejection::Invalid(error)) => Plan::constant(Returned::Error(error)),
             Err(Rejection::Unsupported(error)) => return Err(error),
         };
-        transaction.append(plan, *self.steps - steps_before)?;
+        transaction.append(plan, *self.steps - steps_before, self.large_transactions)?;
         Ok(Command::Reply(Returned::Status("QUEUED".into())))
     }
 

@@ -316,6 +316,9 @@ impl Task {
         arguments: &Arguments<'_>,
         replies: &mut Replies<'_>,
     ) -> ControlFlow<()> {
+        if *call == Call::Operate && self.retries_without_room(outcome) {
+            return ControlFlow::Continue(());
+        }
         if let Work::Keyspace(keyspace) = &mut self.work {
             return keyspace.take(call, outcome, arguments, replies);
         }
@@ -350,6 +353,20 @@ impl Task {
             (work, outcome) => write_reply(work, outcome, arguments.set.is_some(), replies),
         }
         ControlFlow::Break(())
+    }
+
+    /// A full shard refuses all its operations of a request if any needs room. Those that create no key are sent once more,
+    /// without the others. Otherwise a pipeline could neither free memory nor let a key expire.
+    fn retries_without_room(&mut self, outcome: Outcome<'_>) -> bool {
+        let code = match outcome {
+            Outcome::Failed(Failure::Code(code)) | Outcome::Keys([KeyResult { code, .. }, ..], _) => *code,
+            _ => return false,
+        };
+        let retries = matches!(code, ErrorCode::MemoryFull | ErrorCode::DiskFull)
+            && self.restarts == 0
+            && !matches!(&self.work, Work::Plan(plan) if plan.operations().flatten().any(Case::creates));
+        self.restarts += u8::from(retries);
+        retries
     }
 
     /// Whether the set was dropped or created, so that the command has to start again.

@@ -164,6 +164,11 @@ impl Plan {
         Size { keys, bytes: Operations::bytes_of(keys * key_bytes, self.cases) }
     }
 
+    /// About how much memory it takes.
+    pub(in crate::redis) fn memory_bytes(&self) -> usize {
+        self.held_bytes + self.scripts.bytes + size_of_val(self.operations.as_slice()) + self.cases * size_of::<Case>()
+    }
+
     /// Whether its reply depends on [`Plan::names_set`].
     pub(in crate::redis) fn applies_to_sets(&self) -> bool {
         self.operations.iter().any(|operation| operation.program.applies_to_sets())

@@ -1,7 +1,8 @@
 //! Expiry, `SET` and transactions. The replies are those of Redis 8.8.
 
 use super::{START, Subject, array, named, talk};
-use crate::redis::prepare::TRANSACTION_COMMANDS_MAX;
+use crate::redis::Session;
+use crate::redis::prepare::{LARGE_TRANSACTIONS_MAX, TRANSACTION_COMMANDS_MAX};
 use crate::types::error::ErrorCode;
 use crate::types::ids::FormatLevel;
 use crate::types::limits::KEY_BYTES_MAX;
@@ -209,6 +210,36 @@ fn a_transaction_without_an_answer_has_one_error() {
             matches!(replies.lines().collect::<Vec<_>>()[3..], [exec, "+OK"] if exec.starts_with(error)),
             "{replies}"
         );
+    }
+}
+
+#[test]
+fn with_full_memory_a_pipeline_still_deletes_and_expires() {
+    let mut subject = Subject::new();
+    subject.ask("INCR a\nINCR b\n");
+    subject.is_full = true;
+    let replies = subject.ask("INCR new\nEXPIRE a 60\nDEL b\nEXPIRE b 60\n");
+    assert!(replies.starts_with("-OOM") && replies.ends_with("\r\n:1\r\n:1\r\n:0\r\n"), "{replies}");
+    assert_eq!((subject.counts.len(), subject.deadlines.len()), (1, 1));
+    subject.failing_key = Some((b"a", ErrorCode::DiskFull));
+    let before = subject.writes;
+    assert!(subject.ask("EXPIRE a 9\n").starts_with("-MISCONF") && subject.writes == before + 2, "one retry");
+}
+
+#[test]
+fn a_store_has_few_large_transactions_open() {
+    let large = format!("MULTI\n{}", array(&format!("ECHO {}", "x".repeat(40_000))));
+    let (mut subject, mut others) = (Subject::new(), Vec::new());
+    for _ in 0..LARGE_TRANSACTIONS_MAX {
+        assert_eq!(subject.say(&large), "+OK +QUEUED ");
+        others.push(std::mem::replace(&mut subject.session, Session::new(8)));
+    }
+    assert!(subject.say(&large).starts_with("+OK -UNAVAILABLE too many large transactions"));
+    assert!(subject.say("EXEC\n").starts_with("-EXECABORT"));
+    assert_eq!(subject.say("MULTI\nINCR a\nEXEC\n"), "+OK +QUEUED *1 :1 ", "small ones go on");
+    others.pop();
+    for _ in 0..2 {
+        assert_eq!(subject.say(large.clone() + "DISCARD\n"), "+OK +QUEUED +OK ");
     }
 }
 

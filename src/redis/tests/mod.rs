@@ -18,7 +18,7 @@ use crate::types::ids::{
 };
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Namespace;
-use crate::types::operation::{KeyState, Operations, evaluate};
+use crate::types::operation::{Case, KeyState, Operations, evaluate};
 use crate::types::session::{Credentials, Opened};
 use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
@@ -98,6 +98,8 @@ struct Subject {
     writes: usize,
     /// Increments and deletes of this key fail, and the others of their request do not.
     failing_key: Option<(&'static [u8], ErrorCode)>,
+    /// Whether requests with an operation that can create a key are refused.
+    is_full: bool,
     now: Micros,
     is_closed: bool,
     out: Vec<u8>,
@@ -120,6 +122,7 @@ impl Subject {
             batches: Vec::new(),
             writes: 0,
             failing_key: None,
+            is_full: false,
             now: Micros(0),
             is_closed: false,
             out: Vec::new(),
@@ -198,6 +201,9 @@ impl Subject {
             (Request::Increment(request), Some(table)) => {
                 self.batches.push(request.keys.len());
                 encoder.increment_reply(&mut out, id, &write(table, &request, self.failing_key));
+            }
+            (Request::Operate(request), _) if self.is_full && request.cases().any(Case::creates) => {
+                encoder.error(&mut out, id, ErrorCode::MemoryFull, "");
             }
             (Request::Operate(request), _) => {
                 let reply = self.operate(&request.operations);
