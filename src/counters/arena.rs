@@ -251,6 +251,22 @@ impl Arena {
         TableEntry { count, member: block[position] & MEMBER != 0, key, deadline }
     }
 
+    /// The key of the table entry at an offset.
+    #[inline(always)]
+    pub(super) fn key(&self, offset: u16) -> &[u8] {
+        let (block, position) = self.at(offset);
+        let layout = EntryLayout::at(block, position);
+        let key = &block[layout.key..layout.end()];
+        if layout.out_of_line { self.long_key(key) } else { key }
+    }
+
+    /// Whether the key of the table entry at an offset is in the candidate set.
+    #[inline(always)]
+    pub(super) fn is_member(&self, offset: u16) -> bool {
+        let (block, position) = self.at(offset);
+        block[position] & MEMBER != 0
+    }
+
     /// Whether the table entry at an offset has this key.
     #[inline(always)]
     pub(super) fn is_of(&self, offset: u16, key: &[u8]) -> bool {

@@ -153,6 +153,12 @@ impl Page {
         self.arena.entry(offset)
     }
 
+    /// The key of the table entry at an offset.
+    #[inline]
+    pub(super) fn key(&self, offset: u16) -> &[u8] {
+        self.arena.key(offset)
+    }
+
     /// The offsets of all entries, in the arena's order.
     pub(super) fn offsets(&self) -> Offsets<'_> {
         self.arena.offsets()
@@ -206,7 +212,7 @@ impl Page {
     /// The offsets of members of the candidate set that the index may store under a hash: all members with that hash,
     /// and perhaps others.
     pub(super) fn members(&self, index_hash: u64) -> impl Iterator<Item = u16> {
-        self.index.iter_hash(index_hash).copied().filter(|&offset| self.arena.entry(offset).member)
+        self.index.iter_hash(index_hash).copied().filter(|&offset| self.arena.is_member(offset))
     }
 
     /// The offsets that the index may store under a hash: all keys with that hash, and perhaps others.

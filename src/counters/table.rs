@@ -289,6 +289,12 @@ impl Table {
         self.pages[entry_ref.page as usize].entry(entry_ref.offset)
     }
 
+    /// Reads only the key of a table entry.
+    #[inline]
+    pub(super) fn key(&self, entry_ref: EntryRef) -> &[u8] {
+        self.pages[entry_ref.page as usize].key(entry_ref.offset)
+    }
+
     /// The hashes that identify a key in the candidate set.
     pub(super) fn member(&self, entry_ref: EntryRef) -> MemberHashes {
         let key = self.entry(entry_ref).key;
@@ -403,6 +409,7 @@ impl Table {
     }
 
     /// The members of the candidate set that a search finds: all with the hash of the probe, and perhaps others.
+    #[inline]
     pub(super) fn flagged(&self, probe: Probe) -> impl Iterator<Item = (EntryRef, TableEntry<'_>)> {
         let number = probe.page;
         let page = &self.pages[number as usize];
@@ -414,7 +421,7 @@ impl Table {
         let mut found = Vec::with_capacity(keys.len());
         self.probe_members(keys, |member, Probe { page, index_hash, .. }| {
             let offsets = self.pages[page as usize].same_hash(index_hash);
-            let has_hashes = |offset: &u16| self.has_hashes(self.pages[page as usize].entry(*offset).key, member);
+            let has_hashes = |offset: &u16| self.has_hashes(self.pages[page as usize].key(*offset), member);
             found.push(offsets.copied().find(has_hashes).map(|offset| EntryRef { page, offset }));
         });
         found

@@ -687,9 +687,14 @@ fn look_up_members(table: &Table, members: &[MemberHashes]) -> Vec<Candidate> {
     let mut gathered = Vec::with_capacity(members.len());
     let mut shared = Vec::new();
     table.probe_members(members, |member, probe| {
-        let mut same = table.flagged(probe).filter(|(_, entry)| table.has_hash(entry.key, member));
-        match (same.next(), same.next()) {
-            (Some((entry_ref, entry)), None) => gathered.push(Candidate { count: entry.count, entry_ref, member }),
+        let (mut found, mut matches) = (None, 0);
+        for (entry_ref, entry) in table.flagged(probe) {
+            if table.has_hash(entry.key, member) {
+                (found, matches) = (Some(Candidate { count: entry.count, entry_ref, member }), matches + 1);
+            }
+        }
+        match found {
+            Some(candidate) if matches == 1 => gathered.push(candidate),
             _ => shared.push(member),
         }
     });
@@ -730,7 +735,7 @@ fn all_of(table: &Table, member: MemberHashes) -> impl Iterator<Item = Candidate
 
 /// The order of answers: highest count first, equal counts by ascending key.
 fn highest_first(table: &Table, a: &Candidate, b: &Candidate) -> Ordering {
-    b.count.cmp(&a.count).then_with(|| table.entry(a.entry_ref).key.cmp(table.entry(b.entry_ref).key))
+    b.count.cmp(&a.count).then_with(|| table.key(a.entry_ref).cmp(table.key(b.entry_ref)))
 }
 
 #[cfg(test)]
