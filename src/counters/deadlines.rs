@@ -25,7 +25,7 @@ const SKIPPED_PAGES_MAX: usize = 1_024;
 /// A summary of the deadlines of one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PageDeadlines {
-    /// No deadline is earlier. The maximum if there is none.
+    /// A lower bound of the deadlines in the page; `u64::MAX` if no key has a deadline.
     bound: UnixMillis,
     count: u32,
 }

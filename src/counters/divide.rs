@@ -18,7 +18,7 @@ use super::{Counters, CountersConfig, candidates_per_shard, recent};
 use crate::types::ids::KeyHash;
 
 impl CountersConfig {
-    /// The configuration of a shard that descends from this one, and owns `hashes`.
+    /// The configuration of the child shard, or later descendant, that owns `hashes`.
     #[must_use]
     pub fn of_descendant(&self, hashes: RangeInclusive<KeyHash>) -> CountersConfig {
         let founding_hashes = Some(self.founding_hashes.as_ref().unwrap_or(&self.hashes).clone());

@@ -7,8 +7,8 @@
 //!     └─────────────────────────────┴──────────── work ─────────────────────────────────┘
 //! ```
 //!
-//! Work is an entry, a linearizable read, a leadership transfer, or a member that replies and lags. A member that does
-//! not reply is none: otherwise one dead node would keep all its groups active until it is replaced.
+//! Work is an entry, a linearizable read, a leadership transfer, or a member that replies and lags. An unreachable member
+//! does not count as work. Otherwise one dead node would keep all its groups active until it is replaced.
 //!
 //! - **Heartbeats never stop.** So a leader that is cut off is always replaced, only later, and no wake-up can be missed.
 //! - **A follower uses the long timeout that the last heartbeat has announced**: for its own campaign, and to refuse

@@ -154,8 +154,8 @@ impl Batch {
         self.held_bytes + self.scripts.bytes
     }
 
-    /// Takes room for a command, after `read_bytes` of others. False if there is none: all keys of a batch together
-    /// must fit into one request.
+    /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full:
+    /// all its keys must fit into one request.
     pub(super) fn reserve(&mut self, size: Size, read_bytes: usize) -> bool {
         let size = self.size.plus(size);
         let fits =

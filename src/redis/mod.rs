@@ -360,7 +360,7 @@ impl Session {
         taken
     }
 
-    /// Takes room in the batch for a command, after `read_bytes` of others. False if there is none.
+    /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full.
     fn reserve(&self, batch: &mut Batch, command: &Command<'_>, read_bytes: usize) -> bool {
         let size = match command {
             Command::Local(local) if local.changes_user() => return batch.is_empty(),

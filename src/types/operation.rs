@@ -297,7 +297,7 @@ impl Operations {
         self.keys.len()
     }
 
-    /// Whether there are none.
+    /// Whether the list is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()

@@ -133,7 +133,7 @@ LIMITERS = {
     "redis-py with MULTI": with_transaction,
     "redis-py with INCREX": with_increx,
 }
-# Some libraries begin their windows at multiples of the length. The next multiple of this one is decades away.
+# Some libraries align windows to multiples of their length. A window of this length does not end during the test.
 LONG_SECONDS = 1_500_000_000
 
 

@@ -7,7 +7,7 @@ require "redis"
 
 URL = "redis://127.0.0.1:#{ARGV[0]}"
 CACHE = ActiveSupport::Cache::RedisCacheStore.new(url: URL)
-# rack-attack begins its windows at multiples of the length. The next multiple of this one is decades away.
+# rack-attack aligns windows to multiples of their length. A window of this length does not end during the test.
 LONG_SECONDS = 1_500_000_000
 
 def with_rack_attack(store)

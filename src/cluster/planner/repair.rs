@@ -109,7 +109,7 @@ impl Layout {
         voter.health == Health::Dead && !is_wanted
     }
 
-    /// The number of nodes that are unreachable, if these are so many that it may be a failure of the network: all nodes of
+    /// The number of unreachable nodes, if it is high enough to suggest a network partition. That means all nodes of
     /// a zone with several, or more than a tenth of all, but at least two. Nodes without replicas do not count, and
     /// neither do those that are leaving or drained.
     fn unreachable_nodes(&self) -> Option<usize> {

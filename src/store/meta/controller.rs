@@ -12,9 +12,9 @@
 //! ```
 //!
 //! What has to survive is in the [`ClusterState`]. Everything else comes from reports, so a new controller knows it a
-//! few seconds after it has begun to lead. It does not use what it knew as an earlier controller: otherwise one that
-//! stood still for minutes would take all others for dead. Nodes that it has never heard are unreachable for as long as the
-//! leaders of shards say.
+//! few seconds after it has begun to lead. It does not use what it knew as an earlier controller: otherwise a controller
+//! that was paused for minutes would declare all other nodes dead. For a node that has not reported to it yet, the shard
+//! leaders say how long the node has been unreachable.
 //!
 //! [`Controller`] only decides. `control` feeds it, and sends and proposes what it returns.
 
