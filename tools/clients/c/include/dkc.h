@@ -15,7 +15,7 @@
  * Clients are independent of each other. No function may be called from a signal handler.
  *
  * Memory. Arguments are copied before a call returns. A result, and all that it points to, is valid until the next call
- * on its client other than dkc_error() and dkc_pending(). The caller frees only the client, with dkc_close().
+ * on its client that takes a pointer without `const`. The caller frees only the client, with dkc_close().
  *
  * Fork. Parent and child can both go on using a client. At its first call the child drops the inherited connections,
  * without disturbing the parent, and then makes its own. Requests that were in flight belong to the parent: in the child,
@@ -193,6 +193,9 @@ typedef struct dkc_result {
     const char *text;
     /* With DKC_UNKNOWN: the id for dkc_resolve() or `dkc resolve`, if there is one. Otherwise NULL. Keep it secret. */
     const char *request_id;
+    /* With DKC_CODE_OUT_OF_BOUNDS: the bounds of the request or the namespace. INT64_MIN and INT64_MAX mean none. */
+    int64_t minimum;
+    int64_t maximum;
 } dkc_result;
 
 /* The library's version: major * 1000000 + minor * 1000 + patch. */
@@ -216,9 +219,9 @@ const dkc_result *dkc_error(const dkc_client *client);
  * is NULL. Signals do not end the wait; the timeout does. Results of other requests are kept for dkc_next(). */
 int32_t dkc_add(dkc_client *client, const void *key, size_t key_bytes, int64_t delta, int64_t *count);
 
-/* The functions from here to dkc_create_namespace() submit a request and never wait. With DKC_OK it is accepted, and will
- * have a result. With any other status nothing was sent, there will be no result, and dkc_error() has the details:
- * DKC_FULL, DKC_USAGE, DKC_FAILED, or DKC_REFUSED with DKC_CODE_TOO_LARGE. */
+/* The functions from here to dkc_create_namespace() submit a request, send it if they can, and never wait. With DKC_OK
+ * it is accepted, and will have a result. With any other status nothing was sent, there will be no result, and dkc_error()
+ * has the details: DKC_FULL, DKC_USAGE, DKC_FAILED, or DKC_REFUSED with DKC_CODE_TOO_LARGE. */
 
 /* Adds the deltas. `counts` has the new counts. With a TTL, a key gets it only if it has none. */
 int32_t dkc_increment(dkc_client *client, const dkc_batch *batch, const dkc_request *request, uint64_t tag);
@@ -260,6 +263,10 @@ uint32_t dkc_pending(const dkc_client *client);
  * what servers had replied so far. To abandon a request without its id, ignore its result instead: the client then
  * completes it, and servers need not keep its outcome. */
 uint32_t dkc_cancel(dkc_client *client, uint64_t tag);
+
+/* A hint for grouping keys into batches: keys with the same number are in the same shard. Such a batch costs servers
+ * least, and waits for no other shard. Returns 0 until a request in the namespace has succeeded. Does no I/O. */
+uint32_t dkc_shard_of(const dkc_client *client, const char *namespace_name, const void *key, size_t key_bytes);
 
 /* A descriptor for poll, select or epoll, level-triggered or edge-triggered. When it is readable, call
  * dkc_next(client, 0) until that returns NULL; always do so before you wait again. It covers all sockets and timers, also
