@@ -1,12 +1,14 @@
 //! Thin layers over the operating system: clocks, threads, memory, signals, systemd and file systems.
 
 pub mod clock;
+pub mod disk_space;
 pub(crate) mod durable_directory;
 pub mod executors;
 pub mod file_system;
 pub mod memory;
 pub(crate) mod owner;
 pub(crate) mod prefault;
+pub mod process_usage;
 pub(crate) mod read_ahead;
 pub(crate) mod sd_notify;
 pub(crate) mod signals;

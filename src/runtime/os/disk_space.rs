@@ -1,0 +1,59 @@
+//! The size and the free space of a file system.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// How often a [`DiskWatch`] measures.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The space of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// What users other than root can still write.
+    pub free_bytes: u64,
+    /// Its size.
+    pub total_bytes: u64,
+}
+
+impl DiskSpace {
+    /// Measures the file system of a path. A network file system may block for a long time.
+    ///
+    /// # Errors
+    /// That of `statvfs`.
+    pub fn of(path: &Path) -> io::Result<DiskSpace> {
+        let status = rustix::fs::statvfs(path)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(status.f_frsize);
+        Ok(DiskSpace { free_bytes: bytes(status.f_bavail), total_bytes: bytes(status.f_blocks) })
+    }
+}
+
+/// Measures a file system on a thread of its own, so that health checks still get a reply when the disk hangs.
+#[derive(Clone, Debug)]
+pub struct DiskWatch(Arc<Mutex<Option<DiskSpace>>>);
+
+impl DiskWatch {
+    /// Measures once, and starts the thread, which runs until the process ends.
+    ///
+    /// # Errors
+    /// If the thread cannot be started.
+    pub fn start(path: PathBuf) -> io::Result<DiskWatch> {
+        let latest = Arc::new(Mutex::new(DiskSpace::of(&path).ok()));
+        let watch = DiskWatch(Arc::clone(&latest));
+        std::thread::Builder::new().name("disk-space".into()).spawn(move || {
+            loop {
+                std::thread::sleep(MEASURE_INTERVAL);
+                let space = DiskSpace::of(&path).ok();
+                *latest.lock().unwrap_or_else(PoisonError::into_inner) = space;
+            }
+        })?;
+        Ok(watch)
+    }
+
+    /// The latest measurement. `None` if it failed.
+    #[must_use]
+    pub fn space(&self) -> Option<DiskSpace> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
