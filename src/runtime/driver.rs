@@ -419,7 +419,7 @@ impl Driver {
             _ => return self.step_part(now, part),
         }
         let PartRequest { ticket, shard, .. } = part;
-        self.send_answer(PartReply { ticket, shard, body: PartAnswer::Level(adopted) });
+        self.send_answer(PartReply { ticket, shard, body: PartAnswer::Level(adopted) }, state);
     }
 
     /// Carries out what the gateway and the store want done, until neither wants anything more.
@@ -514,7 +514,7 @@ impl Driver {
             self.send_part(now, location, part);
         }
         for reply in replies {
-            self.send_answer(reply);
+            self.send_answer(reply, state);
         }
         notices.iter().for_each(|notice| log_checkpoint_notice(self.id, notice));
         scrub.iter().for_each(|notice| log_scrub_notice(self.id, notice));
@@ -590,9 +590,9 @@ impl Driver {
         }
     }
 
-    fn send_answer(&mut self, mut reply: PartReply) {
+    fn send_answer(&mut self, mut reply: PartReply, state: &LoopState) {
         if let PartAnswer::Status(status) = &mut reply.body {
-            self.add_runtime_status(status);
+            self.add_runtime_status(status, state);
         }
         let origin = reply.ticket.origin;
         if origin == self.here {
@@ -605,7 +605,9 @@ impl Driver {
     }
 
     /// Adds what only the runtime knows.
-    fn add_runtime_status(&self, status: &mut StoreStatus) {
+    fn add_runtime_status(&self, status: &mut StoreStatus, state: &LoopState) {
+        state.metrics.add_load(status);
+        status.log_write_latency = self.disk.append_times().coarse();
         status.connections = self.clients.count() as u32;
         status.ports = self.security.status();
         status.secret_fingerprints = self.security.tls.fingerprints().iter().map(ToString::to_string).collect();
@@ -627,7 +629,7 @@ impl Driver {
             scrub: self.store.scrub_status(),
             map_epoch: self.gateway.map_epoch(),
         };
-        self.add_runtime_status(&mut report.status);
+        self.add_runtime_status(&mut report.status, state);
         report.metrics.log_writes = self.disk.append_times().clone();
         let calls = self.inbox.epoll().calls();
         report.metrics.waits = calls.waits.get();

@@ -86,7 +86,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NamespaceId, NodeId, ShardId, StoreId};
 use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
-use crate::types::status::{NamespaceSize, PortsStatus, ShardStatus, StoreStatus};
+use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
 use crate::wal::{DiskDone, DiskError, DiskOp};
 use crate::wal::{RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
@@ -485,17 +485,14 @@ impl Store {
             segments: segments as u32,
             segment_bytes: segments as u64 * self.wal.segment_bytes(),
             disk_full: self.is_disk_full(),
-            direct_io: false,
-            log_in_memory: false,
-            ports: PortsStatus::default(),
-            secret_fingerprints: Vec::new(),
             has_users: !self.cluster.state.users().is_empty(),
-            connections: 0,
             memory_bytes: self.memory.used_bytes(),
             memory_bytes_max: self.config.memory_bytes_max,
             checkpoints: self.checkpoints.scheduler.status(),
             shards: self.replicas.iter().map(|replica| self.shard_status(replica)).collect(),
             warnings: self.warnings(),
+            // The runtime adds the rest.
+            ..StoreStatus::default()
         }
     }
 

@@ -1,9 +1,13 @@
 //! The state of a store, as `dkc status` shows it. Plain owned values, because a report crosses threads on its way to
 //! the gateway that answers.
 
+use super::latency::LatencyHistogram;
 use super::location::StoreLocation;
 use super::warning::Warning;
 use crate::types::ids::{FormatLevel, Index, KeyHash, ReplicaId, SessionId, ShardId, StoreId, Term};
+
+/// A replica that has not replied for this long is unreachable, and a log write that takes this long has stalled.
+const LATE_MICROS: u64 = 1_000_000;
 
 /// The state of one store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +52,28 @@ pub struct StoreStatus {
     pub shards: Vec<ShardStatus>,
     /// What needs an operator. The controller's store also has the warnings about the whole cluster.
     pub warnings: Vec<Warning>,
+    /// Keys that the store's clients have incremented since the server was started.
+    pub keys_incremented: u64,
+    /// Keys that they have read.
+    pub keys_read: u64,
+    /// Latency of their increments.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub increment_latency: LatencyHistogram,
+    /// Latency of log writes until they were durable, since the server was started.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub log_write_latency: LatencyHistogram,
+    /// Free space of the file system with the data directory, bytes.
+    pub disk_free_bytes: u64,
+    /// Size of that file system, bytes. 0 if it is not known.
+    pub disk_total_bytes: u64,
+}
+
+impl StoreStatus {
+    /// Whether a log write has been pending for more than a second.
+    #[must_use]
+    pub fn is_log_stalled(&self) -> bool {
+        self.log_waits_micros > LATE_MICROS
+    }
 }
 
 /// What the ports of a node accept from clients and other nodes.
@@ -112,6 +138,14 @@ pub struct PeerStatus {
     pub is_lost: bool,
 }
 
+impl PeerStatus {
+    /// Whether it has its log, and has replied within the last second.
+    #[must_use]
+    pub fn is_present(&self) -> bool {
+        !self.is_lost && self.silent_micros <= LATE_MICROS
+    }
+}
+
 /// The state of one replica of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
@@ -161,6 +195,20 @@ pub struct ShardStatus {
     pub checkpoint_index: Index,
     /// Size of the newest checkpoint, bytes.
     pub checkpoint_bytes: u64,
+}
+
+impl ShardStatus {
+    /// Whether it leads, and another replica is not [present](PeerStatus::is_present).
+    #[must_use]
+    pub fn is_under_replicated(&self) -> bool {
+        !self.peers.iter().all(PeerStatus::is_present)
+    }
+
+    /// Whether its table of sessions is at least seven eighths full. Nodes of the first release do not report the size.
+    #[must_use]
+    pub fn lacks_sessions_soon(&self) -> bool {
+        self.sessions_max > 0 && self.sessions >= self.sessions_max / 8 * 7
+    }
 }
 
 /// Fields that JSON has under two names.

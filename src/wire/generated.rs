@@ -10757,6 +10757,12 @@ impl<'a> StoreStatus<'a> {
   pub const VT_PORTS: ::flatbuffers::VOffsetT = 48;
   pub const VT_HAS_USERS: ::flatbuffers::VOffsetT = 50;
   pub const VT_SECRET_FINGERPRINTS: ::flatbuffers::VOffsetT = 52;
+  pub const VT_KEYS_INCREMENTED: ::flatbuffers::VOffsetT = 54;
+  pub const VT_KEYS_READ: ::flatbuffers::VOffsetT = 56;
+  pub const VT_INCREMENT_LATENCY: ::flatbuffers::VOffsetT = 58;
+  pub const VT_LOG_WRITE_LATENCY: ::flatbuffers::VOffsetT = 60;
+  pub const VT_DISK_FREE_BYTES: ::flatbuffers::VOffsetT = 62;
+  pub const VT_DISK_TOTAL_BYTES: ::flatbuffers::VOffsetT = 64;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -10768,6 +10774,10 @@ impl<'a> StoreStatus<'a> {
     args: &'args StoreStatusArgs<'args>
   ) -> ::flatbuffers::WIPOffset<StoreStatus<'bldr>> {
     let mut builder = StoreStatusBuilder::new(_fbb);
+    builder.add_disk_total_bytes(args.disk_total_bytes);
+    builder.add_disk_free_bytes(args.disk_free_bytes);
+    builder.add_keys_read(args.keys_read);
+    builder.add_keys_incremented(args.keys_incremented);
     builder.add_log_waits_micros(args.log_waits_micros);
     builder.add_checkpoint_reserve_bytes(args.checkpoint_reserve_bytes);
     builder.add_checkpoints_failed(args.checkpoints_failed);
@@ -10779,6 +10789,8 @@ impl<'a> StoreStatus<'a> {
     builder.add_log_durable_bytes(args.log_durable_bytes);
     builder.add_log_bytes(args.log_bytes);
     builder.add_segment(args.segment);
+    if let Some(x) = args.log_write_latency { builder.add_log_write_latency(x); }
+    if let Some(x) = args.increment_latency { builder.add_increment_latency(x); }
     if let Some(x) = args.secret_fingerprints { builder.add_secret_fingerprints(x); }
     if let Some(x) = args.warnings { builder.add_warnings(x); }
     if let Some(x) = args.checkpoint_failure { builder.add_checkpoint_failure(x); }
@@ -10986,6 +10998,52 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(StoreStatus::VT_SECRET_FINGERPRINTS, None)}
   }
+  /// Keys in the increments and in the reads that the store's clients have had answered since the server was started.
+  #[inline]
+  pub fn keys_incremented(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(StoreStatus::VT_KEYS_INCREMENTED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn keys_read(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(StoreStatus::VT_KEYS_READ, Some(0)).unwrap()}
+  }
+  /// Latency histograms since the server was started. Bucket i counts the durations up to (4 + i % 4) << (i / 4 + 2)
+  /// microseconds that no earlier bucket counts. There are at most 84; empty ones at the end may be left out.
+  #[inline]
+  pub fn increment_latency(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(StoreStatus::VT_INCREMENT_LATENCY, None)}
+  }
+  #[inline]
+  pub fn log_write_latency(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(StoreStatus::VT_LOG_WRITE_LATENCY, None)}
+  }
+  /// Space of the file system with the data directory. Both are 0 if it is not known.
+  #[inline]
+  pub fn disk_free_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(StoreStatus::VT_DISK_FREE_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn disk_total_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(StoreStatus::VT_DISK_TOTAL_BYTES, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for StoreStatus<'_> {
@@ -11019,6 +11077,12 @@ impl ::flatbuffers::Verifiable for StoreStatus<'_> {
      .visit_field::<PortsStatus>("ports", Self::VT_PORTS, false)?
      .visit_field::<bool>("has_users", Self::VT_HAS_USERS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("secret_fingerprints", Self::VT_SECRET_FINGERPRINTS, false)?
+     .visit_field::<u64>("keys_incremented", Self::VT_KEYS_INCREMENTED, false)?
+     .visit_field::<u64>("keys_read", Self::VT_KEYS_READ, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("increment_latency", Self::VT_INCREMENT_LATENCY, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("log_write_latency", Self::VT_LOG_WRITE_LATENCY, false)?
+     .visit_field::<u64>("disk_free_bytes", Self::VT_DISK_FREE_BYTES, false)?
+     .visit_field::<u64>("disk_total_bytes", Self::VT_DISK_TOTAL_BYTES, false)?
      .finish();
     Ok(())
   }
@@ -11049,6 +11113,12 @@ pub struct StoreStatusArgs<'a> {
     pub ports: PortsStatus,
     pub has_users: bool,
     pub secret_fingerprints: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub keys_incremented: u64,
+    pub keys_read: u64,
+    pub increment_latency: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub log_write_latency: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub disk_free_bytes: u64,
+    pub disk_total_bytes: u64,
 }
 impl<'a> Default for StoreStatusArgs<'a> {
   #[inline]
@@ -11079,6 +11149,12 @@ impl<'a> Default for StoreStatusArgs<'a> {
       ports: PortsStatus::Open,
       has_users: false,
       secret_fingerprints: None,
+      keys_incremented: 0,
+      keys_read: 0,
+      increment_latency: None,
+      log_write_latency: None,
+      disk_free_bytes: 0,
+      disk_total_bytes: 0,
     }
   }
 }
@@ -11189,6 +11265,30 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StoreStatusBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StoreStatus::VT_SECRET_FINGERPRINTS, secret_fingerprints);
   }
   #[inline]
+  pub fn add_keys_incremented(&mut self, keys_incremented: u64) {
+    self.fbb_.push_slot::<u64>(StoreStatus::VT_KEYS_INCREMENTED, keys_incremented, 0);
+  }
+  #[inline]
+  pub fn add_keys_read(&mut self, keys_read: u64) {
+    self.fbb_.push_slot::<u64>(StoreStatus::VT_KEYS_READ, keys_read, 0);
+  }
+  #[inline]
+  pub fn add_increment_latency(&mut self, increment_latency: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StoreStatus::VT_INCREMENT_LATENCY, increment_latency);
+  }
+  #[inline]
+  pub fn add_log_write_latency(&mut self, log_write_latency: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StoreStatus::VT_LOG_WRITE_LATENCY, log_write_latency);
+  }
+  #[inline]
+  pub fn add_disk_free_bytes(&mut self, disk_free_bytes: u64) {
+    self.fbb_.push_slot::<u64>(StoreStatus::VT_DISK_FREE_BYTES, disk_free_bytes, 0);
+  }
+  #[inline]
+  pub fn add_disk_total_bytes(&mut self, disk_total_bytes: u64) {
+    self.fbb_.push_slot::<u64>(StoreStatus::VT_DISK_TOTAL_BYTES, disk_total_bytes, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StoreStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     StoreStatusBuilder {
@@ -11231,6 +11331,12 @@ impl ::core::fmt::Debug for StoreStatus<'_> {
       ds.field("ports", &self.ports());
       ds.field("has_users", &self.has_users());
       ds.field("secret_fingerprints", &self.secret_fingerprints());
+      ds.field("keys_incremented", &self.keys_incremented());
+      ds.field("keys_read", &self.keys_read());
+      ds.field("increment_latency", &self.increment_latency());
+      ds.field("log_write_latency", &self.log_write_latency());
+      ds.field("disk_free_bytes", &self.disk_free_bytes());
+      ds.field("disk_total_bytes", &self.disk_total_bytes());
       ds.finish()
   }
 }

@@ -44,6 +44,7 @@
 mod connection;
 mod dial;
 mod expiry;
+pub mod health;
 mod interactive;
 mod lookup;
 mod producer;
@@ -53,7 +54,7 @@ mod survey;
 pub use connection::Connection;
 pub use dial::dial;
 pub use producer::{Failed, Producer, Tally};
-pub use survey::{NodeReport, Survey, survey, survey_with};
+pub use survey::{NodeReport, Survey, Surveyor, survey, survey_with};
 
 use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, OpId, SubmitError};
 use super::process::{self, Process};

@@ -3,9 +3,9 @@
 use super::Connection;
 use crate::client::{ClientError, Options};
 use crate::types::cluster::ClusterStatus;
-use crate::types::ids::{NodeId, NodeNumber, ShardId};
+use crate::types::ids::{ClusterId, NodeId, NodeNumber, ShardId};
 use crate::wire::client::Status;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
 use std::time::Duration;
 
@@ -48,60 +48,92 @@ pub fn survey(endpoints: &[String], timeout: Duration) -> Result<Survey, ClientE
 /// # Errors
 /// None of the endpoints replied.
 pub fn survey_with(options: &Options) -> Result<Survey, ClientError> {
-    let mut first = Connection::open(options)?;
-    let shards = first.welcome().shards.iter().map(|range| range.shard).collect();
-    let (splits, mut status) = (first.welcome().map_epoch.saturating_sub(1), None);
-    let mut nodes: Vec<(NodeId, String)> = Vec::new();
-    for store in &first.welcome().stores {
-        if nodes.iter().all(|(node, _)| *node != store.node) {
-            nodes.push((store.node, store.address.clone()));
-        }
+    Surveyor::new(options.clone()).survey()
+}
+
+/// Makes one survey after another. It keeps its connections, so a node does not have to accept a new one each time.
+#[derive(Debug)]
+pub struct Surveyor {
+    options: Options,
+    connections: BTreeMap<NodeId, Connection>,
+}
+
+impl Surveyor {
+    /// It connects at the first survey.
+    #[must_use]
+    pub fn new(options: Options) -> Surveyor {
+        Surveyor { options, connections: BTreeMap::new() }
     }
-    let order: Vec<NodeId> = nodes.iter().map(|(node, _)| *node).collect();
-    // This node is asked at the address that worked, even if the cluster knows it by another.
-    let (node, address) = (first.welcome().node, first.endpoint().to_owned());
-    nodes.retain(|(other, _)| *other != node);
-    let cluster = first.welcome().cluster_id;
-    let ask = |node: NodeId, address: &String| {
-        let mut connection = Connection::open(&options.clone().with_endpoints(std::slice::from_ref(address)))?;
-        let there = connection.welcome();
-        if (there.cluster_id, there.node) != (cluster, node) {
-            let reason = format!("node {} of cluster {:032x} answered instead", there.node, there.cluster_id.0);
-            return Err(ClientError::Unreachable { reason });
+
+    /// Like [`survey`]. A node whose connection has broken since the last survey counts as unreachable in this one.
+    ///
+    /// # Errors
+    /// None of the endpoints replied.
+    pub fn survey(&mut self) -> Result<Survey, ClientError> {
+        // Only a new connection gets the present nodes and shards.
+        let mut first = Connection::open(&self.options)?;
+        let welcome = first.welcome().clone();
+        let mut nodes: Vec<(NodeId, &str)> = Vec::new();
+        for store in &welcome.stores {
+            if nodes.iter().all(|(node, _)| *node != store.node) {
+                nodes.push((store.node, &store.address));
+            }
         }
-        connection.status()
-    };
-    let mut reports: Vec<NodeReport> = std::thread::scope(|scope| {
-        let asked: Vec<_> = nodes
-            .iter()
-            .map(|(node, address)| (*node, address, Builder::new().spawn_scoped(scope, move || ask(*node, address))))
-            .collect();
-        let own = (node, address, first.status());
-        // An answer without nodes is no failure: the cluster may have format level 0, or no leader of the meta shard.
-        status = first.cluster_status().ok();
+        let (mut kept, options) = (std::mem::take(&mut self.connections), &self.options);
+        let (mut replies, mut status) = (Vec::new(), None);
+        std::thread::scope(|scope| {
+            let request = |&(node, address): &(NodeId, &str)| {
+                let (connection, address, cluster) = (kept.remove(&node), address.to_owned(), welcome.cluster_id);
+                let endpoint = address.clone();
+                let read = move || {
+                    let mut connection = connection.map_or_else(|| connect(options, cluster, node, endpoint), Ok)?;
+                    connection.status().map(|status| (status, connection))
+                };
+                (node, address, Builder::new().spawn_scoped(scope, read))
+            };
+            let threads: Vec<_> = nodes.iter().filter(|(node, _)| *node != welcome.node).map(request).collect();
+            // The address that has worked counts, even if the cluster knows this node by another one.
+            replies.push((welcome.node, first.endpoint().to_owned(), first.status()));
+            // An error is no failure: the cluster may have format level 0, or no leader of the meta shard.
+            status = first.cluster_status().ok();
+            for (node, address, thread) in threads {
+                // The process may have reached its limit of threads.
+                let no_thread =
+                    |error| ClientError::Unreachable { reason: format!("cannot start a thread to ask it: {error}") };
+                let reply = thread.map_err(no_thread).and_then(|thread| thread.join().expect("reading does not panic"));
+                let keep = |(status, connection)| {
+                    self.connections.insert(node, connection);
+                    status
+                };
+                replies.push((node, address, reply.map(keep)));
+            }
+        });
         let numbered = status.as_ref().map_or(&[][..], |status| &status.nodes);
         let number_of = |node: NodeId| {
             let known = numbered.iter().find(|known| known.description.node == node).map(|known| known.number);
-            let position = order.iter().position(|other| *other == node).map_or(0, |position| position as u32 + 1);
+            let position = nodes.iter().position(|(other, _)| *other == node).map_or(0, |position| position as u32 + 1);
             known.unwrap_or(NodeNumber(position))
         };
-        let others = asked.into_iter().map(|(node, address, answer)| {
-            let status = match answer {
-                Ok(answer) => answer.join().expect("asking does not panic"),
-                // The process may have reached its limit of threads.
-                Err(error) => {
-                    Err(ClientError::Unreachable { reason: format!("cannot start a thread to ask it: {error}") })
-                }
-            };
-            (node, address.clone(), status)
-        });
         let report = |(node, address, status)| NodeReport { number: number_of(node), node, address, status };
-        others.chain([own]).map(report).collect()
-    });
-    reports.sort_by_key(|report| report.number);
-    let stores = reports.iter().flat_map(|report| &report.status).flat_map(|status| &status.stores);
-    let shards = after_splits(shards, splits, stores.flat_map(|store| &store.shards).map(|replica| replica.shard));
-    Ok(Survey { nodes: reports, shards, status })
+        let mut reports: Vec<NodeReport> = replies.into_iter().map(report).collect();
+        reports.sort_by_key(|report| report.number);
+        let stores = reports.iter().flat_map(|report| &report.status).flat_map(|status| &status.stores);
+        let replicas = stores.flat_map(|store| &store.shards).map(|replica| replica.shard);
+        let shards = welcome.shards.iter().map(|range| range.shard).collect();
+        let shards = after_splits(shards, welcome.map_epoch.saturating_sub(1), replicas);
+        Ok(Survey { nodes: reports, shards, status })
+    }
+}
+
+/// Connects to one node, and checks that no other node has its address now.
+fn connect(options: &Options, cluster: ClusterId, node: NodeId, address: String) -> Result<Connection, ClientError> {
+    let connection = Connection::open(&options.clone().with_endpoints(&[address]))?;
+    let there = connection.welcome();
+    if (there.cluster_id, there.node) != (cluster, node) {
+        let reason = format!("node {} of cluster {:032x} answered instead", there.node, there.cluster_id.0);
+        return Err(ClientError::Unreachable { reason });
+    }
+    Ok(connection)
 }
 
 /// The shards of a map that has had this number of splits, after the further splits that the `replicas` prove. With N

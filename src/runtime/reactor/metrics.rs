@@ -10,6 +10,7 @@ use crate::store::output::ReplicaEvent;
 use crate::store::scrub::ScrubStatus;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeId, NodeNumber, ShardId};
+use crate::types::latency::LatencyHistogram;
 use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::types::status::{NamespaceSize, StoreStatus};
@@ -61,6 +62,16 @@ impl DurationHistogram {
     #[must_use]
     pub fn total(&self) -> (u64, u64) {
         (self.histogram.len(), self.sum_micros)
+    }
+
+    /// The same durations in the coarser buckets of a status.
+    #[must_use]
+    pub fn coarse(&self) -> LatencyHistogram {
+        let mut coarse = LatencyHistogram::default();
+        self.histogram
+            .iter_recorded()
+            .for_each(|value| coarse.record(value.value_iterated_to(), value.count_at_value()));
+        coarse
     }
 
     /// For each of these bounds, in ascending order, how many durations were not longer. A bound is exact to 1 %.
@@ -220,6 +231,12 @@ impl Metrics {
     /// How many keys were incremented, and how many were read.
     pub fn keys(&self) -> [(&'static str, u64); 2] {
         [("increment", self.keys[FrameKind::Increment as usize]), ("get", self.keys[FrameKind::Get as usize])]
+    }
+
+    /// Adds the load of the store's clients to its status.
+    pub fn add_load(&self, status: &mut StoreStatus) {
+        [status.keys_incremented, status.keys_read] = self.keys().map(|(_, count)| count);
+        status.increment_latency = self.requests[0].coarse();
     }
 
     /// How long requests took.

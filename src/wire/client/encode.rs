@@ -475,6 +475,12 @@ impl Encoder {
             has_users: store.has_users,
             secret_fingerprints: Some(self.builder.create_vector(&fingerprints)),
             warnings: (!warnings.is_empty()).then(|| self.builder.create_vector(&warnings)),
+            keys_incremented: store.keys_incremented,
+            keys_read: store.keys_read,
+            increment_latency: Some(self.builder.create_vector(store.increment_latency.counts())),
+            log_write_latency: Some(self.builder.create_vector(store.log_write_latency.counts())),
+            disk_free_bytes: store.disk_free_bytes,
+            disk_total_bytes: store.disk_total_bytes,
         };
         fb::StoreStatus::create(&mut self.builder, &args)
     }

@@ -11,6 +11,7 @@ use crate::types::ids::{
     StoreId, Term, UnixMillis, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
+use crate::types::latency::LatencyHistogram;
 use crate::types::limits::{
     BATCH_KEYS_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, FLATBUFFER_TABLES_MAX, NAMESPACES_MAX, NODES_MAX,
     REPLY_BYTES_MAX, SCAN_PIECE_KEYS_MAX, SESSIONS_LISTED_MAX, SHARDS_MAX, TOP_KEYS_MAX,
@@ -642,6 +643,12 @@ fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
             reserve_bytes: table.checkpoint_reserve_bytes(),
         },
         shards: table.shards().unwrap_or_default().iter().map(shard_status).collect(),
+        keys_incremented: table.keys_incremented(),
+        keys_read: table.keys_read(),
+        increment_latency: LatencyHistogram::from_counts(table.increment_latency().unwrap_or_default()),
+        log_write_latency: LatencyHistogram::from_counts(table.log_write_latency().unwrap_or_default()),
+        disk_free_bytes: table.disk_free_bytes(),
+        disk_total_bytes: table.disk_total_bytes(),
     }
 }
 

@@ -282,6 +282,12 @@ fn every_field_of_a_status_round_trips() {
             reserve_bytes: 31,
         },
         shards: vec![shard],
+        keys_incremented: 40,
+        keys_read: 41,
+        increment_latency: crate::types::latency::LatencyHistogram::from_counts([42, 0, 43]),
+        log_write_latency: crate::types::latency::LatencyHistogram::from_counts([44]),
+        disk_free_bytes: 45,
+        disk_total_bytes: 46,
     };
     let status = Status {
         server_version: "0.0.1".into(),

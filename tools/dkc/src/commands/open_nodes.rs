@@ -1,6 +1,7 @@
 //! The line of `dkc status` about nodes that accept plain text.
 
 use dkc::client::blocking::NodeReport;
+use dkc::client::blocking::health::is_protection_undone;
 use dkc::types::status::{PortsStatus, StoreStatus};
 use std::io::{self, Write};
 
@@ -10,7 +11,7 @@ pub(super) struct OpenNodes {
     names: Vec<String>,
     has_secure_nodes: bool,
     has_insecure_nodes: bool,
-    has_users: bool,
+    is_problem: bool,
 }
 
 impl OpenNodes {
@@ -22,13 +23,13 @@ impl OpenNodes {
             names: open.map(|(node, _)| format!("node {}", node.number)).collect(),
             has_secure_nodes: any(|store| store.ports == PortsStatus::Secure),
             has_insecure_nodes: any(|store| store.ports == PortsStatus::Insecure),
-            has_users: any(|store| store.has_users),
+            is_problem: is_protection_undone(nodes),
         }
     }
 
-    /// Whether open nodes undo a protection that the operator has set up. One open node opens the whole cluster.
+    /// Whether open nodes undo a protection that the operator has set up.
     pub(super) fn is_problem(&self) -> bool {
-        !self.names.is_empty() && (self.has_secure_nodes || (self.has_insecure_nodes && self.has_users))
+        self.is_problem
     }
 
     /// Prints nothing for a cluster on loopback.

@@ -1,13 +1,15 @@
 //! The lines of `dkc status` about the cluster's secret, which differs between nodes only during a rotation.
 
 use dkc::client::blocking::NodeReport;
-use std::collections::{BTreeMap, BTreeSet};
+use dkc::client::blocking::health::is_rotation_unfinished;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 /// The fingerprints of the secrets that the reachable nodes have.
 pub(super) struct Rotation<'a> {
     /// For each list of fingerprints, the nodes that have it. A node signs with the first of its list.
     nodes: BTreeMap<&'a [String], Vec<String>>,
+    is_unfinished: bool,
 }
 
 impl<'a> Rotation<'a> {
@@ -20,16 +22,11 @@ impl<'a> Rotation<'a> {
                 nodes.entry(&store.secret_fingerprints).or_default().push(format!("node {}", report.number));
             }
         }
-        Rotation { nodes }
-    }
-
-    /// Whether the cluster has more than one secret. Until then the old one still opens it.
-    pub(super) fn is_unfinished(&self) -> bool {
-        self.nodes.keys().copied().flatten().collect::<BTreeSet<_>>().len() > 1
+        Rotation { nodes, is_unfinished: is_rotation_unfinished(reports) }
     }
 
     pub(super) fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        if !self.is_unfinished() {
+        if !self.is_unfinished {
             let only = self.nodes.keys().copied().flatten().next();
             return only.map_or(Ok(()), |only| writeln!(out, "secret     fingerprint {}", only));
         }
@@ -62,7 +59,7 @@ mod tests {
         let (reports, mut text): (Vec<_>, _) = ((1..).zip(nodes).map(report).collect(), Vec::new());
         let rotation = Rotation::of(&reports);
         rotation.write(&mut text).expect("a Vec takes everything");
-        (rotation.is_unfinished(), String::from_utf8(text).expect("text"))
+        (rotation.is_unfinished, String::from_utf8(text).expect("text"))
     }
 
     #[test]

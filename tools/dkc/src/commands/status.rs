@@ -6,9 +6,10 @@ use super::status_shards;
 use crate::args::Format;
 use crate::output::csv_field;
 use crate::output::nodes::write_splits;
+use dkc::client::blocking::health::Health;
 use dkc::client::blocking::{NodeReport, Survey};
-use dkc::types::ids::{Index, NodeId, ShardId};
-use dkc::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
+use dkc::types::ids::ShardId;
+use dkc::types::status::{CheckpointStatus, ShardStatus, StoreStatus};
 use dkc::wire::client::Status;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::{Value, json};
@@ -16,21 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// A replica that has not replied for this long is unreachable, and a log write that takes this long has stalled.
-const LATE_MICROS: u64 = 1_000_000;
-
 /// If there are more nodes, only those with a problem are listed.
 const NODES_LISTED_MAX: usize = 12;
 
 /// Explains shard 0 to people who look for keys in it.
 const SHARD_0: &str = "shard 0 has no keys: it stores the cluster map and the sessions";
 
-/// Prints the status of all nodes. Returns whether the cluster is healthy: every node is reachable, every shard has a
-/// leader, there is room for sessions, no replica, log or disk has a problem, and no store has a warning.
+/// Prints the status of all nodes. Returns whether the cluster is [healthy](Health).
 pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, details: bool) -> io::Result<bool> {
-    let nodes = &cluster.nodes;
+    let (nodes, health) = (&cluster.nodes, Health::of(cluster));
     match format {
-        Format::Text => write_text(out, cluster, details)?,
+        Format::Text => write_text(out, cluster, &health, details)?,
         Format::Json => {
             let nodes: Value = nodes.iter().map(json_of).collect();
             let splits_pending = cluster.status.as_ref().map(|status| status.splits_pending);
@@ -38,57 +35,28 @@ pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, deta
         }
         Format::Csv => statuses(nodes).try_for_each(|status| write_csv(out, status))?,
     }
-    Ok(is_healthy(cluster))
-}
-
-fn is_healthy(cluster: &Survey) -> bool {
-    let leaders = leaders(&cluster.nodes);
-    let mut stores = statuses(&cluster.nodes).flat_map(|status| &status.stores);
-    cluster.nodes.iter().all(|node| node.status.is_ok())
-        && !Rotation::of(&cluster.nodes).is_unfinished()
-        && !OpenNodes::of(&cluster.nodes).is_problem()
-        && cluster.shards.iter().all(|shard| leaders.contains_key(shard))
-        && leaders.values().all(|(_, shard)| shard.peers.iter().all(is_present))
-        && leaders
-            .get(&ShardId::META)
-            .is_none_or(|(_, meta)| meta.sessions_max == 0 || meta.sessions < meta.sessions_max)
-        && stores.all(|store| !store.disk_full && store.log_waits_micros <= LATE_MICROS && store.warnings.is_empty())
-}
-
-/// Whether a replica has its log, and replies to its leader.
-pub(super) fn is_present(peer: &PeerStatus) -> bool {
-    !peer.is_lost && peer.silent_micros <= LATE_MICROS
-}
-
-/// The leader of each shard. A deposed leader may not know that yet, so the highest term wins.
-pub(super) fn leaders(nodes: &[NodeReport]) -> BTreeMap<ShardId, (NodeId, &ShardStatus)> {
-    let mut leaders: BTreeMap<ShardId, (NodeId, &ShardStatus)> = BTreeMap::new();
-    for status in statuses(nodes) {
-        let shards = status.stores.iter().flat_map(|store| &store.shards);
-        for shard in shards.filter(|shard| shard.role == "leader") {
-            let known = leaders.entry(shard.shard).or_insert((status.node, shard));
-            if known.1.term < shard.term {
-                *known = (status.node, shard);
-            }
-        }
-    }
-    leaders
+    Ok(health.is_healthy())
 }
 
 /// The status of every node that answered.
-pub(super) fn statuses(nodes: &[NodeReport]) -> impl Iterator<Item = &Status> {
+fn statuses(nodes: &[NodeReport]) -> impl Iterator<Item = &Status> {
     nodes.iter().filter_map(|node| node.status.as_ref().ok())
 }
 
-fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Result<()> {
+fn write_text(out: &mut impl Write, cluster: &Survey, health: &Health, details: bool) -> io::Result<()> {
     let nodes = &cluster.nodes[..];
     if let Some(status) = statuses(nodes).next() {
         writeln!(out, "cluster    {:032x}, map epoch {}", status.cluster_id.0, status.map_epoch)?;
     }
+    writeln!(out, "health     {}", health.summary)?;
+    if let Some(finding) = health.findings.first().filter(|finding| !health.is_healthy() && !finding.remedy.is_empty())
+    {
+        writeln!(out, "to do      {} {}", finding.text, finding.remedy)?;
+    }
     OpenNodes::of(nodes).write(out)?;
     Rotation::of(nodes).write(out)?;
-    write_level(out, nodes)?;
-    write_sessions(out, nodes)?;
+    write_level(out, cluster)?;
+    write_sessions(out, cluster)?;
     cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
     write_warnings(out, nodes)?;
     let lists_all = details || nodes.len() <= NODES_LISTED_MAX;
@@ -113,8 +81,7 @@ fn write_text(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Resu
 /// Whether a node is unreachable, or has a store for which [`write_problems`] prints something.
 fn has_problem(report: &NodeReport) -> bool {
     let is_troubled = |store: &StoreStatus| {
-        let is_stalled = store.log_waits_micros > LATE_MICROS;
-        store.disk_full || store.log_in_memory || is_stalled || !store.checkpoints.last_failure.is_empty()
+        store.disk_full || store.log_in_memory || store.is_log_stalled() || !store.checkpoints.last_failure.is_empty()
     };
     report.status.as_ref().ok().is_none_or(|status| status.stores.iter().any(is_troubled))
 }
@@ -147,25 +114,16 @@ fn write_totals(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
 }
 
 /// Prints a reminder to finish an upgrade, if a node supports a higher format level than the cluster has.
-fn write_level(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
-    let replicas = statuses(nodes).flat_map(|status| &status.stores).flat_map(|store| &store.shards);
-    // A new cluster writes its level into its log first.
-    let is_known = |shard: &&ShardStatus| shard.shard == ShardId::META && shard.applied_index > Index(0);
-    let level = replicas.filter(is_known).map(|shard| shard.level).max();
-    let newest = statuses(nodes).map(|status| status.level_newest).max();
-    match level.zip(newest) {
-        Some((level, newest)) if level < newest => {
-            let is_older = |node: &&NodeReport| node.status.as_ref().is_ok_and(|status| status.level_newest < newest);
-            let older: Vec<String> =
-                nodes.iter().filter(is_older).map(|node| format!("node {}", node.number)).collect();
-            let next = match older.is_empty() {
-                true => "once all nodes run the new version,".to_owned(),
-                false => format!("upgrade {}, then", older.join(", ")),
-            };
-            writeln!(out, "UPGRADE NOT FINISHED: format level {level} of {newest}; {next} run: dkc cluster finalize")
-        }
-        _ => Ok(()),
-    }
+fn write_level(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
+    let Some((level, newest)) = cluster.unfinished_upgrade() else { return Ok(()) };
+    let is_older = |node: &&NodeReport| node.status.as_ref().is_ok_and(|status| status.level_newest < newest);
+    let older: Vec<String> =
+        cluster.nodes.iter().filter(is_older).map(|node| format!("node {}", node.number)).collect();
+    let next = match older.is_empty() {
+        true => "once all nodes run the new version,".to_owned(),
+        false => format!("upgrade {}, then", older.join(", ")),
+    };
+    writeln!(out, "UPGRADE NOT FINISHED: format level {level} of {newest}; {next} run: dkc cluster finalize")
 }
 
 /// Prints the warnings of all stores. In a small cluster each node has its own lines. In a large one, equal warnings of
@@ -188,11 +146,11 @@ fn write_warnings(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> 
 
 /// Prints how many sessions are open. The leader of the meta shard knows. Nodes of the first release do not report the
 /// maximum.
-fn write_sessions(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
-    let leaders = leaders(nodes);
-    let Some((_, meta)) = leaders.get(&ShardId::META).filter(|(_, meta)| meta.sessions_max > 0) else { return Ok(()) };
+fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
+    let meta = cluster.shard_leaders().remove(&ShardId::META).flatten();
+    let Some((_, meta)) = meta.filter(|(_, meta)| meta.sessions_max > 0) else { return Ok(()) };
     let (open, most) = (HumanCount(meta.sessions), HumanCount(meta.sessions_max));
-    if meta.sessions < meta.sessions_max / 8 * 7 {
+    if !meta.lacks_sessions_soon() {
         return writeln!(out, "sessions   {open} open, room for {most}");
     }
     let (state, refused) =
@@ -235,7 +193,7 @@ fn write_problems(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     if store.log_in_memory {
         writeln!(out, "  LOG IN MEMORY (tmpfs): a reboot loses everything; put the data directory on a disk")?;
     }
-    if store.log_waits_micros > LATE_MICROS {
+    if store.is_log_stalled() {
         let seconds = store.log_waits_micros / 1_000_000;
         writeln!(out, "  DISK STALLED: a log write has been pending for {seconds} s")?;
     }
@@ -348,9 +306,17 @@ mod tests {
     use super::*;
     use dkc::client::ClientError;
     use dkc::types::cluster::ClusterStatus;
-    use dkc::types::ids::{FormatLevel, Index, NodeNumber, Term};
+    use dkc::types::ids::{FormatLevel, Index, NodeId, NodeNumber, Term};
     use dkc::types::location::StoreLocation;
+    use dkc::types::status::PeerStatus;
     use dkc::types::warning::{Warning, WarningKind};
+
+    /// Longer than a replica or a log write may take.
+    const TOO_LATE_MICROS: u64 = 2_000_000;
+
+    fn is_healthy(cluster: &Survey) -> bool {
+        write(&mut Vec::new(), Format::Text, cluster, false).expect("a Vec takes everything")
+    }
 
     fn printed(format: Format, cluster: &Survey) -> String {
         let mut out = Vec::new();
@@ -549,16 +515,18 @@ mod tests {
             StoreStatus { shards: vec![leads], ..StoreStatus::default() }
         };
         let is_healthy = |store: StoreStatus, shards: u32| {
-            let cluster =
-                Survey { nodes: vec![report_of(1, store)], shards: (0..shards).map(ShardId).collect(), status: None };
-            write(&mut Vec::new(), Format::Text, &cluster, false).expect("a Vec takes everything")
+            is_healthy(&Survey {
+                nodes: vec![report_of(1, store)],
+                shards: (0..shards).map(ShardId).collect(),
+                status: None,
+            })
         };
         let healthy = store(PeerStatus::default());
         assert!(is_healthy(healthy.clone(), 1));
         assert!(!is_healthy(healthy.clone(), 2), "nobody leads shard 1");
-        assert!(!is_healthy(store(PeerStatus { silent_micros: 2 * LATE_MICROS, ..PeerStatus::default() }), 1));
+        assert!(!is_healthy(store(PeerStatus { silent_micros: TOO_LATE_MICROS, ..PeerStatus::default() }), 1));
         assert!(!is_healthy(store(PeerStatus { is_lost: true, ..PeerStatus::default() }), 1));
         assert!(!is_healthy(StoreStatus { disk_full: true, ..healthy.clone() }, 1));
-        assert!(!is_healthy(StoreStatus { log_waits_micros: 2 * LATE_MICROS, ..healthy }, 1));
+        assert!(!is_healthy(StoreStatus { log_waits_micros: TOO_LATE_MICROS, ..healthy }, 1));
     }
 }

@@ -1,9 +1,10 @@
 //! The table of shards in `dkc status`: the leader of each, and how far the other replicas lag.
 
-use super::status::{is_present, leaders, printable, statuses};
+use super::status::printable;
 use dkc::client::blocking::Survey;
+use dkc::client::blocking::health::Leader;
 use dkc::types::ids::{NodeId, ShardId, Term};
-use dkc::types::status::{PeerStatus, ShardStatus};
+use dkc::types::status::PeerStatus;
 use indicatif::HumanCount;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -13,19 +14,13 @@ const SHARDS_LISTED_MAX: usize = 64;
 /// Maximum number of shards with a problem that are listed then.
 const PROBLEMS_LISTED_MAX: usize = 20;
 
-/// A shard's leader and its status, if a node that replied leads it.
-type Leader<'a> = Option<(NodeId, &'a ShardStatus)>;
-
 /// Prints the table. With `details` it has every shard.
 pub(super) fn write(out: &mut impl Write, cluster: &Survey, details: bool) -> io::Result<()> {
-    let leaders = leaders(&cluster.nodes);
-    // A replica that lags may belong to a shard that was split. The survey leaves such shards out.
-    let shards = std::iter::once(ShardId::META).chain(cluster.shards.iter().copied());
-    let rows: BTreeMap<ShardId, Leader<'_>> = shards.map(|shard| (shard, leaders.get(&shard).copied())).collect();
+    let rows = cluster.shard_leaders();
     if details || rows.len() <= SHARDS_LISTED_MAX {
         return write_rows(out, cluster, rows.into_iter());
     }
-    let has_problem = |leader: &Leader<'_>| leader.is_none_or(|(_, status)| !status.peers.iter().all(is_present));
+    let has_problem = |leader: &Leader<'_>| leader.is_none_or(|(_, status)| status.is_under_replicated());
     let problems = rows.values().filter(|leader| has_problem(leader)).count();
     let (shards, keys) = (rows.len(), HumanCount(rows.values().flatten().map(|(_, status)| status.keys).sum()));
     if problems == 0 {
@@ -45,7 +40,7 @@ fn write_rows<'a>(
 ) -> io::Result<()> {
     // The leaders that followers report. Such a leader may itself not answer.
     let mut reported_leaders: BTreeMap<ShardId, (Term, NodeId)> = BTreeMap::new();
-    for shard in statuses(&cluster.nodes).flat_map(|status| &status.stores).flat_map(|store| &store.shards) {
+    for shard in cluster.statuses().flat_map(|status| &status.stores).flat_map(|store| &store.shards) {
         if let Some(leader) = shard.leader {
             let known = reported_leaders.entry(shard.shard).or_default();
             *known = (*known).max((shard.term, leader.node));
@@ -72,7 +67,7 @@ fn write_rows<'a>(
             let (node, behind) = (address(peer.place.node), status.last_index.0.saturating_sub(peer.matched_index.0));
             match peer {
                 PeerStatus { is_lost: true, .. } => format!("{node} HAS LOST ITS LOG"),
-                _ if !is_present(peer) => format!("{node} UNREACHABLE for {} s", peer.silent_micros / 1_000_000),
+                _ if !peer.is_present() => format!("{node} UNREACHABLE for {} s", peer.silent_micros / 1_000_000),
                 _ if behind == 0 => format!("{node} up to date"),
                 _ => format!("{node} {} behind", HumanCount(behind)),
             }

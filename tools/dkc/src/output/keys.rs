@@ -9,7 +9,7 @@
 //! misread are written escaped.
 
 use crate::args::UsageError;
-use crate::output::terminal::{is_control, push_hex};
+pub(crate) use dkc::types::escape::escape;
 use dkc::types::limits::KEY_BYTES_MAX;
 use memchr::memchr;
 use std::ffi::OsStr;
@@ -17,24 +17,6 @@ use std::os::unix::ffi::OsStrExt;
 
 /// Spreadsheets run a field that begins with one of these as a formula.
 pub(crate) const FORMULA_STARTS: [u8; 4] = [b'=', b'+', b'-', b'@'];
-
-/// The escaped form of a key.
-pub(crate) fn escape(key: &[u8]) -> String {
-    let mut escaped = String::with_capacity(key.len());
-    for chunk in key.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if character == '\\' {
-                escaped.push_str("\\\\");
-            } else if is_control(character) {
-                push_hex(&mut escaped, character.encode_utf8(&mut [0; 4]).as_bytes());
-            } else {
-                escaped.push(character);
-            }
-        }
-        push_hex(&mut escaped, chunk.invalid());
-    }
-    escaped
-}
 
 /// The key for an escaped form. Bytes that need no escape may be escaped, too.
 pub(crate) fn unescape(escaped: &[u8]) -> Result<Vec<u8>, UsageError> {

@@ -8,7 +8,7 @@
 //! it with every separator.
 
 use crate::output::keys::{FORMULA_STARTS, escape, is_escaped};
-use crate::output::terminal::{is_control, push_hex};
+use dkc::types::escape::{is_control, push_hex};
 use std::borrow::Cow;
 
 /// The positions at which a formula could begin in a field.

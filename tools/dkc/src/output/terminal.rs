@@ -4,24 +4,10 @@
 //! filters here as a whole, so that no command can forget a field.
 
 use crate::args::Format;
+use dkc::types::escape::{is_control, push_hex};
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, Write};
-
-/// Whether a character is invisible and changes how other text is shown or read: a C0 or C1 control, DEL, a
-/// bidirectional control (Unicode's property `Bidi_Control`), or a byte order mark.
-pub(crate) fn is_control(character: char) -> bool {
-    let is_bidirectional =
-        matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    character.is_control() || is_bidirectional || character == '\u{feff}'
-}
-
-/// Appends `\xNN` for each byte.
-pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
-    for byte in bytes {
-        write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
-    }
-}
 
 /// A message with its control characters escaped. Line breaks and tabs stay.
 pub(crate) fn message(text: &str) -> Cow<'_, str> {

@@ -1,0 +1,358 @@
+//! Whether a cluster is healthy, and what to do if it is not. `dkc status` and the console both show this.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::survey::{NodeReport, Survey};
+use crate::types::escape::escape;
+use crate::types::ids::{FormatLevel, Index, NodeId, NodeNumber, ShardId};
+use crate::types::status::{PortsStatus, ShardStatus, StoreStatus};
+use crate::types::warning::WarningKind;
+use crate::wire::client::Status;
+
+/// How many nodes a finding names.
+const NODES_NAMED_MAX: usize = 5;
+
+/// How urgent a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "lowercase"))]
+pub enum Severity {
+    /// The cluster is healthy, but an operator should know.
+    Notice,
+    /// The cluster needs an operator.
+    Warning,
+    /// Some keys cannot be counted.
+    Critical,
+}
+
+/// Something that is wrong. Its texts have no control characters, and commands stand in backticks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+pub struct Finding {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// What is wrong.
+    pub text: String,
+    /// What to do. Empty if the text says it.
+    pub remedy: String,
+}
+
+/// The health of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Health {
+    /// One sentence about shards and nodes.
+    pub summary: String,
+    /// The most urgent one comes first.
+    pub findings: Vec<Finding>,
+}
+
+impl Health {
+    /// Judges a survey.
+    #[must_use]
+    pub fn of(survey: &Survey) -> Health {
+        let shards = survey.shard_leaders();
+        let leaderless = shards.values().filter(|leader| leader.is_none()).count();
+        let (reachable, nodes) = (survey.statuses().count(), survey.nodes.len());
+        let of_shards = match leaderless {
+            0 => format!("All {} shards have a leader", shards.len()),
+            _ => format!("{leaderless} of {} shards {} no leader", shards.len(), has(leaderless)),
+        };
+        let of_nodes = match nodes {
+            1 if reachable == 1 => "the node is reachable".to_owned(),
+            _ => format!("{reachable} of {nodes} nodes {} reachable", is(reachable)),
+        };
+        let mut findings = Findings { survey, all: Vec::new() };
+        findings.availability(&shards);
+        findings.sessions(shards.get(&ShardId::META).copied().flatten());
+        findings.disks();
+        findings.procedures();
+        findings.warnings(&shards);
+        findings.all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        Health { summary: format!("{of_shards}; {of_nodes}"), findings: findings.all }
+    }
+
+    /// Whether there is nothing but notices.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.findings.iter().all(|finding| finding.severity == Severity::Notice)
+    }
+}
+
+/// The node that leads a shard, and the status of its replica. `None` if no reachable node leads the shard.
+pub type Leader<'a> = Option<(NodeId, &'a ShardStatus)>;
+
+impl Survey {
+    /// The status of every reachable node.
+    pub fn statuses(&self) -> impl Iterator<Item = &Status> + Clone {
+        self.nodes.iter().filter_map(|node| node.status.as_ref().ok())
+    }
+
+    /// Every shard with its leader, the meta shard included. A deposed leader may not know that yet, so the highest term
+    /// wins.
+    #[must_use]
+    pub fn shard_leaders(&self) -> BTreeMap<ShardId, Leader<'_>> {
+        let meta = self.shards.first().map(|_| ShardId::META);
+        let mut shards: BTreeMap<ShardId, Leader<'_>> = self.shards.iter().chain(&meta).map(|id| (*id, None)).collect();
+        for status in self.statuses() {
+            let replicas = status.stores.iter().flat_map(|store| &store.shards);
+            for replica in replicas.filter(|replica| replica.role == "leader") {
+                // A replica that lags may belong to a shard that was split. The survey leaves such shards out.
+                if replica.shard == ShardId::META || shards.contains_key(&replica.shard) {
+                    let leader = shards.entry(replica.shard).or_default();
+                    if leader.is_none_or(|(_, known)| known.term < replica.term) {
+                        *leader = Some((status.node, replica));
+                    }
+                }
+            }
+        }
+        shards
+    }
+
+    /// The cluster's format level and the newest one that a node supports, if the first is lower.
+    #[must_use]
+    pub fn unfinished_upgrade(&self) -> Option<(FormatLevel, FormatLevel)> {
+        let replicas = stores(&self.nodes).flat_map(|(_, store)| &store.shards);
+        // A new cluster writes its level into its log first.
+        let known = replicas.filter(|replica| replica.shard == ShardId::META && replica.applied_index > Index(0));
+        let level = known.map(|replica| replica.level).max()?;
+        let newest = self.statuses().map(|status| status.level_newest).max()?;
+        (level < newest).then_some((level, newest))
+    }
+}
+
+/// Whether the nodes have more than one secret. Until the rotation is finished, the old secret still opens the cluster.
+#[must_use]
+pub fn is_rotation_unfinished(nodes: &[NodeReport]) -> bool {
+    stores(nodes).flat_map(|(_, store)| &store.secret_fingerprints).collect::<BTreeSet<_>>().len() > 1
+}
+
+/// Whether open nodes undo a protection that the operator has set up. One open node opens the whole cluster.
+#[must_use]
+pub fn is_protection_undone(nodes: &[NodeReport]) -> bool {
+    let any = |test: fn(&StoreStatus) -> bool| stores(nodes).any(|(_, store)| test(store));
+    let has_secure_nodes = any(|store| store.ports == PortsStatus::Secure);
+    let has_unprotected_users = any(|store| store.ports == PortsStatus::Insecure) && any(|store| store.has_users);
+    any(|store| store.ports != PortsStatus::Secure) && (has_secure_nodes || has_unprotected_users)
+}
+
+/// The stores of all reachable nodes.
+fn stores(nodes: &[NodeReport]) -> impl Iterator<Item = (NodeNumber, &StoreStatus)> {
+    nodes.iter().flat_map(|node| node.status.iter().flat_map(|status| &status.stores).map(|store| (node.number, store)))
+}
+
+struct Findings<'a> {
+    survey: &'a Survey,
+    all: Vec<Finding>,
+}
+
+impl Findings<'_> {
+    fn add(&mut self, severity: Severity, text: String, remedy: &str) {
+        self.all.push(Finding { severity, text, remedy: remedy.to_owned() });
+    }
+
+    fn availability(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>) {
+        let unreachable = self.survey.nodes.iter().filter(|node| node.status.is_err());
+        let unreachable: BTreeSet<NodeNumber> = unreachable.map(|node| node.number).collect();
+        let leaderless: Vec<_> = shards.iter().filter(|(_, leader)| leader.is_none()).map(|(id, _)| *id).collect();
+        if !leaderless.is_empty() {
+            let text = match leaderless[..] {
+                [ShardId::META] => "Shard 0 has no leader, so no session can be opened.".to_owned(),
+                _ => "Keys of shards without a leader cannot be counted.".to_owned(),
+            };
+            let remedy = match unreachable.is_empty() {
+                true => "An election takes a few seconds. If it takes longer, check the network between the nodes.",
+                false => {
+                    "Start the unreachable nodes, and keep their data. If they are lost, use `dkc-server salvage`."
+                }
+            };
+            self.add(Severity::Critical, text, remedy);
+        }
+        if let Some(first) = unreachable.first() {
+            let remedy = match unreachable.len() {
+                _ if !leaderless.is_empty() => "Check the processes, their logs, and the network.".to_owned(),
+                1 => format!(
+                    "Start it, or check the network. If its disk is lost: `dkc-server invite --replaces {first}`"
+                ),
+                _ => "Start them, or check the network. `dkc node list` shows when they are replaced.".to_owned(),
+            };
+            let text = format!("{} {} unreachable.", name_nodes("Node", &unreachable), is(unreachable.len()));
+            self.add(Severity::Warning, text, &remedy);
+        }
+        let led = || shards.values().flatten().map(|(_, leader)| leader);
+        let lost = led().flat_map(|leader| &leader.peers).filter(|peer| peer.is_lost);
+        let lost: BTreeSet<NodeId> = lost.map(|peer| peer.place.node).collect();
+        let lost = self.survey.nodes.iter().filter(|node| lost.contains(&node.node));
+        let lost: BTreeSet<NodeNumber> = lost.map(|node| node.number).collect();
+        if let Some(first) = lost.first() {
+            let text = format!("{} {} lost acknowledged data.", name_nodes("Node", &lost), has(lost.len()));
+            self.add(
+                Severity::Warning,
+                text,
+                &format!("Stop it, and replace it: `dkc-server invite --replaces {first}`"),
+            );
+        }
+        let lacking = led().filter(|leader| leader.is_under_replicated()).count();
+        if lacking > 0 {
+            let text = format!("{lacking} of {} shards {} under-replicated.", shards.len(), is(lacking));
+            self.add(Severity::Warning, text, "Stop no other node. `dkc node list` shows the repair.");
+        }
+    }
+
+    fn sessions(&mut self, meta: Leader<'_>) {
+        let Some((_, meta)) = meta.filter(|(_, meta)| meta.lacks_sessions_soon()) else { return };
+        let (severity, when) = if meta.sessions < meta.sessions_max {
+            (Severity::Notice, "will soon be")
+        } else {
+            (Severity::Warning, "are")
+        };
+        let text =
+            format!("{} of {} sessions are open, so new clients {when} refused.", meta.sessions, meta.sessions_max);
+        self.add(severity, text, "Clients should open one session each, and close it.");
+    }
+
+    fn disks(&mut self) {
+        let mut check = |severity, test: fn(&StoreStatus) -> bool, what: &str, remedy| {
+            let numbers = self.nodes_where(test);
+            if !numbers.is_empty() {
+                self.add(severity, format!("{}: {what}.", name_nodes("Node", &numbers)), remedy);
+            }
+        };
+        check(Severity::Warning, |store| store.disk_full, "the disk is full", "Free or add space.");
+        check(Severity::Warning, StoreStatus::is_log_stalled, "log writes have stalled", "Check the disk.");
+        let has_failed = |store: &StoreStatus| !store.checkpoints.last_failure.is_empty();
+        check(Severity::Notice, has_failed, "the last checkpoint failed", "`dkc status` says why.");
+        let remedy = "Put the data directory on a disk.";
+        check(Severity::Notice, |store| store.log_in_memory, "the log is in memory, so a reboot loses it", remedy);
+    }
+
+    /// Changes of the whole cluster that an operator has begun and not finished.
+    fn procedures(&mut self) {
+        if is_protection_undone(&self.survey.nodes) {
+            let open = self.nodes_where(|store| store.ports != PortsStatus::Secure);
+            let text = format!("Anybody who reaches {} can change the whole cluster.", name_nodes("node", &open));
+            self.add(Severity::Warning, text, "Restart without `--insecure`, or with `--tls always` on loopback.");
+        }
+        if is_rotation_unfinished(&self.survey.nodes) {
+            let remedy = "Finish the steps add, use and prune of `dkc-server secret` on all nodes.";
+            self.add(Severity::Warning, "The rotation of the secret is not finished.".into(), remedy);
+        }
+        if let Some((level, newest)) = self.survey.unfinished_upgrade() {
+            let text = format!("The upgrade is not finished: the format level is {level} of {newest}.");
+            self.add(Severity::Notice, text, "When all nodes run the new version: `dkc cluster finalize`");
+        }
+    }
+
+    /// The warnings of the stores. Equal ones of several nodes are one finding.
+    fn warnings(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>) {
+        let is_known = |kind| match kind {
+            WarningKind::Leaderless => shards.values().any(Option::is_none),
+            WarningKind::UnderReplicated => shards.values().flatten().any(|(_, leader)| leader.is_under_replicated()),
+            _ => false,
+        };
+        let mut warned = BTreeMap::<&str, BTreeSet<NodeNumber>>::new();
+        for (number, store) in stores(&self.survey.nodes) {
+            for warning in store.warnings.iter().filter(|warning| !is_known(warning.kind)) {
+                warned.entry(&warning.text).or_default().insert(number);
+            }
+        }
+        for (text, numbers) in warned {
+            self.add(Severity::Warning, format!("{}: {}", name_nodes("Node", &numbers), escape(text.as_bytes())), "");
+        }
+    }
+
+    fn nodes_where(&self, test: fn(&StoreStatus) -> bool) -> BTreeSet<NodeNumber> {
+        stores(&self.survey.nodes).filter(|(_, store)| test(store)).map(|(number, _)| number).collect()
+    }
+}
+
+/// Such as `node 2`, or `nodes 2, 3 and 5`.
+fn name_nodes(noun: &str, numbers: &BTreeSet<NodeNumber>) -> String {
+    let mut names: Vec<String> = numbers.iter().take(NODES_NAMED_MAX).map(ToString::to_string).collect();
+    let last = match numbers.len() - names.len() {
+        0 => names.pop().unwrap_or_default(),
+        more => format!("{more} more"),
+    };
+    if names.is_empty() { format!("{noun} {last}") } else { format!("{noun}s {} and {last}", names.join(", ")) }
+}
+
+fn is(count: usize) -> &'static str {
+    if count == 1 { "is" } else { "are" }
+}
+
+fn has(count: usize) -> &'static str {
+    if count == 1 { "has" } else { "have" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::ClientError;
+    use crate::types::status::PeerStatus;
+    use crate::types::warning::Warning;
+
+    /// Node 1 of three leads both shards, until `change` says otherwise.
+    fn health(unreachable: &[u32], change: impl Fn(&mut StoreStatus)) -> Health {
+        let leader = |shard| {
+            let peers = vec![PeerStatus::default(); 2];
+            ShardStatus { shard: ShardId(shard), role: "leader".into(), peers, ..ShardStatus::default() }
+        };
+        let node = |number: u32| {
+            let mut store = StoreStatus::default();
+            if number == 1 {
+                store.shards = vec![leader(0), leader(1)];
+                change(&mut store);
+            }
+            let status = match unreachable.contains(&number) {
+                true => Err(ClientError::Unreachable { reason: "refused".into() }),
+                false => Ok(Status { stores: vec![store], ..Status::default() }),
+            };
+            NodeReport { number: NodeNumber(number), node: NodeId(number.into()), address: String::new(), status }
+        };
+        Health::of(&Survey { nodes: (1..=3).map(node).collect(), shards: vec![ShardId(1)], status: None })
+    }
+
+    fn texts(health: &Health) -> Vec<&str> {
+        health.findings.iter().map(|finding| &finding.text[..]).collect()
+    }
+
+    #[test]
+    fn a_lost_node_is_a_warning_and_a_lost_majority_is_critical() {
+        let healthy = health(&[], |_| {});
+        assert_eq!(healthy.summary, "All 2 shards have a leader; 3 of 3 nodes are reachable");
+        assert!(healthy.is_healthy() && healthy.findings.is_empty());
+
+        let degraded = health(&[3], |store| {
+            store.shards[1].peers[1].silent_micros = u64::MAX;
+            store.warnings.push(Warning { kind: WarningKind::UnderReplicated, text: "the same again".into() });
+        });
+        assert_eq!(texts(&degraded), ["Node 3 is unreachable.", "1 of 2 shards is under-replicated."]);
+        assert!(!degraded.is_healthy() && degraded.findings[0].remedy.contains("--replaces 3"));
+
+        let stopped = health(&[2, 3], |store| store.shards.clear());
+        assert_eq!(stopped.summary, "2 of 2 shards have no leader; 1 of 3 nodes is reachable");
+        assert_eq!(
+            (stopped.findings[0].severity, texts(&stopped)[1]),
+            (Severity::Critical, "Nodes 2 and 3 are unreachable.")
+        );
+        assert!(stopped.findings.iter().all(|finding| !finding.remedy.contains("--replaces")), "that needs a majority");
+    }
+
+    #[test]
+    fn the_meta_shard_needs_a_leader_too() {
+        let health = health(&[], |store| drop(store.shards.remove(0)));
+        assert_eq!(texts(&health), ["Shard 0 has no leader, so no session can be opened."]);
+    }
+
+    #[test]
+    fn notices_come_last_and_texts_of_servers_are_escaped() {
+        assert!(health(&[], |store| store.log_in_memory = true).is_healthy());
+        let health = health(&[], |store| {
+            store.log_in_memory = true;
+            store.warnings.push(Warning { kind: WarningKind::MemoryFull, text: "full\u{202e}".into() });
+        });
+        assert_eq!(
+            texts(&health),
+            ["Node 1: full\\xe2\\x80\\xae", "Node 1: the log is in memory, so a reboot loses it."]
+        );
+        assert_eq!(name_nodes("node", &(1..=9).map(NodeNumber).collect()), "nodes 1, 2, 3, 4, 5 and 4 more");
+    }
+}
