@@ -8,7 +8,7 @@ use super::Observed;
 use super::layout::{Health, Layout, ReplicaEntry};
 use super::problems::Problem;
 use crate::cluster::ClusterMap;
-use crate::cluster::state::{ClusterCommand, ClusterState};
+use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
 use crate::mutant::mutant;
 use crate::types::cluster::{NodeState, ShardLoad};
 use crate::types::ids::{EntryId, FormatLevel, ShardId};
@@ -37,10 +37,14 @@ fn target_depth(state: &ClusterState, map: &ClusterMap) -> u32 {
     if state.level() < FormatLevel::SPLITS {
         return 0;
     }
-    // Until a node joins, the cluster keeps the number of shards that it was created with.
-    let has_joined = state.nodes().any(|(_, node)| node.invitation != 0);
-    let active = state.nodes().filter(|(_, node)| has_joined && node.state == NodeState::Active);
-    let stores: usize = active.map(|(_, node)| usize::from(node.description.stores)).sum();
+    let stores_of = |counts: fn(&NodeRecord) -> bool| -> usize {
+        state.nodes().filter(|(_, node)| counts(node)).map(|(_, node)| usize::from(node.description.stores)).sum()
+    };
+    let (founding, active) =
+        (stores_of(|node| node.invitation == 0), stores_of(|node| node.state == NodeState::Active));
+    // Until it grows, the cluster keeps the number of shards that it was created with. A node that replaces another one
+    // is no growth.
+    let stores = if active > founding { active } else { 0 };
     let wanted = (stores * SHARDS_PER_TWO_STORES_MIN).div_ceil(2).max(state.min_shards() as usize);
     let needed = wanted.min(shards_max(map)).div_ceil(map.shards.len()).next_power_of_two().ilog2();
     // A round of splits is finished even if its reason is gone. Deeper shards have higher numbers.

@@ -59,6 +59,15 @@ fn the_founding_number_holds_until_a_node_joins_and_the_cluster_is_finalized() {
 }
 
 #[test]
+fn a_node_that_replaces_another_one_causes_no_split() {
+    let mut world = world(3, PLAIN, 3, 3, 0);
+    world.join(4, PLAIN);
+    assert!(world.change(ClusterChange::Decommission(NodeNumber(3))));
+    world.settle(false);
+    assert_eq!((shards(&world), splits_pending(&world.state, &world.map)), (3, 0));
+}
+
+#[test]
 fn a_round_of_splits_is_finished_when_its_reason_is_gone() {
     let mut world = world(3, ONE_STORE, 6, 3, 0);
     assert!(world.change(ClusterChange::SetMinShards(40)));
