@@ -125,7 +125,9 @@ impl TrueStore {
         let (from, to) = checkpoint.map_or_else(Default::default, |one| (one.from.index, one.to.index));
         let removed = TrueLog::default();
         let log = self.logs.get(&shard).unwrap_or(&removed);
-        let committed = committed.unwrap_or(&log.entries);
+        // If the record of a split is destroyed, salvage finds the parent. The logs of its children begin with its entries.
+        let child = self.logs.iter().find(|(child, _)| map.ancestors_of(**child).any(|parent| parent == shard));
+        let committed = committed.unwrap_or(&child.map_or(log, |(_, log)| log).entries);
         let last = freshness.last;
         let after_checkpoint = (from.0 + 1..=last.index.0).map(Index);
         let missing: BTreeSet<Index> = after_checkpoint.filter(|index| !log.on_disk.contains_key(index)).collect();

@@ -391,8 +391,7 @@ impl World {
             self.settle()?;
         }
         if self.will_forge() {
-            self.forge_replica()?;
-            return self.check_at_end();
+            return self.end_with_forgery();
         }
         if self.has_controller() {
             self.clear_while_a_node_lags()?;

@@ -566,7 +566,7 @@ impl World {
                 self.aim_fault_sometimes(site / self.stores);
             }
             StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } => self.note_check_event(event)?,
-            StoreEvent::CaughtUpByCheckpoint { .. } => self.report.installed += 1,
+            StoreEvent::CaughtUpByCheckpoint { shard, .. } => self.note_snapshot(shard),
             StoreEvent::DamagedCheckpoints { shard, replica } => {
                 return Err(format!("replica {replica} of shard {shard} finds each checkpoint damaged"));
             }

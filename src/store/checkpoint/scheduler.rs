@@ -52,6 +52,10 @@ const CHECKPOINT_RESERVE_EXCESS_MAX: u64 = 2;
 /// A shard that a restart could recover from a single file only gets its next checkpoint after this fraction of the
 /// usual log growth.
 const CHECKPOINT_SINGLE_DIVISOR: u64 = 8;
+/// The pause before a file that could not be removed is retried.
+const REMOVAL_RETRY_MICROS: u64 = 5_000_000;
+/// Files that could not be removed and are retried. Further ones are left to the next start.
+const FAILED_REMOVALS_MAX: usize = 1_024;
 
 /// Events that the runtime logs for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +93,8 @@ pub struct CheckpointScheduler {
     running: Option<RunningCheckpoint>,
     /// Files that are no longer needed, each with the disk space that it can give to the reserve; 0 for damaged ones.
     obsolete: VecDeque<(CheckpointFile, u64)>,
+    /// Files that could not be removed, each with the time of the next attempt, in ascending order.
+    failed_removals: VecDeque<(Micros, CheckpointFile)>,
     /// What to do once the log is durable up to an LSN, in ascending order.
     awaiting_fsync: VecDeque<(Lsn, Cleanup)>,
     /// Shards with a follower that is too far behind for the log, and needs a checkpoint as soon as possible.
@@ -148,9 +154,9 @@ enum FileTask {
     /// Giving the reserve this size.
     Reserving(u64),
     /// Turning a file with this much disk space into the reserve.
-    Retiring(u64),
+    Retiring(CheckpointFile, u64),
     /// Removing a file.
-    Removing,
+    Removing(CheckpointFile),
 }
 
 /// A checkpoint that is being written.
@@ -237,6 +243,7 @@ impl CheckpointScheduler {
             task: FileTask::RunningCheckpoint,
             running: None,
             obsolete: VecDeque::new(),
+            failed_removals: VecDeque::new(),
             awaiting_fsync: VecDeque::new(),
             urgent: BTreeSet::new(),
             last_was_urgent: false,
@@ -579,7 +586,8 @@ impl CheckpointScheduler {
         let reserve = (self.reserve.short && self.op.is_none()).then_some(self.reserve.retry_at);
         let retries = self.failing.values().filter(|_| self.running.is_none()).map(|failures| failures.retry_at);
         // Times that have passed are left out: that work waits for something else.
-        reserve.into_iter().chain(retries).filter(|&at| at > now).min()
+        let removal = self.failed_removals.front().map(|(at, _)| *at);
+        reserve.into_iter().chain(retries).chain(removal).filter(|&at| at > now).min()
     }
 
     /// Sets how much disk space the next checkpoint may need.
@@ -634,10 +642,11 @@ impl CheckpointScheduler {
             };
             return Some((FileTask::RunningCheckpoint, action));
         }
-        if let Some((file, bytes)) = self.obsolete.pop_front() {
+        let retry = || self.failed_removals.pop_front_if(|(at, _)| *at <= now).map(|(_, file)| (file, 0));
+        if let Some((file, bytes)) = self.obsolete.pop_front().or_else(retry) {
             return Some(match bytes >= self.reserve.bytes && bytes > 0 {
-                true => (FileTask::Retiring(bytes), FileAction::Retire { file }),
-                false => (FileTask::Removing, FileAction::Remove { file }),
+                true => (FileTask::Retiring(file, bytes), FileAction::Retire { file }),
+                false => (FileTask::Removing(file), FileAction::Remove { file }),
             });
         }
         let Reserve { bytes: reserved, wanted, retry_at, .. } = self.reserve;
@@ -672,12 +681,16 @@ impl CheckpointScheduler {
                     self.notices.push(CheckpointNotice::ReserveFailed { why });
                 }
             }
-            (FileTask::Retiring(bytes), Ok(())) => {
+            (FileTask::Retiring(_, bytes), Ok(())) => {
                 self.reserve.bytes = bytes;
                 self.reserve.short &= bytes < self.reserve.wanted;
             }
-            // A file that could not be removed is removed at the next start.
-            (FileTask::Retiring(_), Err(_)) | (FileTask::Removing, _) => {}
+            (FileTask::Removing(_), Ok(())) => {}
+            (FileTask::Retiring(file, _) | FileTask::Removing(file), Err(_)) => {
+                if self.failed_removals.len() < FAILED_REMOVALS_MAX {
+                    self.failed_removals.push_back((now.plus(REMOVAL_RETRY_MICROS), file));
+                }
+            }
         }
     }
 

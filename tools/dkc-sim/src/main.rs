@@ -5,6 +5,7 @@ mod core;
 mod mutants;
 mod swarm;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -45,17 +46,15 @@ fn exit_code(is_well: bool) -> ExitCode {
 }
 
 fn one(seed: u64, sabotage: Sabotage) -> ExitCode {
-    let world = World::new(seed, sabotage, Some(Box::new(|event| println!("{event}"))));
-    match world.run() {
-        Ok(report) => {
-            println!("{report:#?}");
-            ExitCode::SUCCESS
-        }
-        Err(violation) => {
-            println!("{violation}");
-            ExitCode::FAILURE
-        }
-    }
+    let world = World::new(seed, sabotage, Some(Box::new(print_line)));
+    let result = world.run();
+    print_line(&result.as_ref().map_or_else(ToString::to_string, |report| format!("{report:#?}")));
+    exit_code(result.is_ok())
+}
+
+/// Ignores errors, so that a trace can be piped into `head`.
+fn print_line(line: &str) {
+    _ = writeln!(std::io::stdout(), "{line}");
 }
 
 fn many(args: &Args, sabotage: Sabotage) -> ExitCode {

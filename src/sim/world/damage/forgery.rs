@@ -4,6 +4,9 @@
 //! - that replica, and no other, must be quarantined within a few passes;
 //! - every store must serve, with the right counts, also after crashes of any node;
 //! - the quarantine must last until the replica has left its node.
+//!
+//! A forged leader that sends a snapshot before it is found passes its counts on, and they may get a majority. Replica
+//! checks promise nothing then, and the world ends.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +34,8 @@ pub(in crate::sim::world) struct Forgery {
     is_searched: bool,
     /// The replica that was forged.
     forged: Option<(ShardId, StoreLocation)>,
+    /// Whether it has sent a snapshot since.
+    has_spread: bool,
     /// The passes that have ended.
     passes: BTreeMap<ShardId, u64>,
 }
@@ -39,7 +44,7 @@ impl Forgery {
     pub(in crate::sim::world) fn new(seed: u64) -> Forgery {
         let mut prng = Prng::new(mix(seed ^ 0xc4ec));
         let pass_micros = if seed % 4 == 1 { 10_000 << prng.below(6) } else { 0 };
-        Forgery { pass_micros, is_searched: false, forged: None, passes: BTreeMap::new() }
+        Forgery { pass_micros, is_searched: false, forged: None, has_spread: false, passes: BTreeMap::new() }
     }
 }
 
@@ -68,14 +73,26 @@ impl World {
                 *self.forgery.passes.entry(shard).or_default() += 1;
             }
             (ReplicaEvent::Mismatch { shard, diverged }, Some(forged))
-                if forged == (shard, diverged.unwrap_or(forged.1)) => {}
+                if forged == (shard, diverged.filter(|_| !self.forgery.has_spread).unwrap_or(forged.1)) => {}
             _ => return Err(format!("a false alarm: {event:?}")),
         }
         Ok(())
     }
 
-    /// The last phase of a world that [will forge](World::will_forge).
-    pub(in crate::sim::world) fn forge_replica(&mut self) -> Result<(), String> {
+    /// A replica of this shard has installed a snapshot from its leader.
+    pub(in crate::sim::world) fn note_snapshot(&mut self, shard: ShardId) {
+        self.report.installed += 1;
+        let leader = self.leader_of(shard).map(|(store, _)| (shard, store.location()));
+        self.forgery.has_spread |= self.forgery.is_searched && leader == self.forgery.forged;
+    }
+
+    /// The last phase of a world that [will forge](World::will_forge), with the checks of its end.
+    pub(in crate::sim::world) fn end_with_forgery(&mut self) -> Result<(), String> {
+        self.forge_replica()?;
+        if self.forgery.has_spread { Ok(()) } else { self.check_at_end() }
+    }
+
+    fn forge_replica(&mut self) -> Result<(), String> {
         self.come_to_rest()?;
         // Splits are followed by moves, and the snapshots of a forged leader would give its counts a majority.
         if let Some(state) = self.cluster_state().filter(|_| self.splits.count() > 0) {
@@ -97,8 +114,12 @@ impl World {
         (self.forgery.forged, self.forgery.is_searched) = (Some((shard, forged)), true);
         let passes = |world: &World| world.forgery.passes.get(&shard).copied().unwrap_or(0);
         let last = passes(self) + PASSES_MAX;
-        self.fast_forward("replica checks do not go on", |world| world.is_quarantined(site) || passes(world) >= last)?;
+        let is_over = |world: &World| world.is_quarantined(site) || passes(world) >= last || world.forgery.has_spread;
+        self.fast_forward("replica checks do not go on", is_over)?;
         self.forgery.is_searched = false;
+        if self.forgery.has_spread {
+            return Ok(());
+        }
         if !self.is_quarantined(site) {
             // The forged table may have been a period that has expired since.
             let store = self.store_at(site).ok_or("a member does not run")?;
@@ -115,7 +136,8 @@ impl World {
             let power = self.prng.chance(1, 2);
             node.into_iter().try_for_each(|node| self.crash(node, power))?;
             let is_led = |world: &World| world.leader_of(shard).is_some_and(|(store, _)| store.location() != forged);
-            self.fast_forward("a forged replica keeps leading", |world| is_led(world) && world.agree())?;
+            self.fast_forward("a forged replica keeps leading", is_led)?;
+            self.fast_forward("", World::agree).map_err(|what| what + &self.describe_lagging_replicas())?;
             if self.store_at(site).is_some_and(|store| store.group(shard).is_some()) && !self.is_quarantined(site) {
                 return Err(format!("the quarantine in store {site} has ended"));
             }

@@ -53,3 +53,24 @@ fn a_shard_whose_checkpoint_failed_waits_and_then_comes_after_the_others() {
     assert_eq!(scheduler.deadline(Micros(4)), Some(Micros(5)));
     assert_eq!(next(&scheduler, Micros(5), LOG_BYTES, &[SHARD]), Some(SHARD));
 }
+
+#[test]
+fn a_failed_removal_is_retried_and_delays_no_checkpoint() {
+    let (mut scheduler, mut ops) = (scheduler(), Vec::new());
+    let file = CheckpointFile { shard: SHARD, number: CheckpointNumber(2) };
+    scheduler.adopt(SHARD, CheckpointPair { newest: Some(reference(2, 50)), older: None }, 0, Vec::new(), Index(1));
+    scheduler.forget(SHARD, Lsn(0));
+    assert_eq!(scheduler.next_released(Lsn(0)), None);
+    let mut now = Micros(0);
+    for result in [Err(DiskError::Failed("rename".into())), Err(DiskError::Failed("unlink".into())), Ok(())] {
+        scheduler.take_ops(now, &mut ops);
+        let FileOp { id, action } = ops.pop().expect("an attempt");
+        assert!(matches!(action, FileAction::Retire { file: one } | FileAction::Remove { file: one } if one == file));
+        let retry_at = result.is_err().then_some(now.plus(REMOVAL_RETRY_MICROS));
+        scheduler.done(now, FileDone { id, result, buffer: None });
+        scheduler.take_ops(now, &mut ops);
+        assert!(ops.is_empty() && scheduler.can_begin());
+        assert_eq!(scheduler.deadline(now), retry_at);
+        now = now.plus(REMOVAL_RETRY_MICROS);
+    }
+}
