@@ -186,6 +186,9 @@ impl Store {
     /// An operation on a checkpoint's file has finished.
     pub(super) fn checkpoint_file(&mut self, done: FileDone) {
         if Transfers::owns(done.id) {
+            if let Some(file) = self.checkpoints.transfers.removing().filter(|_| done.result.is_err()) {
+                self.checkpoints.scheduler.retry_removal(self.now, file);
+            }
             let delivered = self.checkpoints.transfers.done(done);
             if let Some(delivered) = delivered.filter(|_| self.wal.poisoned().is_none()) {
                 self.handle_chunk(delivered);

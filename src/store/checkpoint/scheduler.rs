@@ -686,11 +686,14 @@ impl CheckpointScheduler {
                 self.reserve.short &= bytes < self.reserve.wanted;
             }
             (FileTask::Removing(_), Ok(())) => {}
-            (FileTask::Retiring(file, _) | FileTask::Removing(file), Err(_)) => {
-                if self.failed_removals.len() < FAILED_REMOVALS_MAX {
-                    self.failed_removals.push_back((now.plus(REMOVAL_RETRY_MICROS), file));
-                }
-            }
+            (FileTask::Retiring(file, _) | FileTask::Removing(file), Err(_)) => self.retry_removal(now, file),
+        }
+    }
+
+    /// A file could not be removed. It is retried after a pause.
+    pub(crate) fn retry_removal(&mut self, now: Micros, file: CheckpointFile) {
+        if self.failed_removals.len() < FAILED_REMOVALS_MAX {
+            self.failed_removals.push_back((now.plus(REMOVAL_RETRY_MICROS), file));
         }
     }
 

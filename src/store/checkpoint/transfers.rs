@@ -102,7 +102,7 @@ enum TransferTask {
     /// An operation for the checkpoint that is received into this file.
     IncomingCheckpoint(CheckpointFile),
     Reading(ChunkRequest),
-    Removing,
+    Removing(CheckpointFile),
 }
 
 /// The snapshot transfers of a store; see the top of this file.
@@ -307,7 +307,7 @@ impl Transfers {
             if self.last_was_read { take(self).or_else(|| serve(self)) } else { serve(self).or_else(|| take(self)) };
         let to_remove = |transfers: &mut Transfers| {
             let file = transfers.to_remove.pop_front()?;
-            Some((TransferTask::Removing, FileAction::Remove { file }))
+            Some((TransferTask::Removing(file), FileAction::Remove { file }))
         };
         let Some((task, action)) = next.or_else(|| to_remove(self)) else { return };
         self.next_op += 1;
@@ -322,12 +322,17 @@ impl Transfers {
         self.rate_limit.ready_at().filter(|_| waits)
     }
 
+    /// The file that the operation in flight removes.
+    pub(crate) fn removing(&self) -> Option<CheckpointFile> {
+        if let Some((_, TransferTask::Removing(file))) = self.op { Some(file) } else { None }
+    }
+
     /// Reports the completion of an operation.
     pub(crate) fn done(&mut self, done: FileDone) -> Option<ChunkResult> {
         let (id, task) = self.op.take()?;
         assert_eq!(id, done.id, "the end of an operation that is not under way");
         match task {
-            TransferTask::Removing => None,
+            TransferTask::Removing(_) => None,
             TransferTask::Reading(ChunkRequest { shard, to, checkpoint, offset, bytes }) => {
                 let read = done.result.is_ok().then_some(done.buffer).flatten();
                 let bytes = read.map(|buffer| Rc::new(buffer[..bytes].to_vec()));

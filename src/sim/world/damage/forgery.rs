@@ -20,7 +20,8 @@ use crate::types::location::StoreLocation;
 use crate::types::prng::{Prng, mix};
 use crate::types::warning::WarningKind;
 
-/// The time of a pass in a healed world. More checks would keep it from coming to rest.
+/// The time of a pass in a healed world. More checks would keep it from coming to rest, and with a cache smaller than an
+/// entry they would outdate every snapshot.
 const HEALED_PASS_MICROS: u64 = 30_000_000;
 /// The time of a pass while a forgery waits to be found.
 const FORGED_PASS_MICROS: u64 = 200_000;
@@ -54,7 +55,7 @@ impl World {
         match self.forgery.pass_micros {
             0 => 0,
             _ if self.forgery.is_searched => FORGED_PASS_MICROS,
-            _ if self.is_healed && !self.will_forge() => HEALED_PASS_MICROS,
+            _ if self.is_healed && (!self.will_forge() || self.forgery.forged.is_some()) => HEALED_PASS_MICROS,
             _ if self.is_healed => HEALED_PASS_MICROS / 10,
             micros => micros,
         }
