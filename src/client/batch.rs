@@ -64,6 +64,13 @@ impl Batch {
         std::mem::replace(self, empty)
     }
 
+    /// Makes room for this many further keys, which have `key_bytes` in all.
+    pub fn reserve(&mut self, keys: usize, key_bytes: usize) {
+        self.keys.bytes.reserve(key_bytes.min(REQUEST_BYTES_MAX));
+        self.keys.ends.reserve(keys.min(BATCH_KEYS_MAX));
+        self.deltas.reserve(keys.min(BATCH_KEYS_MAX));
+    }
+
     /// What is done to each key.
     #[must_use]
     pub fn update(&self) -> Update {
@@ -169,6 +176,12 @@ impl Batch {
     #[must_use]
     pub fn keys(&self) -> &PackedKeys {
         &self.keys
+    }
+
+    /// The keys without their deltas, for a read.
+    #[must_use]
+    pub fn into_keys(self) -> PackedKeys {
+        self.keys
     }
 
     /// Adds to the delta of an increment, unless the sum overflows. Returns whether it did.

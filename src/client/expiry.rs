@@ -1,4 +1,4 @@
-//! Keys that expire, and conditional operations: the requests and results that the blocking and the async client share.
+//! Keys that expire, and conditional operations: the requests and results that all clients share.
 
 use std::time::Duration;
 
@@ -34,14 +34,17 @@ fn deadline_after(ttl: Option<Duration>) -> DeadlineEffect {
 }
 
 /// An increment within bounds that gives its key a TTL if it has none.
-pub(super) struct ExpiringIncrement {
+#[derive(Debug)]
+pub struct ExpiringIncrement {
     cases: Vec<Case>,
     /// As for other increments, bounds of the request replace those of the namespace.
     has_bounds: bool,
 }
 
 impl ExpiringIncrement {
-    pub(super) fn new(delta: i64, bounds: Bounds, ttl: Duration) -> ExpiringIncrement {
+    /// With [`Bounds::NONE`], the bounds of the namespace apply.
+    #[must_use]
+    pub fn new(delta: i64, bounds: Bounds, ttl: Duration) -> ExpiringIncrement {
         let case = |guard, deadline| Case::new(guard, CountEffect::Add(delta), deadline);
         let mut cases = Vec::new();
         if bounds.contains(delta) {
@@ -59,6 +62,12 @@ impl ExpiringIncrement {
         ExpiringIncrement { cases, has_bounds }
     }
 
+    /// The cases, for [`Batch::push_operation`]. With bounds, the batch has to be of [`Update::AddWithin`] [`Bounds::NONE`].
+    #[must_use]
+    pub fn cases(&self) -> &[Case] {
+        &self.cases
+    }
+
     pub(super) fn batch(&self, key: &[u8]) -> Result<Batch, ClientError> {
         let mut batch = Batch::of(if self.has_bounds { Update::AddWithin(Bounds::NONE) } else { Update::Add });
         batch.push_operation(key, &self.cases)?;
@@ -66,7 +75,14 @@ impl ExpiringIncrement {
     }
 
     pub(super) fn result(&self, reply: &IncrementReply) -> Result<ExpiringCount, ClientError> {
-        let outcome = single_outcome(reply)?;
+        self.count(single_outcome(reply)?)
+    }
+
+    /// What the outcome of its operation means.
+    ///
+    /// # Errors
+    /// The count would have overflowed.
+    pub fn count(&self, outcome: Outcome) -> Result<ExpiringCount, ClientError> {
         let after = outcome.after(&self.cases);
         let before = outcome.before.map_or(0, |state| state.count);
         let count = match outcome.verdict {
@@ -84,12 +100,14 @@ impl ExpiringIncrement {
 }
 
 /// The case that sets a count, and replaces the TTL.
-pub(super) fn set_case(count: i64, ttl: Option<Duration>) -> Case {
+#[must_use]
+pub fn set_case(count: i64, ttl: Option<Duration>) -> Case {
     Case::new(Guard::Always, CountEffect::Set(count), deadline_after(ttl))
 }
 
 /// The case that replaces the TTL of a key that exists.
-pub(super) fn expire_case(ttl: Option<Duration>) -> Case {
+#[must_use]
+pub fn expire_case(ttl: Option<Duration>) -> Case {
     Case::new(Guard::Exists(Bounds::NONE, DeadlineGuard::Any), CountEffect::Keep, deadline_after(ttl))
 }
 

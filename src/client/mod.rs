@@ -42,7 +42,7 @@ pub mod blocking;
 pub mod core;
 #[cfg(feature = "tls")]
 mod credentials;
-mod expiry;
+pub mod expiry;
 mod options;
 mod pipeline;
 mod process;
@@ -59,7 +59,7 @@ pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Sc
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
 pub use expiry::{ExpiringCount, TimeToLive};
-pub use options::Options;
+pub use options::{Options, parse_endpoint};
 pub use transport::Transport;
 
 use crate::types::error::ErrorCode;

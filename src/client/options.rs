@@ -6,7 +6,9 @@ use super::{Credentials, CredentialsError};
 #[cfg(feature = "tls")]
 use crate::tls::Connector;
 use crate::types::ids::ClusterId;
-use crate::types::limits::{CLIENT_NAME_BYTES_MAX, CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
+use crate::types::limits::{
+    CLIENT_NAME_BYTES_MAX, CLIENT_PORT_DEFAULT, CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT,
+};
 use crate::types::user::Token;
 use std::time::Duration;
 
@@ -155,6 +157,25 @@ impl Options {
     pub fn endpoints(&self) -> &[String] {
         &self.config.endpoints
     }
+}
+
+/// Parses a host and an optional port. Whether the host exists is only known when connecting.
+///
+/// # Errors
+/// The text is no address.
+pub fn parse_endpoint(text: &str) -> Result<String, String> {
+    const EXPECTED: &str = "expected HOST or HOST:PORT, with an IPv6 address in brackets";
+    let text = text.trim();
+    let has_port = text.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    let text = if has_port { text.to_owned() } else { format!("{text}:{CLIENT_PORT_DEFAULT}") };
+    let (host, port) = text.rsplit_once(':').ok_or(EXPECTED)?;
+    let is_port = port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0);
+    let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let is_host = match inside {
+        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || "[]:/@".contains(c)),
+    };
+    if is_port && is_host { Ok(text) } else { Err(EXPECTED.to_owned()) }
 }
 
 impl From<Config> for Options {

@@ -101,8 +101,8 @@ impl ErrorCode {
 
     /// The code with this number, if this version knows it.
     #[must_use]
-    pub fn from_u8(number: u8) -> Option<ErrorCode> {
-        Self::ALL.get(number as usize).copied()
+    pub const fn from_u8(number: u8) -> Option<ErrorCode> {
+        if (number as usize) < Self::ALL.len() { Some(Self::ALL[number as usize]) } else { None }
     }
 
     /// Whether the refusal promises that this copy of the request was not applied and never will be. An earlier copy
@@ -136,7 +136,7 @@ impl ErrorCode {
     /// What happened, in a few words. They do not say whether anything was applied, so they fit where several copies of
     /// a request were refused or lost.
     #[must_use]
-    pub fn cause(self) -> &'static str {
+    pub const fn cause(self) -> &'static str {
         match self {
             ErrorCode::Ok => "it was answered",
             ErrorCode::Malformed => "the request does not follow the protocol",

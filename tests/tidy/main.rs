@@ -39,6 +39,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("tests/it/clients/fork.rs", "forks, as applications do"),
     ("benches/capacity/callgrind.rs", "valgrind takes requests only as a sequence of instructions"),
     ("benches/raw.rs", "measures the bare ring that src/runtime/disk is compared with"),
+    ("tools/clients/c/src/ffi/", "exports functions to C, and reads their pointer arguments"),
     ("tools/fuzz/src/allocator.rs", "counts what decoders allocate, so that fuzzing can demand a bound"),
 ];
 

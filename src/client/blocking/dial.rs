@@ -4,6 +4,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with, sockopt};
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Instant;
 
 use super::lookup::{Lookup, Resolver, is_unknown_name, resolve};
@@ -78,10 +79,13 @@ impl Dialling {
     /// What to wait for: it is ready when the lookup or the attempt has succeeded or failed. `None` if no address is
     /// left.
     pub(super) fn event(&self) -> Option<PollFd<'_>> {
-        match &self.lookup {
-            Some(lookup) => Some(PollFd::from_borrowed_fd(lookup.file(), PollFlags::IN)),
-            None => self.stream.as_ref().map(|stream| PollFd::new(stream, PollFlags::OUT)),
-        }
+        let events = if self.is_looking_up() { PollFlags::IN } else { PollFlags::OUT };
+        self.file().map(|file| PollFd::from_borrowed_fd(file, events))
+    }
+
+    /// The file of that event.
+    pub(super) fn file(&self) -> Option<BorrowedFd<'_>> {
+        self.lookup.as_ref().map(Lookup::file).or_else(|| self.stream.as_ref().map(AsFd::as_fd))
     }
 
     /// Why the last address failed.

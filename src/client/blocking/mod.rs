@@ -37,23 +37,28 @@
 //! # Ok::<(), dkc::client::ClientError>(())
 //! ```
 //!
-//! To send many single increments, use a [`Producer`], which sends them in batches.
+//! To send many single increments, use a [`Producer`], which sends them in batches. For an event loop, see [`Polled`].
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a blocking client has sockets and deadlines")]
 
 mod connection;
+mod descriptor;
 mod dial;
 mod expiry;
 pub mod health;
 mod interactive;
 mod lookup;
+mod polled;
 mod producer;
 mod shards;
+mod sockets;
 mod survey;
 
 pub use connection::Connection;
 pub use dial::dial;
+pub use polled::Polled;
 pub use producer::{Failed, Producer, Tally};
+pub use sockets::Wakeup;
 pub use survey::{NodeReport, Survey, Surveyor, survey, survey_with};
 
 use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, OpId, SubmitError};
@@ -74,17 +79,13 @@ use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
+use descriptor::Descriptor;
 use dial::Dialling;
 use interactive::Interactive;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use sockets::Socket;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
-
-/// Reads from one socket before the others get their turn.
-const READS_MAX: usize = 16;
 
 /// A client of a cluster.
 #[derive(Debug)]
@@ -103,13 +104,8 @@ pub struct Client {
     done: VecDeque<(OpId, Result<Answer, ClientError>)>,
     deadline: Option<Micros>,
     interactive: Interactive,
-}
-
-#[derive(Debug)]
-struct Socket {
-    stream: TcpStream,
-    /// The socket took less than it was given, so it has to become writable first.
-    full: bool,
+    /// For the event loop of a [`Polled`] client, once that has asked for it.
+    descriptor: Option<Descriptor>,
 }
 
 impl Client {
@@ -134,6 +130,7 @@ impl Client {
             done: VecDeque::new(),
             deadline: None,
             interactive: Interactive::default(),
+            descriptor: None,
         }
     }
 
@@ -515,7 +512,7 @@ impl Client {
         self.resume();
         let until = if self.done.is_empty() { until } else { Some(self.called) };
         loop {
-            let is_readable = self.turn_with(files, until);
+            let is_readable = self.turn_with(files, until) == Wakeup::File;
             if is_readable || !self.done.is_empty() || until.is_some_and(|until| until <= self.called) {
                 return is_readable;
             }
@@ -554,7 +551,8 @@ impl Client {
     #[cold]
     fn begin_anew(&mut self) {
         // This closes only the child's file descriptors. To shut the connections down would end them for the parent,
-        // too.
+        // too. So would any change of the epoll set.
+        self.descriptor = None;
         self.dialling.clear();
         self.sockets.clear();
         self.core.begin_anew(process::seed());
@@ -571,152 +569,20 @@ impl Client {
         self.turn_with(&[], None);
     }
 
-    /// The same, but also stops waiting when one of `files` is readable or `until` has passed. Returns whether a file
-    /// is readable.
-    fn turn_with(&mut self, files: &[BorrowedFd<'_>], until: Option<Instant>) -> bool {
+    /// The same, but also stops waiting when one of `files` is readable or `until` has passed.
+    fn turn_with(&mut self, files: &[BorrowedFd<'_>], until: Option<Instant>) -> Wakeup {
         let done = self.done.len();
         self.take_output();
         self.send();
         // Also if a result is there already: answers that have arrived must be read before anything times out.
-        let is_readable = self.wait(self.done.len() == done, files, until);
+        let wakeup = self.wait(self.done.len() == done, files, until);
         let now = self.now();
         self.core.step(now, Event::Tick);
         self.check_callbacks();
         self.take_output();
         self.send();
         self.called = Instant::now();
-        is_readable
-    }
-
-    /// Carries out what the core asks for.
-    fn take_output(&mut self) {
-        let output = self.core.take_output();
-        self.deadline = output.deadline;
-        for (link, address) in output.dials {
-            let dialling = Dialling::new(&address, link.0 - 1, self.resolver);
-            if dialling.is_looking_up() {
-                self.core.lookup_started(self.now(), link);
-            }
-            self.dialling.insert(link, dialling);
-        }
-        for link in output.closes {
-            self.dialling.remove(&link);
-            self.sockets.remove(&link);
-        }
-        self.done.extend(output.done);
-    }
-
-    /// Sends as much as the sockets take.
-    fn send(&mut self) {
-        let now = self.now();
-        let mut broken = Vec::new();
-        for (&link, socket) in &mut self.sockets {
-            while !socket.full && !self.core.unsent(link).is_empty() {
-                match socket.stream.write(self.core.unsent(link)) {
-                    Ok(count) => self.core.step(now, Event::Sent(link, count)),
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => socket.full = true,
-                    Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                    Err(error) => {
-                        broken.push((link, error.to_string()));
-                        break;
-                    }
-                }
-            }
-        }
-        broken.into_iter().for_each(|(link, reason)| self.broken(link, reason));
-    }
-
-    /// Waits for sockets and files, or until the core's next deadline, and handles what has arrived. If `may_sleep` is
-    /// false, it does not wait. Returns whether a file is readable.
-    fn wait(&mut self, may_sleep: bool, files: &[BorrowedFd<'_>], until: Option<Instant>) -> bool {
-        let deadline = if may_sleep { self.deadline } else { Some(Micros(0)) };
-        let left = deadline.map(|at| Duration::from_micros(at.0.saturating_sub(self.now().0)));
-        let until = until.map(|until| until.saturating_duration_since(Instant::now()));
-        let left = [left, until, self.interactive.sleep_max()].into_iter().flatten().min();
-        // A timeout that the kernel cannot express is as good as none.
-        let left = left.and_then(|left| Timespec::try_from(left).ok());
-        let mut links = Vec::with_capacity(self.sockets.len() + self.dialling.len());
-        let mut fds = Vec::with_capacity(links.capacity());
-        for (link, socket) in &self.sockets {
-            links.push(*link);
-            let events = if socket.full { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
-            fds.push(PollFd::new(&socket.stream, events));
-        }
-        let mut failed = Vec::new();
-        for (link, dialling) in &self.dialling {
-            match dialling.event() {
-                Some(event) => {
-                    links.push(*link);
-                    fds.push(event);
-                }
-                None => failed.push((*link, dialling.reason(), dialling.is_misdirected())),
-            }
-        }
-        fds.extend(files.iter().map(|file| PollFd::from_borrowed_fd(*file, PollFlags::IN)));
-        if failed.is_empty() && poll(&mut fds, left.as_ref()).is_err() {
-            return false;
-        }
-        let is_readable = fds.iter().rev().take(files.len()).any(|fd| !fd.revents().is_empty());
-        let ready: Vec<(LinkId, PollFlags)> = links.into_iter().zip(fds.iter().map(PollFd::revents)).collect();
-        for (link, reason, is_misdirected) in failed {
-            if is_misdirected {
-                self.core.note_misdirection(link);
-            }
-            self.broken(link, reason);
-        }
-        for (link, flags) in ready.into_iter().filter(|(_, flags)| !flags.is_empty()) {
-            if self.dialling.contains_key(&link) {
-                self.dialled(link);
-            } else {
-                self.receive(link, flags);
-            }
-        }
-        is_readable
-    }
-
-    fn dialled(&mut self, link: LinkId) {
-        let Some(dialling) = self.dialling.get_mut(&link) else { return };
-        if dialling.is_looking_up() {
-            dialling.end_lookup();
-            self.core.lookup_ended(self.now(), link);
-        } else if let Some(stream) = dialling.take() {
-            self.dialling.remove(&link);
-            self.sockets.insert(link, Socket { stream, full: false });
-            let now = self.now();
-            self.core.step(now, Event::Connected(link));
-        }
-    }
-
-    fn receive(&mut self, link: LinkId, flags: PollFlags) {
-        let Some(socket) = self.sockets.get_mut(&link) else { return };
-        socket.full &= !flags.contains(PollFlags::OUT);
-        for _ in 0..READS_MAX {
-            let (Some(socket), space) = (self.sockets.get_mut(&link), self.core.space(link)) else { return };
-            if space.is_empty() {
-                return;
-            }
-            let offered = space.len();
-            match socket.stream.read(space) {
-                Ok(0) => return self.broken(link, "the server closed the connection".to_owned()),
-                Ok(count) => {
-                    let now = self.now();
-                    self.core.step(now, Event::Received(link, count));
-                    self.take_output();
-                    if count < offered {
-                        return;
-                    }
-                }
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return,
-                Err(error) => return self.broken(link, error.to_string()),
-            }
-        }
-    }
-
-    fn broken(&mut self, link: LinkId, reason: String) {
-        self.sockets.remove(&link);
-        self.dialling.remove(&link);
-        let now = self.now();
-        self.core.step(now, Event::Disconnected(link, reason));
+        wakeup
     }
 }
 

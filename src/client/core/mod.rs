@@ -518,26 +518,21 @@ impl Client {
 
     /// Ends every operation now, because the caller no longer wants to wait. The errors say what that means.
     pub fn cancel_all(&mut self) {
-        let all: Vec<(OpId, &str)> =
-            self.operations.iter().map(|(id, pending)| (*id, pending.cancellation())).collect();
-        for (id, cancellation) in all {
-            self.give_up(id);
-            match self.output.done.last_mut().filter(|(done, _)| *done == id) {
-                Some((
-                    _,
-                    Err(
-                        ClientError::Unreachable { reason }
-                        | ClientError::Unknown { reason, .. }
-                        | ClientError::InDoubt { reason, .. },
-                    ),
-                )) => {
-                    cancellation.clone_into(reason);
-                }
-                Some((_, Err(ClientError::Refused { text, .. }))) => {
-                    text.insert_str(0, "cancelled; the last answer was: ");
-                }
-                _ => {}
-            }
+        let all: Vec<OpId> = self.operations.keys().copied().collect();
+        all.into_iter().for_each(|id| self.cancel(id));
+    }
+
+    /// The same for one operation. Does nothing if it has ended.
+    pub fn cancel(&mut self, id: OpId) {
+        let Some(cancellation) = self.operations.get(&id).map(Pending::cancellation) else { return };
+        self.give_up(id);
+        let Some((_, Err(error))) = self.output.done.last_mut().filter(|(done, _)| *done == id) else { return };
+        match error {
+            ClientError::Unreachable { reason }
+            | ClientError::Unknown { reason, .. }
+            | ClientError::InDoubt { reason, .. } => cancellation.clone_into(reason),
+            ClientError::Refused { text, .. } => text.insert_str(0, "cancelled; the last answer was: "),
+            _ => {}
         }
     }
 
@@ -620,7 +615,13 @@ impl Client {
     /// Position in the shard map of the shard that owns a key; 0 until the client has the map.
     #[must_use]
     pub fn shard_of(&self, key: &[u8]) -> usize {
-        self.links.shard_of(self.scope.namespace, key).unwrap_or(0)
+        self.shard_in(self.scope, key)
+    }
+
+    /// The same in any namespace.
+    #[must_use]
+    pub fn shard_in(&self, scope: Scope, key: &[u8]) -> usize {
+        self.links.shard_of(scope.namespace, key).unwrap_or(0)
     }
 
     /// The cluster's shards. Empty until the client has connected to a server.

@@ -22,8 +22,8 @@
  * they end with an error and without a request id. The child must call dkc_fd() again, and must not close the client's
  * descriptors itself. If another thread was inside a call during the fork, the child must neither use nor close that client.
  *
- * Internal errors. A bug in the library does not end the process. Requests in flight end with DKC_UNKNOWN, and the client
- * refuses all further ones with DKC_FAILED. Only a failed memory allocation aborts.
+ * Internal errors. A bug in the library does not end the process. Writes in flight end with DKC_UNKNOWN, and the client
+ * refuses all further requests with DKC_FAILED. Only a failed memory allocation aborts.
  *
  * Compatibility. Within libdkc.so.0, functions and constants are only added, and structs grow only at their end. Zero a
  * struct, and set `size` to its sizeof; zero is the default of every other field. A library that is older than the header
@@ -75,7 +75,7 @@ enum {
 enum {
     DKC_MINIMUM = 1,   /* `minimum` is set. */
     DKC_MAXIMUM = 2,   /* `maximum` is set. */
-    DKC_SATURATE = 4,  /* dkc_increment(): cap a count at its bounds instead of refusing it. Not with a TTL. */
+    DKC_SATURATE = 4,  /* dkc_increment(): cap a count at the request's bounds instead of refusing it. Not with a TTL. */
     DKC_NO_COUNTS = 8, /* dkc_increment(): `counts` is not needed, and may be NULL. This saves time and bytes. */
     DKC_LOCAL = 16     /* dkc_get(), dkc_top(): read from any replica. Counts may be stale; see `age_us`. */
 };

@@ -1,0 +1,235 @@
+//! A client that its caller drives one step at a time, for event loops and for bindings to other languages.
+
+use super::descriptor::Descriptor;
+use super::{Client, Wakeup};
+use crate::client::core::{Answer, Op, OpId, SubmitError};
+use crate::client::{ClientError, Options, Scope, TIMEOUT_MAX};
+use crate::types::ids::Micros;
+use rustix::event::epoll::EventFlags;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+/// How late a caller may be before the client's clock stops. Servers must not be blamed for a busy caller. But some time
+/// has to pass, or a caller that polls now and then would never see a retry or a timeout.
+const LATE_MAX: Duration = Duration::from_millis(250);
+
+/// A client that waits only in [`turn`](Polled::turn), and has one descriptor for any event loop.
+///
+/// Each round of calls begins with [`resume`](Polled::resume) and ends with [`suspend`](Polled::suspend). Unlike with
+/// [`Client`], the time between rounds counts towards timeouts, unless the caller is late.
+#[derive(Debug)]
+pub struct Polled(Client);
+
+impl Polled {
+    /// Creates a client. It connects when it is first used.
+    #[must_use]
+    pub fn new(options: &Options) -> Polled {
+        Polled(Client::with_options(options))
+    }
+
+    /// Begins a round of calls. Returns true if the process was forked since the last one: the client has then dropped its
+    /// connections and its descriptor, and has ended all operations.
+    pub fn resume(&mut self) -> bool {
+        let is_forked = !self.0.process.is_current();
+        if is_forked {
+            self.0.begin_anew();
+        }
+        let now = Instant::now();
+        let expected = self.0.descriptor.as_ref().and_then(|_| self.next_timer()).unwrap_or(self.0.called);
+        let pause = now.saturating_duration_since(expected.max(self.0.called) + LATE_MAX);
+        if !pause.is_zero() && self.0.core.in_flight() > 0 {
+            self.0.origin += pause;
+            self.0.core.note_pause(pause.as_micros() as u64);
+        }
+        self.0.called = now;
+        is_forked
+    }
+
+    /// The deadline of an operation that begins in this round. Without a timeout, that of the client applies.
+    #[must_use]
+    pub fn deadline(&self, timeout: Option<Duration>) -> Micros {
+        self.0.now().plus(timeout.unwrap_or(self.0.timeout()).min(TIMEOUT_MAX).as_micros() as u64)
+    }
+
+    /// Starts an operation, and sends what can be sent.
+    ///
+    /// # Errors
+    /// Too much is in flight, or the operation is invalid. It was not sent.
+    pub fn submit(&mut self, op: Op, scope: Scope, deadline: Micros) -> Result<OpId, SubmitError> {
+        let client = &mut self.0;
+        client.core.select(scope);
+        // Even the shortest timeout gives a result, and not an error here.
+        let now = client.now();
+        let id = client.core.submit(now, op, deadline.max(now.plus(1)))?;
+        client.take_output();
+        client.send();
+        Ok(id)
+    }
+
+    /// Ends an operation now. Its result says whether it may have been applied.
+    pub fn cancel(&mut self, id: OpId) {
+        self.0.core.cancel(id);
+        self.0.take_output();
+    }
+
+    /// Waits for an event, a timer of the client, or `until`. Then does all I/O that is possible.
+    pub fn turn(&mut self, until: Option<Instant>) -> Wakeup {
+        self.0.turn_with(&[], until)
+    }
+
+    /// The next result, if there is one.
+    pub fn try_done(&mut self) -> Option<(OpId, Result<Answer, ClientError>)> {
+        self.0.try_done()
+    }
+
+    /// Position in the shard map of the shard that owns a key; 0 until the client has the map.
+    #[must_use]
+    pub fn shard_of(&self, scope: Scope, key: &[u8]) -> usize {
+        self.0.core.shard_in(scope, key)
+    }
+
+    /// A descriptor that is readable between rounds when the client needs a [`turn`](Polled::turn). The first call creates
+    /// it. An edge-triggered poller gets a new event only after a turn that has returned [`Wakeup::Timeout`].
+    ///
+    /// # Errors
+    /// The process has too many open files.
+    pub fn descriptor(&mut self) -> io::Result<BorrowedFd<'_>> {
+        let descriptor = self.0.descriptor.take().map_or_else(Descriptor::new, Ok)?;
+        Ok(self.0.descriptor.insert(descriptor).file())
+    }
+
+    /// Whether the descriptor was created.
+    #[must_use]
+    pub fn has_descriptor(&self) -> bool {
+        self.0.descriptor.is_some()
+    }
+
+    /// Ends a round of calls, and updates the descriptor. With `wake`, that becomes readable at once.
+    pub fn suspend(&mut self, wake: bool) {
+        if !self.has_descriptor() {
+            return;
+        }
+        self.0.take_output();
+        let is_due = !self.watch_links() || wake || !self.0.done.is_empty();
+        let now = Instant::now();
+        let deadline = if is_due { Some(now) } else { self.next_timer() };
+        if let Some(descriptor) = &mut self.0.descriptor {
+            descriptor.wake_by(now, deadline);
+        }
+    }
+
+    /// Drops all connections and operations, without results. The descriptor stays. This is for a client whose state
+    /// cannot be trusted, after a panic.
+    pub fn reset(&mut self) {
+        let client = &mut self.0;
+        while let Some(&link) = client.sockets.keys().chain(client.dialling.keys()).next() {
+            client.close_link(link);
+        }
+        client.core = crate::client::core::Client::with_options(client.options().clone(), super::process::seed());
+        client.done.clear();
+    }
+
+    fn next_timer(&self) -> Option<Instant> {
+        self.0.origin.checked_add(Duration::from_micros(self.0.deadline?.0))
+    }
+
+    /// Puts all links into the epoll set. Returns false if one of them has work to do that no event would announce.
+    fn watch_links(&mut self) -> bool {
+        let Client { descriptor: Some(descriptor), sockets, dialling, core, .. } = &mut self.0 else { return true };
+        let connected = sockets.iter().map(|(link, socket)| {
+            let has_unsent = socket.full || !core.unsent(*link).is_empty();
+            let events = if has_unsent { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
+            (*link, Some(socket.stream.as_fd()), events)
+        });
+        let connecting = dialling.iter().map(|(link, dialling)| {
+            (*link, dialling.file(), if dialling.is_looking_up() { EventFlags::IN } else { EventFlags::OUT })
+        });
+        let (mut is_complete, mut failed) = (true, Vec::new());
+        for (link, file, events) in connected.chain(connecting) {
+            match file.map(|file| descriptor.watch(link, file, events)) {
+                Some(Ok(())) => {}
+                Some(Err(error)) => failed.push((link, format!("cannot add the socket to an epoll set: {error}"))),
+                None => is_complete = false,
+            }
+        }
+        is_complete &= failed.is_empty();
+        failed.into_iter().for_each(|(link, reason)| self.0.broken(link, reason));
+        is_complete
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::core::Delivery;
+    use crate::client::single;
+    use crate::sim::host::Server;
+    use crate::types::update::Update;
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn submit_one(client: &mut Polled) -> OpId {
+        let batch = single(Update::Add, b"a", 1).expect("it fits");
+        let op = Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce };
+        client.submit(op, Scope::default(), client.deadline(Some(TIMEOUT))).expect("there is room")
+    }
+
+    fn is_readable(client: &mut Polled, within: Duration) -> bool {
+        let file = PollFd::from_borrowed_fd(client.descriptor().expect("created"), PollFlags::IN);
+        poll(&mut [file], Timespec::try_from(within).ok().as_ref()) == Ok(1)
+    }
+
+    /// Turns only when the descriptor is readable.
+    fn run_event_loop(client: &mut Polled) -> Result<i64, ClientError> {
+        loop {
+            if let Some((_, result)) = client.try_done() {
+                return Ok(result?.into_increments()?.values[0]);
+            }
+            client.suspend(false);
+            assert!(is_readable(client, TIMEOUT));
+            client.resume();
+            client.turn(Some(Instant::now()));
+        }
+    }
+
+    #[test]
+    fn the_descriptor_announces_lookups_replies_and_broken_connections() {
+        let server = Server::start_breaking(5);
+        let mut client = Polled::new(&Options::new(&[server.endpoint().replace("127.0.0.1", "localhost")]));
+        client.descriptor().expect("created");
+        for count in 1..=12 {
+            submit_one(&mut client);
+            assert_eq!(run_event_loop(&mut client), Ok(count));
+        }
+    }
+
+    #[test]
+    fn a_closed_socket_leaves_the_set_although_another_process_has_a_duplicate() {
+        let server = Server::start();
+        let mut client = Polled::new(&Options::new(&[server.endpoint()]));
+        client.descriptor().expect("created");
+        submit_one(&mut client);
+        assert_eq!(run_event_loop(&mut client), Ok(1));
+        let duplicates: Vec<_> = client.0.sockets.values().map(|socket| socket.stream.try_clone()).collect();
+        client.reset();
+        for duplicate in duplicates.iter().flatten() {
+            duplicate.shutdown(std::net::Shutdown::Both).expect("connected");
+        }
+        client.0.descriptor.as_mut().expect("it stays").wake_by(Instant::now() + 2 * TIMEOUT, None);
+        assert!(!duplicates.is_empty() && !is_readable(&mut client, Duration::ZERO));
+    }
+
+    #[test]
+    fn a_late_caller_makes_nothing_time_out() {
+        let server = Server::start();
+        let mut client = Polled::new(&Options::new(&[server.endpoint()]));
+        client.descriptor().expect("created");
+        submit_one(&mut client);
+        client.suspend(false);
+        client.0.origin -= 2 * TIMEOUT;
+        client.0.called -= 2 * TIMEOUT;
+        assert_eq!(run_event_loop(&mut client), Ok(1));
+    }
+}

@@ -1,0 +1,125 @@
+//! The structs and constants of `include/dkc.h`, where each one is documented. `ffi::abi_tests` compares the two.
+
+use std::ffi::c_char;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(i32)]
+pub(crate) enum Status {
+    #[default]
+    Ok = 0,
+    Failed = 1,
+    Usage = 2,
+    Unreachable = 3,
+    Refused = 4,
+    Unknown = 5,
+    Full = 6,
+    Partial = 7,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u32)]
+pub(crate) enum Fate {
+    Applied = 1,
+    NotApplied = 2,
+    PartlyApplied = 3,
+    Forgotten = 4,
+}
+
+pub(crate) const MINIMUM: u32 = 1;
+pub(crate) const MAXIMUM: u32 = 2;
+pub(crate) const SATURATE: u32 = 4;
+pub(crate) const NO_COUNTS: u32 = 8;
+pub(crate) const LOCAL: u32 = 16;
+
+pub(crate) const KEY_OVERHEAD_BYTES: usize = 12;
+pub(crate) const TTL_KEY_OVERHEAD_BYTES: usize = 256;
+
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct DkcOptions {
+    pub(crate) size: u32,
+    pub(crate) requests_max: u32,
+    pub(crate) endpoints: *const c_char,
+    pub(crate) name: *const c_char,
+    pub(crate) credentials: *const c_char,
+    pub(crate) credentials_text: *const c_char,
+    pub(crate) token: *const c_char,
+    pub(crate) timeout_us: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct DkcBatch {
+    pub(crate) size: u32,
+    pub(crate) count: u32,
+    pub(crate) keys: *const std::ffi::c_void,
+    pub(crate) ends: *const u32,
+    pub(crate) deltas: *const i64,
+}
+
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct DkcRequest {
+    pub(crate) size: u32,
+    pub(crate) flags: u32,
+    pub(crate) namespace_name: *const c_char,
+    pub(crate) at: u64,
+    pub(crate) minimum: i64,
+    pub(crate) maximum: i64,
+    pub(crate) ttl_ms: u64,
+    pub(crate) last_seconds: u64,
+    pub(crate) timeout_us: u64,
+}
+
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub(crate) struct DkcResult {
+    pub(crate) size: u32,
+    pub(crate) status: Status,
+    pub(crate) tag: u64,
+    pub(crate) code: u32,
+    pub(crate) count: u32,
+    pub(crate) counts: *const i64,
+    pub(crate) codes: *const u8,
+    pub(crate) ttls_ms: *const u64,
+    pub(crate) added: *const i64,
+    pub(crate) keys: *const u8,
+    pub(crate) ends: *const u32,
+    pub(crate) errors: *const u64,
+    pub(crate) age_us: u64,
+    pub(crate) since: u64,
+    pub(crate) resets_at: u64,
+    pub(crate) fate: u32,
+    pub(crate) refused: u32,
+    pub(crate) text: *const c_char,
+    pub(crate) request_id: *const c_char,
+    pub(crate) minimum: i64,
+    pub(crate) maximum: i64,
+}
+
+impl DkcResult {
+    /// A result without content.
+    pub(crate) const EMPTY: DkcResult = DkcResult {
+        size: size_of::<DkcResult>() as u32,
+        status: Status::Ok,
+        tag: 0,
+        code: 0,
+        count: 0,
+        counts: std::ptr::null(),
+        codes: std::ptr::null(),
+        ttls_ms: std::ptr::null(),
+        added: std::ptr::null(),
+        keys: std::ptr::null(),
+        ends: std::ptr::null(),
+        errors: std::ptr::null(),
+        age_us: 0,
+        since: 0,
+        resets_at: 0,
+        fate: 0,
+        refused: 0,
+        text: c"".as_ptr(),
+        request_id: std::ptr::null(),
+        minimum: i64::MIN,
+        maximum: i64::MAX,
+    };
+}

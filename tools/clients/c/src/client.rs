@@ -1,0 +1,360 @@
+//! The state behind a `dkc_client`: requests in flight, results that were not taken, and the ids of namespaces.
+//!
+//! ```text
+//! submit ─► looks up its namespace, unless the id is cached ─► in flight ─► ready ─► take_result
+//! ```
+//!
+//! Each accepted request is in `in_flight` or in `ready` until its result is taken, also after a fork or a panic.
+
+use crate::abi::{DkcResult, Status};
+use crate::outcome::{Failure, Kind, Outcome};
+use crate::request::Request;
+use dkc::client::blocking::{Polled, Wakeup};
+use dkc::client::core::{Answer, Op, OpId, SubmitError};
+use dkc::client::{ClientError, Namespace, Options, Scope};
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::{Micros, NamespaceId, UnixSeconds};
+use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
+use dkc::wire::client::NamespacesRequest;
+use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::{AsRawFd, RawFd};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+/// Turns after its timeout in which `wait` goes on while connections have events. A server cannot keep it longer.
+const LATE_TURNS_MAX: usize = 16;
+
+const FORKED: &str = "the process was forked while the request was in flight: only the parent gets its result";
+
+pub(crate) struct Client {
+    polled: Polled,
+    requests_max: usize,
+    in_flight: BTreeMap<OpId, Pending>,
+    /// The bytes of the requests in flight.
+    bytes: usize,
+    ready: VecDeque<(u64, Outcome)>,
+    /// The result that `call` waits for.
+    awaited: Option<Outcome>,
+    namespaces: BTreeMap<String, NamespaceId>,
+    /// Why the client refuses all requests: its options were invalid, or it has panicked.
+    broken: Option<String>,
+    /// Whether the descriptor has to be readable after this call.
+    wake: bool,
+    result: Exposed,
+    error: Exposed,
+}
+
+/// A request in flight.
+struct Pending {
+    /// `None` for the request of `call`.
+    tag: Option<u64>,
+    kind: Kind,
+    bytes: usize,
+    namespace: NamespaceId,
+    /// Set while the operation in flight is the lookup of the namespace.
+    deferred: Option<Box<Deferred>>,
+}
+
+/// An operation that waits for the id of its namespace.
+struct Deferred {
+    op: Op,
+    namespace: String,
+    at: Option<UnixSeconds>,
+    deadline: Micros,
+}
+
+/// A result that C may be reading.
+struct Exposed {
+    view: DkcResult,
+    _owner: Outcome,
+}
+
+impl Exposed {
+    fn new(tag: u64, outcome: Outcome) -> Exposed {
+        Exposed { view: outcome.view(tag), _owner: outcome }
+    }
+}
+
+impl Client {
+    pub(crate) fn new(options: &Options, requests_max: Option<usize>) -> Client {
+        Client {
+            polled: Polled::new(options),
+            requests_max: requests_max.unwrap_or(CLIENT_REQUESTS_DEFAULT),
+            in_flight: BTreeMap::new(),
+            bytes: 0,
+            ready: VecDeque::new(),
+            awaited: None,
+            namespaces: BTreeMap::new(),
+            broken: None,
+            wake: false,
+            result: Exposed::new(0, Outcome::default()),
+            error: Exposed::new(0, Outcome::default()),
+        }
+    }
+
+    /// A client that could not be opened. It only reports why.
+    pub(crate) fn unopened(failure: Failure) -> Client {
+        let mut client = Client::new(&Options::new(&[]), None);
+        client.broken = Some("the client could not be opened".to_owned());
+        client.report(failure.into());
+        client
+    }
+
+    /// Runs the body of an exported function. Before it, notices a fork; after it, updates the descriptor. A panic breaks
+    /// the client, and the result is `None`.
+    pub(crate) fn enter<T>(&mut self, body: impl FnOnce(&mut Client) -> T) -> Option<T> {
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            if self.polled.resume() {
+                self.end_all(FORKED, Status::Unreachable);
+            }
+            let value = body(self);
+            self.polled.suspend(std::mem::take(&mut self.wake));
+            value
+        }));
+        result.map_err(|panic| self.break_down(&describe_panic(panic.as_ref()))).ok()
+    }
+
+    #[cold]
+    fn break_down(&mut self, text: &str) {
+        self.broken = Some(text.to_owned());
+        // If this panics too, there is nothing left to try.
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            self.end_all(text, Status::Failed);
+            let outcome = self.awaited.take().unwrap_or_else(|| Failure::new(Status::Failed, text).into());
+            self.report(outcome);
+            self.polled.reset();
+            self.polled.suspend(true);
+        }));
+    }
+
+    /// Ends all requests in flight without a reply. Writes are unknown, and the others get `status`.
+    #[cold]
+    fn end_all(&mut self, text: &str, status: Status) {
+        for pending in std::mem::take(&mut self.in_flight).into_values() {
+            let status = if matches!(pending.kind, Kind::Read) { status } else { Status::Unknown };
+            self.deliver(pending.tag, Failure::new(status, text).into());
+        }
+        (self.bytes, self.wake) = (0, true);
+    }
+
+    /// Keeps the details of a failed call for `dkc_error`.
+    pub(crate) fn report(&mut self, outcome: Outcome) {
+        self.error = Exposed::new(0, outcome);
+    }
+
+    pub(crate) fn error(&self) -> &DkcResult {
+        &self.error.view
+    }
+
+    pub(crate) fn pending(&self) -> usize {
+        self.in_flight.len() + self.ready.len()
+    }
+
+    pub(crate) fn shard_of(&self, namespace: Option<&str>, key: &[u8]) -> usize {
+        self.namespace_id(namespace).map_or(0, |namespace| self.polled.shard_of(Scope { namespace, at: None }, key))
+    }
+
+    pub(crate) fn descriptor(&mut self) -> Result<RawFd, Failure> {
+        self.wake |= !self.polled.has_descriptor() && !self.ready.is_empty();
+        let failed = |error| Failure::new(Status::Failed, format!("cannot create the client's descriptor: {error}"));
+        self.polled.descriptor().map(|file| file.as_raw_fd()).map_err(failed)
+    }
+
+    /// Accepts a request, unless too many are pending.
+    pub(crate) fn submit(&mut self, request: Request<'_>, tag: u64) -> Result<(), Failure> {
+        if self.pending() >= self.requests_max || self.bytes + request.bytes > CLIENT_REQUEST_BYTES_DEFAULT {
+            return Err(Failure::new(Status::Full, "too many requests are pending; take a result first"));
+        }
+        self.start(request, Some(tag))
+    }
+
+    /// Runs a request, and waits for its result. It needs no room, because the caller cannot take results meanwhile.
+    pub(crate) fn call(&mut self, request: Request<'_>) -> Result<Outcome, Failure> {
+        self.start(request, None)?;
+        loop {
+            self.collect();
+            if let Some(outcome) = self.awaited.take() {
+                self.wake |= !self.ready.is_empty();
+                return Ok(outcome);
+            }
+            self.polled.turn(None);
+        }
+    }
+
+    /// Takes the oldest result that is ready. This cannot panic.
+    pub(crate) fn take_result(&mut self) -> Option<&DkcResult> {
+        let (tag, outcome) = self.ready.pop_front()?;
+        self.result = Exposed::new(tag, outcome);
+        Some(&self.result.view)
+    }
+
+    /// Waits until a result is ready, the timeout has passed, or a signal handler has run.
+    pub(crate) fn wait(&mut self, timeout: Option<Duration>) {
+        let timeout = match (self.in_flight.is_empty(), self.polled.has_descriptor()) {
+            (false, _) => timeout,
+            // The connections of an idle client have events too, and its descriptor must not stay readable.
+            (true, true) => Some(Duration::ZERO),
+            (true, false) => return,
+        };
+        let until = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let mut late_turns = 0;
+        self.collect();
+        while self.ready.is_empty() {
+            let wakeup = self.polled.turn(until);
+            self.collect();
+            let is_late = until.is_some_and(|until| until <= Instant::now());
+            late_turns += usize::from(is_late);
+            if is_late && wakeup == Wakeup::Timeout {
+                return;
+            }
+            if wakeup == Wakeup::Signal || late_turns == LATE_TURNS_MAX {
+                // Events may be left, and an edge-triggered poller would not report them again.
+                self.wake = true;
+                return;
+            }
+        }
+    }
+
+    /// Ends the requests with this tag, and returns how many there were.
+    pub(crate) fn cancel(&mut self, tag: u64) -> usize {
+        // A lookup that has ended starts another operation, which is the one to cancel.
+        self.collect();
+        let tagged = self.in_flight.iter().filter(|(_, pending)| pending.tag == Some(tag));
+        let ids: Vec<OpId> = tagged.map(|(id, _)| *id).collect();
+        ids.iter().for_each(|id| self.polled.cancel(*id));
+        self.collect();
+        self.wake |= !self.ready.is_empty();
+        ids.len()
+    }
+
+    fn namespace_id(&self, name: Option<&str>) -> Option<NamespaceId> {
+        name.map_or(Some(NamespaceId::DEFAULT), |name| self.namespaces.get(name).copied())
+    }
+
+    fn start(&mut self, request: Request<'_>, tag: Option<u64>) -> Result<(), Failure> {
+        if let Some(text) = &self.broken {
+            return Err(Failure::new(Status::Failed, text.as_str()));
+        }
+        let Request { op, kind, namespace: name, at, timeout, bytes } = request;
+        let deadline = self.polled.deadline(timeout);
+        let (op, scope, deferred) = match self.namespace_id(name) {
+            Some(namespace) => (op, Scope { namespace, at }, None),
+            None => {
+                let deferred = Deferred { op, namespace: name.unwrap_or_default().to_owned(), at, deadline };
+                (Op::Namespaces(NamespacesRequest::List), Scope::default(), Some(Box::new(deferred)))
+            }
+        };
+        let id = self.send(op, scope, deadline)?;
+        self.bytes += bytes;
+        self.in_flight.insert(id, Pending { tag, kind, bytes, namespace: scope.namespace, deferred });
+        Ok(())
+    }
+
+    fn send(&mut self, op: Op, scope: Scope, deadline: Micros) -> Result<OpId, Failure> {
+        self.polled.submit(op, scope, deadline).map_err(|error| match error {
+            SubmitError::Refused(error) => error.into(),
+            SubmitError::Full(_) => unreachable!("the options set no limit"),
+        })
+    }
+
+    /// Handles the operations that have ended.
+    fn collect(&mut self) {
+        while let Some((id, result)) = self.polled.try_done() {
+            // Unknown after a fork. A request stays in the map until it has an outcome, so that a panic cannot lose it.
+            let Some(pending) = self.in_flight.get_mut(&id) else { continue };
+            let outcome = match pending.deferred.take() {
+                None => Outcome::new(&pending.kind, result),
+                Some(deferred) => match self.send_deferred(*deferred, result) {
+                    Ok((next, namespace)) => {
+                        let pending = self.in_flight.remove(&id).expect("it was found");
+                        self.in_flight.insert(next, Pending { namespace, ..pending });
+                        continue;
+                    }
+                    Err(failure) => failure.into(),
+                },
+            };
+            let Pending { tag, bytes, namespace, kind, .. } = self.in_flight.remove(&id).expect("it was found");
+            self.bytes -= bytes;
+            if outcome.code == ErrorCode::NoNamespace as u8 {
+                self.namespaces.retain(|_, cached| *cached != namespace);
+            }
+            if matches!(kind, Kind::Creating) {
+                // It may replace a dropped one of the same name.
+                self.namespaces.clear();
+            }
+            self.deliver(tag, outcome);
+        }
+    }
+
+    /// Sends an operation whose lookup has ended.
+    fn send_deferred(
+        &mut self,
+        Deferred { op, namespace: name, at, deadline }: Deferred,
+        lookup: Result<Answer, ClientError>,
+    ) -> Result<(OpId, NamespaceId), Failure> {
+        let all = if let Answer::Namespaces(all) = lookup? { all } else { Vec::new() };
+        let Some(&Namespace { id: namespace, .. }) = all.iter().find(|namespace| namespace.name == name) else {
+            return Err(Failure::refused(ErrorCode::NoNamespace, format!("there is no namespace {name:?}")));
+        };
+        self.namespaces.insert(name, namespace);
+        Ok((self.send(op, Scope { namespace, at }, deadline)?, namespace))
+    }
+
+    fn deliver(&mut self, tag: Option<u64>, outcome: Outcome) {
+        match tag {
+            Some(tag) => self.ready.push_back((tag, outcome)),
+            None => self.awaited = Some(outcome),
+        }
+    }
+}
+
+/// The message for a caught panic.
+pub(crate) fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
+    let message = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    format!("internal error of libdkc; open a new client, and report this: {}", message.unwrap_or("a panic"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::{Columns, Parameters};
+    use dkc::sim::host::Server;
+
+    const KEY: Columns<'_> = Columns { keys: b"a", ends: &[1], deltas: None };
+
+    fn submit(client: &mut Client, request: Result<Request<'_>, Failure>, tag: u64) -> Status {
+        let result = client.enter(|client| client.submit(request?, tag)).expect("no panic");
+        result.map_or_else(|failure| failure.status, |()| Status::Ok)
+    }
+
+    fn next(client: &mut Client) -> Option<(u64, Status)> {
+        client.enter(|client| client.wait(None)).expect("no panic");
+        client.take_result().map(|result| (result.tag, result.status))
+    }
+
+    #[test]
+    fn a_panic_ends_each_request_once_and_the_client_for_good() {
+        let server = Server::start();
+        let mut client = Client::new(&Options::new(&[server.endpoint()]), None);
+        assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 1), Status::Ok);
+        assert_eq!(submit(&mut client, Parameters::default().get(&KEY), 2), Status::Ok);
+        assert_eq!(client.enter(|_| panic!("a bug")), None::<()>);
+        assert_eq!(client.error().status, Status::Failed);
+        let results = [(); 3].map(|()| next(&mut client));
+        assert_eq!(results, [Some((1, Status::Unknown)), Some((2, Status::Failed)), None]);
+        assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 3), Status::Failed);
+    }
+
+    #[test]
+    fn the_bytes_of_pending_requests_are_limited_also_during_lookups() {
+        let server = Server::start();
+        let mut client = Client::new(&Options::new(&[server.endpoint()]), None);
+        let large = || {
+            let request = Parameters { namespace: Some("missing"), ..Parameters::default() }.get(&KEY)?;
+            Ok(Request { bytes: CLIENT_REQUEST_BYTES_DEFAULT / 2, ..request })
+        };
+        assert_eq!([1, 2, 3].map(|tag| submit(&mut client, large(), tag)), [Status::Ok, Status::Ok, Status::Full]);
+        assert_eq!(next(&mut client).map(|(_, status)| status), Some(Status::Refused));
+        assert_eq!(submit(&mut client, large(), 3), Status::Ok);
+    }
+}

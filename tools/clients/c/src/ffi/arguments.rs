@@ -1,0 +1,141 @@
+//! Reads the structs and strings that C passes by pointer.
+//!
+//! Each function needs what the header demands of its caller: a pointer is NULL, or valid for its type and length during
+//! the call.
+
+use crate::abi::{DkcBatch, DkcOptions, DkcRequest};
+use crate::options::Settings;
+use crate::outcome::Failure;
+use crate::request::{Columns, Parameters};
+use dkc::types::ids::UnixSeconds;
+use dkc::types::limits::BATCH_KEYS_MAX;
+use std::ffi::{CStr, OsStr, c_char};
+use std::mem::offset_of;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+/// A larger `size` is taken for uninitialized memory.
+const STRUCT_BYTES_MAX: usize = 1_024;
+
+/// A struct of the header that begins with its size, and has only integers and pointers.
+trait Versioned: Copy + Default {
+    const NAME: &str;
+    /// The size of its first version. Fields that were added later are zero if the caller does not have them.
+    const FIRST_SIZE: usize;
+}
+
+impl Versioned for DkcOptions {
+    const NAME: &str = "dkc_options";
+    const FIRST_SIZE: usize = offset_of!(DkcOptions, timeout_us) + size_of::<u64>();
+}
+
+impl Versioned for DkcBatch {
+    const NAME: &str = "dkc_batch";
+    const FIRST_SIZE: usize = offset_of!(DkcBatch, deltas) + size_of::<*const i64>();
+}
+
+impl Versioned for DkcRequest {
+    const NAME: &str = "dkc_request";
+    const FIRST_SIZE: usize = offset_of!(DkcRequest, timeout_us) + size_of::<u64>();
+}
+
+/// Copies a struct of any version. NULL gives a zeroed one.
+unsafe fn read_struct<T: Versioned>(pointer: *const T) -> Result<T, Failure> {
+    let mut value = T::default();
+    if pointer.is_null() {
+        return Ok(value);
+    }
+    // SAFETY: every version of the struct begins with its size.
+    let size = unsafe { pointer.cast::<u32>().read() } as usize;
+    if !(T::FIRST_SIZE..=STRUCT_BYTES_MAX).contains(&size) {
+        return Err(Failure::usage(format!("`size` is {size}; set it to sizeof({})", T::NAME)));
+    }
+    let (source, known) = (pointer.cast::<u8>(), size.min(size_of::<T>()));
+    // SAFETY: the caller's struct has `size` bytes.
+    if unsafe { slice(source.add(known), size - known) }.iter().any(|byte| *byte != 0) {
+        return Err(Failure::usage(format!("{} has a field that this version of libdkc does not know", T::NAME)));
+    }
+    // SAFETY: both structs have at least `known` bytes, and any bytes are valid integers and pointers.
+    unsafe { source.copy_to_nonoverlapping((&raw mut value).cast(), known) };
+    Ok(value)
+}
+
+/// The values at a pointer; none if it is NULL.
+pub(super) unsafe fn slice<'a, T>(pointer: *const T, length: usize) -> &'a [T] {
+    // SAFETY: the caller passes `length` values.
+    if pointer.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(pointer, length) } }
+}
+
+/// The bytes of a string; `None` if it is NULL or empty.
+unsafe fn bytes<'a>(pointer: *const c_char) -> Option<&'a [u8]> {
+    // SAFETY: the caller's string ends with a zero byte.
+    (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) }.to_bytes()).filter(|bytes| !bytes.is_empty())
+}
+
+/// A string that has to be UTF-8.
+pub(super) unsafe fn text<'a>(pointer: *const c_char, name: &str) -> Result<Option<&'a str>, Failure> {
+    // SAFETY: the caller passes a string.
+    let bytes = unsafe { bytes(pointer) };
+    bytes.map(str::from_utf8).transpose().map_err(|_| Failure::usage(format!("`{name}` is not UTF-8")))
+}
+
+fn positive(number: u64) -> Option<u64> {
+    (number > 0).then_some(number)
+}
+
+pub(super) unsafe fn settings<'a>(options: *const DkcOptions) -> Result<Settings<'a>, Failure> {
+    // SAFETY: the caller passes the struct, and the strings in it.
+    unsafe {
+        let options = read_struct(options)?;
+        Ok(Settings {
+            requests_max: positive(options.requests_max.into()).map(|requests| requests as usize),
+            endpoints: text(options.endpoints, "endpoints")?,
+            name: text(options.name, "name")?,
+            credentials: bytes(options.credentials).map(|path| Path::new(OsStr::from_bytes(path))),
+            credentials_text: text(options.credentials_text, "credentials_text")?,
+            token: text(options.token, "token")?,
+            timeout: positive(options.timeout_us).map(Duration::from_micros),
+        })
+    }
+}
+
+pub(super) unsafe fn parameters<'a>(request: *const DkcRequest) -> Result<Parameters<'a>, Failure> {
+    // SAFETY: the caller passes the struct.
+    let request = unsafe { read_struct(request) }?;
+    Ok(Parameters {
+        flags: request.flags,
+        // SAFETY: the caller passes the string in it.
+        namespace: unsafe { text(request.namespace_name, "namespace_name") }?,
+        at: positive(request.at).map(UnixSeconds),
+        minimum: request.minimum,
+        maximum: request.maximum,
+        ttl: positive(request.ttl_ms).map(Duration::from_millis),
+        last_seconds: positive(request.last_seconds),
+        timeout: positive(request.timeout_us).map(Duration::from_micros),
+    })
+}
+
+/// The columns of a batch. The deltas are read only if `has_deltas`.
+pub(super) unsafe fn columns<'a>(batch: *const DkcBatch, has_deltas: bool) -> Result<Columns<'a>, Failure> {
+    // SAFETY: the caller passes the struct.
+    let batch = unsafe { read_struct(batch) }?;
+    let count = batch.count as usize;
+    if count > BATCH_KEYS_MAX {
+        return Err(Failure::too_large(format!("the batch has {count} keys; at most {BATCH_KEYS_MAX} are allowed")));
+    }
+    // SAFETY: the caller passes an end for each key.
+    let ends = unsafe { slice(batch.ends, count) };
+    let bytes = *ends.last().ok_or_else(|| Failure::usage("the batch has no keys"))? as usize;
+    if !ends.is_sorted() {
+        return Err(Failure::usage("`ends` must ascend: it has where each key ends, not its length"));
+    }
+    if batch.keys.is_null() && bytes > 0 {
+        return Err(Failure::usage("`keys` is NULL"));
+    }
+    // SAFETY: the caller passes the keys up to the last end.
+    let keys = unsafe { slice(batch.keys.cast(), bytes) };
+    // SAFETY: the caller passes a delta for each key.
+    let deltas = (has_deltas && !batch.deltas.is_null()).then(|| unsafe { slice(batch.deltas, count) });
+    Ok(Columns { keys, ends, deltas })
+}

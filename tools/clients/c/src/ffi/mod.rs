@@ -1,0 +1,277 @@
+//! The exported functions. `include/dkc.h` documents them.
+//!
+//! All are safe under the header's rules: a client comes from `dkc_open`, is not closed, and is used by one thread at a
+//! time; other pointers are NULL or valid during the call. No panic leaves them.
+
+#[cfg(test)]
+mod abi_tests;
+mod arguments;
+
+use crate::abi::{DkcBatch, DkcOptions, DkcRequest, DkcResult, Status};
+use crate::client::{Client, describe_panic};
+use crate::outcome::{Failure, Outcome};
+use crate::request::{Columns, Parameters, Request};
+use arguments::{columns, parameters, settings, slice, text};
+use dkc::types::error::ErrorCode;
+use dkc::types::limits::KEY_BYTES_MAX;
+use std::ffi::{c_char, c_int, c_void};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+const CODE_TEXT_BYTES: usize = 80;
+
+/// The message of each error code, with zero bytes after it.
+static CODE_TEXTS: [[u8; CODE_TEXT_BYTES]; 64] = {
+    let mut texts = [[0; CODE_TEXT_BYTES]; 64];
+    let mut number = 0;
+    while let Some(code) = ErrorCode::from_u8(number) {
+        let text = code.cause().as_bytes();
+        assert!(text.len() < CODE_TEXT_BYTES);
+        texts[number as usize].split_at_mut(text.len()).0.copy_from_slice(text);
+        number += 1;
+    }
+    texts
+};
+
+const VERSION: u32 = {
+    const fn number(text: &str) -> u32 {
+        let Ok(number) = u32::from_str_radix(text, 10) else { panic!("cargo checks versions") };
+        number
+    }
+    let (major, minor) = (number(env!("CARGO_PKG_VERSION_MAJOR")), number(env!("CARGO_PKG_VERSION_MINOR")));
+    major * 1_000_000 + minor * 1_000 + number(env!("CARGO_PKG_VERSION_PATCH"))
+};
+
+/// Runs the body of a function that returns a status, and keeps the details of a failure.
+unsafe fn with_status(client: *mut Client, body: impl FnOnce(&mut Client) -> Result<(), Box<Outcome>>) -> Status {
+    // SAFETY: the caller passes a client.
+    let Some(client) = (unsafe { client.as_mut() }) else { return Status::Usage };
+    match client.enter(body) {
+        Some(Ok(())) => return Status::Ok,
+        Some(Err(outcome)) => client.report(*outcome),
+        None => {}
+    }
+    client.error().status
+}
+
+/// Submits the request that `build` makes.
+unsafe fn submit<'a>(
+    client: *mut Client,
+    request: *const DkcRequest,
+    tag: u64,
+    build: impl FnOnce(&Parameters<'a>) -> Result<Request<'a>, Failure>,
+) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { with_status(client, |client| Ok(client.submit(build(&parameters(request)?)?, tag)?)) }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn dkc_version() -> u32 {
+    VERSION
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn dkc_code_text(code: u32) -> *const c_char {
+    match CODE_TEXTS.get(code as usize) {
+        _ if code == 0 => c"no error".as_ptr(),
+        Some(text) if text[0] != 0 => text.as_ptr().cast(),
+        _ => c"an error that this version does not know".as_ptr(),
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_open(options: *const DkcOptions, client: *mut *mut Client) -> Status {
+    if client.is_null() {
+        return Status::Usage;
+    }
+    let opened = catch_unwind(|| {
+        // SAFETY: the caller passes the options.
+        let settings = unsafe { settings(options) }?;
+        Ok(Client::new(&settings.options(&|name| std::env::var_os(name))?, settings.requests_max))
+    });
+    let opened = opened.unwrap_or_else(|panic| Err(Failure::new(Status::Failed, describe_panic(panic.as_ref()))));
+    let opened = catch_unwind(AssertUnwindSafe(|| Box::new(opened.unwrap_or_else(Client::unopened))));
+    let status = opened.as_ref().map_or(Status::Failed, |opened| opened.error().status);
+    // SAFETY: the caller passes a place for the pointer.
+    unsafe { client.write(opened.map_or(std::ptr::null_mut(), Box::into_raw)) };
+    status
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_close(client: *mut Client) {
+    if !client.is_null() {
+        // SAFETY: the pointer comes from `Box::into_raw`, and the caller does not use it again.
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(unsafe { Box::from_raw(client) })));
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_error(client: *const Client) -> *const DkcResult {
+    const NO_CLIENT: &DkcResult =
+        &DkcResult { status: Status::Usage, text: c"the client is NULL".as_ptr(), ..DkcResult::EMPTY };
+    // SAFETY: the caller passes a client.
+    std::ptr::from_ref(unsafe { client.as_ref() }.map_or(NO_CLIENT, Client::error))
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_add(
+    client: *mut Client,
+    key: *const c_void,
+    key_bytes: usize,
+    delta: i64,
+    count: *mut i64,
+) -> Status {
+    let add = |client: &mut Client| {
+        if key_bytes > KEY_BYTES_MAX {
+            let text = format!("the key has {key_bytes} bytes, at most {KEY_BYTES_MAX} are allowed");
+            return Err(Failure::too_large(text).into());
+        }
+        // SAFETY: the caller passes the key.
+        let keys = unsafe { slice(key.cast(), key_bytes) };
+        let columns = Columns { keys, ends: &[keys.len() as u32], deltas: Some(&[delta]) };
+        let outcome = client.call(Parameters::default().increment(&columns)?)?;
+        if outcome.status != Status::Ok {
+            return Err(Box::new(outcome));
+        }
+        if let Some(new) = outcome.counts.first().filter(|_| !count.is_null()) {
+            // SAFETY: the caller passes a place for the count.
+            unsafe { count.write(*new) };
+        }
+        Ok(())
+    };
+    // SAFETY: the caller passes a client.
+    unsafe { with_status(client, add) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_increment(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.increment(&columns(batch, true)?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_get(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.get(&columns(batch, false)?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_delete(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.delete(&columns(batch, false)?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_set(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.set(&columns(batch, true)?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_expire(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.expire(&columns(batch, false)?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_top(client: *mut Client, k: u32, request: *const DkcRequest, tag: u64) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.top(k)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_resolve(
+    client: *mut Client,
+    request_id: *const c_char,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a string and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.resolve(text(request_id, "request_id")?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_create_namespace(
+    client: *mut Client,
+    period_seconds: u32,
+    periods_kept: u32,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.create_namespace(period_seconds, periods_kept)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_next(client: *mut Client, timeout_us: i64) -> *const DkcResult {
+    // SAFETY: the caller passes a client.
+    let Some(client) = (unsafe { client.as_mut() }) else { return std::ptr::null() };
+    let timeout = u64::try_from(timeout_us).ok().map(Duration::from_micros);
+    // A panic makes the results of all requests ready.
+    client.enter(|client| client.wait(timeout));
+    client.take_result().map_or(std::ptr::null(), std::ptr::from_ref)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_pending(client: *const Client) -> u32 {
+    // SAFETY: the caller passes a client.
+    unsafe { client.as_ref() }.map_or(0, |client| client.pending() as u32)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_cancel(client: *mut Client, tag: u64) -> u32 {
+    // SAFETY: the caller passes a client.
+    unsafe { client.as_mut() }.and_then(|client| client.enter(|client| client.cancel(tag))).unwrap_or(0) as u32
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_shard_of(
+    client: *const Client,
+    namespace_name: *const c_char,
+    key: *const c_void,
+    key_bytes: usize,
+) -> u32 {
+    // SAFETY: the caller passes a client, a string and a key.
+    let shard_of = || unsafe {
+        let namespace = text(namespace_name, "namespace_name").ok()?;
+        Some(client.as_ref()?.shard_of(namespace, slice(key.cast(), key_bytes.min(KEY_BYTES_MAX))) as u32)
+    };
+    catch_unwind(AssertUnwindSafe(shard_of)).ok().flatten().unwrap_or(0)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_fd(client: *mut Client) -> c_int {
+    let mut descriptor = -1;
+    let find = |client: &mut Client| {
+        descriptor = client.descriptor()?;
+        Ok(())
+    };
+    // SAFETY: the caller passes a client.
+    unsafe { with_status(client, find) };
+    descriptor
+}

@@ -1,0 +1,323 @@
+//! Turns a reply or an error of the Rust client into a `dkc_result`.
+
+use crate::abi::{DkcResult, Fate, Status};
+use dkc::client::core::Answer;
+use dkc::client::expiry::ExpiringIncrement;
+use dkc::client::request_id::RequestId;
+use dkc::client::{BoundedCount, ClientError, Limit, resolved};
+use dkc::types::error::ErrorCode;
+use dkc::types::keys::PackedKeys;
+use dkc::types::limits::BATCH_KEYS_MAX;
+use dkc::types::operation::{Outcome as OperationOutcome, Verdict};
+use dkc::types::update::Bounds;
+use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
+use std::ffi::CString;
+use std::ptr::null;
+use std::time::Duration;
+
+const OK: u8 = ErrorCode::Ok as u8;
+const NO_KEY: u8 = ErrorCode::NoKey as u8;
+
+/// The codes of a reply without a refusal. This saves an allocation for most results.
+static ALL_OK: [u8; BATCH_KEYS_MAX] = [OK; BATCH_KEYS_MAX];
+
+/// What is needed of a request to read its reply.
+#[derive(Debug)]
+pub(crate) enum Kind {
+    /// Increments or deletions.
+    Plain { bounds: Option<Bounds> },
+    /// Increments that are capped.
+    Saturating { bounds: Bounds, deltas: Vec<i64> },
+    /// Increments with a TTL.
+    Expiring { bounds: Option<Bounds>, ttl: Duration, deltas: Vec<i64> },
+    /// Operations that replace counts or TTLs.
+    Replacing,
+    /// The creation of a namespace.
+    Creating,
+    /// A request that changes no count.
+    Read,
+}
+
+/// Why a call or a request has failed.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) status: Status,
+    code: ErrorCode,
+    text: String,
+    id: Option<RequestId>,
+}
+
+impl Failure {
+    pub(crate) fn new(status: Status, text: impl Into<String>) -> Failure {
+        Failure { status, code: ErrorCode::Ok, text: text.into(), id: None }
+    }
+
+    pub(crate) fn usage(text: impl Into<String>) -> Failure {
+        Failure::new(Status::Usage, text)
+    }
+
+    pub(crate) fn refused(code: ErrorCode, text: String) -> Failure {
+        Failure { code, ..Failure::new(Status::Refused, text) }
+    }
+
+    pub(crate) fn too_large(text: String) -> Failure {
+        Failure::refused(ErrorCode::TooLarge, text)
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        let code = error.code().unwrap_or(ErrorCode::Ok);
+        let (status, id) = match error {
+            ClientError::Refused { text, .. } => return Failure::refused(code, text),
+            ClientError::Unreachable { .. } | ClientError::Tls { .. } => (Status::Unreachable, None),
+            ClientError::Unknown { id, .. } => (Status::Unknown, id),
+            _ if error.may_be_done() => (Status::Unknown, None),
+            _ => (Status::Failed, None),
+        };
+        Failure { status, code, text: error.to_string(), id }
+    }
+}
+
+/// Owns what a `dkc_result` points to. An empty column is NULL there.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    pub(crate) status: Status,
+    pub(crate) code: u8,
+    count: usize,
+    pub(crate) counts: Vec<i64>,
+    /// Empty if all are `Ok`.
+    codes: Vec<u8>,
+    ttls_ms: Vec<u64>,
+    added: Vec<i64>,
+    keys: PackedKeys,
+    errors: Vec<u64>,
+    age_us: u64,
+    since: u64,
+    limit: Option<Limit>,
+    fate: Option<Fate>,
+    refused: usize,
+    text: Option<CString>,
+    request_id: Option<CString>,
+}
+
+impl From<Failure> for Outcome {
+    fn from(Failure { status, code, text, id }: Failure) -> Outcome {
+        let request_id = id.and_then(|id| c_string(&id.to_string()));
+        Outcome { status, code: code as u8, text: c_string(&text), request_id, ..Outcome::default() }
+    }
+}
+
+impl From<Failure> for Box<Outcome> {
+    fn from(failure: Failure) -> Box<Outcome> {
+        Box::new(failure.into())
+    }
+}
+
+impl Outcome {
+    pub(crate) fn new(kind: &Kind, result: Result<Answer, ClientError>) -> Outcome {
+        let outcome = match result {
+            Ok(Answer::Incremented(reply)) => Outcome::of_write(kind, reply),
+            Ok(Answer::Counts(reply)) => Outcome::of_counts(reply),
+            Ok(Answer::Top(reply)) => Outcome::of_top(reply),
+            Ok(Answer::Resolved(resolved)) => Outcome { fate: Some(fate(resolved.fate)), ..Outcome::default() },
+            Ok(_) => Outcome::default(),
+            Err(error) => Failure::from(error).into(),
+        };
+        if outcome.is_consistent() {
+            return outcome;
+        }
+        let status = if matches!(kind, Kind::Read) { Status::Failed } else { Status::Unknown };
+        Failure::new(status, "the server does not follow the protocol: the columns of its reply differ").into()
+    }
+
+    /// The struct for C. Its pointers stay valid if the outcome is moved.
+    pub(crate) fn view(&self, tag: u64) -> DkcResult {
+        let Limit { bounds, resets_at } = self.limit.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
+        DkcResult {
+            status: self.status,
+            tag,
+            code: self.code.into(),
+            count: self.count as u32,
+            counts: column(&self.counts),
+            codes: column(if self.codes.is_empty() { &ALL_OK[..self.count] } else { &self.codes }),
+            ttls_ms: column(&self.ttls_ms),
+            added: column(&self.added),
+            keys: column(&self.keys.bytes),
+            ends: column(&self.keys.ends),
+            errors: column(&self.errors),
+            age_us: self.age_us,
+            since: self.since,
+            resets_at: resets_at.unwrap_or_default().0,
+            fate: self.fate.map_or(0, |fate| fate as u32),
+            refused: self.refused as u32,
+            text: self.text.as_deref().unwrap_or(c"").as_ptr(),
+            request_id: self.request_id.as_ref().map_or(null(), |id| id.as_ptr()),
+            minimum: bounds.minimum,
+            maximum: bounds.maximum,
+            ..DkcResult::EMPTY
+        }
+    }
+
+    /// Whether C can read `count` values of each column. The replies of a faulty server must not break that.
+    fn is_consistent(&self) -> bool {
+        let lengths = [
+            self.counts.len(),
+            self.codes.len(),
+            self.ttls_ms.len(),
+            self.added.len(),
+            self.keys.len(),
+            self.errors.len(),
+        ];
+        self.count <= BATCH_KEYS_MAX && lengths.iter().all(|length| [0, self.count].contains(length))
+    }
+
+    fn of_counts(reply: GetReply) -> Outcome {
+        let code = |found: &u8| if *found == 1 { OK } else { NO_KEY };
+        Outcome {
+            count: reply.counts.len(),
+            counts: reply.counts,
+            codes: reply.found.iter().map(code).collect(),
+            ttls_ms: reply.millis_left,
+            age_us: reply.age_micros,
+            since: reply.period.unwrap_or_default().0,
+            ..Outcome::default()
+        }
+    }
+
+    fn of_top(reply: TopKReply) -> Outcome {
+        Outcome {
+            count: reply.counts.len(),
+            counts: reply.counts,
+            keys: reply.keys,
+            age_us: reply.age_micros,
+            since: reply.window.as_ref().map(|window| window.since).or(reply.period).unwrap_or_default().0,
+            errors: reply.window.map(|window| window.errors).unwrap_or_default(),
+            ..Outcome::default()
+        }
+    }
+
+    fn of_write(kind: &Kind, reply: IncrementReply) -> Outcome {
+        let count = reply.len();
+        let IncrementReply { values: counts, outcomes: codes, limit, operations, .. } = reply;
+        let mut outcome = Outcome { count, counts, codes, ..Outcome::default() };
+        let bounds = match *kind {
+            Kind::Plain { bounds } => bounds,
+            Kind::Saturating { bounds, ref deltas } => {
+                outcome.read_saturated(bounds, deltas);
+                None
+            }
+            Kind::Expiring { bounds, ttl, ref deltas } => {
+                outcome.ttls_ms = vec![0; count];
+                outcome.read_operations(&operations, |position, operation| {
+                    let increment = ExpiringIncrement::new(deltas[position], bounds.unwrap_or(Bounds::NONE), ttl);
+                    read_expiring(&increment, operation)
+                });
+                bounds
+            }
+            Kind::Replacing | Kind::Creating | Kind::Read => {
+                outcome.read_operations(&operations, |_, operation| read_replaced(operation));
+                None
+            }
+        };
+        outcome.summarize(bounds, limit);
+        outcome
+    }
+
+    /// For a capped increment, servers return `OutOfBounds` and what was added instead of the new count.
+    fn read_saturated(&mut self, bounds: Bounds, deltas: &[i64]) {
+        self.added = deltas.to_vec();
+        for ((code, count), added) in self.codes.iter_mut().zip(&mut self.counts).zip(&mut self.added) {
+            if *code == ErrorCode::OutOfBounds as u8 {
+                (*code, *count, *added) = (OK, bounds.reached(*added, *count), *count);
+            } else if *code != OK {
+                *added = 0;
+            }
+        }
+    }
+
+    /// Fills the columns from conditional operations. One without an outcome keeps the code of its shard's refusal.
+    fn read_operations(
+        &mut self,
+        operations: &[Option<OperationOutcome>],
+        read: impl Fn(usize, OperationOutcome) -> KeyResult,
+    ) {
+        self.counts = vec![0; self.count];
+        self.codes.resize(self.count, OK);
+        for (position, operation) in operations.iter().enumerate().take(self.count) {
+            let Some(operation) = operation else { continue };
+            let KeyResult { code, count, ttl_ms } = read(position, *operation);
+            (self.codes[position], self.counts[position]) = (code as u8, count);
+            if let Some(column) = self.ttls_ms.get_mut(position) {
+                *column = ttl_ms;
+            }
+        }
+    }
+
+    /// Sets the status from the codes, and describes the first refusal.
+    fn summarize(&mut self, request_bounds: Option<Bounds>, limit: Option<Limit>) {
+        let is_refusal = |code: &u8| ![OK, NO_KEY].contains(code);
+        let Some(first) = self.codes.iter().position(is_refusal) else { return };
+        self.refused = self.codes.iter().filter(|code| is_refusal(code)).count();
+        self.status = if self.refused == self.count { Status::Refused } else { Status::Partial };
+        self.code = self.codes[first];
+        if self.codes.contains(&(ErrorCode::OutOfBounds as u8)) {
+            let resets_at = limit.and_then(|limit| limit.resets_at);
+            self.limit = request_bounds.map(|bounds| Limit { bounds, resets_at }).or(limit);
+        }
+        let reason = match (ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused), self.limit) {
+            (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => limit.explain(*count),
+            (code, _) => code.advice().to_owned(),
+        };
+        self.text = c_string(&match self.count {
+            1 => reason,
+            count => format!("{} of {count} keys were refused; the first at position {first}: {reason}", self.refused),
+        });
+    }
+}
+
+/// One row of a result.
+struct KeyResult {
+    code: ErrorCode,
+    count: i64,
+    ttl_ms: u64,
+}
+
+fn read_expiring(increment: &ExpiringIncrement, operation: OperationOutcome) -> KeyResult {
+    let Ok(result) = increment.count(operation) else {
+        return KeyResult { code: ErrorCode::Overflow, count: 0, ttl_ms: 0 };
+    };
+    let ttl_ms = result.time_left.map_or(0, |left| left.as_millis() as u64);
+    match result.count {
+        BoundedCount::Applied(count) => KeyResult { code: ErrorCode::Ok, count, ttl_ms },
+        BoundedCount::OutOfBounds(count) => KeyResult { code: ErrorCode::OutOfBounds, count, ttl_ms },
+    }
+}
+
+fn read_replaced(operation: OperationOutcome) -> KeyResult {
+    let code = match operation.verdict {
+        Verdict::OutOfBounds => ErrorCode::OutOfBounds,
+        Verdict::Overflow => ErrorCode::Overflow,
+        Verdict::Applied(_) | Verdict::NoCase if operation.before.is_none() => ErrorCode::NoKey,
+        Verdict::Applied(_) | Verdict::NoCase => ErrorCode::Ok,
+    };
+    KeyResult { code, count: operation.before.map_or(0, |state| state.count), ttl_ms: 0 }
+}
+
+fn fate(fate: resolved::Fate) -> Fate {
+    match fate {
+        resolved::Fate::Applied { .. } => Fate::Applied,
+        resolved::Fate::NotApplied => Fate::NotApplied,
+        resolved::Fate::Partly { .. } => Fate::PartlyApplied,
+        resolved::Fate::Forgotten => Fate::Forgotten,
+    }
+}
+
+fn column<T>(values: &[T]) -> *const T {
+    if values.is_empty() { null() } else { values.as_ptr() }
+}
+
+/// A server's message may contain zero bytes.
+fn c_string(text: &str) -> Option<CString> {
+    CString::new(text.replace('\0', " ")).ok()
+}

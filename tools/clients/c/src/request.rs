@@ -1,0 +1,214 @@
+//! Turns the arguments of a function into an operation of the Rust client.
+
+use crate::abi::{KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE, TTL_KEY_OVERHEAD_BYTES};
+use crate::outcome::{Failure, Kind};
+use dkc::client::batch::{Batch, BatchError};
+use dkc::client::core::{Delivery, Op};
+use dkc::client::expiry::{ExpiringIncrement, expire_case, set_case};
+use dkc::client::{Namespace, Periods};
+use dkc::types::consistency::ReadConsistency;
+use dkc::types::ids::UnixSeconds;
+use dkc::types::limits::{TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
+use dkc::types::update::{Bounds, Update};
+use dkc::wire::client::NamespacesRequest;
+use std::time::Duration;
+
+/// The fields of `dkc_request`. `None` means the default.
+#[derive(Default)]
+pub(crate) struct Parameters<'a> {
+    pub(crate) flags: u32,
+    pub(crate) namespace: Option<&'a str>,
+    pub(crate) at: Option<UnixSeconds>,
+    pub(crate) minimum: i64,
+    pub(crate) maximum: i64,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) last_seconds: Option<u64>,
+    pub(crate) timeout: Option<Duration>,
+}
+
+/// The columns of `dkc_batch`. `ends` ascends up to the length of `keys`, and `deltas` is as long as `ends`.
+pub(crate) struct Columns<'a> {
+    pub(crate) keys: &'a [u8],
+    pub(crate) ends: &'a [u32],
+    pub(crate) deltas: Option<&'a [i64]>,
+}
+
+/// A request that is ready to be submitted.
+pub(crate) struct Request<'a> {
+    pub(crate) op: Op,
+    pub(crate) kind: Kind,
+    /// The namespace to look up first.
+    pub(crate) namespace: Option<&'a str>,
+    pub(crate) at: Option<UnixSeconds>,
+    pub(crate) timeout: Option<Duration>,
+    /// Its size, for backpressure.
+    pub(crate) bytes: usize,
+}
+
+impl Columns<'_> {
+    /// Adds each key to an empty batch, with its position.
+    fn fill(
+        &self,
+        update: Update,
+        mut push: impl FnMut(&mut Batch, &[u8], usize) -> Result<(), BatchError>,
+    ) -> Result<Batch, Failure> {
+        let (mut batch, mut start) = (Batch::of(update), 0);
+        batch.reserve(self.ends.len(), self.keys.len());
+        for (position, end) in self.ends.iter().map(|end| *end as usize).enumerate() {
+            push(&mut batch, &self.keys[start..end], position).map_err(|error| match error {
+                BatchError::Full => {
+                    Failure::too_large(format!("the batch is too large; its first {position} keys fit"))
+                }
+                _ if self.ends.len() == 1 => Failure::too_large(error.to_string()),
+                _ => Failure::too_large(format!("position {position} of the batch: {error}")),
+            })?;
+            start = end;
+        }
+        Ok(batch)
+    }
+
+    fn delta(&self, position: usize) -> i64 {
+        self.deltas.map_or(1, |deltas| deltas[position])
+    }
+}
+
+impl<'a> Parameters<'a> {
+    pub(crate) fn increment(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+        self.allow(MINIMUM | MAXIMUM | SATURATE | NO_COUNTS, true)?;
+        let bounds = self.bounds()?;
+        let update = match (bounds, self.has(SATURATE)) {
+            (Some(bounds), true) if self.ttl.is_none() => Update::Saturate(bounds),
+            (_, true) => return Err(Failure::usage("saturation needs a minimum or a maximum, and cannot have a TTL")),
+            (Some(bounds), false) => Update::AddWithin(bounds),
+            (None, false) => Update::Add,
+        };
+        if let Some(ttl) = self.ttl {
+            return self.increment_expiring(columns, bounds, ttl);
+        }
+        let batch = columns.fill(update, |batch, key, position| batch.push(key, columns.delta(position)))?;
+        let kind = match update {
+            Update::Saturate(bounds) => Kind::Saturating { bounds, deltas: batch.deltas().to_vec() },
+            _ => Kind::Plain { bounds },
+        };
+        // Servers always return the counts of a request with bounds.
+        Ok(self.write(batch, kind, bounds.is_some() || !self.has(NO_COUNTS)))
+    }
+
+    fn increment_expiring(
+        &self,
+        columns: &Columns<'_>,
+        bounds: Option<Bounds>,
+        ttl: Duration,
+    ) -> Result<Request<'a>, Failure> {
+        let deltas: Vec<i64> = (0..columns.ends.len()).map(|position| columns.delta(position)).collect();
+        // The cases have the request's bounds, so those of the namespace are turned off.
+        let update = bounds.map_or(Update::Add, |_| Update::AddWithin(Bounds::NONE));
+        let batch = columns.fill(update, |batch, key, position| {
+            let increment = ExpiringIncrement::new(deltas[position], bounds.unwrap_or(Bounds::NONE), ttl);
+            batch.push_operation(key, increment.cases())
+        })?;
+        Ok(self.write(batch, Kind::Expiring { bounds, ttl, deltas }, true))
+    }
+
+    pub(crate) fn delete(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+        self.allow(0, false)?;
+        let batch = columns.fill(Update::Delete, |batch, key, _| batch.push(key, 0))?;
+        Ok(self.write(batch, Kind::Plain { bounds: None }, true))
+    }
+
+    pub(crate) fn set(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+        self.allow(0, true)?;
+        let counts = columns.deltas.ok_or_else(|| Failure::usage("`deltas` is NULL; it must have the new counts"))?;
+        let push = |batch: &mut Batch, key: &[u8], position: usize| {
+            batch.push_operation(key, &[set_case(counts[position], self.ttl)])
+        };
+        Ok(self.write(columns.fill(Update::Add, push)?, Kind::Replacing, true))
+    }
+
+    pub(crate) fn expire(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+        self.allow(0, true)?;
+        let batch = columns.fill(Update::Add, |batch, key, _| batch.push_operation(key, &[expire_case(self.ttl)]))?;
+        Ok(self.write(batch, Kind::Replacing, true))
+    }
+
+    pub(crate) fn get(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+        self.allow(LOCAL, false)?;
+        let keys = columns.fill(Update::Add, |batch, key, _| batch.push(key, 0))?.into_keys();
+        let bytes = keys.size_bytes();
+        Ok(self.request(Op::Get { keys, reading: self.consistency() }, Kind::Read, bytes))
+    }
+
+    pub(crate) fn top(&self, k: u32) -> Result<Request<'a>, Failure> {
+        Parameters { last_seconds: None, ..*self }.allow(LOCAL, false)?;
+        if !(1..=TOP_KEYS_MAX).contains(&(k as usize)) {
+            return Err(Failure::too_large(format!("k is {k}; from 1 to {TOP_KEYS_MAX} is allowed")));
+        }
+        let reading = self.consistency();
+        let op = match self.last_seconds.map(u32::try_from) {
+            None => Op::TopK { k, reading },
+            Some(Ok(last_seconds @ ..=TOP_RECENT_SECONDS_MAX)) => Op::TopRecent { k, last_seconds, reading },
+            Some(_) => {
+                return Err(Failure::too_large(format!("a window has {TOP_RECENT_SECONDS_MAX} seconds at most")));
+            }
+        };
+        Ok(self.request(op, Kind::Read, 0))
+    }
+
+    pub(crate) fn resolve(&self, id: Option<&str>) -> Result<Request<'a>, Failure> {
+        let id = id.unwrap_or_default().parse().map_err(|error| Failure::usage(format!("{error}")))?;
+        Ok(Request { namespace: None, at: None, ..self.request(Op::Resolve { id, keys: None }, Kind::Read, 0) })
+    }
+
+    pub(crate) fn create_namespace(&self, period_seconds: u32, periods_kept: u32) -> Result<Request<'a>, Failure> {
+        self.allow(MINIMUM | MAXIMUM, false)?;
+        if period_seconds == 0 && periods_kept > 0 {
+            return Err(Failure::usage("a namespace without periods cannot keep any"));
+        }
+        let namespace = Namespace {
+            name: self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?.to_owned(),
+            periods: Periods::of_numbers(period_seconds, periods_kept),
+            bounds: self.bounds()?.unwrap_or(Bounds::NONE),
+            ..Namespace::default()
+        };
+        let op = Op::Namespaces(NamespacesRequest::Create(namespace));
+        Ok(Request { namespace: None, at: None, ..self.request(op, Kind::Creating, 0) })
+    }
+
+    fn has(&self, flag: u32) -> bool {
+        self.flags & flag != 0
+    }
+
+    /// Refuses what the function would ignore: a bound that is silently dropped would allow too much.
+    fn allow(&self, flags: u32, takes_ttl: bool) -> Result<(), Failure> {
+        let refused = match self.flags & !flags {
+            0 if self.ttl.is_some() && !takes_ttl => "a TTL".to_owned(),
+            0 if self.last_seconds.is_some() => "a window".to_owned(),
+            0 => return Ok(()),
+            others => format!("the flags {others:#x}"),
+        };
+        Err(Failure::usage(format!("this function does not take {refused}")))
+    }
+
+    fn bounds(&self) -> Result<Option<Bounds>, Failure> {
+        let minimum = if self.has(MINIMUM) { self.minimum } else { i64::MIN };
+        let maximum = if self.has(MAXIMUM) { self.maximum } else { i64::MAX };
+        if minimum > maximum {
+            return Err(Failure::usage(format!("the minimum {minimum} is above the maximum {maximum}")));
+        }
+        Ok(self.has(MINIMUM | MAXIMUM).then_some(Bounds { minimum, maximum }))
+    }
+
+    fn consistency(&self) -> ReadConsistency {
+        if self.has(LOCAL) { ReadConsistency::Local } else { ReadConsistency::Linearizable }
+    }
+
+    fn write(&self, batch: Batch, kind: Kind, want_values: bool) -> Request<'a> {
+        let overhead = if batch.operations().is_some() { TTL_KEY_OVERHEAD_BYTES } else { KEY_OVERHEAD_BYTES };
+        let bytes = batch.keys().bytes.len() + batch.len() * overhead;
+        self.request(Op::Increment { batch, want_values, delivery: Delivery::ExactlyOnce }, kind, bytes)
+    }
+
+    fn request(&self, op: Op, kind: Kind, bytes: usize) -> Request<'a> {
+        Request { op, kind, namespace: self.namespace, at: self.at, timeout: self.timeout, bytes }
+    }
+}
