@@ -5,12 +5,14 @@
 //! - [`capacity`]: counts the instructions of clusters of 3 to 100 nodes.
 //! - [`chaos`]: injects faults into clusters of real processes; also measures failover, catch-up and growth.
 //! - [`check`]: everything that a change must pass, the same on a developer's machine and in `.ci/run`.
+//! - [`clients`]: tests the clients for C, Python and Go.
 //! - [`codegen`]: generates the committed Rust code from the schema.
 //! - [`compare_redis`]: drives this server and Redis with redis-benchmark, in turns.
 //! - [`freed_memory`]: measures the end of a large period, the drop of a large namespace, and many deletes.
 //! - [`fuzz`]: runs the fuzzers.
 //! - [`instructions`]: counts the instructions of an increment.
 //! - [`kill`]: kills a server under load many times.
+//! - [`libdkc`]: builds and installs the C library.
 //! - [`manual`]: makes man pages and shell completions.
 //! - [`mutants`]: checks that the simulator finds injected bugs.
 //! - [`outsiders`]: counts with unmodified Redis clients.
@@ -26,6 +28,7 @@ mod access_log;
 mod capacity;
 mod chaos;
 mod check;
+mod clients;
 mod codegen;
 mod compare_redis;
 mod freed_memory;
@@ -43,6 +46,7 @@ mod upgrade;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use package::libdkc;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -61,6 +65,7 @@ enum Command {
     Capacity(capacity::Flags),
     Chaos(chaos::Chaos),
     Check(check::Flags),
+    Clients(clients::Flags),
     Codegen(codegen::Flags),
     CompareRedis(compare_redis::Flags),
     Failover(chaos::Failover),
@@ -70,6 +75,7 @@ enum Command {
     Grow(chaos::Grow),
     Instructions(instructions::Flags),
     Kill(kill::Flags),
+    Libdkc(libdkc::Flags),
     Manual(manual::Flags),
     Mutants(mutants::Flags),
     Outsiders(outsiders::Flags),
@@ -96,6 +102,7 @@ fn run(command: Command) -> Result<()> {
         Command::Capacity(flags) => capacity::run(&flags),
         Command::Chaos(flags) => chaos::chaos(&flags),
         Command::Check(flags) => check::run(&flags),
+        Command::Clients(flags) => clients::run(&flags),
         Command::Codegen(flags) => codegen::run(&flags),
         Command::CompareRedis(flags) => compare_redis::run(&flags),
         Command::Failover(flags) => chaos::failover(&flags),
@@ -105,6 +112,7 @@ fn run(command: Command) -> Result<()> {
         Command::Grow(flags) => chaos::grow(&flags),
         Command::Instructions(flags) => instructions::run(&flags),
         Command::Kill(flags) => kill::run(&flags),
+        Command::Libdkc(flags) => libdkc::run(&flags),
         Command::Manual(flags) => manual::run(&flags),
         Command::Mutants(flags) => mutants::run(&flags),
         Command::Outsiders(flags) => outsiders::run(&flags),

@@ -3,7 +3,7 @@
 //! What Debian has is installed with `apt-get`, the libraries for Python and JavaScript in `target/outsiders`. The
 //! programs in `tests/outsiders` are copied there, checked, compiled, and run by `tests/it/clients/outsiders.rs`.
 
-use crate::process::{run as run_program, run_tests};
+use crate::process::{install_packages, run as run_program, run_tests};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::fs;
@@ -68,7 +68,7 @@ pub(crate) struct Flags {
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
-    install_packages()?;
+    install_packages(&DEBIAN)?;
     fs::create_dir_all(FOLDER).with_context(|| format!("cannot make {FOLDER}"))?;
     let folder = fs::canonicalize(FOLDER)?.to_string_lossy().into_owned();
     let mut scripts = Vec::new();
@@ -87,22 +87,6 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     let increments = flags.increments.to_string();
     let environment = [("DKC_OUTSIDERS", folder.as_str()), ("DKC_INCREMENTS", &increments)];
     run_tests(&["--workspace"], "outsiders::", &["--ignored", "--test-threads=1"], &environment)
-}
-
-fn install_packages() -> Result<()> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    // An absolute path stays as it is.
-    let is_there = |name: &str| std::env::split_paths(&path).any(|folder| folder.join(name).exists());
-    let missing: Vec<&str> = DEBIAN.iter().filter(|(name, _)| !is_there(name)).map(|(_, package)| *package).collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let install = [&["install", "--yes"], &missing[..]].concat();
-    if is_there("sudo") {
-        run_program("sudo", &[&["apt-get"], &install[..]].concat(), &[])
-    } else {
-        run_program("apt-get", &install, &[])
-    }
 }
 
 fn check_python(folder: &str, scripts: &[&str]) -> Result<()> {

@@ -1,8 +1,9 @@
-//! `cargo xtask package`: a Debian package with the server, and a tarball with a static `dkc`.
+//! `cargo xtask package`: a Debian package with the server, and a tarball with a static `dkc`. Both have libdkc.
 //!
 //! The files that are not built are in `tools/package`. Both archives take their date from the last commit.
 
 mod debian;
+pub(crate) mod libdkc;
 mod licenses;
 
 use crate::process::{cargo, output, run as run_program};
@@ -16,7 +17,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The programs that users get. The simulator is for developers.
 const PROGRAMS: [&str; 3] = ["dkc", "dkc-bench", "dkc-server"];
 
-/// Builds a Debian package with the server, and a tarball with a static `dkc`, in `target/package`.
+/// Builds a Debian package with the server, and a tarball with a static `dkc`, in `target/package`. Both have libdkc.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Builds only this archive.
@@ -25,7 +26,7 @@ pub(crate) struct Flags {
     /// Packs the slow programs of `cargo test`, which saves the release build. Only for trying the package.
     #[arg(long)]
     dev: bool,
-    /// Checks the Debian package with lintian and systemd-analyze.
+    /// Checks the Debian package with lintian and systemd-analyze, and runs the C samples with it.
     #[arg(long)]
     check: bool,
 }
@@ -37,7 +38,7 @@ enum Archive {
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
-    let target = PathBuf::from(std::env::var("CARGO_TARGET_DIR").unwrap_or_else(|_| "target".to_owned()));
+    let target = target_folder();
     let folder = target.join("package");
     let profile = if flags.dev { Profile::Dev } else { Profile::Release };
     // With all of the workspace, the dependencies have the features with which `cargo test` has compiled them.
@@ -52,7 +53,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
             }
         }
         let root = empty_folder(&folder.join("debian"))?;
-        let package = debian::build(&target.join(profile.folder()), &manual, &root, &folder)?;
+        let package = debian::build(profile, &manual, &root, &folder)?;
         if flags.check {
             debian::check(&package, &root)?;
         }
@@ -64,8 +65,13 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     Ok(())
 }
 
+/// Where cargo writes.
+pub(crate) fn target_folder() -> PathBuf {
+    std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()).into()
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Profile {
+pub(crate) enum Profile {
     Dev,
     Release,
 }
@@ -94,11 +100,14 @@ fn tarball(target: &Path, profile: Profile, manual: &Path, folder: &Path) -> Res
     let headers = output("readelf", &["--dynamic", &text(&root.join("bin/dkc"))])?;
     ensure!(!headers.contains("(NEEDED)"), "dkc is not static:\n{headers}");
     install_manual(manual, "dkc", &root.join("share"), "site-functions")?;
+    libdkc::install(&root, profile)?;
+    strip_library(&root.join("lib"))?;
     let documents = root.join("share/doc/dkc");
+    install_samples(&documents)?;
     for license in ["LICENSE-APACHE", "LICENSE-MIT"] {
         install(Path::new(license), &documents.join(license), 0o644)?;
     }
-    write(&documents.join("third-party-licenses"), &licenses::of(&["dkc"])?)?;
+    write(&documents.join("third-party-licenses"), &licenses::of(&["dkc", "libdkc"])?)?;
 
     let archive = folder.join(format!("{name}.tar.gz"));
     let date = format!("--mtime=@{}", last_commit("%ct")?);
@@ -136,6 +145,19 @@ fn program_of_page(page: &str) -> Option<&'static str> {
 fn install_program(from: &Path, to: &Path) -> Result<()> {
     install(from, to, 0o755)?;
     run_program("strip", &["--remove-section=.comment", "--remove-section=.note", &text(to)], &[])
+}
+
+fn strip_library(folder: &Path) -> Result<()> {
+    let library = text(&folder.join(libdkc::SONAME));
+    run_program("strip", &["--strip-unneeded", "--remove-section=.comment", "--remove-section=.note", &library], &[])
+}
+
+/// Copies the samples of the C library into a folder of documents.
+fn install_samples(documents: &Path) -> Result<()> {
+    let sources = Path::new(libdkc::SOURCES).join("examples");
+    libdkc::SAMPLES
+        .iter()
+        .try_for_each(|name| install(&sources.join(name), &documents.join("examples").join(name), 0o644))
 }
 
 fn install(from: &Path, to: &Path, mode: u32) -> Result<()> {

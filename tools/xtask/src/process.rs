@@ -41,6 +41,22 @@ pub(crate) fn output(program: &str, args: &[&str]) -> Result<String> {
     String::from_utf8(output.stdout).with_context(|| format!("{program} printed something other than text"))
 }
 
+/// Installs what is missing of these pairs: a program or an absolute path, and the Debian package that has it.
+pub(crate) fn install_packages(needed: &[(&str, &str)]) -> Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    // An absolute path stays as it is.
+    let is_there = |name: &str| std::env::split_paths(&path).any(|folder| folder.join(name).exists());
+    let missing: Vec<&str> = needed.iter().filter(|(name, _)| !is_there(name)).map(|(_, package)| *package).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let as_root = if output("id", &["-u"])?.trim() == "0" { "env" } else { "sudo" };
+    let apt_get =
+        |args: &[&str]| run(as_root, &[&["DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet"], args].concat(), &[]);
+    apt_get(&["update"])?;
+    apt_get(&[&["install", "--yes"], &missing[..]].concat())
+}
+
 /// The command line as it could be typed. Only the values of variables may contain spaces here.
 fn command_line(program: &str, args: &[&str], environment: &[(&str, &str)]) -> String {
     let variables = environment.iter().map(|(name, value)| format!("{name}=\"{value}\" "));

@@ -31,6 +31,11 @@ impl Server {
         }
         Ok(server)
     }
+
+    /// The id of its process.
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
+    }
 }
 
 impl Drop for Server {

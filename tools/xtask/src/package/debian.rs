@@ -1,9 +1,11 @@
 //! The Debian package: its layout, its control file, and its checks.
 
 use super::{
-    PROGRAMS, VERSION, compress, install, install_manual, install_program, last_commit, licenses, text, write,
+    PROGRAMS, Profile, VERSION, compress, empty_folder, install, install_manual, install_program, install_samples,
+    last_commit, libdkc, licenses, strip_library, target_folder, text, write,
 };
-use crate::process::{output, run as run_program};
+use crate::process::{install_packages, output, run as run_program};
+use crate::server::{Server, free_address};
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,11 +19,11 @@ const EXPOSURE_MAX: u32 = 20;
 const MANUAL: [&str; 4] = ["README.md", "USAGE.md", "OPERATIONS.md", "SECURITY.md"];
 
 /// Fills `root` with the files of the package, and packs it into `folder`.
-pub(super) fn build(programs: &Path, manual: &Path, root: &Path, folder: &Path) -> Result<PathBuf> {
+pub(super) fn build(profile: Profile, manual: &Path, root: &Path, folder: &Path) -> Result<PathBuf> {
     let architecture =
         output("dpkg", &["--print-architecture"]).context("install dpkg-dev: apt-get install dpkg-dev")?;
     let architecture = architecture.trim();
-    let sources = Path::new(SOURCES);
+    let (sources, programs) = (Path::new(SOURCES), target_folder().join(profile.folder()));
     for program in PROGRAMS {
         install_program(&programs.join(program), &root.join("usr/bin").join(program))?;
         install_manual(manual, program, &root.join("usr/share"), "vendor-completions")?;
@@ -29,6 +31,7 @@ pub(super) fn build(programs: &Path, manual: &Path, root: &Path, folder: &Path) 
     install(&sources.join("dkc-server.service"), &root.join(UNIT), 0o644)?;
     install(&sources.join("dkc.toml"), &root.join(CONFIG), 0o644)?;
     install(&sources.join("dkc.sysusers"), &root.join("usr/lib/sysusers.d/dkc.conf"), 0o644)?;
+    install_library(profile, root)?;
     let maintainer = maintainer()?;
     install_documents(&root.join("usr/share/doc/dkc"), &maintainer)?;
 
@@ -38,7 +41,8 @@ pub(super) fn build(programs: &Path, manual: &Path, root: &Path, folder: &Path) 
     let fixed = fs::read_to_string(sources.join("control")).context("cannot read the control file")?;
     let control = format!(
         "{fixed}Version: {VERSION}\nArchitecture: {architecture}\nMaintainer: {maintainer}\nInstalled-Size: {size}\n\
-         Depends: {}, systemd | systemd-standalone-sysusers | systemd-sysusers\n",
+         Depends: {}, systemd | systemd-standalone-sysusers | systemd-sysusers\n\
+         Provides: libdkc-dev (= {VERSION}), libdkc0 (= {VERSION})\n",
         shared_libraries(root, folder)?
     );
     write(&root.join("DEBIAN/control"), &control)?;
@@ -54,6 +58,21 @@ pub(super) fn build(programs: &Path, manual: &Path, root: &Path, folder: &Path) 
     let build = ["--root-owner-group", "-Zxz", "--build", &text(root), &text(&package)];
     run_program("dpkg-deb", &build, &[("SOURCE_DATE_EPOCH", &last_commit("%ct")?)])?;
     Ok(package)
+}
+
+/// The folder of libraries, below `usr`.
+fn library_folder() -> Result<String> {
+    Ok(format!("lib/{}", output("dpkg-architecture", &["--query", "DEB_HOST_MULTIARCH"])?.trim()))
+}
+
+fn install_library(profile: Profile, root: &Path) -> Result<()> {
+    let (prefix, libraries) = (root.join("usr"), library_folder()?);
+    libdkc::install_into(&prefix, &libraries, "/usr", profile)?;
+    strip_library(&prefix.join(libraries))?;
+    install_samples(&prefix.join("share/doc/dkc"))?;
+    install(&Path::new(SOURCES).join("lintian-overrides"), &prefix.join("share/lintian/overrides/dkc"), 0o644)?;
+    write(&root.join("DEBIAN/shlibs"), &format!("libdkc 0 libdkc0 (>= {VERSION})\n"))?;
+    write(&root.join("DEBIAN/triggers"), "activate-noawait ldconfig\n")
 }
 
 /// Debian's usual variables, or else the committer of the last commit.
@@ -75,7 +94,7 @@ fn install_documents(documents: &Path, maintainer: &str) -> Result<()> {
         last_commit("%h")?,
         last_commit("%cD")?
     );
-    let third_party = licenses::of(&["distributed-key-counter", "dkc", "dkc-bench"])?;
+    let third_party = licenses::of(&["distributed-key-counter", "dkc", "dkc-bench", "libdkc"])?;
     for (name, content) in [("changelog", changelog), ("third-party-licenses", third_party)] {
         write(&documents.join(name), &content)?;
         compress(&documents.join(name))?;
@@ -91,6 +110,7 @@ fn shared_libraries(root: &Path, folder: &Path) -> Result<String> {
     let programs = fs::canonicalize(root.join("usr/bin"))?;
     let mut command = Command::new("dpkg-shlibdeps");
     command.current_dir(&source).arg("-O").args(PROGRAMS.map(|program| programs.join(program)));
+    command.arg(fs::canonicalize(root.join("usr").join(library_folder()?).join(libdkc::SONAME))?);
     let printed = command.output().context("cannot run dpkg-shlibdeps; install it: apt-get install dpkg-dev")?;
     ensure!(printed.status.success(), "dpkg-shlibdeps failed: {}", String::from_utf8_lossy(&printed.stderr));
     let printed = String::from_utf8_lossy(&printed.stdout);
@@ -98,7 +118,8 @@ fn shared_libraries(root: &Path, folder: &Path) -> Result<String> {
     libraries.map(str::to_owned).with_context(|| format!("dpkg-shlibdeps printed {printed:?}"))
 }
 
-/// Fails on an error of lintian, on a unit that is invalid or too exposed, and on settings that the server refuses.
+/// Fails on an error of lintian, on a unit that is invalid or too exposed, on settings that the server refuses, and on a
+/// sample that does not work.
 pub(super) fn check(package: &Path, root: &Path) -> Result<()> {
     output("lintian", &["--version"]).context("install the checkers: apt-get install lintian systemd")?;
     run_program("lintian", &["--allow-root", "--fail-on", "error", &text(package)], &[])?;
@@ -123,6 +144,36 @@ pub(super) fn check(package: &Path, root: &Path) -> Result<()> {
     write(&examples, &settings.collect::<Vec<_>>().join("\n"))?;
     for config in [root.join(CONFIG), examples] {
         output(&text(&server), &["--config", &text(&config), "--print-config"])?;
+    }
+    check_samples(package, &root.with_file_name("unpacked"))
+}
+
+/// Unpacks the package, builds its samples with its pkg-config file, and runs them against its server.
+fn check_samples(package: &Path, folder: &Path) -> Result<()> {
+    install_packages(&[("g++", "g++"), ("pkg-config", "pkg-config")])?;
+    let root = fs::canonicalize(empty_folder(folder)?)?;
+    run_program("dpkg-deb", &["--extract", &text(package), &text(&root)], &[])?;
+    let libraries = root.join("usr").join(library_folder()?);
+    libdkc::check_exports(&libraries)?;
+
+    let address = free_address()?;
+    let mut server = Command::new(root.join("usr/bin/dkc-server"));
+    server.env_clear().current_dir(&root).args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0"]);
+    server.args(["--stores", "1", "--wal-segment", "16MiB", "--memory-max", "256MiB"]);
+    let _server = Server::start(&mut server, address, &root.join("server.log"))?;
+    let environment = [
+        ("PKG_CONFIG_SYSROOT_DIR", &*text(&root)),
+        ("PKG_CONFIG_LIBDIR", &text(&libraries.join("pkgconfig"))),
+        ("PKG_CONFIG_PATH", ""),
+        ("LD_LIBRARY_PATH", &text(&libraries)),
+        ("DKC_ENDPOINTS", &address.to_string()),
+        ("DKC_CREDENTIALS", ""),
+    ];
+    let [c, cpp] = libdkc::SAMPLES;
+    for (compiler, sample) in [("gcc -std=c99", c), ("g++ -std=c++17 -x c++", c), ("g++ -std=c++17", cpp)] {
+        let source = format!("usr/share/doc/dkc/examples/{sample}");
+        let script = format!("cd \"$0\" && {compiler} {source} $(pkg-config --cflags --libs dkc) && ./a.out");
+        run_program("sh", &["-c", &script, &text(&root)], &environment)?;
     }
     Ok(())
 }

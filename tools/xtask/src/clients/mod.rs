@@ -1,0 +1,57 @@
+//! `cargo xtask clients`: builds, lints and tests the clients in `tools/clients` against real clusters.
+//!
+//! [`fixture`] describes what the tests can use. Each language has a file.
+
+mod c;
+mod cluster;
+mod fixture;
+
+use crate::process::install_packages;
+use anyhow::{Context, Result};
+use clap::Args;
+use fixture::Fixture;
+use std::path::Path;
+use std::time::Instant;
+
+type Check = fn(&Fixture) -> Result<()>;
+
+const LANGUAGES: &[(&str, Check)] = &[("c", c::run)];
+
+/// Tests the native clients against a plain and a secure cluster, also while leaders are killed. Installs the tools on
+/// Debian. DKC_PROGRAMS can name a folder with `dkc-server` and `dkc`, and DKC_LIBRARY the prefix of an installed libdkc.
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Tests only these clients.
+    #[arg(value_parser = clap::builder::PossibleValuesParser::new(LANGUAGES.iter().map(|(name, _)| *name)))]
+    languages: Vec<String>,
+    /// Increments of each client while leaders are killed, on each cluster.
+    #[arg(long, default_value_t = 100_000)]
+    increments: u32,
+    /// Runs this command with the clusters instead, in the root of the repository.
+    #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "COMMAND", conflicts_with = "languages")]
+    exec: Vec<String>,
+}
+
+pub(crate) fn run(flags: &Flags) -> Result<()> {
+    let fixture = Fixture::start(flags.increments)?;
+    if let Some((program, args)) = flags.exec.split_first() {
+        return fixture.run(program, &args.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
+    }
+    for (name, check) in LANGUAGES {
+        if flags.languages.is_empty() || flags.languages.iter().any(|wanted| wanted == name) {
+            println!("\n== {name}");
+            let start = Instant::now();
+            check(&fixture)?;
+            println!("{name}: passed in {:.0} s", start.elapsed().as_secs_f64());
+        }
+    }
+    Ok(())
+}
+
+/// The first code block of a language in a Markdown file.
+fn example(readme: impl AsRef<Path>, language: &str) -> Result<String> {
+    let path = readme.as_ref().display();
+    let text = std::fs::read_to_string(&readme).with_context(|| format!("cannot read {path}"))?;
+    let block = text.split_once(&format!("```{language}\n")).and_then(|(_, rest)| rest.split_once("```"));
+    Ok(block.with_context(|| format!("{path} has no example in {language}"))?.0.to_owned())
+}
