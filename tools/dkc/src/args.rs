@@ -6,6 +6,7 @@ mod expiry;
 mod nodes;
 mod scope;
 mod users;
+mod watch;
 
 pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
@@ -13,6 +14,7 @@ pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use scope::{At, NamespaceCommand, ScopeArgs};
 pub use users::UserCommand;
+pub use watch::WatchArgs;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use dkc::client::request_id::{RequestId, RequestIdError};
@@ -23,8 +25,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The meaning of the exit codes, and the escaped form of keys, for the help.
+/// The other programs, the meaning of the exit codes, and the escaped form of keys, for the help.
 pub const EXIT_CODES: &str = "\
+Other programs:
+  dkc server ...  runs dkc-server, the server
+  dkc bench ...   runs dkc-bench, the load generator
+
 Exit codes:
   0  done
   1  some input was skipped, files are damaged, or another failure
@@ -171,6 +177,8 @@ pub enum Command {
         /// maximum age goes to standard error
         #[arg(long)]
         local: bool,
+        #[command(flatten)]
+        watch: WatchArgs,
     },
     /// Print the keys with the highest counts, highest first; equal counts are sorted by key
     Top {
@@ -189,6 +197,8 @@ pub enum Command {
         /// maximum age goes to standard error
         #[arg(long)]
         local: bool,
+        #[command(flatten)]
+        watch: WatchArgs,
     },
     /// Set the count of KEY to COUNT
     ///
@@ -342,8 +352,8 @@ pub enum Command {
         /// a problem
         #[arg(long)]
         details: bool,
-        /// Print the nodes again and again, with what moves between them and what cannot be done at the moment; the
-        /// output is that of `dkc node list`
+        /// Print the nodes every second, with what moves between them and what cannot be done at the moment. The output is
+        /// that of `dkc node list`; text and JSON also have the keys that each node's clients increment and read per second
         #[arg(long, conflicts_with = "details")]
         watch: bool,
     },

@@ -25,18 +25,16 @@ use args::{Args, Command, ExpireArgs, Format, SessionCommand, TtlArgs, UsageErro
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use commands::{change, cluster, expiry, namespace, operator, resolve, session, status, user};
+use commands::{change, cluster, expiry, namespace, operator, programs, read, resolve, session, status, user};
 use dkc::client::blocking::{Client, survey_with};
 use dkc::client::{ClientError, TimeToLive};
 use dkc::types::error::ErrorCode;
-use dkc::types::totals::Totals;
 use dkc::types::update::Update;
 use dkc_cli::args;
-use indicatif::HumanCount;
 use interactive::{batch, prompt, usage};
 use interrupt::Interrupt;
 use output::terminal::JsonEscaper;
-use output::{Row, keys, recent, terminal};
+use output::{keys, terminal};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -52,6 +50,9 @@ const EXIT_REFUSED: u8 = 4;
 const EXIT_UNKNOWN: u8 = 5;
 
 fn main() -> ExitCode {
+    if let Err(error) = programs::run_if_named() {
+        return ExitCode::from(report_result(Err(error)));
+    }
     let (args, matches) = read_arguments();
     let mut client = match connect::options(&args, &matches) {
         Ok(options) => Client::with_options(&options),
@@ -159,27 +160,14 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
             let prefix = prefix.as_ref().map_or(Ok(Vec::new()), |prefix| keys::from_argument(prefix, *escaped))?;
             return export::list(client, format, prefix, *sorted);
         }
-        Command::Get { keys, escaped, local } => {
-            let keys = parse(keys, *escaped)?;
-            let counts = requests::in_same_period(client, &keys, |client| get(client, &keys, *local))?;
-            let rows: Vec<_> = keys.iter().zip(counts).map(|(key, count)| Row { key, count }).collect();
-            output::write_one_or_many(&mut out, format, &rows)?;
+        Command::Get { keys, escaped, local, watch } => {
+            return read::get(client, &mut out, format, (&parse(keys, *escaped)?, *local), watch.interval());
         }
-        Command::Top { k, count, last: Some(last), .. } => {
-            recent::print(client, &mut out, format, count.unwrap_or(*k), *last)?;
+        Command::Top { k, count, last: Some(last), watch, .. } => {
+            return read::trending(client, &mut out, format, (count.unwrap_or(*k), *last), watch.interval());
         }
-        Command::Top { k, count, local, last: None } => {
-            let k = count.unwrap_or(*k);
-            let top = if *local { client.top_k_local(k)? } else { client.top_k(k)? };
-            if *local {
-                print_age(top.age_micros);
-            }
-            let rows = top.keys.iter().zip(&top.counts).map(|(key, &count)| Row { key, count: Some(count) });
-            output::write_many(&mut out, format, &rows.collect::<Vec<_>>())?;
-            if let Some(Totals { keys, sum }) = top.totals.filter(|_| io::stderr().is_terminal()) {
-                out.flush()?;
-                warn(&format!("{} keys, {sum} in all", HumanCount(keys)));
-            }
+        Command::Top { k, count, local, last: None, watch } => {
+            return read::top(client, &mut out, format, (count.unwrap_or(*k), *local), watch.interval());
         }
         Command::Resolve { ids, keys, escaped } => {
             resolve::run(client, &mut out, format, &ids.0, &parse(keys, *escaped)?)?;
@@ -305,32 +293,6 @@ fn client_exit_code(error: &ClientError) -> u8 {
 /// Plain I/O only writes to standard output here, so a broken pipe always means that its reader has closed it.
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
-}
-
-/// Reads counts. A local read asks any replicas, and prints how old the counts may be.
-fn get(client: &mut Client, keys: &[Vec<u8>], is_local: bool) -> anyhow::Result<Vec<Option<i64>>> {
-    let (mut counts, mut age_micros) = (Vec::with_capacity(keys.len()), 0);
-    for request in requests::split(keys) {
-        if is_local {
-            let reply = client.get_local(request)?;
-            age_micros = reply.age_micros.max(age_micros);
-            counts.extend(reply.to_vec());
-        } else {
-            counts.extend(client.get(request)?);
-        }
-    }
-    if is_local {
-        print_age(age_micros);
-    }
-    Ok(counts)
-}
-
-/// Prints the maximum age of a local read.
-fn print_age(micros: u64) {
-    match micros {
-        u64::MAX => warn("of unknown age: a replica that answered has no contact with its leader"),
-        _ => warn(&format!("at most {:.3} s old", micros as f64 / 1e6)),
-    }
 }
 
 /// Prints a message to standard error. If that is closed, the message is lost.

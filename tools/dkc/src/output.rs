@@ -3,6 +3,7 @@
 pub(crate) mod atomic_file;
 pub(crate) mod backups;
 pub(crate) mod keys;
+pub(crate) mod live;
 pub(crate) mod nodes;
 pub(crate) mod recent;
 pub(crate) mod shell;

@@ -142,8 +142,26 @@ fn the_nodes_are_printed_until_a_signal_comes() {
         command(&server, &["status", "--watch", "-o", "json"]).stdout(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     for _ in 0..2 {
-        assert!(lines.next().expect("a line").expect("text").contains(&format!("{:?}", server.endpoints()[3])));
+        let line = lines.next().expect("a line").expect("text");
+        assert!(line.contains(&format!("{:?}", server.endpoints()[3])) && line.contains("increments_per_second"));
     }
     kill_process(Pid::from_child(&child), Signal::TERM).expect("it runs");
     assert_eq!(child.wait().expect("it ends").code(), Some(143));
+}
+
+#[test]
+fn counts_are_watched_as_lines_of_json() {
+    let server = start();
+    for (count, words) in (1..).zip([&["get", "a\u{9b}"][..], &["top"], &["top", "--local"]]) {
+        let mut watch = command(&server, &[words, &["--watch", "--interval", "10ms"]].concat());
+        let mut child = watch.stdout(Stdio::piped()).spawn().expect("the binary runs");
+        let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map(|line| line.expect("text"));
+        assert!(lines.next().expect("a line").contains(r#""time":""#));
+        printed(&server, &["incr", "a\u{9b}"]);
+        let expected = format!(r#""counts":[{{"count":{count},"found":true,"key":"a\u009b"}}]"#);
+        assert!(lines.take(3_000).any(|line| line.contains(&expected)), "{words:?}");
+        assert_eq!(child.wait().expect("it ends").code(), Some(0), "a closed pipe ends it");
+    }
+    assert_fails(&operator(&server, &["top", "--interval", "5s"]), 2, "--watch");
+    assert_fails(&operator(&server, &["top", "--watch", "--interval", "0"]), 2, "expected a time from 10ms to 1d");
 }

@@ -1,10 +1,13 @@
 //! `dkc node`, `dkc cluster set`, `dkc cluster plan` and `dkc status --watch`: operators see and change the cluster.
 
 use crate::args::{Format, KeyArgs, NodeCommand, PlanArgs, SettingArgs, Switch, UsageError};
+use crate::commands::rates::RateMeter;
 use crate::commands::status::printable;
+use crate::commands::watch::repeat;
 use crate::connect::operator_key;
 use crate::interrupt::{self, Interrupt};
 use crate::output::csv_field;
+use crate::output::live::CLEAR;
 use crate::output::nodes::{self, Progress, name_of, short_time};
 use crate::{EXIT_OTHER, warn};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -24,8 +27,6 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const DRAIN_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// While replicas move, the progress is printed whenever one has arrived, and at least this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// Moves the cursor to the top of a terminal, and clears it from there.
-const CLEAR: &str = "\x1b[H\x1b[J";
 
 /// Runs `dkc node`. Returns the exit code.
 ///
@@ -172,32 +173,22 @@ pub(crate) fn plan(client: &mut Client, out: &mut impl Write, format: Format, ar
 /// # Errors
 /// The first look failed, or one is not allowed; or those of standard output.
 pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -> anyhow::Result<u8> {
-    let (started, interrupt) = (Instant::now(), Interrupt::listen()?);
-    interrupt.stop_calls(client);
     let clears = format == Format::Text && io::stdout().is_terminal();
-    let mut progress = Progress::default();
-    let mut was_answered = false;
-    loop {
-        match client.cluster_status() {
-            Ok(status) => {
-                progress.note(started.elapsed(), &status);
-                match format {
-                    Format::Text if clears => write!(out, "{CLEAR}")?,
-                    Format::Text if was_answered => writeln!(out)?,
-                    _ => {}
-                }
-                nodes::write(out, format, &status, &progress, false)?;
-                out.flush()?;
-                was_answered = true;
-            }
-            Err(_) if interrupt.signal().is_some() => {}
-            Err(error) if was_answered && is_transient(&error) => warn(&error.to_string()),
-            Err(error) => return Err(error.into()),
+    let (started, mut progress, mut is_first) = (Instant::now(), Progress::default(), true);
+    let meter = RateMeter::start(client.options())?;
+    repeat(client, LOOK_INTERVAL, |client| {
+        let status = client.cluster_status()?;
+        progress.note(started.elapsed(), &status);
+        progress.rates = Some(meter.rates());
+        match format {
+            Format::Text if clears => write!(out, "{CLEAR}")?,
+            Format::Text if !is_first => writeln!(out)?,
+            _ => {}
         }
-        if let Some(signal) = pause(client, &interrupt) {
-            return Ok(interrupt::exit_code(signal));
-        }
-    }
+        is_first = false;
+        nodes::write(out, format, &status, &progress, false)?;
+        Ok(out.flush()?)
+    })
 }
 
 /// Shows how the replicas of a node leave it, until it is removed. Returns the exit code.
@@ -258,7 +249,7 @@ fn pause(client: &mut Client, interrupt: &Interrupt) -> Option<i32> {
 }
 
 /// Whether the next look may succeed.
-fn is_transient(error: &ClientError) -> bool {
+pub(crate) fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } => true,
         ClientError::Refused { code, .. } => code.is_transient(),

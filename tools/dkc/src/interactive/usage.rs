@@ -1,6 +1,7 @@
 //! Adds advice to clap's usage errors.
 
 use crate::args::Args;
+use crate::commands::programs::PROGRAMS;
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 use std::ffi::OsString;
@@ -12,8 +13,9 @@ const VARIABLES: [(&str, &str, &str); 3] = [
     ("DKC_TIMEOUT", "--timeout", "--timeout"),
 ];
 
-/// Commands of other databases, and what to use instead.
-const OTHER_DATABASES: [(&[&str], &str); 4] = [
+/// Commands of other databases and programs, and what to use instead.
+const OTHER_DATABASES: [(&[&str], &str); 5] = [
+    (&PROGRAMS, "in a shell, `dkc server` and `dkc bench` run other programs; all options follow these words"),
     (&["del", "rm", "remove", "unlink", "clear", "flushall"], "to delete keys: `dkc delete KEY...`"),
     (&["put", "reset"], "to set a count: `dkc set KEY COUNT`"),
     (&["incrby", "inc", "add", "increment", "decr", "decrby"], "to add to a count: `dkc incr KEY DELTA`"),

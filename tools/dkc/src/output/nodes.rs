@@ -1,6 +1,7 @@
 //! Prints the nodes of a cluster, its settings, and what moves between its nodes.
 
 use crate::args::Format;
+use crate::commands::rates::{Rate, Rates};
 use crate::commands::status::printable;
 use crate::output::csv_field;
 use crate::output::time_left::{Look, TimeLeft};
@@ -8,7 +9,7 @@ use dkc::types::cluster::{ClusterSettings, ClusterStatus, NodeState, NodeStatus}
 use dkc::types::ids::NodeNumber;
 use dkc::types::limits::{CHECKPOINT_RATE_DEFAULT, DEAD_AFTER_MICROS_MIN};
 use dkc::types::operator::ClusterPlan;
-use indicatif::HumanBytes;
+use indicatif::{HumanBytes, HumanCount};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,10 +18,13 @@ use std::time::Duration;
 /// A node that was seen within this time is not reported as unreachable: nodes report only every two seconds.
 const UNREACHABLE_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
 
-/// How the replicas that move have moved since they were first seen.
+/// What only repeated looks at a cluster show.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
+    /// How the replicas that move have moved since they were first seen.
     nodes: BTreeMap<NodeNumber, TimeLeft>,
+    /// `None` if rates are not measured.
+    pub(crate) rates: Option<Rates>,
 }
 
 impl Progress {
@@ -30,6 +34,12 @@ impl Progress {
             let look = Look { at, left: node.pending_bytes };
             self.nodes.entry(node.number).or_insert(TimeLeft::new(look)).note(look);
         }
+    }
+
+    /// The rates of a node, if rates are measured: of increments and of reads, each `None` if it is not known.
+    fn rates_of(&self, node: &NodeStatus) -> Option<[Option<u64>; 2]> {
+        let rate = self.rates.as_ref()?.get(&node.description.node);
+        Some([rate.map(|rate| rate.increments), rate.map(|rate| rate.reads)])
     }
 
     /// What still has to leave a node.
@@ -115,12 +125,13 @@ pub(crate) fn write(
     match format {
         Format::Text => {
             write_table(out, &nodes, status, progress)?;
+            write_total_rate(out, progress)?;
             write_shards(out, status)?;
             write_splits(out, status)?;
             status.problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
         }
         Format::Json => {
-            let nodes: Value = nodes.into_iter().map(json_of).collect();
+            let nodes: Value = nodes.into_iter().map(|node| json_of(node, progress)).collect();
             let object = json!({
                 "revision": status.revision.0,
                 "settings": json_of_settings(&status.settings),
@@ -149,7 +160,8 @@ fn write_table(
         let most = node.description.memory_bytes_max.saturating_mul(node.description.stores.into());
         let percent = u128::from(node.memory_bytes) * 100 / u128::from(most.max(1));
         let is_known = most > 0 && node.state != NodeState::Removed && node.silent_micros <= UNREACHABLE_MICROS;
-        [
+        let rates = progress.rates_of(node).into_iter().flatten();
+        let cells = [
             node.number.to_string(),
             printable(&node.description.clients),
             printable(&node.description.zone),
@@ -162,20 +174,31 @@ fn write_table(
                 (_, 0..=UNREACHABLE_MICROS) => "now".to_owned(),
                 (_, silent) => short_time(silent),
             },
-        ]
+        ];
+        cells
+            .into_iter()
+            .chain(rates.map(|rate| rate.map_or_else(|| "-".to_owned(), |rate| HumanCount(rate).to_string())))
+            .collect()
     };
-    let titles = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"].map(str::to_owned);
-    let rows: Vec<[String; 8]> = std::iter::once(titles).chain(nodes.iter().map(row)).collect();
+    let titles = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"].into_iter();
+    let titles = titles.chain(progress.rates.iter().flat_map(|_| ["incr/s", "reads/s"])).map(str::to_owned).collect();
+    let rows: Vec<Vec<String>> = std::iter::once(titles).chain(nodes.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; 8] = std::array::from_fn(width);
-    for [number, address, zone, state, replicas, leaders, memory, seen] in &rows {
-        let [w0, w1, w2, w3, w4, w5, w6, w7] = widths;
-        writeln!(
-            out,
-            "{number:>w0$}  {address:<w1$}  {zone:<w2$}  {state:<w3$}  {replicas:>w4$}  {leaders:>w5$}  {memory:>w6$}  {seen:>w7$}"
-        )?;
-    }
-    Ok(())
+    let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
+    let align = |(column, cell): (usize, &String)| match column {
+        // Address, zone and state.
+        1..=3 => format!("{cell:<0$}", widths[column]),
+        _ => format!("{cell:>0$}", widths[column]),
+    };
+    rows.iter()
+        .try_for_each(|row| writeln!(out, "{}", row.iter().enumerate().map(align).collect::<Vec<_>>().join("  ")))
+}
+
+/// Prints the sum of the rates, if there are several.
+fn write_total_rate(out: &mut impl Write, progress: &Progress) -> io::Result<()> {
+    let Some(rates) = progress.rates.as_ref().filter(|rates| rates.len() > 1) else { return Ok(()) };
+    let sum = |of: fn(&Rate) -> u64| HumanCount(rates.values().map(of).fold(0, u64::saturating_add));
+    writeln!(out, "{} increments and {} reads per second", sum(|rate| rate.increments), sum(|rate| rate.reads))
 }
 
 /// Prints how many shards are under-replicated or have no leader.
@@ -212,8 +235,8 @@ pub(crate) fn word(state: NodeState) -> &'static str {
     }
 }
 
-fn json_of(node: &NodeStatus) -> Value {
-    json!({
+fn json_of(node: &NodeStatus, progress: &Progress) -> Value {
+    let mut object = json!({
         "number": node.number.0,
         "node": node.description.node.0,
         "address": node.description.clients,
@@ -228,7 +251,11 @@ fn json_of(node: &NodeStatus) -> Value {
         "memory_bytes_max": node.description.memory_bytes_max.saturating_mul(node.description.stores.into()),
         "pending_replicas": node.pending_replicas,
         "pending_bytes": node.pending_bytes,
-    })
+    });
+    if let Some([increments, reads]) = progress.rates_of(node) {
+        (object["increments_per_second"], object["reads_per_second"]) = (json!(increments), json!(reads));
+    }
+    object
 }
 
 fn write_csv(out: &mut impl Write, node: &NodeStatus) -> io::Result<()> {

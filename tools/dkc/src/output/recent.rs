@@ -52,7 +52,7 @@ fn write(out: &mut impl Write, format: Format, top: &TopKReply) -> io::Result<()
 }
 
 /// Says what the numbers mean, for a request of `k` keys.
-fn explanation(top: &TopKReply, k: u32) -> String {
+pub(crate) fn explanation(top: &TopKReply, k: u32) -> String {
     let window = top.window.clone().unwrap_or_default();
     let others = match window.unlisted_max {
         0 => "no other key increased".to_owned(),

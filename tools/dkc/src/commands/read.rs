@@ -1,0 +1,104 @@
+//! `dkc get` and `dkc top`.
+
+use crate::args::Format;
+use crate::commands::watch;
+use crate::output::live::{Reading, describe_age};
+use crate::output::{self, recent};
+use crate::{requests, warn};
+use dkc::client::blocking::Client;
+use dkc::types::totals::Totals;
+use indicatif::HumanCount;
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+/// Runs `dkc get`: once, or at the interval `watch`. Returns the exit code.
+///
+/// # Errors
+/// Those of the cluster and of standard output.
+pub(crate) fn get(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    (keys, is_local): (&[Vec<u8>], bool),
+    watch: Option<Duration>,
+) -> anyhow::Result<u8> {
+    let read = |client: &mut Client| requests::in_same_period(client, keys, |client| read_keys(client, keys, is_local));
+    if let Some(interval) = watch {
+        return watch::counts(client, out, format, interval, read);
+    }
+    let reading = read(client)?;
+    print_age(&reading);
+    output::write_one_or_many(out, format, &reading.rows().collect::<Vec<_>>())?;
+    out.flush()?;
+    Ok(0)
+}
+
+/// Runs `dkc top` without `--last`: once, or at the interval `watch`. Returns the exit code.
+///
+/// # Errors
+/// Those of the cluster and of standard output.
+pub(crate) fn top(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    (k, is_local): (u32, bool),
+    watch: Option<Duration>,
+) -> anyhow::Result<u8> {
+    let read = |client: &mut Client| read_top(client, k, is_local);
+    if let Some(interval) = watch {
+        return watch::counts(client, out, format, interval, read);
+    }
+    let reading = read(client)?;
+    print_age(&reading);
+    output::write_many(out, format, &reading.rows().collect::<Vec<_>>())?;
+    out.flush()?;
+    if !reading.note.is_empty() && io::stderr().is_terminal() {
+        warn(&reading.note);
+    }
+    Ok(0)
+}
+
+/// Runs `dkc top --last`: once, or at the interval `watch`. Returns the exit code.
+///
+/// # Errors
+/// Those of the cluster and of standard output.
+pub(crate) fn trending(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    (k, last): (u32, Duration),
+    watch: Option<Duration>,
+) -> anyhow::Result<u8> {
+    let Some(interval) = watch else { return recent::print(client, out, format, k, last).map(|()| 0) };
+    watch::counts(client, out, format, interval, |client| {
+        let top = client.top_recent(k, last)?;
+        Ok(Reading::of_top(&top, recent::explanation(&top, k)))
+    })
+}
+
+/// A local read asks any replicas.
+fn read_keys(client: &mut Client, keys: &[Vec<u8>], is_local: bool) -> anyhow::Result<Reading> {
+    let (mut counts, mut age_micros) = (Vec::with_capacity(keys.len()), None);
+    for request in requests::split(keys) {
+        if is_local {
+            let reply = client.get_local(request)?;
+            age_micros = age_micros.max(Some(reply.age_micros));
+            counts.extend(reply.to_vec());
+        } else {
+            counts.extend(client.get(request)?);
+        }
+    }
+    Ok(Reading { counts: keys.iter().cloned().zip(counts).collect(), age_micros, ..Reading::default() })
+}
+
+fn read_top(client: &mut Client, k: u32, is_local: bool) -> anyhow::Result<Reading> {
+    let top = if is_local { client.top_k_local(k)? } else { client.top_k(k)? };
+    let totals = top.totals.map(|Totals { keys, sum }| format!("{} keys, {sum} in all", HumanCount(keys)));
+    Ok(Reading { age_micros: is_local.then_some(top.age_micros), ..Reading::of_top(&top, totals.unwrap_or_default()) })
+}
+
+fn print_age(reading: &Reading) {
+    if let Some(micros) = reading.age_micros {
+        warn(&describe_age(micros));
+    }
+}
