@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use dkc::runtime::commands::{credentials, invite, local, rebuild, salvage, secret, verify};
+use dkc::runtime::commands::{credentials, doctor, invite, local, rebuild, salvage, secret, verify};
 use dkc::runtime::config::commands::ServerCommand;
 use dkc::runtime::config::{Config, Invocation};
 use dkc::runtime::server;
@@ -18,6 +18,7 @@ fn main() -> ExitCode {
     let done = match Config::from_process() {
         Invocation::Serve(config) => server::run(&config),
         Invocation::Verify(config) => verify::run(&config),
+        Invocation::Doctor(config) => doctor::run(&config),
         Invocation::Command(ServerCommand::NewCluster(wanted)) => local::new_cluster(&wanted),
         Invocation::Command(ServerCommand::Format(wanted)) => local::format(&wanted),
         Invocation::Command(ServerCommand::Local(wanted)) => local::run(&wanted),
@@ -28,7 +29,9 @@ fn main() -> ExitCode {
         Invocation::Command(ServerCommand::Secret(step)) => secret::run(&step),
         Invocation::Command(ServerCommand::Rebuild(wanted)) => rebuild::run(&wanted),
         Invocation::Command(ServerCommand::Salvage(wanted)) => salvage::run(&wanted),
-        Invocation::Command(ServerCommand::Join(_)) => unreachable!("it was parsed as `Invocation::Serve`"),
+        Invocation::Command(ServerCommand::Join(_) | ServerCommand::Doctor(_)) => {
+            unreachable!("parsed with the settings")
+        }
         Invocation::Print(text) => {
             // Errors are ignored: a reader that closes the pipe, such as `head`, wants no more.
             let _ = std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes());

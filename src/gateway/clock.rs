@@ -1,7 +1,7 @@
 //! Requests that need the time: those about a period or a window. They wait while the store does not know the cluster's clock,
 //! which usually takes one round trip after a start. The clock of this node alone never chooses a period.
 
-use super::{Arrival, Gateway, RequestInfo};
+use super::{Arrival, Gateway, RequestInfo, Wait};
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, UnixSeconds};
@@ -67,6 +67,7 @@ impl Gateway {
         };
         self.in_flight += 1;
         self.in_flight_bytes += bytes;
+        let asked = RequestInfo { wait: Wait::Clock, ..asked };
         self.awaiting_clock.push_back(AwaitsClock { arrival, frame, asked, bytes });
     }
 

@@ -70,7 +70,7 @@ use connection_state::ConnectionState;
 use finalize::Finalization;
 use lookups::Lookups;
 use namespaces::KnownNamespaces;
-pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo};
+pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Wait};
 use refusals::Refusals;
 use reply_builder::{LEVEL_TOO_LOW, ReplyBuilder};
 use routes::Routes;
@@ -291,7 +291,7 @@ impl Gateway {
             }
         };
         let at_once = &mut self.output.frames[frames..];
-        at_once.iter_mut().for_each(|answer| answer.asked = RequestInfo { kind: arrival.kind, keys: 0, since: now });
+        at_once.iter_mut().for_each(|answer| answer.asked = RequestInfo::new(arrival.kind, 0, now));
         let close = at_once.iter().any(|frame| frame.close);
         Admission {
             bytes: arrival.bytes + answer_bytes,
@@ -319,7 +319,7 @@ impl Gateway {
             return (0, is_long);
         }
         let arrival = Arrival { is_read: spec.is_read, ..arrival };
-        let asked = RequestInfo { kind, keys: keys_of(&request), since: now };
+        let asked = RequestInfo::new(kind, keys_of(&request), now);
         if self.must_await_clock(&request) {
             self.await_clock((arrival, payload), &request, asked, bytes);
             return (0, is_long);
@@ -462,6 +462,7 @@ impl Gateway {
         pending.answer.take(ticket.part as usize, shard, answer);
         pending.missing -= 1;
         if pending.missing == 0 {
+            pending.asked.last_shard = shard.0 as u16;
             self.continue_or_finish(ticket);
         }
     }
@@ -565,7 +566,7 @@ impl Gateway {
                 false => (ErrorCode::Unknown, ErrorCode::Unknown.advice()),
             };
             self.reply_error(pending.connection, pending.request_id, code, text, false);
-            self.release(pending.bytes, pending.asked);
+            self.release(pending.bytes, RequestInfo { wait: Wait::Timeout, ..pending.asked });
             pending.audit.into_iter().for_each(|event| self.audit_outcome(*event, Some(code)));
         }
     }

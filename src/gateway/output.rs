@@ -10,7 +10,7 @@ use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;
 use crate::wire::client::IncrementReply;
 
-/// What a request was, for the metrics.
+/// What a request was, for the metrics and the slow log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
     /// The kind of its frame.
@@ -19,6 +19,32 @@ pub struct RequestInfo {
     pub keys: u32,
     /// When it arrived.
     pub since: Micros,
+    /// The number of the shard that replied last. With 16 bits it fits into the padding.
+    pub last_shard: u16,
+    /// What it had to wait for.
+    pub wait: Wait,
+}
+
+impl RequestInfo {
+    /// A request that has just arrived.
+    #[must_use]
+    pub fn new(kind: u8, keys: u32, since: Micros) -> RequestInfo {
+        RequestInfo { kind, keys, since, last_shard: 0, wait: Wait::Shard }
+    }
+}
+
+/// What a request had to wait for, as far as the gateway knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Wait {
+    /// Only the replies of its shards.
+    #[default]
+    Shard,
+    /// A shard without a known leader.
+    Leader,
+    /// The cluster's time.
+    Clock,
+    /// A reply that did not come in time.
+    Timeout,
 }
 
 /// A frame for a client, as a range of [`GatewayOutput::bytes`].

@@ -1,7 +1,7 @@
 //! Parts that come back because another replica has to answer them, and parts that wait for a leader.
 
 use super::reply_builder::ReplyBuilder;
-use super::{Gateway, Pending};
+use super::{Gateway, Pending, Wait};
 use crate::store::part::{PartAnswer, PartRequest};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
@@ -40,6 +40,9 @@ impl Gateway {
         let redirects = pending.redirects.entry(part.ticket.part).or_default();
         *redirects += 1;
         let redirects = *redirects;
+        if !known || redirects > REDIRECTS_AT_ONCE {
+            pending.asked.wait = Wait::Leader;
+        }
         if pending.asked.since.plus(LEADER_WAIT_MICROS_MAX) <= now {
             return self.take_answer(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
         }

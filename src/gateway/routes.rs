@@ -217,7 +217,6 @@ impl Routes {
     }
 }
 
-#[cfg(feature = "sim")]
 impl super::Gateway {
     /// Where this gateway would send a part for the leader of a shard.
     #[must_use]

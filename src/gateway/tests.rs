@@ -11,6 +11,7 @@ mod settings;
 mod splits;
 mod unframed;
 mod users;
+mod waits;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

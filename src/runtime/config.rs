@@ -9,6 +9,7 @@ pub mod audit;
 pub mod commands;
 mod layers;
 pub mod logs;
+mod monitoring;
 mod security;
 mod values;
 
@@ -28,11 +29,12 @@ use crate::types::limits::{
     CLIENT_PORT_DEFAULT, CONNECTION_TIMEOUT_MICROS_MAX, CONNECTION_TIMEOUT_MICROS_MIN, SESSION_AGE_MICROS_MAX,
     SESSION_AGE_MICROS_MIN, SHARDS_MAX, STORE_CONNECTIONS_MAX, STORES_MAX, WAL_SEGMENT_BYTES_DEFAULT,
 };
+pub use monitoring::MonitoringSettings;
 pub use security::{SecuritySettings, TlsMode};
 pub(super) use values::resolve;
 pub use values::{Advertise, Listen};
 
-use commands::{Join, Rebuild, SecretCommand, ServerCommand, WithSecret, shards_for};
+use commands::{Doctor, Join, Rebuild, SecretCommand, ServerCommand, WithSecret, shards_for};
 use layers::Layers;
 use values::{
     parse_advertise, parse_checkpoint_log, parse_checkpoint_rate, parse_duration, parse_filter, parse_listen,
@@ -91,6 +93,8 @@ pub struct Config {
     pub log_format: LogFormat,
     /// What to log, as a filter for `tracing`'s `EnvFilter`.
     pub log_level: String,
+    /// The metrics and the slow log.
+    pub monitoring: MonitoringSettings,
 }
 
 /// How a node joins a cluster. Later starts need only the addresses.
@@ -346,6 +350,9 @@ struct Flags {
     log_level: String,
 
     #[command(flatten)]
+    monitoring: MonitoringSettings,
+
+    #[command(flatten)]
     security: SecuritySettings,
 }
 
@@ -373,6 +380,8 @@ pub enum Invocation {
     Serve(Box<Config>),
     /// To check the data directory that a server with this configuration would use.
     Verify(Box<Config>),
+    /// To check whether this machine suits a server with this configuration.
+    Doctor(Box<Config>),
     /// To print this text, the effective configuration.
     Print(String),
     /// Another command.
@@ -451,6 +460,7 @@ impl Config {
             // These use the same directory as the server.
             let data_dir = match &mut command {
                 ServerCommand::Join(join) => return Config::parse_join(join, environment),
+                ServerCommand::Doctor(doctor) => return Config::parse_doctor(doctor, environment),
                 ServerCommand::Format(format) => Some(&mut format.data_dir),
                 ServerCommand::Invite(invite) => Some(&mut invite.data_dir),
                 ServerCommand::OperatorKey(node)
@@ -503,6 +513,16 @@ impl Config {
                     .error(ErrorKind::ArgumentConflict, "`join` takes settings after `--`, and no command"))
             }
             other => Ok(other),
+        }
+    }
+
+    fn parse_doctor(
+        doctor: &Doctor,
+        environment: &dyn Fn(&str) -> Option<OsString>,
+    ) -> Result<Invocation, clap::Error> {
+        match Config::parse_all([&["dkc-server".into()], &doctor.settings[..]].concat(), environment)? {
+            Invocation::Serve(config) if config.join.is_none() => Ok(Invocation::Doctor(config)),
+            _ => Err(Flags::command().error(ErrorKind::ArgumentConflict, "`doctor` takes only settings")),
         }
     }
 
@@ -567,6 +587,7 @@ impl From<Flags> for Config {
             },
             log_format: flags.log_format,
             log_level: flags.log_level,
+            monitoring: flags.monitoring,
         }
     }
 }

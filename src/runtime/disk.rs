@@ -137,6 +137,8 @@ pub struct Disk {
     closed: Option<String>,
     /// How long all appends have taken.
     append_times: DurationHistogram,
+    /// The longest of them since [`Disk::take_longest_append_micros`].
+    longest_append_micros: u64,
     /// How often entries were submitted to the kernel.
     submissions: u64,
     /// Chooses how small appends are synced.
@@ -204,6 +206,7 @@ impl Disk {
             files_ended: Vec::new(),
             closed: None,
             append_times: DurationHistogram::default(),
+            longest_append_micros: 0,
             submissions: 0,
             sync_method: SyncMethodChooser::on(directory.file_system()),
             file_system: directory.file_system(),
@@ -235,6 +238,11 @@ impl Disk {
     #[must_use]
     pub fn append_times(&self) -> &DurationHistogram {
         &self.append_times
+    }
+
+    /// How long the slowest write to the log has taken since the last call; 0 if none has ended.
+    pub fn take_longest_append_micros(&mut self) -> u64 {
+        std::mem::take(&mut self.longest_append_micros)
     }
 
     /// How many system calls have submitted entries.
@@ -470,7 +478,9 @@ impl Disk {
                 match append.outcome() {
                     Some(outcome) => {
                         let time = append.since.elapsed();
-                        self.append_times.record(time.as_micros() as u64);
+                        let micros = time.as_micros() as u64;
+                        self.append_times.record(micros);
+                        self.longest_append_micros = self.longest_append_micros.max(micros);
                         if append.buffer.len() <= APPEND_SYNCED_BYTES_MAX {
                             self.sync_method.note(append.method, time);
                         }

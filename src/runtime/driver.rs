@@ -5,6 +5,7 @@
 //! `Driver::run_engine` defines the order of the effects.
 
 mod shard_events;
+mod slow_log;
 mod warning_log;
 
 use std::net::TcpListener;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, ReplyFrame};
 use crate::raft::Message;
 use crate::runtime::config::audit;
 use crate::runtime::config::{LogFormat, logs};
@@ -22,6 +23,7 @@ use crate::runtime::disk::Disk;
 use crate::runtime::links::{LinkEvent, Links};
 use crate::runtime::net::{Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::fair_scheduler::FairScheduler;
 use crate::runtime::reactor::inbox::Inbox;
@@ -43,6 +45,7 @@ use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
 use crate::wal::DiskDone;
 use shard_events::{log_checkpoint_notice, log_replica_event, log_scrub_notice};
+use slow_log::SlowLog;
 use warning_log::WarningLog;
 
 /// Everything that belongs to a store, on the thread that owns it.
@@ -59,12 +62,16 @@ pub struct Driver {
     pub events: Sender<ServerEvent>,
     /// Log format of the message that explains a fatal error.
     pub log_format: LogFormat,
+    /// Requests that take this long are logged; 0 is never.
+    pub slow_request_micros: u64,
     /// The engine's part with the shards and their log.
     pub store: Store,
     /// The engine's part with the requests of clients.
     pub gateway: Gateway,
     /// Performs the I/O of the log and of checkpoints.
     pub disk: Disk,
+    /// The space of the data directory's file system.
+    pub disk_watch: DiskWatch,
     /// The way to the other stores of this node.
     pub mesh: Mesh,
     /// What other threads tell this store.
@@ -112,6 +119,7 @@ struct LoopState {
     peers: Option<Listener>,
     metrics: Metrics,
     warnings: WarningLog,
+    slow_log: SlowLog,
     reported_log: bool,
     reported_ready: bool,
     reported_full: bool,
@@ -133,7 +141,8 @@ impl Driver {
     pub fn run(mut self) -> std::io::Result<()> {
         self.inbox.epoll().add_ring(self.disk.ring())?;
         self.inbox.epoll().add_eventfd(self.mailbox.eventfd())?;
-        let mut state = LoopState { last_turn: self.clock.now(), ..LoopState::default() };
+        let slow_log = SlowLog::new(self.slow_request_micros);
+        let mut state = LoopState { last_turn: self.clock.now(), slow_log, ..LoopState::default() };
         state.mail.phase = Some(self.lifecycle.phase());
         while state.phase != Some(Phase::Stopped) {
             self.sleep(&mut state);
@@ -244,6 +253,7 @@ impl Driver {
         let ended = self.clock.now();
         state.metrics.turns += 1;
         state.metrics.busy_micros += ended.0 - now.0;
+        state.slow_log.note_turn(now.min(state.wake_at), ended);
         let long_reads_from = self.schedule_long_reads(now, ended, has_read, state);
         let deadlines = [
             state.store_deadline,
@@ -273,6 +283,7 @@ impl Driver {
     fn take_disk_results(&mut self, now: Micros, state: &mut LoopState) {
         for done in state.disk_done.drain(..) {
             state.metrics.disk_operation_ended(&done.result);
+            state.slow_log.note_log_write(now, self.disk.take_longest_append_micros());
             self.store.step(now, Input::Disk(done));
         }
         for done in state.files_done.drain(..) {
@@ -462,10 +473,22 @@ impl Driver {
             }
             self.perform(now, output, for_neighbours, state);
             if !asked.frames.is_empty() {
-                state.metrics.answered(self.clock.now(), &asked.frames);
+                self.measure_replies(now, &asked.frames, state);
             }
             self.clients.queue(now, &asked);
             self.gateway.recycle(asked);
+        }
+    }
+
+    /// Counts the replies of the turn that `began`, and logs a slow one.
+    fn measure_replies(&self, began: Micros, frames: &[ReplyFrame], state: &mut LoopState) {
+        let now = self.clock.now();
+        let oldest = state.metrics.answered(now, frames);
+        if state.slow_log.is_slow(now.0 - oldest.0)
+            && let Some(slow) = state.slow_log.line(began.min(state.wake_at), now, frames)
+        {
+            let leader = slow.shard().map(|shard| self.gateway.leader(shard).node);
+            slow.log(self.id, leader.and_then(|node| self.store.node_numbers().get(&node).copied()));
         }
     }
 
@@ -613,6 +636,9 @@ impl Driver {
         status.secret_fingerprints = self.security.tls.fingerprints().iter().map(ToString::to_string).collect();
         status.direct_io = self.disk.direct_io();
         status.log_in_memory = self.disk.is_in_memory();
+        if let Some(space) = self.disk_watch.space() {
+            (status.disk_free_bytes, status.disk_total_bytes) = (space.free_bytes, space.total_bytes);
+        }
     }
 
     /// Answers all status requests.

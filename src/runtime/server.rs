@@ -47,6 +47,7 @@ use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
 use crate::runtime::net::{RedisShared, Security};
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
@@ -141,6 +142,8 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         peers_file,
         small_files: SmallFiles::new(&config.data_dir, node.shape.stores),
         data_dir: config.data_dir.clone(),
+        disk_watch: DiskWatch::start(config.data_dir.clone())
+            .map_err(|error| ServeError::Process("start a thread", error))?,
         redis_shared: Arc::new(RedisShared::new(mailboxes.len())),
         mailboxes,
         adopted,
@@ -255,7 +258,7 @@ fn is_removed(nodes: &ClusterState, node: NodeId) -> bool {
 }
 
 /// Number of stores of other nodes. `None` if no other node can connect to this one.
-fn other_stores(config: &Config, node: &Node, nodes: &ClusterState) -> Option<usize> {
+pub(crate) fn other_stores(config: &Config, node: &Node, nodes: &ClusterState) -> Option<usize> {
     if node.member().is_none() && config.peer_listen.is_none() {
         return None;
     }
@@ -317,6 +320,7 @@ struct Server {
     peers_file: Option<Arc<PeersFile>>,
     small_files: SmallFiles,
     data_dir: PathBuf,
+    disk_watch: DiskWatch,
     /// Of each store.
     mailboxes: Vec<Arc<Mailbox>>,
     redis_shared: Arc<RedisShared>,
@@ -347,6 +351,8 @@ impl Server {
             lifecycle: self.lifecycle.clone(),
             security: self.security.clone(),
             logins: self.logins.clone(),
+            disk: self.disk_watch.clone(),
+            has_old_metric_names: config.monitoring.old_metric_names,
             stores: self.mailboxes.clone(),
         };
         let scrubber = (config.scrub_every_micros > 0).then(|| Scrubber {
@@ -408,6 +414,8 @@ impl Server {
                 lifecycle: self.lifecycle.clone(),
                 events: events.clone(),
                 log_format: config.log_format,
+                disk_watch: self.disk_watch.clone(),
+                slow_request_micros: config.monitoring.slow_request,
                 huge_pages: config.huge_pages,
                 clients,
                 mailboxes: self.mailboxes.clone(),

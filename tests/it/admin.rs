@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use dkc::types::limits::ADMIN_CONNECTIONS_MAX;
 
-use crate::harness::server::{ReservedAddress, Server};
+use crate::harness::server::{ReservedAddress, Server, bare_command_of, dkc};
 
 /// Sends a request and returns the status code and the body.
 fn ask(address: &str, request: &str) -> (u16, String) {
@@ -77,6 +77,10 @@ fn metrics_health_checks_and_status_are_served() {
         assert!(value(&format!("dkc_{calls}_total")) >= 2.0, "{calls}: {metrics}");
     }
 
+    assert!(0.0 < value("dkc_disk_free_bytes") && value("dkc_disk_free_bytes") <= value("dkc_disk_size_bytes"));
+    assert!(3.0 < value("process_open_fds") && value("process_open_fds") < value("process_max_fds"), "{metrics}");
+    assert!(value("process_resident_memory_bytes") > 1e6 && value("process_start_time_seconds") > 1e9, "{metrics}");
+
     assert_eq!(get(&address, "/livez"), (200, "ok\n".into()));
     assert_eq!(get(&address, "/readyz"), (200, "ok\n".into()));
     let (code, checks) = get(&address, "/readyz?verbose");
@@ -92,4 +96,24 @@ fn metrics_health_checks_and_status_are_served() {
     assert_eq!(ask(&address, "POST /status HTTP/1.1\r\n\r\n").0, 405);
     assert_eq!(ask(&address, "no request\r\n\r\n").0, 400);
     assert_eq!(ask(&address, &format!("GET /{} HTTP/1.1\r\n", "x".repeat(9_000))).0, 431);
+}
+
+#[test]
+fn the_doctor_changes_nothing_and_works_beside_a_server() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let doctor = |flag: &str| {
+        let names = || std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
+        let (before, mut command) = (names(), bare_command_of(dkc()));
+        let output = command.args(["server", "doctor", flag, "--data-dir"]).arg(folder.path()).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(i32::from(text.contains("FAIL"))), "{text}");
+        assert!(text.contains("durable writes  p50 ") && names() == before, "{text}");
+        text
+    };
+    assert!(doctor("--member").contains("FAIL  data directory"), "a node of a cluster needs a formatted one");
+    let server = Server::start(folder.path(), &["--stores", "1", "--old-metric-names=false"]);
+    assert!(doctor("--stores=1").contains("is formatted; stores: 1"));
+    server.connect().increment(&[("a", 1)]).unwrap();
+    let (_, metrics) = get(server.admin.as_ref().unwrap(), "/metrics");
+    assert!(metrics.contains("dkc_shard_is_leader") && !metrics.contains("dkc_shard_leads"), "{metrics}");
 }

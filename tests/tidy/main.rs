@@ -34,6 +34,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/counters/index_memory.rs", "puts the indexes of pages on the pool's huge pages: a fifth of a lookup"),
     ("src/counters/prefetch.rs", "prefetch instructions: increments of a batch take half as long"),
     ("src/client/process.rs", "maps the page that the kernel clears in forked children, to notice a fork by one load"),
+    ("src/runtime/commands/doctor/machine.rs", "rustix has no adjtimex, which tells whether the clock is synchronized"),
     ("src/runtime/disk", "hands buffers to io_uring and takes them back when it is done with them"),
     ("src/runtime/os/tasks.rs", "glommio takes a socket or file that is open already only as a raw descriptor"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),

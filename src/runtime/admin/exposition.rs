@@ -3,6 +3,8 @@
 use std::borrow::Borrow;
 use std::fmt::{self, Display, Write};
 
+use crate::runtime::os::disk_space::DiskSpace;
+use crate::runtime::os::process_usage::ProcessUsage;
 use crate::runtime::reactor::metrics::{DurationHistogram, StoreReport};
 use crate::types::ids::{ClusterId, Micros, NodeId};
 use crate::types::status::{NamespaceSize, PeerStatus, ShardStatus, StoreStatus};
@@ -22,6 +24,23 @@ fn seconds(micros: u64) -> f64 {
 
 /// A metric with one number for each thing: its name, its help text, and how to read its value.
 type Number<T> = (&'static str, &'static str, fn(&T) -> f64);
+
+/// Metrics of the data directory's file system.
+const DISK: &[Number<DiskSpace>] = &[
+    ("dkc_disk_free_bytes", "Free space on the file system of the data directory, in bytes.", |disk| {
+        disk.free_bytes as f64
+    }),
+    ("dkc_disk_size_bytes", "Size of the file system of the data directory, in bytes.", |disk| disk.total_bytes as f64),
+];
+
+/// Metrics of the process, under the names that the client libraries of Prometheus use.
+const PROCESS: &[Number<ProcessUsage>] = &[
+    ("process_cpu_seconds_total", "Processor time of the server, in user and kernel mode.", |usage| usage.cpu_seconds),
+    ("process_resident_memory_bytes", "Resident memory of the server, in bytes.", |usage| usage.resident_bytes as f64),
+    ("process_open_fds", "Open file descriptors.", |usage| usage.open_files as f64),
+    ("process_max_fds", "Limit of open file descriptors.", |usage| usage.open_files_max as f64),
+    ("process_start_time_seconds", "When the server started, in seconds since 1970.", |usage| usage.start_unix_seconds),
+];
 
 /// Metrics from the status of a store.
 const STORES: &[Number<StoreStatus>] = &[
@@ -175,7 +194,8 @@ const PEERS: &[Number<(u64, PeerStatus)>] = &[
     ),
 ];
 
-/// Names of earlier releases, each with the one that replaced it. Dashboards may use them, so such a metric has both.
+/// Names of earlier releases, each with the one that replaced it. Dashboards may use them, so by default such a metric has
+/// both.
 const OLD_NAMES: &[(&str, &str)] = &[
     ("dkc_busy_seconds_total", "dkc_event_loop_busy_seconds_total"),
     ("dkc_checkpoint_installs_total", "dkc_snapshot_transfers_received_total"),
@@ -194,6 +214,17 @@ const OLD_NAMES: &[(&str, &str)] = &[
     ("dkc_stores_silent", "dkc_stores_unresponsive"),
     ("dkc_turns_total", "dkc_event_loop_iterations_total"),
 ];
+
+/// What the metrics say about the node as a whole.
+pub(super) struct NodeMetrics {
+    pub(super) node: NodeId,
+    pub(super) cluster: ClusterId,
+    pub(super) uptime: Micros,
+    /// Number of its stores, with those that have not answered.
+    pub(super) stores: usize,
+    pub(super) disk: Option<DiskSpace>,
+    pub(super) process: Option<ProcessUsage>,
+}
 
 /// A metric with its samples.
 struct Metric {
@@ -223,6 +254,15 @@ impl Exposition {
             things
                 .iter()
                 .for_each(|(labels, thing)| self.sample(format_args!("{{{labels}}} {}", read(thing.borrow()))));
+        }
+    }
+
+    /// Adds metrics without labels, if their source is known.
+    fn single<T>(&mut self, numbers: &[Number<T>], source: Option<&T>) {
+        let Some(source) = source else { return };
+        for (name, help, read) in numbers {
+            self.metric(name, help);
+            self.sample(format_args!(" {}", read(source)));
         }
     }
 
@@ -290,11 +330,11 @@ impl Exposition {
         self.sample(format_args!("_count{{{labels}}} {count}"));
     }
 
-    fn text(&self) -> String {
+    fn text(&self, has_old_names: bool) -> String {
         let mut text = String::new();
         for Metric { name, help, samples } in &self.0 {
             write_metric(&mut text, name, help, samples);
-            for (old, _) in OLD_NAMES.iter().filter(|(_, new)| new == name) {
+            for (old, _) in OLD_NAMES.iter().filter(|(_, new)| has_old_names && new == name) {
                 write_metric(&mut text, old, &format!("Deprecated: the same as {name}, which replaces it."), samples);
             }
         }
@@ -315,14 +355,9 @@ fn write_metric(text: &mut String, name: &str, help: &str, samples: &[String]) {
     samples.iter().for_each(|sample| line(format_args!("{name}{sample}")));
 }
 
-/// All metrics of a node with this many stores, from the reports of those that have answered.
-pub(super) fn write(
-    node: NodeId,
-    cluster: ClusterId,
-    uptime: Micros,
-    stores: usize,
-    reports: &[StoreReport],
-) -> String {
+/// All metrics of a node, with the reports of the stores that have answered.
+pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: bool) -> String {
+    let NodeMetrics { node, cluster, uptime, stores, disk, process } = node;
     let mut metrics = Exposition(Vec::new());
     metrics.metric("dkc_build_info", "Version, cluster id and node id; the value is always 1.");
     let version = env!("CARGO_PKG_VERSION");
@@ -336,6 +371,8 @@ pub(super) fn write(
         "Stores that did not respond in time, and are missing from the metrics of stores and shards.",
     );
     metrics.sample(format_args!(" {}", stores - reports.len()));
+    metrics.single(DISK, disk.as_ref());
+    metrics.single(PROCESS, process.as_ref());
     metrics.warnings(reports);
     metrics.refused_commands(reports);
     metrics.security(reports);
@@ -379,7 +416,7 @@ pub(super) fn write(
     let labelled: Vec<_> = shards().map(|shard| (format!("shard=\"{}\"", shard.shard), shard)).collect();
     metrics.numbers(SHARDS, &labelled);
     metrics.peers(reports);
-    metrics.text()
+    metrics.text(has_old_names)
 }
 
 #[cfg(test)]
@@ -407,7 +444,10 @@ mod tests {
         reports[0].status.shards.push(shard);
         reports[1].status.warnings.push(Warning { kind: WarningKind::Zones, text: String::new() });
         reports[0].metrics.log_writes.record(100);
-        let text = write(NodeId(5), ClusterId(1), Micros(1_500_000), 3, &reports);
+        let disk = Some(DiskSpace { free_bytes: 7, total_bytes: 9 });
+        let (node, cluster, uptime) = (NodeId(5), ClusterId(1), Micros(1_500_000));
+        let node = NodeMetrics { node, cluster, uptime, stores: 3, disk, process: Some(ProcessUsage::default()) };
+        let (text, without_old) = (write(&node, &reports, true), write(&node, &reports, false));
         let (mut metric, mut metrics, mut samples) = (String::new(), BTreeSet::new(), BTreeSet::new());
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("# HELP ") {
@@ -421,9 +461,12 @@ mod tests {
         }
         for (old, new) in OLD_NAMES {
             assert!(metrics.contains(*old) && metrics.contains(*new), "{old} and {new}");
+            let has = |name| without_old.contains(&format!("# TYPE {name} "));
+            assert!(has(new) && !has(old), "{new} without {old}");
         }
         for line in [
             "dkc_uptime_seconds 1.5",
+            "dkc_disk_free_bytes 7",
             "dkc_stores_unresponsive 1",
             "dkc_stores_silent 1",
             "dkc_warning{kind=\"zones\"} 1",

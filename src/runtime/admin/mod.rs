@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 use crate::runtime::net::Security;
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::disk_space::DiskWatch;
+use crate::runtime::os::process_usage::ProcessUsage;
 use crate::runtime::os::tasks::{self, Replies};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
 use crate::runtime::reactor::mailbox::Mailbox;
@@ -47,6 +49,10 @@ pub struct Admin {
     pub security: Arc<Security>,
     /// The users.
     pub logins: Arc<Logins>,
+    /// The space of the data directory's file system.
+    pub disk: DiskWatch,
+    /// Whether renamed metrics also have their old names.
+    pub has_old_metric_names: bool,
     /// How to ask each store.
     pub stores: Vec<Arc<Mailbox>>,
 }
@@ -120,7 +126,15 @@ impl Admin {
 
     fn metrics(&self, reports: Vec<Option<StoreReport>>) -> String {
         let reports: Vec<StoreReport> = reports.into_iter().flatten().collect();
-        exposition::write(self.node, self.cluster, self.clock.now(), self.stores.len(), &reports)
+        let node = exposition::NodeMetrics {
+            node: self.node,
+            cluster: self.cluster,
+            uptime: self.clock.now(),
+            stores: self.stores.len(),
+            disk: self.disk.space(),
+            process: ProcessUsage::read(),
+        };
+        exposition::write(&node, &reports, self.has_old_metric_names)
     }
 
     fn status(&self, reports: Vec<Option<StoreReport>>) -> String {

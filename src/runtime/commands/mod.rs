@@ -1,6 +1,7 @@
 //! The commands of `dkc-server` that do not serve by themselves.
 
 pub mod credentials;
+pub mod doctor;
 pub mod invite;
 pub mod local;
 mod output;

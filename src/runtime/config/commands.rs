@@ -42,6 +42,17 @@ pub enum ServerCommand {
     /// Write all that is left in a stopped node into a backup file, and say what may be missing. For a damaged single
     /// server, or a cluster that has lost its majority. Changes nothing. Then: `dkc restore FILE` into a new cluster
     Salvage(Salvage),
+    /// Check whether this machine suits a server: kernel, limits, memory, clock, file system and the latency of the disk.
+    /// The exit code is 1 if a check fails. Changes nothing, and works while the server runs
+    Doctor(Doctor),
+}
+
+/// See [`ServerCommand::Doctor`].
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Doctor {
+    /// The settings of the server, such as `--data-dir DIR` or `--config FILE`
+    #[arg(value_name = "SETTINGS", trailing_var_arg = true, allow_hyphen_values = true)]
+    pub settings: Vec<OsString>,
 }
 
 /// See [`ServerCommand::NewCluster`].

@@ -164,11 +164,13 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Replies are on their way to clients.
-    pub fn answered(&mut self, now: Micros, frames: &[ReplyFrame]) {
+    /// Replies are on their way to clients. Returns when the oldest of their requests arrived.
+    pub fn answered(&mut self, now: Micros, frames: &[ReplyFrame]) -> Micros {
+        let mut oldest = now;
         for frame in frames.iter().filter(|frame| frame.answers && frame.connection != ConnectionId::PROBE) {
-            let is_operation = frame.asked.kind == FrameKind::Operate as u8;
-            let kind = usize::from(if is_operation { FrameKind::Increment as u8 } else { frame.asked.kind });
+            oldest = oldest.min(frame.asked.since);
+            let is_change = frame.asked.kind == FrameKind::Operate as u8 || frame.asked.kind == FrameKind::Update as u8;
+            let kind = usize::from(if is_change { FrameKind::Increment as u8 } else { frame.asked.kind });
             let kind = if kind <= KINDS.len() { kind } else { 0 };
             let code = frame.refused.unwrap_or(ErrorCode::Ok);
             self.answers[kind][code as usize % CODES] += 1;
@@ -181,6 +183,7 @@ impl Metrics {
                 durations.record(now.0.saturating_sub(frame.asked.since.0));
             }
         }
+        oldest
     }
 
     /// A disk operation has ended.
@@ -264,7 +267,7 @@ mod tests {
             connection: ConnectionId(1),
             range: 0..0,
             answers,
-            asked: RequestInfo { kind, keys: 7, since: Micros(1_000) },
+            asked: RequestInfo::new(kind, 7, Micros(1_000)),
             refused,
             released: 0,
             close: false,
@@ -273,20 +276,21 @@ mod tests {
         let frames = [
             frame(increment, None, true),
             frame(increment, Some(ErrorCode::Overloaded), true),
+            frame(FrameKind::Update as u8, None, true),
             frame(increment, None, false),
             frame(200, Some(ErrorCode::Unsupported), true),
         ];
-        metrics.answered(Micros(3_000), &frames);
+        assert_eq!(metrics.answered(Micros(3_000), &frames), Micros(1_000));
         let answers: Vec<_> = metrics.answers().collect();
         let expected = [
             ("other", ErrorCode::Unsupported, 1),
-            ("increment", ErrorCode::Ok, 1),
+            ("increment", ErrorCode::Ok, 2),
             ("increment", ErrorCode::Overloaded, 1),
         ];
         assert_eq!(answers, expected);
-        assert_eq!(metrics.keys()[0], ("increment", 7));
+        assert_eq!(metrics.keys()[0], ("increment", 14));
         let (_, durations) = metrics.requests().next().expect("increments come first");
-        assert_eq!(durations.total(), (2, 4_000));
-        assert_eq!(durations.cumulative_counts(&[1_000, 2_048, 4_096]), [0, 2, 2]);
+        assert_eq!(durations.total(), (3, 6_000));
+        assert_eq!(durations.cumulative_counts(&[1_000, 2_048, 4_096]), [0, 3, 3]);
     }
 }

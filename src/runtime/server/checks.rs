@@ -60,18 +60,29 @@ pub enum CheckError {
 /// The first check that fails.
 pub fn run(stores: u16, others: Option<usize>, connections: usize) -> Result<usize, CheckError> {
     locked_memory(u64::from(stores))?;
+    let connections = open_files(stores, others, connections)?;
+    kernel()?;
+    Ok(connections)
+}
+
+/// The part of [`run`] about the limit of open files.
+pub(crate) fn open_files(stores: u16, others: Option<usize>, connections: usize) -> Result<usize, CheckError> {
     let own = STORE_FILES + LINK_FILES * others.unwrap_or_default();
     let room = others.map_or(0, |others| LINK_FILES * others.max(JOINING_STORES_MIN));
-    let connections = files(u64::from(stores), own as u64, room as u64, connections as u64)?;
+    Ok(files(u64::from(stores), own as u64, room as u64, connections as u64)? as usize)
+}
+
+/// Checks the system calls that stores need.
+pub(crate) fn kernel() -> Result<(), CheckError> {
     io_uring()?;
     // Waits once, with the system call that stores wait with.
     Epoll::new().map_err(CheckError::Epoll)?;
-    Ok(connections as usize)
+    Ok(())
 }
 
 /// Executors register buffers with io_uring. These count as locked memory, and an executor does not start with less
 /// than a minimum.
-fn locked_memory(stores: u64) -> Result<(), CheckError> {
+pub(crate) fn locked_memory(stores: u64) -> Result<(), CheckError> {
     let limit_for = |executors: u64| (executors * 3 * EXECUTOR_IO_BYTES as u64).max(EXECUTOR_MEMLOCK_BYTES_MIN);
     let needed = limit_for(stores);
     // The background executor gets its share if the limit allows. It also works without registered buffers.

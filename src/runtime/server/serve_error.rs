@@ -58,6 +58,8 @@ pub enum ServeError {
     StoreDamaged(StoreId, String),
     #[error("cannot {0}: {1}")]
     Process(&'static str, io::Error),
+    #[error("{0} of the checks failed")]
+    ChecksFailed(usize),
     #[error("{damaged} of {stores} stores are damaged; nothing was changed", stores = .stores, damaged = .damaged)]
     Damaged { damaged: usize, stores: usize },
 }

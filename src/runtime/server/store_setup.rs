@@ -18,6 +18,7 @@ use crate::runtime::links::starts_file;
 use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
 use crate::runtime::net::{Clients, RedisShared, Security};
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::memory;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, ServerEvent};
@@ -44,6 +45,8 @@ pub(super) struct StoreSetup {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) events: Sender<ServerEvent>,
     pub(super) log_format: LogFormat,
+    pub(super) disk_watch: DiskWatch,
+    pub(super) slow_request_micros: u64,
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
     pub(super) redis_shared: Arc<RedisShared>,
@@ -127,9 +130,11 @@ impl StoreSetup {
             lifecycle: self.lifecycle,
             events: self.events,
             log_format: self.log_format,
+            slow_request_micros: self.slow_request_micros,
             store,
             gateway,
             disk,
+            disk_watch: self.disk_watch,
             mailbox: self.mailboxes[usize::from(id.0)].clone(),
             mesh: Mesh::new(id, self.mailboxes),
             links,

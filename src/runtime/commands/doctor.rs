@@ -1,0 +1,94 @@
+//! `dkc-server doctor`: checks whether this machine suits a server with the given settings.
+//!
+//! It is safe beside a running server: it takes no lock, binds no port, and writes only to a file without a name.
+
+mod machine;
+mod storage;
+
+use std::fmt::Display;
+
+use crate::runtime::commands::output::print;
+use crate::runtime::config::Config;
+use crate::runtime::data_dir::node::{Node, NodeError};
+use crate::runtime::data_dir::nodes_file;
+use crate::runtime::server::other_stores;
+use crate::runtime::server::serve_error::ServeError;
+
+/// The result of a check: what was found, and unless it passed, what to do.
+#[derive(Debug, PartialEq, Eq)]
+enum Finding {
+    Passed(String),
+    /// A server works, but slower or with a risk.
+    Warning(String),
+    /// A server does not start, or loses data.
+    Failed(String),
+}
+
+impl Finding {
+    fn failed(error: impl Display) -> Finding {
+        Finding::Failed(error.to_string())
+    }
+}
+
+/// Prints a line for each check.
+///
+/// # Errors
+/// If a check has failed.
+pub fn run(config: &Config) -> Result<(), ServeError> {
+    let mut failed = 0;
+    let mut report = |check: &str, finding: Finding| {
+        failed += usize::from(matches!(finding, Finding::Failed(_)));
+        let (verdict, text) = match finding {
+            Finding::Passed(text) => ("ok", text),
+            Finding::Warning(text) => ("WARN", text),
+            Finding::Failed(text) => ("FAIL", text),
+        };
+        // If nobody reads the output, the exit code still tells the result.
+        let _ = print(&format!("{verdict:<4}  {check:<14}  {text}\n"));
+    };
+    let opened = Node::open(&config.data_dir, config.shape);
+    let node = opened.as_ref().ok();
+    let shape = node.map_or_else(|| config.shape.or_default(), |node| node.shape);
+    let nodes = nodes_file::read(&config.data_dir).unwrap_or_default();
+    let others = node.and_then(|node| other_stores(config, node, &nodes));
+    let has_log = node.is_some_and(|node| node.opened);
+
+    report("kernel", machine::kernel());
+    report("locked memory", machine::locked_memory(shape.stores));
+    report("open files", machine::open_files(shape.stores, others, config.clients.connections));
+    report("memory", machine::memory(config.memory_bytes_for(shape.stores)));
+    report("huge pages", machine::huge_pages(config.huge_pages));
+    report("clock", machine::clock());
+    report("clock source", machine::clock_source());
+    report("data directory", data_directory(config, opened));
+    let directory = storage::existing_directory(&config.data_dir);
+    let mount = storage::Mount::of(&directory);
+    report("file system", storage::file_system(mount.as_ref()));
+    if let Some(mount) = &mount {
+        report("mount options", storage::mount_options(mount));
+    }
+    report("disk space", storage::space(&directory, (!has_log).then_some(shape)));
+    report("durable writes", storage::durable_writes(&directory));
+    if failed > 0 { Err(ServeError::ChecksFailed(failed)) } else { Ok(()) }
+}
+
+fn data_directory(config: &Config, opened: Result<Node, NodeError>) -> Finding {
+    let path = config.data_dir.display();
+    match opened {
+        Ok(node) if node.removed => Finding::failed(NodeError::Removed { directory: config.data_dir.clone() }),
+        Ok(node) => Finding::Passed(format!("{path} is formatted; stores: {}", node.shape.stores)),
+        Err(NodeError::NoDataDirectory { directory }) if config.is_for_member() => {
+            Finding::failed(ServeError::NoMember(directory))
+        }
+        Err(NodeError::NoDataDirectory { .. }) => Finding::Passed(format!("{path} is not formatted yet")),
+        Err(error) => Finding::failed(error),
+    }
+}
+
+/// A size for people.
+fn show_bytes(bytes: u64) -> String {
+    match bytes >> 30 {
+        0 => format!("{} MiB", bytes >> 20),
+        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+    }
+}

@@ -1,0 +1,114 @@
+//! The checks of the kernel, the limits, the memory and the clock.
+
+use std::ffi::c_int;
+use std::{fs, io};
+
+use rustix::process::{Resource, getrlimit};
+
+use super::{Finding, show_bytes};
+use crate::runtime::os::memory::process_limit;
+use crate::runtime::server::checks;
+
+const HUGE_PAGES_FILE: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
+const CLOCK_SOURCE_FILE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
+/// Clock sources that need a system call and a slow device access for each reading.
+const SLOW_CLOCK_SOURCES: [&str; 2] = ["acpi_pm", "hpet"];
+/// What `adjtimex` returns for a clock that is not synchronized.
+const TIME_ERROR: c_int = 5;
+
+pub(super) fn kernel() -> Finding {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    checks::kernel().map_or_else(Finding::failed, |()| Finding::Passed(format!("Linux {release} allows io_uring")))
+}
+
+pub(super) fn locked_memory(stores: u16) -> Finding {
+    match checks::locked_memory(stores.into()).map(|()| getrlimit(Resource::Memlock).current) {
+        Ok(Some(bytes)) => Finding::Passed(format!("the limit of {} KiB is enough", bytes >> 10)),
+        Ok(None) => Finding::Passed("unlimited".into()),
+        Err(error) => Finding::failed(error),
+    }
+}
+
+pub(super) fn open_files(stores: u16, others: Option<usize>, wanted: usize) -> Finding {
+    match checks::open_files(stores, others, wanted) {
+        Ok(possible) if possible < wanted => Finding::Warning(format!(
+            "the limit allows {possible} client connections, not {wanted} per store; raise it with `ulimit -n` or \
+             LimitNOFILE, or lower --connections-max"
+        )),
+        Ok(possible) => Finding::Passed(format!("a store can have {possible} client connections")),
+        Err(error) => Finding::failed(error),
+    }
+}
+
+pub(super) fn memory(counter_bytes: u64) -> Finding {
+    let limit = process_limit();
+    let text = format!("counters may use {} of {}", show_bytes(counter_bytes), show_bytes(limit));
+    match counter_bytes < limit {
+        true => Finding::Passed(text),
+        false => Finding::Warning(format!("{text}, so the kernel may kill the server; lower --memory-max")),
+    }
+}
+
+pub(super) fn huge_pages(is_wanted: bool) -> Finding {
+    judge_huge_pages(is_wanted, &fs::read_to_string(HUGE_PAGES_FILE).unwrap_or_default())
+}
+
+/// `modes` lists the kernel's modes, with the selected one in brackets.
+fn judge_huge_pages(is_wanted: bool, modes: &str) -> Finding {
+    match modes.split(['[', ']']).nth(1) {
+        _ if !is_wanted => Finding::Passed("turned off with --huge-pages=false".into()),
+        Some("never") => Finding::Warning(format!(
+            "disabled, so lookups of many keys are slower; write `madvise` to {HUGE_PAGES_FILE}"
+        )),
+        Some(mode) => Finding::Passed(format!("enabled ({mode})")),
+        None => Finding::Warning(
+            "not available, so lookups of many keys are slower; use a kernel with transparent huge pages".into(),
+        ),
+    }
+}
+
+pub(super) fn clock() -> Finding {
+    const REMEDY: &str = "periods and TTLs need the right time: run chrony or systemd-timesyncd";
+    match is_clock_synchronized() {
+        Ok(true) => Finding::Passed("synchronized".into()),
+        Ok(false) => Finding::Warning(format!("not synchronized; {REMEDY}")),
+        Err(error) => Finding::Warning(format!("its state cannot be read ({error}); {REMEDY}")),
+    }
+}
+
+/// Whether an NTP client has told the kernel that the clock is right.
+fn is_clock_synchronized() -> io::Result<bool> {
+    unsafe extern "C" {
+        fn adjtimex(timex: *mut u64) -> c_int;
+    }
+    let mut timex = [0_u64; 64];
+    // SAFETY: the buffer is aligned, and larger than `struct timex`, which has at most 208 bytes. Its field `modes` is 0,
+    // so the call only reads the state of the clock into the buffer.
+    match unsafe { adjtimex(timex.as_mut_ptr()) } {
+        -1 => Err(io::Error::last_os_error()),
+        state => Ok(state != TIME_ERROR),
+    }
+}
+
+pub(super) fn clock_source() -> Finding {
+    match fs::read_to_string(CLOCK_SOURCE_FILE).as_deref().map_or("unknown", str::trim) {
+        source if SLOW_CLOCK_SOURCES.contains(&source) => Finding::Warning(format!(
+            "{source} is slow, and stores read the clock often; write `tsc` to {CLOCK_SOURCE_FILE} if the kernel offers it"
+        )),
+        source => Finding::Passed(source.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::commands::doctor::machine::*;
+
+    #[test]
+    fn huge_pages_are_missed_only_if_they_are_wanted() {
+        assert_eq!(judge_huge_pages(true, "always [madvise] never\n"), Finding::Passed("enabled (madvise)".into()));
+        for modes in ["always madvise [never]\n", ""] {
+            assert!(matches!(judge_huge_pages(true, modes), Finding::Warning(_)), "{modes}");
+            assert!(matches!(judge_huge_pages(false, modes), Finding::Passed(_)), "{modes}");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The checks of the file system and the disk.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{self, Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags, fcntl_setfl};
+use rustix::io::Errno;
+
+use super::{Finding, show_bytes};
+use crate::node_file::Shape;
+use crate::runtime::os::disk_space::DiskSpace;
+use crate::types::limits::WAL_BLOCK_BYTES;
+use crate::wal::AlignedBuffer;
+
+/// The log files that each store creates at its first start.
+const SEGMENTS_MIN: u64 = 3;
+/// Less free space gets a warning, in percent. The alert `DkcDiskSpaceLow` has the same limit.
+const FREE_PERCENT_MIN: u64 = 10;
+/// The disk is measured with this many writes, or for this long if that is shorter.
+const WRITES_MAX: usize = 500;
+const MEASURE_TIME_MAX: Duration = Duration::from_secs(2);
+/// A higher p99 gets a warning.
+const WRITE_P99_MAX: Duration = Duration::from_millis(10);
+
+/// The data directory, or its nearest ancestor that exists, without symbolic links.
+pub(super) fn existing_directory(data_dir: &Path) -> PathBuf {
+    let absolute = path::absolute(data_dir).unwrap_or_else(|_| data_dir.into());
+    let existing = absolute.ancestors().find_map(|directory| directory.canonicalize().ok());
+    existing.unwrap_or(absolute)
+}
+
+/// A mounted file system.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mount {
+    point: String,
+    kind: String,
+    /// Separated by commas.
+    options: String,
+}
+
+impl Mount {
+    /// The one that a directory is on.
+    pub(super) fn of(directory: &Path) -> Option<Mount> {
+        Mount::find(&String::from_utf8_lossy(&fs::read("/proc/self/mounts").ok()?), directory)
+    }
+
+    /// Of several mounts at one point, the last hides the others.
+    fn find(table: &str, directory: &Path) -> Option<Mount> {
+        let parse = |line: &str| {
+            let mut fields = line.split(' ').skip(1).map(|field| field.replace(r"\040", " "));
+            Some(Mount { point: fields.next()?, kind: fields.next()?, options: fields.next()? })
+        };
+        let above = table.lines().filter_map(parse).filter(|mount| directory.starts_with(&mount.point));
+        above.max_by_key(|mount| mount.point.len())
+    }
+
+    fn has_option(&self, names: &[&str]) -> bool {
+        self.options.split(',').any(|option| names.contains(&option))
+    }
+}
+
+pub(super) fn file_system(mount: Option<&Mount>) -> Finding {
+    let Some(Mount { point, kind, .. }) = mount else {
+        return Finding::Warning("unknown, because /proc/self/mounts does not list it; use ext4 or XFS".into());
+    };
+    let found = format!("{kind} at {point}");
+    match kind.as_str() {
+        "ext4" | "xfs" => Finding::Passed(found),
+        "tmpfs" | "ramfs" => Finding::Failed(format!("{found} is in memory, so a reboot loses all counts; use a disk")),
+        "btrfs" | "zfs" => {
+            Finding::Warning(format!("{found} copies on write, so a full disk ends the server; use ext4 or XFS"))
+        }
+        "overlay" => Finding::Warning(format!("{found} is deleted with its container; use a volume with ext4 or XFS")),
+        _ => Finding::Warning(format!("{found} is not tested; use ext4 or XFS")),
+    }
+}
+
+pub(super) fn mount_options(mount: &Mount) -> Finding {
+    if mount.has_option(&["nobarrier", "barrier=0"]) {
+        let text = "without barriers, a power failure loses what the disk has cached; remount with `barrier`";
+        Finding::Warning(text.into())
+    } else if mount.has_option(&["discard", "discard=sync"]) {
+        let text = "`discard` stalls log writes on some disks; mount without it, and run fstrim at quiet times";
+        Finding::Warning(text.into())
+    } else {
+        Finding::Passed("neither `discard` nor `nobarrier`".into())
+    }
+}
+
+/// `new_node` is the shape of a node that has no log yet.
+pub(super) fn space(directory: &Path, new_node: Option<Shape>) -> Finding {
+    let log_bytes = new_node.map_or(0, |shape| u64::from(shape.stores) * SEGMENTS_MIN * shape.segment_bytes);
+    match DiskSpace::of(directory) {
+        Ok(space) => judge_space(space, log_bytes),
+        Err(error) => Finding::Failed(format!("cannot measure {}: {error}; check the disk", directory.display())),
+    }
+}
+
+fn judge_space(DiskSpace { free_bytes, total_bytes }: DiskSpace, log_bytes: u64) -> Finding {
+    let found = format!("{} of {} are free", show_bytes(free_bytes), show_bytes(total_bytes));
+    if free_bytes < log_bytes {
+        Finding::Failed(format!("{found}, and the log needs {}; free or add space", show_bytes(log_bytes)))
+    } else if free_bytes < total_bytes / 100 * FREE_PERCENT_MIN {
+        Finding::Warning(format!("{found}, less than {FREE_PERCENT_MIN} %; free or add space"))
+    } else {
+        Finding::Passed(found)
+    }
+}
+
+pub(super) fn durable_writes(directory: &Path) -> Finding {
+    match unnamed_file(directory).and_then(|file| time_writes(&file)) {
+        Ok(times) => judge_writes(times),
+        Err(error) => Finding::Failed(format!(
+            "cannot write in {}: {error}; check the disk, and that this user may write there",
+            directory.display()
+        )),
+    }
+}
+
+/// A file that the kernel deletes when it is closed, however the process ends.
+fn unnamed_file(directory: &Path) -> io::Result<File> {
+    let (flags, mode) = (OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+    match rustix::fs::open(directory, flags | OFlags::TMPFILE, mode) {
+        Err(Errno::OPNOTSUPP) => {
+            let path = directory.join(format!(".dkc-doctor-{}", std::process::id()));
+            let file = rustix::fs::open(&path, flags | OFlags::CREATE | OFlags::EXCL, mode)?;
+            fs::remove_file(&path)?;
+            Ok(file.into())
+        }
+        opened => Ok(opened?.into()),
+    }
+}
+
+/// Writes as the log does: one block after another, over zeros that are durable already. Returns at least one time.
+fn time_writes(file: &File) -> io::Result<Vec<Duration>> {
+    // The log works without O_DIRECT, too.
+    let _ = fcntl_setfl(file, OFlags::DIRECT);
+    let zeros = AlignedBuffer::zeroed(WRITES_MAX * WAL_BLOCK_BYTES);
+    if file.write_all_at(&zeros, 0).is_err() {
+        fcntl_setfl(file, OFlags::empty())?;
+        file.write_all_at(&zeros, 0)?;
+    }
+    file.sync_all()?;
+    let mut block = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
+    // Some disks skip blocks of zeros.
+    block.fill(0xa5);
+    let (mut times, began) = (Vec::new(), Instant::now());
+    while times.is_empty() || (times.len() < WRITES_MAX && began.elapsed() < MEASURE_TIME_MAX) {
+        let since = Instant::now();
+        file.write_all_at(&block, (times.len() * WAL_BLOCK_BYTES) as u64)?;
+        file.sync_data()?;
+        times.push(since.elapsed());
+    }
+    Ok(times)
+}
+
+fn judge_writes(mut times: Vec<Duration>) -> Finding {
+    times.sort_unstable();
+    let [p50, p99] = [50, 99].map(|percent| times[(times.len() * percent).div_ceil(100) - 1]);
+    let [p50_millis, p99_millis] = [p50, p99].map(|time| time.as_secs_f64() * 1e3);
+    let found = format!("p50 {p50_millis:.2} ms, p99 {p99_millis:.2} ms in {} writes", times.len());
+    match p99 <= WRITE_P99_MAX {
+        true => Finding::Passed(found),
+        false => {
+            Finding::Warning(format!("{found}, and each increment waits for one; use a local SSD that is not shared"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::commands::doctor::storage::*;
+
+    const MOUNTS: &str = "/dev/a / ext4 rw,nodiscard 0 0\n/dev/b /var/lib xfs rw,discard 0 0\n\
+                          /dev/c /my\\040disk ext4 rw 0 0\ntmpfs /my\\040disk tmpfs rw 0 0\n";
+
+    #[test]
+    fn a_directory_is_judged_by_the_innermost_and_latest_mount() {
+        let mount = |path: &str| Mount::find(MOUNTS, Path::new(path)).expect("all is below the root");
+        assert_eq!(file_system(Some(&mount("/var/library"))), Finding::Passed("ext4 at /".into()));
+        assert!(matches!(mount_options(&mount("/var/library")), Finding::Passed(_)));
+        assert!(matches!(mount_options(&mount("/var/lib/dkc")), Finding::Warning(text) if text.contains("fstrim")));
+        assert!(matches!(file_system(Some(&mount("/my disk/dkc"))), Finding::Failed(text) if text.contains("reboot")));
+    }
+
+    #[test]
+    fn space_must_suffice_for_a_new_log() {
+        let judge =
+            |free: u64, log: u64| judge_space(DiskSpace { free_bytes: free << 30, total_bytes: 100 << 30 }, log << 30);
+        assert_eq!(judge(10, 10), Finding::Passed("10.0 GiB of 100.0 GiB are free".into()));
+        assert!(matches!(judge(9, 0), Finding::Warning(_)));
+        assert!(matches!(judge(20, 21), Finding::Failed(_)));
+    }
+
+    #[test]
+    fn one_slow_write_in_a_hundred_is_tolerated() {
+        let judge =
+            |slow: u64| judge_writes((0..100).map(|n| Duration::from_millis(if n < slow { 11 } else { 1 })).collect());
+        assert_eq!(judge(1), Finding::Passed("p50 1.00 ms, p99 1.00 ms in 100 writes".into()));
+        assert!(matches!(judge(2), Finding::Warning(text) if text.starts_with("p50 1.00 ms, p99 11.00 ms")));
+        assert!(matches!(judge_writes(vec![Duration::from_secs(3)]), Finding::Warning(_)));
+    }
+}
