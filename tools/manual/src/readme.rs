@@ -11,6 +11,8 @@ const PAGES: &str = concat!(
     include_str!("../../../src/redis/README.md"),
     include_str!("../../../OPERATIONS.md"),
     include_str!("../../../SECURITY.md"),
+    include_str!("../../monitoring/README.md"),
+    include_str!("../../monitoring/alerts.yml"),
     include_str!("../../../tests/README.md"),
     include_str!("../../../benches/README.md"),
 );

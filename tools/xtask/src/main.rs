@@ -14,6 +14,7 @@
 //! - [`kill`]: kills a server under load many times.
 //! - [`libdkc`]: builds and installs the C library.
 //! - [`manual`]: makes man pages and shell completions.
+//! - [`monitoring`]: checks the alerts, the dashboard and the metrics with promtool.
 //! - [`mutants`]: checks that the simulator finds injected bugs.
 //! - [`outsiders`]: counts with unmodified Redis clients.
 //! - [`package`]: builds the Debian package and the tarball.
@@ -37,6 +38,7 @@ mod guards;
 mod instructions;
 mod kill;
 mod manual;
+mod monitoring;
 mod mutants;
 mod outsiders;
 mod package;
@@ -77,6 +79,7 @@ enum Command {
     Kill(kill::Flags),
     Libdkc(libdkc::Flags),
     Manual(manual::Flags),
+    Monitoring(monitoring::Flags),
     Mutants(mutants::Flags),
     Outsiders(outsiders::Flags),
     Package(package::Flags),
@@ -114,6 +117,7 @@ fn run(command: Command) -> Result<()> {
         Command::Kill(flags) => kill::run(&flags),
         Command::Libdkc(flags) => libdkc::run(&flags),
         Command::Manual(flags) => manual::run(&flags),
+        Command::Monitoring(flags) => monitoring::run(&flags),
         Command::Mutants(flags) => mutants::run(&flags),
         Command::Outsiders(flags) => outsiders::run(&flags),
         Command::Package(flags) => package::run(&flags),

@@ -32,6 +32,9 @@ pub(super) fn build(profile: Profile, manual: &Path, root: &Path, folder: &Path)
     install(&sources.join("dkc.toml"), &root.join(CONFIG), 0o644)?;
     install(&sources.join("dkc.sysusers"), &root.join("usr/lib/sysusers.d/dkc.conf"), 0o644)?;
     install_library(profile, root)?;
+    for name in ["alerts.yml", "dashboard.json"] {
+        install(&Path::new("tools/monitoring").join(name), &root.join("usr/share/dkc/monitoring").join(name), 0o644)?;
+    }
     let maintainer = maintainer()?;
     install_documents(&root.join("usr/share/doc/dkc"), &maintainer)?;
 

@@ -1,0 +1,262 @@
+# Prometheus alerts for DistributedKeyCounter. README.md explains how to install them.
+groups:
+  - name: dkc-availability
+    rules:
+      - alert: DkcNodeDown
+        expr: up{job=~".*dkc.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} is down, or its admin port is unreachable'
+          description: 'Run `dkc status`. Start the node before another one fails.'
+
+      - alert: DkcShardLeaderless
+        expr: dkc_warning{kind="leaderless"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A shard has no leader, and serves no requests'
+          description: 'Run `dkc status`, and start the unreachable nodes.'
+
+      - alert: DkcNoLeaderContact
+        expr: count without (shard) (dkc_shard_leader_contact_age_seconds > 2)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} replicas on {{ $labels.instance }} have no contact with a leader'
+          description: 'Run `dkc status`. Start the unreachable nodes, and check the network of this one.'
+
+      - alert: DkcStoreUnresponsive
+        expr: dkc_stores_unresponsive > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} stores of {{ $labels.instance }} do not respond'
+          description: >-
+            Read `journalctl -u dkc-server` there, and check the CPU. Unless the node is still starting, restart it.
+
+      - alert: DkcRequestsFailing
+        expr: >-
+          sum without (store, kind, code) (rate(dkc_requests_total{code=~"Overloaded|Unavailable|Unknown"}[2m]))
+          / sum without (store, kind, code) (rate(dkc_requests_total[2m])) > 0.01
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests'
+          description: 'Run `dkc status`. The lines "slow request" in the log say what requests wait for.'
+
+      - alert: DkcFrequentElections
+        expr: sum without (store) (increase(dkc_elections_won_total[10m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Leaders keep changing on {{ $labels.instance }}'
+          description: 'Run `dkc-server doctor` there. Look for slow disks, an unstable network or paused machines.'
+
+      - alert: DkcLinkDown
+        expr: max without (store) (dkc_relayed_peers) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} reaches another node only through a third one'
+          description: >-
+            `dkc node list` shows the addresses. Check the network and the firewalls between them. See "One link is
+            down" in OPERATIONS.md.
+
+  - name: dkc-replication
+    rules:
+      - alert: DkcUnderReplicated
+        expr: dkc_warning{kind="under_replicated"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Shards have too few replicas'
+          description: '`dkc node list` shows the repair, or what blocks it.'
+
+      - alert: DkcReplicaUnreachable
+        expr: count without (instance, shard) (dkc_shard_replica_contact_age_seconds > 5)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Leaders cannot reach {{ $value }} replicas on node {{ $labels.peer_number }}'
+          description: 'Run `dkc node list`. Start the node before another one fails, or check its network.'
+
+      - alert: DkcReplicaLagging
+        expr: count without (shard) (dkc_shard_caught_up == 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} replicas on {{ $labels.instance }} lag behind their leaders'
+          description: 'Run `dkc status`. Check the disk and the network of this node.'
+
+      - alert: DkcReplicaDataLost
+        expr: count without (instance, shard) (dkc_shard_replica_data_lost == 1)
+        labels: {severity: critical}
+        annotations:
+          summary: 'Node {{ $labels.peer_number }} has lost acknowledged data'
+          description: >-
+            Stop that node for good, and run `dkc-server invite --replaces {{ $labels.peer_number }}` on another one.
+            See "Replace a lost node" in OPERATIONS.md.
+
+      - alert: DkcReplicaMismatch
+        expr: dkc_warning{kind="replica_mismatch"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'Replicas of a shard have different counts'
+          description: '`dkc status` names the node. See "Replica checks" in OPERATIONS.md.'
+
+      - alert: DkcMoveBlocked
+        expr: dkc_warning{kind="move_blocked"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Replicas should move, and cannot'
+          description: '`dkc status` names the cause.'
+
+      - alert: DkcZoneHasMajority
+        expr: dkc_warning{kind="zones"} == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The loss of one zone would stop shards'
+          description: '`dkc node list` shows the zones. Add a node in a third zone.'
+
+  - name: dkc-disk
+    rules:
+      - alert: DkcDiskFull
+        expr: max without (store) (dkc_disk_full) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} has no space for its log or a checkpoint'
+          description: >-
+            Run `df -h` there, and free space. If dkc_file_limit_errors_total rises, raise LimitNOFILE instead. See
+            "Full disk" in OPERATIONS.md.
+
+      - alert: DkcDiskSpaceLow
+        expr: dkc_disk_free_bytes / dkc_disk_size_bytes < 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free'
+          description: 'Run `df -h` there, and free or add space. See "Full disk" in OPERATIONS.md.'
+
+      - alert: DkcNoSpaceForReplica
+        expr: dkc_warning{kind="disk_space"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A replica did not fit on the disk of {{ $labels.instance }}'
+          description: 'Run `df -h` there, and free or add space.'
+
+      - alert: DkcLogStalled
+        expr: max without (store) (dkc_log_stalled_seconds) > 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'Log writes hang on {{ $labels.instance }}'
+          description: 'Read `dmesg` there, and check the disk. Other nodes take over its shards.'
+
+      - alert: DkcLogInMemory
+        expr: max without (store) (dkc_log_in_memory) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'The data directory of {{ $labels.instance }} is in memory, so a reboot loses it'
+          description: '`dkc-server doctor` names the file system. Put the data directory on a disk.'
+
+      - alert: DkcCheckpointsFailing
+        expr: sum without (store) (increase(dkc_checkpoint_failures_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'Checkpoints fail on {{ $labels.instance }}, so its log grows'
+          description: '`journalctl -u dkc-server` there says why.'
+
+      - alert: DkcDamagedFile
+        expr: dkc_warning{kind="damaged_file"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'Scrubbing has found a damaged file on {{ $labels.instance }}'
+          description: >-
+            Run `dkc status`. Do not restart the node until dkc_scrub_unrepaired_files is 0. Check the disk. See
+            "Scrubbing" in OPERATIONS.md.
+
+  - name: dkc-limits
+    rules:
+      - alert: DkcMemoryFull
+        expr: dkc_warning{kind="memory_full"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} refuses new keys'
+          description: >-
+            `dkc node list` shows the memory of each node. Raise `--memory-max`, add a node, or delete keys. See "Full
+            memory" in OPERATIONS.md.
+
+      - alert: DkcMemoryAlmostFull
+        expr: max without (store) (dkc_memory_bytes / dkc_memory_max_bytes) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory'
+          description: >-
+            `dkc node list` shows the memory of each node. Raise `--memory-max` before new keys are refused.
+
+      - alert: DkcMemoryLow
+        expr: dkc_warning{kind="memory_low"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A store uses more than 85 % of its memory, and no other one has room'
+          description: '`dkc status` names it. Raise `--memory-max`, or add a node.'
+
+      - alert: DkcOpenFilesHigh
+        expr: process_open_fds{job=~".*dkc.*"} / process_max_fds > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors'
+          description: >-
+            `dkc status --details` shows the connections. Raise LimitNOFILE, or find the clients that leak connections.
+
+      - alert: DkcSessionsHigh
+        expr: max without (instance) (dkc_shard_sessions{shard="0"}) > 900000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} of 1048576 possible sessions are open'
+          description: '`dkc status --details` shows the sessions. Find the clients that open one for each request.'
+
+  - name: dkc-operations
+    rules:
+      - alert: DkcClockSkew
+        expr: dkc_warning{kind="clock_skew"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The clock of {{ $labels.instance }} is wrong, or the node does not know the time'
+          description: >-
+            Run `dkc status`, and check NTP there. dkc_clock_offset_seconds has the difference. See "Clocks" in
+            OPERATIONS.md.
+
+      - alert: DkcCertificateExpiring
+        expr: dkc_certificate_expires_seconds < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: 'The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
+          description: >-
+            Renew the files that `dkc-server --print-config` shows as tls_certificate and tls_key. No restart is needed.
+
+      - alert: DkcRestoreUnfinished
+        expr: dkc_warning{kind="restore_unfinished"} == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A restore has begun and not finished'
+          description: >-
+            If it has stopped, run the same `dkc restore` again. See "Back up and restore" in OPERATIONS.md.
+
+      # Libraries probe a server with the commands that are left out here.
+      - alert: DkcRedisCommandsRefused
+        expr: increase(dkc_redis_commands_refused_total{command!~"client|cluster|command|config|hello|sentinel"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} refuses the Redis command {{ $labels.command }}'
+          description: >-
+            `journalctl -u dkc-server` there has the first refusal. Change the client: some libraries hide the error.

@@ -1,0 +1,221 @@
+# Tests of alerts.yml: `promtool test rules alerts_test.yml`. Each series has one value per minute.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: nothing fires on a healthy cluster, also not for a failover or a short restart
+    interval: 1m
+    input_series:
+      - {series: 'up{job="dkc",instance="db1"}', values: 1+0x19 0 1+0x39}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_full"}', values: 0+0x60}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_low"}', values: 0+0x60}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="disk_space"}', values: 0+0x60}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="clock_skew"}', values: 0+0x19 1 0+0x39}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="leaderless"}', values: 0+0x19 1 0+0x39}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="under_replicated"}', values: 0+0x19 1 0+0x39}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="zones"}', values: 0+0x60}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="move_blocked"}', values: 0+0x60}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="damaged_file"}', values: 0+0x60}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="restore_unfinished"}', values: 0+0x60}
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="replica_mismatch"}', values: 0+0x60}
+      - {series: 'dkc_shard_leader_contact_age_seconds{job="dkc",instance="db1",shard="1"}', values: 0.5+0x19 3 0.5+0x39}
+      - {series: 'dkc_stores_unresponsive{job="dkc",instance="db1"}', values: 0+0x19 1 0+0x39}
+      - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Ok"}', values: 0+1000x60}
+      - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Unavailable"}', values: 0+0x19 500+0x40}
+      - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="increment",code="OutOfBounds"}', values: 0+1000x60}
+      - {series: 'dkc_elections_won_total{job="dkc",instance="db1",store="0"}', values: 4+0x19 8+0x40}
+      - {series: 'dkc_relayed_peers{job="dkc",instance="db1",store="0"}', values: 0+0x19 1 0+0x39}
+      - {series: 'dkc_shard_replica_contact_age_seconds{job="dkc",instance="db1",shard="1",peer="7",peer_number="2"}', values: 0.5+0x19 30 0.5+0x39}
+      - {series: 'dkc_shard_caught_up{job="dkc",instance="db1",shard="1"}', values: 1+0x19 0 1+0x39}
+      - {series: 'dkc_shard_replica_data_lost{job="dkc",instance="db1",shard="1",peer="7",peer_number="2"}', values: 0+0x60}
+      - {series: 'dkc_disk_full{job="dkc",instance="db1",store="0"}', values: 0+0x60}
+      - {series: 'dkc_disk_free_bytes{job="dkc",instance="db1"}', values: 11+0x60}
+      - {series: 'dkc_disk_size_bytes{job="dkc",instance="db1"}', values: 100+0x60}
+      - {series: 'dkc_log_stalled_seconds{job="dkc",instance="db1",store="0"}', values: 0.01+0x60}
+      - {series: 'dkc_log_in_memory{job="dkc",instance="db1",store="0"}', values: 0+0x60}
+      - {series: 'dkc_checkpoint_failures_total{job="dkc",instance="db1",store="0"}', values: 1+0x60}
+      - {series: 'dkc_memory_bytes{job="dkc",instance="db1",store="0"}', values: 80+0x60}
+      - {series: 'dkc_memory_max_bytes{job="dkc",instance="db1",store="0"}', values: 100+0x60}
+      - {series: 'process_open_fds{job="dkc",instance="db1"}', values: 100+0x60}
+      - {series: 'process_max_fds{job="dkc",instance="db1"}', values: 1000+0x60}
+      - {series: 'dkc_shard_sessions{job="dkc",instance="db1",shard="0"}', values: 1000+0x60}
+      - {series: 'dkc_certificate_expires_seconds{job="dkc",instance="db1"}', values: 2592000+0x60}
+      - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="client"}', values: 0+1x60}
+      - {series: 'up{job="other",instance="web1"}', values: 0+0x60}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[1h])
+        eval_time: 1h
+        exp_samples: []
+
+  - name: an alert names the node and the command
+    interval: 1m
+    input_series:
+      - {series: 'dkc_shard_replica_data_lost{job="dkc",instance="db1",shard="1",peer="7",peer_number="2"}', values: 1+0x5}
+      - {series: 'dkc_shard_replica_data_lost{job="dkc",instance="db1",shard="2",peer="7",peer_number="2"}', values: 1+0x5}
+    alert_rule_test:
+      - alertname: DkcReplicaDataLost
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: dkc, peer: '7', peer_number: '2'}
+            exp_annotations:
+              summary: Node 2 has lost acknowledged data
+              description: >-
+                Stop that node for good, and run `dkc-server invite --replaces 2` on another one.
+                See "Replace a lost node" in OPERATIONS.md.
+
+  # In each of the following tests one alert fires, and no other.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="dkc",instance="db1"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: &firing count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcNodeDown"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="leaderless"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcShardLeaderless"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_shard_leader_contact_age_seconds{job="dkc",instance="db1",shard="1"}', values: 3+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcNoLeaderContact"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_stores_unresponsive{job="dkc",instance="db1"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcStoreUnresponsive"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Ok"}', values: 0+900x40}
+      - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Unavailable"}', values: 0+100x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRequestsFailing"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_elections_won_total{job="dkc",instance="db1",store="0"}', values: 0+1x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcFrequentElections"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_relayed_peers{job="dkc",instance="db1",store="0"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLinkDown"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="under_replicated"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcUnderReplicated"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_shard_replica_contact_age_seconds{job="dkc",instance="db1",shard="1",peer="7",peer_number="2"}', values: 6+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaUnreachable"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_shard_caught_up{job="dkc",instance="db1",shard="1"}', values: 0+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaLagging"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_shard_replica_data_lost{job="dkc",instance="db1",shard="1",peer="7",peer_number="2"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaDataLost"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="replica_mismatch"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaMismatch"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="move_blocked"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMoveBlocked"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="zones"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcZoneHasMajority"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_disk_full{job="dkc",instance="db1",store="0"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcDiskFull"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_disk_free_bytes{job="dkc",instance="db1"}', values: 9+0x40}
+      - {series: 'dkc_disk_size_bytes{job="dkc",instance="db1"}', values: 100+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcDiskSpaceLow"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="disk_space"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcNoSpaceForReplica"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_log_stalled_seconds{job="dkc",instance="db1",store="0"}', values: 2+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLogStalled"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_log_in_memory{job="dkc",instance="db1",store="0"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLogInMemory"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_checkpoint_failures_total{job="dkc",instance="db1",store="0"}', values: 0+1x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcCheckpointsFailing"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="damaged_file"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcDamagedFile"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_full"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMemoryFull"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_memory_bytes{job="dkc",instance="db1",store="0"}', values: 91+0x40}
+      - {series: 'dkc_memory_max_bytes{job="dkc",instance="db1",store="0"}', values: 100+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMemoryAlmostFull"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_low"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMemoryLow"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'process_open_fds{job="dkc",instance="db1"}', values: 910+0x40}
+      - {series: 'process_max_fds{job="dkc",instance="db1"}', values: 1000+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcOpenFilesHigh"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_shard_sessions{job="dkc",instance="db1",shard="0"}', values: 900001+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcSessionsHigh"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="clock_skew"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcClockSkew"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_certificate_expires_seconds{job="dkc",instance="db1"}', values: 86400+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcCertificateExpiring"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="restore_unfinished"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRestoreUnfinished"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="lpush"}', values: 0+1x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRedisCommandsRefused"}', value: 1}]}
