@@ -3,6 +3,9 @@
 use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::schedule::Arrivals;
+use crate::memory::MemoryArgs;
+use crate::report::ReportArgs;
+use crate::results::output::Output;
 use clap::{Parser, Subcommand};
 use dkc::client::{Credentials, CredentialsError, Options};
 use dkc::types::limits::{
@@ -41,10 +44,10 @@ pub(crate) enum Command {
     /// The counted keys stay in the server, with high counts: use a server of its own.
     #[command(after_help = EXIT_CODES)]
     Run(Box<RunArgs>),
-    /// Compare dkc with a Redis server and with what the machine itself can do
+    /// Compare dkc with Redis, Valkey and what the machine itself can do
     ///
     /// The contestants take turns in short slices, and ratios are taken within each round, so that other load on the
-    /// machine affects all of them alike. There are three loads: one increment at a time on one connection; one at a
+    /// machine affects all of them alike. The default loads are: one increment at a time on one connection; one at a
     /// time on each of --connections; and batches of --batch increments, several in flight. The baseline for one at a
     /// time is a durable write of 4 KiB in --dir and an echo over TCP on loopback. The counted keys stay in the
     /// servers: use servers of their own.
@@ -55,6 +58,19 @@ pub(crate) enum Command {
     /// Each cluster is a `dkc-server local` in a folder of its own, which is removed afterwards.
     #[command(after_help = EXIT_CODES)]
     Clusters(ClustersArgs),
+    /// Start servers, load keys, and measure the memory of a counter, beside Valkey if it is installed
+    ///
+    /// Each key is incremented once, and the total is verified. Each measurement has a new server in a folder of its
+    /// own, which is removed afterwards. "Counted" is dkc_memory_bytes, or the growth of Valkey's used_memory.
+    /// "Resident" is the growth of the whole process, with its buffers and caches.
+    #[command(after_help = EXIT_CODES)]
+    Memory(MemoryArgs),
+    /// Draw results as one HTML or SVG file: latency by percentile, second by second, and peers side by side
+    ///
+    /// It reads the JSON of all other commands, and the .hgrm files of `run`. The file has no scripts, works offline,
+    /// and follows the reader's light or dark theme. HTML also has the numbers in tables.
+    #[command(after_help = EXIT_CODES)]
+    Report(ReportArgs),
 }
 
 /// Where the servers are, and the timeouts.
@@ -225,9 +241,8 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) hgrm: Option<PathBuf>,
 
-    /// Print the report as one line of JSON
-    #[arg(long)]
-    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 
     /// Do not ask for confirmation if the server already has keys
     #[arg(long)]
@@ -263,9 +278,8 @@ pub(crate) struct ClustersArgs {
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "5")]
     pub(crate) seconds: Duration,
 
-    /// Print the report as one line of JSON
-    #[arg(long)]
-    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 #[derive(clap::Args, Debug)]
@@ -279,6 +293,9 @@ pub(crate) struct CompareArgs {
     /// Credentials for --redis, if that is the address of a dkc server
     #[arg(long, value_name = "FILE", value_parser = read_credentials, requires = "redis")]
     pub(crate) redis_credentials: Option<Options>,
+    /// The Valkey server to compare with, in the same run; it needs the same settings as Redis
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) valkey: Option<String>,
     /// Another dkc server to compare with, such as an older version or one with other settings
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) other: Option<String>,
@@ -326,9 +343,8 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub(crate) keys: u64,
 
-    /// Print the report as one line of JSON
-    #[arg(long)]
-    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {
@@ -356,6 +372,8 @@ pub(crate) enum Load {
     Many,
     /// Batches of increments, several in flight.
     Batches,
+    /// Many connections read the top ten of a sorted set with --keys members, by ZREVRANGE from every server.
+    Top,
 }
 
 #[cfg(test)]

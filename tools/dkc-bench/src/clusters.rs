@@ -8,6 +8,7 @@
 use crate::args::{Args, ClustersArgs, Command};
 use crate::load::mix::Operation;
 use crate::plan::Plan;
+use crate::results::environment::Environment;
 use crate::results::processor::time_of;
 use crate::results::report::{grouped, micros};
 use crate::run;
@@ -57,6 +58,7 @@ pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
         Some(path) => path.clone(),
         None => std::env::current_exe()?.with_file_name("dkc-server"),
     };
+    let environment = Environment::new(None);
     let measure = |&shards: &u32| {
         let cluster = Cluster::start(&server, args, shards)?;
         let idle = cluster.idle(args.seconds)?;
@@ -66,8 +68,9 @@ pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
         Ok(ClusterResults { shards, idle, loads: loads.collect::<anyhow::Result<_>>()? })
     };
     let measured: Vec<ClusterResults> = args.shards.iter().map(measure).collect::<anyhow::Result<_>>()?;
-    let json = || json!({ "nodes": args.nodes, "clusters": measured.iter().map(json_of).collect::<Value>() });
-    crate::print(|out| if args.json { writeln!(out, "{}", json()) } else { text(out, args, &measured) })?;
+    let clusters: Value = measured.iter().map(json_of).collect();
+    let json = json!({ "environment": environment.json(), "nodes": args.nodes, "clusters": clusters });
+    args.output.write(&json, |out| text(out, args, &measured))?;
     Ok(true)
 }
 

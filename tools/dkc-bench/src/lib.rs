@@ -8,13 +8,15 @@
 //! | `generator`, `connection`, `socket` | the event loop of a thread, one of its connections, and that one's socket |
 //! | `control` | the connection for requests before and after a run |
 //! | `protocol`, `dkc_protocol` | what the generator needs of a server's protocol, and its implementation for dkc |
-//! | `run`, `tally` | starts and joins the threads; what they measure |
+//! | `run`, `tally`, `timeline` | starts and joins the threads; what they measure, in all and second by second |
 //! | `validate` | reads all counts afterwards, and compares them with the acknowledged increments |
-//! | `environment`, `report`, `hgrm` | report the results, and the machine they were measured on |
+//! | `results` | prints and saves the results, and the machine they were measured on |
 //! | `processor` | the processor time of servers on this machine |
 //! | `consent` | asks before a run adds keys to a server that has some |
-//! | `compare` | compares dkc with Redis and with the limits of the machine |
+//! | `compare` | compares dkc with Redis, Valkey and the limits of the machine |
 //! | `clusters` | compares clusters with different numbers of shards |
+//! | `memory` | measures the memory of a counter, and the start after a crash |
+//! | `report` | draws saved results as HTML or SVG |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads clocks and starts threads")]
 
@@ -25,8 +27,10 @@ mod consent;
 mod control;
 mod dkc_protocol;
 mod load;
+mod memory;
 mod plan;
 mod protocol;
+mod report;
 mod results;
 mod run;
 mod validate;
@@ -36,8 +40,9 @@ use clap::{CommandFactory, FromArgMatches, builder::Resettable, error::ErrorKind
 use dkc::client::ClientError;
 use plan::Plan;
 use results::environment::Environment;
+use results::output::Output;
 use results::report::Report;
-use std::io::{self, StdoutLock, Write};
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 /// The validation failed, a connection broke, or any other failure without an exit code of its own.
@@ -64,12 +69,14 @@ pub fn main() -> ExitCode {
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match args.command {
         Command::Run(args) => {
-            let (json, yes) = (args.json, args.yes);
+            let (output, yes) = (args.output.clone(), args.yes);
             let plan = Plan::new(*args).unwrap_or_else(|text| usage(text));
-            consent::ask(&plan, yes).and_then(|goes_on| if goes_on { execute(plan, json) } else { Ok(false) })
+            consent::ask(&plan, yes).and_then(|goes_on| if goes_on { execute(plan, &output) } else { Ok(false) })
         }
         Command::Compare(args) => compare::execute(&args),
         Command::Clusters(args) => clusters::execute(&args),
+        Command::Memory(args) => memory::execute(&args),
+        Command::Report(args) => report::execute(&args).map(|()| true),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -89,7 +96,7 @@ fn usage(text: String) -> ! {
 }
 
 /// Runs and reports. Returns whether everything succeeded.
-fn execute(mut plan: Plan, json: bool) -> anyhow::Result<bool> {
+fn execute(mut plan: Plan, output: &Output) -> anyhow::Result<bool> {
     let mut outcome = run::run(&mut plan)?;
     let plan = &plan;
     let measured = &outcome.measured;
@@ -111,17 +118,10 @@ fn execute(mut plan: Plan, json: bool) -> anyhow::Result<bool> {
     let environment = Environment::new(status.as_ref());
     let addresses = &outcome.addresses;
     let report = Report { plan, addresses, measured, validation: validation.as_ref(), environment: &environment };
-    print(|out| if json { writeln!(out, "{}", report.json()) } else { report.text(out) })?;
+    let written = output.write(&report.json(), |out| report.text(out));
     failures.iter().for_each(|text| warn(text));
+    written?;
     Ok(failures.is_empty() && validation.is_none_or(|validation| validation.is_ok()))
-}
-
-/// Prints the results. If a reader closes the pipe early (`dkc-bench run | head`), that is not a failure.
-fn print(write: impl FnOnce(&mut StdoutLock<'_>) -> io::Result<()>) -> io::Result<()> {
-    match write(&mut io::stdout().lock()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => result,
-    }
 }
 
 /// Prints a message to standard error. If that is closed, the message is lost.

@@ -135,7 +135,8 @@ fn allow_many_files() {
 fn gather(plan: &Plan, start: Instant, driven: Vec<ThreadResults>) -> Measured {
     let end = driven.iter().map(|thread| thread.end).max();
     let elapsed = end.map_or(Duration::ZERO, |end| end - start);
-    let (mut tallies, mut lateness, mut cpu_time) = (Tallies::new(), None::<Lateness>, Duration::ZERO);
+    let measured_from = start + plan.warmup;
+    let (mut tallies, mut lateness, mut cpu_time) = (Tallies::new(measured_from), None::<Lateness>, Duration::ZERO);
     let (mut last_answer, mut records) = (None, Vec::new());
     for thread in driven {
         tallies.merge(&thread.tallies);
@@ -150,7 +151,6 @@ fn gather(plan: &Plan, start: Instant, driven: Vec<ThreadResults>) -> Measured {
     records.sort_by_key(|&(number, _)| number);
     let records: Vec<Record> = records.into_iter().map(|(_, record)| record).collect();
     let cost = Cost { cpu_time, elapsed, requests: records.iter().map(|record| record.sent).sum() };
-    let measured_from = start + plan.warmup;
     let elapsed = last_answer.map_or(Duration::ZERO, |last| last.saturating_duration_since(measured_from));
     Measured { elapsed, tallies, records, cost, lateness }
 }

@@ -1,16 +1,17 @@
-//! Compares dkc with a Redis server that is as durable, and with what the machine itself can do.
+//! Compares dkc with Redis and Valkey servers that are as durable, and with what the machine itself can do.
 //!
 //! On a machine with other load, figures from different minutes cannot be compared. So everything is measured in one
 //! run, in short slices that take turns. The order within a load rotates from round to round. Ratios are taken within
 //! each round, from neighbouring slices. The report shows the median over all rounds, with the lowest and the highest.
 //!
-//! The same loop drives both servers ([`crate::load::generator`]), so the cost of the generator is the same for both. The
-//! comparison is fair only if Redis writes and syncs its log before it answers, as dkc does. So its settings are read,
-//! and without that no ratio with Redis is reported.
+//! The same loop drives all servers ([`crate::load::generator`]), so the cost of the generator is the same for all. A
+//! comparison is fair only if the peer writes and syncs its log before it answers, as dkc does. So its settings are read,
+//! and without that no ratio with it is reported.
 
 mod bare_loop;
 mod baseline;
 mod library;
+pub(crate) mod pipeline;
 pub(crate) mod redis;
 mod summary;
 
@@ -31,10 +32,12 @@ use baseline::{DurableFile, Echo};
 use dkc::client::Options;
 use dkc::client::blocking::Connection;
 use dkc::types::consistency::ReadConsistency;
+use dkc::types::prng::mix;
 use hdrhistogram::Histogram;
 use library::Library;
-use redis::{Redis, RedisSettings};
-use std::io::Write;
+use pipeline::Pipeline;
+use redis::{Redis, RedisSettings, sorted_set};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use summary::{Sample, Summary};
@@ -44,42 +47,45 @@ const WARMUP_PART: u32 = 5;
 /// How many slices in a row may pass without an answer before the comparison fails.
 const EMPTY_SLICES_MAX: usize = 10;
 const KEY_BYTES: usize = 16;
+/// Keys that a top request asks for.
+const TOP_KEYS: u32 = 10;
 
 impl Load {
-    const ALL: [Load; 3] = [Load::One, Load::Many, Load::Batches];
+    /// The name in JSON.
+    fn name(self) -> &'static str {
+        match self {
+            Load::One => "one",
+            Load::Many => "many",
+            Load::Batches => "batches",
+            Load::Top => "top",
+        }
+    }
 
     /// Connections, requests in flight on each, increments per request.
     fn shape(self, args: &CompareArgs) -> (usize, usize, usize) {
         match self {
             Load::One => (1, 1, 1),
-            Load::Many => (args.connections as usize, 1, 1),
+            Load::Many | Load::Top => (args.connections as usize, 1, 1),
             Load::Batches => (args.batch_connections as usize, args.batch_depth as usize, args.batch as usize),
         }
     }
 
     /// What is measured under this load.
     fn contestants(self) -> &'static [Contestant] {
+        use Contestant::{
+            BareLoop, CopiedWrite, Dkc, DkcLibrary, DkcRouted, DkcValues, DurableWrite, Echo, Other, Redis, Valkey,
+        };
         match self {
-            Load::One => &[
-                Contestant::Dkc,
-                Contestant::Other,
-                Contestant::DkcLibrary,
-                Contestant::Redis,
-                Contestant::BareLoop,
-                Contestant::DurableWrite,
-                Contestant::Echo,
-                Contestant::CopiedWrite,
-            ],
-            Load::Many => {
-                &[Contestant::Dkc, Contestant::Other, Contestant::DkcRouted, Contestant::Redis, Contestant::BareLoop]
-            }
-            Load::Batches => &[Contestant::Dkc, Contestant::Other, Contestant::DkcValues, Contestant::Redis],
+            Load::One => &[Dkc, Other, DkcLibrary, Redis, Valkey, BareLoop, DurableWrite, Echo, CopiedWrite],
+            Load::Many => &[Dkc, Other, DkcRouted, Redis, Valkey, BareLoop],
+            Load::Batches => &[Dkc, Other, DkcValues, Redis, Valkey],
+            Load::Top => &[Dkc, Other, Redis, Valkey],
         }
     }
 }
 
 /// What is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Contestant {
     Dkc,
     /// Another dkc server.
@@ -92,6 +98,7 @@ pub(crate) enum Contestant {
     /// count.
     DkcLibrary,
     Redis,
+    Valkey,
     /// A server that only receives, writes and answers.
     BareLoop,
     DurableWrite,
@@ -109,6 +116,7 @@ impl Contestant {
             Contestant::DkcRouted => "dkc, routed",
             Contestant::DkcLibrary => "dkc, client library",
             Contestant::Redis => "redis",
+            Contestant::Valkey => "valkey",
             Contestant::BareLoop => "bare loop",
             Contestant::DurableWrite => "durable write",
             Contestant::Echo => "tcp echo",
@@ -117,11 +125,30 @@ impl Contestant {
     }
 }
 
+/// A server under test.
+struct Server {
+    addresses: Vec<String>,
+    /// Its processes, as far as they are known.
+    processes: Vec<u32>,
+}
+
+impl Server {
+    fn of_dkc(plan: &Plan, control: &Connection) -> Server {
+        Server { addresses: addresses(plan, control), processes: processes_of(control) }
+    }
+
+    /// Its processor time so far, if that is known.
+    fn used(&self) -> Option<Duration> {
+        time_of(&self.processes).ok().filter(|_| !self.processes.is_empty())
+    }
+}
+
 /// Everything that the contestants need.
 struct Contest<'a> {
     args: &'a CompareArgs,
     prefix: String,
-    addresses: Vec<String>,
+    /// dkc, and the other servers that take part.
+    servers: BTreeMap<Contestant, Server>,
     owners: Arc<Owners>,
     file: DurableFile,
     echo: Echo,
@@ -129,11 +156,6 @@ struct Contest<'a> {
     /// Only if shards have replicas.
     copied: Option<Echo>,
     library: Library,
-    /// The processes of all nodes, and those of Redis, as far as they are known.
-    dkc_processes: Vec<u32>,
-    redis_processes: Vec<u32>,
-    /// Addresses and processes of the other dkc server. Empty without one.
-    other: (Vec<String>, Vec<u32>),
 }
 
 /// Measures and reports.
@@ -141,66 +163,44 @@ struct Contest<'a> {
 /// # Errors
 /// A server cannot be reached, or a request failed or was refused: then there is nothing to compare.
 pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
-    let server = &args.server;
     let prefix = random_prefix().map_err(anyhow::Error::msg)?;
     let all = plan(args, Load::Many, &prefix);
     let mut control = control::connect(&all, &all.options)?;
     let environment = Environment::new(Some(&control.status()?));
-    let redis_settings = args.redis.as_ref().map(|endpoint| {
-        RedisSettings::ask(&options_of(args, Contestant::Redis), endpoint, Instant::now() + server.dial_timeout)
-    });
-    let redis_settings = redis_settings.transpose()?;
-    let other = match args.other {
-        None => Default::default(),
-        Some(_) => {
-            let control = control::connect(&all, &options_of(args, Contestant::Other))?;
-            (addresses(&all, &control), processes_of(&control))
-        }
-    };
-    let addresses = addresses(&all, &control);
-    let file = DurableFile::create(&args.dir)?;
-    let library = Library::connect(&all.options.clone().timeout(server.timeout), &prefix, args.keys)?;
+    let mut servers = BTreeMap::from([(Contestant::Dkc, Server::of_dkc(&all, &control))]);
+    let mut peers = Vec::new();
+    for (who, endpoint) in [(Contestant::Redis, &args.redis), (Contestant::Valkey, &args.valkey)] {
+        let Some(endpoint) = endpoint else { continue };
+        let deadline = Instant::now() + args.server.dial_timeout;
+        peers.push((who, RedisSettings::ask(&options_of(args, who), endpoint, deadline)?));
+        let addresses = vec![endpoint.clone()];
+        servers.insert(who, Server { processes: listening_at(&addresses), addresses });
+    }
+    if args.other.is_some() {
+        let control = control::connect(&all, &options_of(args, Contestant::Other))?;
+        servers.insert(Contestant::Other, Server::of_dkc(&all, &control));
+    }
     let mut contest = Contest {
-        dkc_processes: processes_of(&control),
-        other,
-        redis_processes: listening_at(args.redis.as_slice()),
         args,
-        prefix,
-        addresses,
+        servers,
         owners: Arc::new(Owners::of(control.welcome())?),
-        file,
+        file: DurableFile::create(&args.dir)?,
         echo: Echo::start()?,
         bare_loop: BareLoop::start(&args.dir)?,
         copied: (args.replicas > 1).then(|| Echo::copied(&args.dir, args.replicas)).transpose()?,
-        library,
+        library: Library::connect(&all.options.clone().timeout(args.server.timeout), &prefix, args.keys)?,
+        prefix,
     };
-
-    let mut summary = Summary::new();
-    for load in Load::ALL.into_iter().filter(|load| args.loads.contains(load)) {
-        let takes_part = |who: &Contestant| match who {
-            Contestant::Redis => args.redis.is_some(),
-            Contestant::Other => args.other.is_some(),
-            Contestant::CopiedWrite => contest.copied.is_some(),
-            _ => true,
-        };
-        summary.add(load, load.contestants().iter().copied().filter(takes_part).collect(), load.shape(args));
-    }
-    let slice = args.seconds / (args.rounds * summary.slices() as u32);
-    for round in 0..args.rounds as usize {
-        summary.round(round, |load, who| contest.slice(load, who, slice, round as u64))?;
-    }
-
-    let unfair = redis_settings.as_ref().and_then(RedisSettings::unfair);
+    let (summary, slice) = contest.run()?;
     let report = summary::Report {
         summary: &summary,
         environment: &environment,
-        redis_settings: redis_settings.as_ref(),
-        unfair: unfair.as_deref(),
+        peers: &peers,
         is_direct: contest.file.is_direct,
         rounds: args.rounds,
         slice,
     };
-    crate::print(|out| if args.json { writeln!(out, "{}", report.json()) } else { report.text(out) })?;
+    args.output.write(&report.json(), |out| report.text(out))?;
     Ok(true)
 }
 
@@ -214,7 +214,7 @@ fn options_of(args: &CompareArgs, who: Contestant) -> Options {
     match who {
         Contestant::Redis => options_for(args.redis.as_slice(), args.redis_credentials.as_ref()),
         Contestant::Other => options_for(args.other.as_slice(), args.other_credentials.as_ref()),
-        Contestant::BareLoop => options_for(&[], None),
+        Contestant::Valkey | Contestant::BareLoop => options_for(&[], None),
         _ => args.server.options(),
     }
 }
@@ -238,11 +238,11 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         key_bytes: KEY_BYTES,
         prefix: prefix.to_owned(),
         distribution: Distribution::Uniform,
-        mix: Mix::only(Operation::Increment),
+        mix: Mix::only(if load == Load::Top { Operation::Top } else { Operation::Increment }),
         want_values: false,
         sessions: true,
         read_consistency: ReadConsistency::Linearizable,
-        top_keys: 1,
+        top_keys: TOP_KEYS,
         loop_kind: LoopKind::Closed,
         until: Until::Elapsed(Duration::ZERO),
         warmup: Duration::ZERO,
@@ -253,6 +253,52 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
 }
 
 impl Contest<'_> {
+    /// Measures all rounds. Returns the results, and the length of a slice.
+    fn run(&mut self) -> anyhow::Result<(Summary, Duration)> {
+        let args = self.args;
+        let (mut increments, mut top) =
+            (self.summary(&[Load::One, Load::Many, Load::Batches]), self.summary(&[Load::Top]));
+        let slice = args.seconds / (args.rounds * (increments.slices() + top.slices()) as u32);
+        let rounds = |contest: &mut Self, summary: &mut Summary| {
+            let mut round = |round| summary.round(round, |load, who| contest.slice(load, who, slice, round as u64));
+            (0..args.rounds as usize).try_for_each(&mut round)
+        };
+        rounds(self, &mut increments)?;
+        // The sorted sets come last: a peer that rewrites its log would write them too, and count more slowly.
+        if top.slices() > 0 {
+            let set = sorted_set(&self.prefix);
+            self.on_each_server(|pipeline| fill(pipeline, &set, args.keys)).context("cannot fill the sorted set")?;
+            rounds(self, &mut top)?;
+            self.on_each_server(|pipeline| pipeline.push(&[b"DEL", set.as_bytes()]))
+                .context("cannot delete the sorted set")?;
+        }
+        increments.append(top);
+        Ok((increments, slice))
+    }
+
+    /// An empty summary of the `loads` that were chosen.
+    fn summary(&self, loads: &[Load]) -> Summary {
+        let takes_part = |who: &Contestant| match who {
+            Contestant::Redis | Contestant::Valkey | Contestant::Other => self.servers.contains_key(who),
+            Contestant::CopiedWrite => self.copied.is_some(),
+            _ => true,
+        };
+        let mut summary = Summary::new();
+        for &load in loads.iter().filter(|load| self.args.loads.contains(load)) {
+            summary.add(load, load.contestants().iter().copied().filter(takes_part).collect(), load.shape(self.args));
+        }
+        summary
+    }
+
+    fn on_each_server(&self, send: impl Fn(&mut Pipeline) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        for (&who, server) in &self.servers {
+            let mut pipeline =
+                Pipeline::connect(&options_of(self.args, who), &server.addresses[0], self.args.server.timeout)?;
+            send(&mut pipeline).and_then(|()| pipeline.flush()).context(who.name())?;
+        }
+        Ok(())
+    }
+
     /// Measures one contestant under one load for the time of a slice.
     fn slice(&mut self, load: Load, who: Contestant, slice: Duration, round: u64) -> anyhow::Result<Sample> {
         let warmup = slice / WARMUP_PART;
@@ -262,13 +308,19 @@ impl Contest<'_> {
         plan.want_values = who == Contestant::DkcValues;
         plan.owners = (who == Contestant::DkcRouted).then(|| self.owners.clone());
         (plan.warmup, plan.until, plan.seed) = (warmup, Until::Elapsed(measured), round);
-        let used = |processes: &[u32]| time_of(processes).ok().filter(|_| !processes.is_empty());
+        let server = self.servers.get(&who).unwrap_or(&self.servers[&Contestant::Dkc]);
         match who {
-            Contestant::Dkc | Contestant::DkcRouted | Contestant::DkcValues => {
-                drive::<DkcProtocol>(&plan, &self.addresses, who, || used(&self.dkc_processes))
+            Contestant::Dkc | Contestant::DkcRouted | Contestant::DkcValues | Contestant::Other
+                if load != Load::Top =>
+            {
+                drive::<DkcProtocol>(&plan, &server.addresses, who, || server.used())
             }
-            Contestant::Redis => drive::<Redis>(&plan, self.args.redis.as_slice(), who, || used(&self.redis_processes)),
-            Contestant::Other => drive::<DkcProtocol>(&plan, &self.other.0, who, || used(&self.other.1)),
+            Contestant::Dkc
+            | Contestant::DkcRouted
+            | Contestant::DkcValues
+            | Contestant::Other
+            | Contestant::Redis
+            | Contestant::Valkey => drive::<Redis>(&plan, &server.addresses, who, || server.used()),
             Contestant::BareLoop => {
                 let BareLoop { address, thread, .. } = &self.bare_loop;
                 drive::<Redis>(&plan, std::slice::from_ref(address), who, || time_of_thread(*thread).ok())
@@ -282,6 +334,14 @@ impl Contest<'_> {
             }
         }
     }
+}
+
+/// Fills a sorted set. Its scores follow Zipf's law, as those of a real ranking do.
+fn fill(pipeline: &mut Pipeline, set: &str, members: u64) -> anyhow::Result<()> {
+    (1..=members).try_for_each(|rank| {
+        let (score, member) = ((members / rank).to_string(), format!("{:016x}", mix(rank)));
+        pipeline.push(&[b"ZINCRBY", set.as_bytes(), score.as_bytes(), member.as_bytes()])
+    })
 }
 
 /// Measures twice, and discards the first result as warm-up.
@@ -302,11 +362,12 @@ fn drive<P: Protocol + Send>(
     used: impl Fn() -> Option<Duration>,
 ) -> anyhow::Result<Sample> {
     let name = who.name();
+    let operation = plan.mix.operations().next().unwrap_or(Operation::Increment);
     let mut before = used();
     let mut measured = measure::<P>(plan, addresses)?;
     // The machine may have stalled for all of a short slice.
     for _ in 1..EMPTY_SLICES_MAX {
-        if measured.tallies.of(Operation::Increment).requests > 0 || measured.failures().next().is_some() {
+        if measured.tallies.of(operation).requests > 0 || measured.failures().next().is_some() {
             break;
         }
         before = used();
@@ -316,7 +377,7 @@ fn drive<P: Protocol + Send>(
     if let Some(failure) = measured.failures().next() {
         anyhow::bail!("{name}: {failure}");
     }
-    let tally = measured.tallies.of(Operation::Increment);
+    let tally = measured.tallies.of(operation);
     if let Some((code, count)) = tally.refused_by_name().next() {
         anyhow::bail!("{name}: {count} increments were refused with {code}");
     }
@@ -325,5 +386,16 @@ fn drive<P: Protocol + Send>(
     // The warm-up is the same load, so it has used its share.
     let share = measured.elapsed.as_secs_f64() / (plan.warmup + measured.elapsed).as_secs_f64();
     let processor = used.map(|used| used.as_secs_f64() * 1e6 * share / tally.requests as f64);
-    Ok(Sample::new(tally.keys as f64 / measured.elapsed.as_secs_f64(), &tally.latency).with_processor(processor))
+    let done = if operation == Operation::Top {
+        let expected = tally.requests * plan.keys.min(plan.top_keys.into());
+        anyhow::ensure!(
+            tally.keys == expected,
+            "{name}: the replies have {} members instead of {expected}",
+            tally.keys
+        );
+        tally.requests
+    } else {
+        tally.keys
+    };
+    Ok(Sample::new(done as f64 / measured.elapsed.as_secs_f64(), &tally.latency).with_processor(processor))
 }

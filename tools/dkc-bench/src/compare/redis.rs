@@ -1,7 +1,7 @@
 //! The Redis protocol (RESP, version 2), as far as counting needs it.
 //!
 //! A request with several increments is a pipeline of `INCRBY` commands that are sent together. It is answered when the
-//! last of them is. Redis answers in the order of the commands.
+//! last of them is. Redis answers in the order of the commands. A top request is a `ZREVRANGE` of the run's sorted set.
 
 use crate::load::mix::Operation;
 use crate::load::socket::Socket;
@@ -26,11 +26,14 @@ const LIST_DEPTH_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct Redis {
     waiting: VecDeque<Waiting>,
+    /// The command of a top request.
+    top: Vec<u8>,
 }
 
 #[derive(Debug)]
 struct Waiting {
     id: u64,
+    operation: Operation,
     keys: usize,
     answered: usize,
 }
@@ -46,11 +49,17 @@ impl Protocol for Redis {
     type Writer = Header;
 
     fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Redis), ClientError> {
-        Ok((connect(&plan.options, endpoint, deadline)?, Redis::default()))
+        let (set, last) = (sorted_set(&plan.prefix), (plan.top_keys - 1).to_string());
+        let mut redis = Redis::default();
+        write_command(&mut redis.top, &["ZREVRANGE", &set, "0", &last, "WITHSCORES"]);
+        Ok((connect(&plan.options, endpoint, deadline)?, redis))
     }
 
     fn write(&mut self, header: &mut Header, out: &mut Vec<u8>, id: u64, request: &Request<'_>) {
-        assert!(request.operation == Operation::Increment, "the comparison asks Redis for nothing else");
+        assert!(request.operation != Operation::Get, "the comparison sends no gets");
+        if request.operation == Operation::Top {
+            out.extend_from_slice(&self.top);
+        }
         for (key, delta) in request.keys.iter().zip(request.deltas) {
             if key.len() != header.key_bytes {
                 header.key_bytes = key.len();
@@ -65,10 +74,20 @@ impl Protocol for Redis {
                 write!(out, "\r\n${}\r\n{delta}\r\n", delta.len()).expect("a Vec takes everything");
             }
         }
-        self.waiting.push_back(Waiting { id, keys: request.keys.len(), answered: 0 });
+        self.waiting.push_back(Waiting { id, operation: request.operation, keys: request.keys.len(), answered: 0 });
     }
 
     fn next_answer(&mut self, received: &mut Decoder) -> Result<Option<(u64, Answer)>, String> {
+        if let Some(&Waiting { id, operation: Operation::Top, .. }) = self.waiting.front() {
+            return match take_value(received).map_err(|error| format!("{error:#}"))? {
+                None => Ok(None),
+                Some(Value::List(members_and_scores)) => {
+                    self.waiting.pop_front();
+                    Ok(Some((id, Answer::Top { keys: members_and_scores.len() / 2 })))
+                }
+                Some(other) => Err(format!("unexpected reply to ZREVRANGE: {other:?}")),
+            };
+        }
         while let Some(length) = received.pending().iter().position(|&byte| byte == b'\n') {
             let line = &received.pending()[..length];
             if line.first() != Some(&b':') {
@@ -92,8 +111,13 @@ impl Protocol for Redis {
     }
 }
 
+/// The name of the sorted set of a run whose keys have this prefix.
+pub(super) fn sorted_set(prefix: &str) -> String {
+    format!("bench-{prefix}")
+}
+
 /// Connects, and logs in if `options` have a token. With TLS, the handshake is complete afterwards.
-fn connect(options: &Options, endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
+pub(super) fn connect(options: &Options, endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
     let mut socket = Socket::connect(options, endpoint, deadline)?;
     let reply = match options.login() {
         Some(token) => call(&mut socket, &["AUTH", &token.to_string()], deadline),
@@ -108,25 +132,63 @@ fn connect(options: &Options, endpoint: &str, deadline: Instant) -> Result<Socke
     }
 }
 
+/// Appends a command.
+pub(super) fn write_command(out: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
+    write!(out, "*{}\r\n", words.len()).expect("a Vec takes everything");
+    for word in words.iter().map(AsRef::as_ref) {
+        write!(out, "${}\r\n", word.len()).expect("a Vec takes everything");
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
 /// Sends one command, and waits for its reply.
-fn call(socket: &mut Socket, words: &[&str], deadline: Instant) -> anyhow::Result<Value> {
-    let mut command = format!("*{}\r\n", words.len());
-    words.iter().for_each(|word| command += &format!("${}\r\n{word}\r\n", word.len()));
-    socket.push(&mut command.into_bytes());
+pub(super) fn call(socket: &mut Socket, words: &[&str], deadline: Instant) -> anyhow::Result<Value> {
+    let mut command = Vec::new();
+    write_command(&mut command, words);
+    socket.push(&mut command);
+    receive(socket, deadline)
+}
+
+/// Waits for the next reply.
+pub(super) fn receive(socket: &mut Socket, deadline: Instant) -> anyhow::Result<Value> {
     loop {
-        socket.exchange(deadline).map_err(anyhow::Error::msg)?;
-        let pending = socket.received().pending();
-        if let Some((value, rest)) = value(pending, LIST_DEPTH_MAX).context("cannot parse an answer of Redis")? {
-            let length = pending.len() - rest.len();
-            socket.received().consume(length);
+        if let Some(value) = take_value(socket.received())? {
             return Ok(value);
         }
+        socket.exchange(deadline).map_err(anyhow::Error::msg)?;
+    }
+}
+
+/// Takes the next reply from the received bytes, if it is complete.
+fn take_value(received: &mut Decoder) -> anyhow::Result<Option<Value>> {
+    let pending = received.pending();
+    let Some((value, rest)) = value(pending, LIST_DEPTH_MAX).context("cannot parse an answer of Redis")? else {
+        return Ok(None);
+    };
+    let length = pending.len() - rest.len();
+    received.consume(length);
+    Ok(Some(value))
+}
+
+/// A field of the reply to `INFO`.
+pub(super) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// The product and its version, from the reply to `INFO server`. Valkey also has a `redis_version`, which is not its own.
+pub(crate) fn product_of(info: &str) -> (&'static str, &str) {
+    match info_field(info, "valkey_version") {
+        Some(version) => ("Valkey", version),
+        None => ("Redis", info_field(info, "redis_version").unwrap_or_default()),
     }
 }
 
 /// Version and settings of a Redis server, which decide whether a comparison is fair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RedisSettings {
+    /// `Redis` or `Valkey`.
+    pub(crate) product: &'static str,
     pub(crate) version: String,
     pub(crate) appendonly: String,
     pub(crate) appendfsync: String,
@@ -142,19 +204,19 @@ impl RedisSettings {
         let mut ask = |words: &[&str]| call(&mut socket, words, deadline);
         let info = ask(&["INFO", "server"])?;
         let Value::Text(info) = info else { bail!("unexpected answer of Redis to INFO: {info:?}") };
-        let version = info.lines().find_map(|line| line.strip_prefix("redis_version:")).unwrap_or_default();
+        let (product, version) = product_of(&info);
         let mut setting = |name| Ok::<_, anyhow::Error>(setting(&ask(&["CONFIG", "GET", name])?, name));
         let (appendonly, appendfsync) = (setting("appendonly")?, setting("appendfsync")?);
-        Ok(RedisSettings { version: version.to_owned(), appendonly, appendfsync })
+        Ok(RedisSettings { product, version: version.to_owned(), appendonly, appendfsync })
     }
 
     /// Why comparing it with a server that syncs before it answers is not fair, if it is not.
     pub(crate) fn unfair(&self) -> Option<String> {
-        let RedisSettings { appendonly, appendfsync, .. } = self;
+        let RedisSettings { product, appendonly, appendfsync, .. } = self;
         (appendonly != "yes" || appendfsync != "always").then(|| {
             format!(
-                "Redis runs with appendonly {appendonly} and appendfsync {appendfsync}, so it answers before anything \
-                 is durable; a fair comparison needs yes and always"
+                "{product} runs with appendonly {appendonly} and appendfsync {appendfsync}, so it answers before \
+                 anything is durable; a fair comparison needs yes and always"
             )
         })
     }
@@ -174,7 +236,7 @@ fn setting(answer: &Value, name: &str) -> String {
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Value {
+pub(super) enum Value {
     /// A line, a number, a text or nil.
     Text(String),
     Error(String),
@@ -257,6 +319,25 @@ mod tests {
     }
 
     #[test]
+    fn a_top_request_ends_with_its_whole_list() {
+        let (mut redis, mut received) = (Redis::default(), Decoder::new(0));
+        let keys = &PackedKeys::default();
+        let request = Request { operation: Operation::Top, keys, deltas: &[], want_values: false, top_keys: 2 };
+        [7, 8].into_iter().for_each(|id| redis.write(&mut Header::default(), &mut Vec::new(), id, &request));
+        fill(&mut received, b"*4\r\n$1\r\n\n\r\n$1\r\n9\r\n$1\r\nb\r\n$1\r\n");
+        assert_eq!(redis.next_answer(&mut received), Ok(None));
+        fill(&mut received, b"8\r\n-ERR no\r\n");
+        assert_eq!(redis.next_answer(&mut received), Ok(Some((7, Answer::Top { keys: 2 }))));
+        assert!(redis.next_answer(&mut received).is_err());
+    }
+
+    #[test]
+    fn valkey_is_named_with_its_own_version() {
+        assert_eq!(product_of("# Server\r\nredis_version:8.8.0\r\n"), ("Redis", "8.8.0"));
+        assert_eq!(product_of("redis_version:7.2.4\r\nvalkey_version:9.1.0\r\n"), ("Valkey", "9.1.0"));
+    }
+
+    #[test]
     fn what_is_no_number_is_an_error() {
         for (bytes, asked) in [(&b"-ERR no\r\n"[..], true), (b":1\r\n", false), (&[b'x'; LINE_BYTES_MAX], true)] {
             let mut redis = Redis::default();
@@ -281,6 +362,7 @@ mod tests {
             assert!(value(hostile, 4).is_err(), "{hostile:?}");
         }
         let redis_settings = |appendonly: &str, appendfsync: &str| RedisSettings {
+            product: "Redis",
             version: String::new(),
             appendonly: appendonly.to_owned(),
             appendfsync: appendfsync.to_owned(),

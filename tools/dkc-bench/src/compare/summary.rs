@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The result of one slice.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Sample {
-    /// Increments, writes or round trips per second.
+    /// Increments, top requests, writes or round trips per second.
     per_second: f64,
     /// Latencies of a request, in microseconds.
     p50: f64,
@@ -50,14 +50,14 @@ struct Table {
 /// A ratio of two contestants over all rounds.
 #[derive(Clone, Debug, PartialEq)]
 struct Ratio {
-    name: &'static str,
+    name: String,
     median: f64,
     min: f64,
     max: f64,
 }
 
 impl Ratio {
-    fn new(name: &'static str, rounds: Vec<f64>) -> Ratio {
+    fn new(name: String, rounds: Vec<f64>) -> Ratio {
         let fold = |start, pick: fn(f64, f64) -> f64| rounds.iter().copied().fold(start, pick);
         Ratio { name, min: fold(f64::INFINITY, f64::min), max: fold(0.0, f64::max), median: median(rounds) }
     }
@@ -88,52 +88,43 @@ impl Table {
 
     /// The figure of `above`, divided by the sum of those of `below`, round by round. `None` if one of them does not
     /// take part.
-    fn ratio(
-        &self,
-        name: &'static str,
-        above: Contestant,
-        below: &[Contestant],
-        of: fn(&Sample) -> f64,
-    ) -> Option<Ratio> {
+    fn ratio(&self, name: &str, above: Contestant, below: &[Contestant], of: fn(&Sample) -> f64) -> Option<Ratio> {
         let above = self.samples(above)?;
         let below: Vec<&[Sample]> = below.iter().map(|&who| self.samples(who)).collect::<Option<_>>()?;
         let in_round = |round: usize| of(&above[round]) / below.iter().map(|samples| of(&samples[round])).sum::<f64>();
-        Some(Ratio::new(name, (0..above.len()).map(in_round).collect()))
+        Some(Ratio::new(name.to_owned(), (0..above.len()).map(in_round).collect()))
     }
 
-    fn ratios(&self, with_redis: bool) -> Vec<Ratio> {
-        use Contestant::{
-            BareLoop, CopiedWrite, Dkc, DkcLibrary, DkcRouted, DkcValues, DurableWrite, Echo, Other, Redis,
-        };
-        let with_redis = |ratio: Option<Ratio>| ratio.filter(|_| with_redis);
-        let baseline = self.ratio("p50, dkc / (write + echo)", Dkc, &[DurableWrite, Echo], |s| s.p50);
-        let floor_library = self.ratio("p50, library / (write + echo)", DkcLibrary, &[DurableWrite, Echo], |s| s.p50);
-        let copied = self.ratio("p50, dkc / copied write", Dkc, &[CopiedWrite], |s| s.p50);
-        let rate = self.ratio("rate, dkc / redis", Dkc, &[Redis], |s| s.per_second);
-        let rate_routed = self.ratio("rate, dkc routed / redis", DkcRouted, &[Redis], |s| s.per_second);
-        let rate_values = self.ratio("rate, dkc with values / redis", DkcValues, &[Redis], |s| s.per_second);
-        let p50 = self.ratio("p50, dkc / redis", Dkc, &[Redis], |s| s.p50);
-        let p99 = self.ratio("p99, dkc / redis", Dkc, &[Redis], |s| s.p99);
-        let processor = |name, below| {
+    /// All ratios of the contestants that take part. Of Redis and Valkey, only `fair_peers` are compared.
+    fn ratios(&self, fair_peers: &[Contestant]) -> Vec<Ratio> {
+        use Contestant::{BareLoop, CopiedWrite, Dkc, DkcLibrary, DkcRouted, DkcValues, DurableWrite, Echo, Other};
+        let processor = |name: &str, below| {
             self.processor(Dkc).and(self.processor(below))?;
             self.ratio(name, Dkc, &[below], |s| s.processor.unwrap_or(f64::NAN))
         };
-        let ratios = [
-            baseline,
-            floor_library,
-            copied,
+        let baselines = [
+            self.ratio("p50, dkc / (write + echo)", Dkc, &[DurableWrite, Echo], |s| s.p50),
+            self.ratio("p50, library / (write + echo)", DkcLibrary, &[DurableWrite, Echo], |s| s.p50),
+            self.ratio("p50, dkc / copied write", Dkc, &[CopiedWrite], |s| s.p50),
             self.ratio("rate, dkc / bare loop", Dkc, &[BareLoop], |s| s.per_second),
-            with_redis(rate),
-            with_redis(rate_routed),
-            with_redis(rate_values),
-            with_redis(p50),
-            with_redis(p99),
-            with_redis(processor("processor time, dkc / redis", Redis)),
+        ];
+        let peers = fair_peers.iter().flat_map(|&peer| {
+            let name = peer.name();
+            [
+                self.ratio(&format!("rate, dkc / {name}"), Dkc, &[peer], |s| s.per_second),
+                self.ratio(&format!("rate, dkc routed / {name}"), DkcRouted, &[peer], |s| s.per_second),
+                self.ratio(&format!("rate, dkc with values / {name}"), DkcValues, &[peer], |s| s.per_second),
+                self.ratio(&format!("p50, dkc / {name}"), Dkc, &[peer], |s| s.p50),
+                self.ratio(&format!("p99, dkc / {name}"), Dkc, &[peer], |s| s.p99),
+                processor(&format!("processor time, dkc / {name}"), peer),
+            ]
+        });
+        let other = [
             self.ratio("rate, dkc / other", Dkc, &[Other], |s| s.per_second),
             self.ratio("p99, dkc / other", Dkc, &[Other], |s| s.p99),
             processor("processor time, dkc / other", Other),
         ];
-        ratios.into_iter().flatten().collect()
+        baselines.into_iter().chain(peers).chain(other).flatten().collect()
     }
 }
 
@@ -150,6 +141,11 @@ impl Summary {
     /// Adds a load and its contestants.
     pub(crate) fn add(&mut self, load: Load, contestants: Vec<Contestant>, shape: (usize, usize, usize)) {
         self.tables.push(Table { load, shape, rows: contestants.into_iter().map(|who| (who, Vec::new())).collect() });
+    }
+
+    /// Adds the loads of another summary.
+    pub(crate) fn append(&mut self, other: Summary) {
+        self.tables.extend(other.tables);
     }
 
     /// Slices per round.
@@ -181,10 +177,8 @@ impl Summary {
 pub(crate) struct Report<'a> {
     pub(crate) summary: &'a Summary,
     pub(crate) environment: &'a Environment,
-    /// Version and settings of Redis, if it takes part.
-    pub(crate) redis_settings: Option<&'a RedisSettings>,
-    /// Why the comparison with Redis is not fair.
-    pub(crate) unfair: Option<&'a str>,
+    /// Versions and settings of Redis and Valkey, if they take part.
+    pub(crate) peers: &'a [(Contestant, RedisSettings)],
     /// Whether the durable writes bypassed the page cache.
     pub(crate) is_direct: bool,
     pub(crate) rounds: u32,
@@ -192,8 +186,8 @@ pub(crate) struct Report<'a> {
 }
 
 impl Report<'_> {
-    fn has_fair_redis(&self) -> bool {
-        self.redis_settings.is_some() && self.unfair.is_none()
+    fn fair_peers(&self) -> Vec<Contestant> {
+        self.peers.iter().filter(|(_, settings)| settings.unfair().is_none()).map(|(who, _)| *who).collect()
     }
 
     /// Prints tables.
@@ -202,8 +196,9 @@ impl Report<'_> {
     /// Those of the writer.
     pub(crate) fn text(&self, out: &mut impl Write) -> io::Result<()> {
         self.environment.text(out)?;
-        if let Some(RedisSettings { version, appendonly, appendfsync }) = self.redis_settings {
-            writeln!(out, "redis {version}: appendonly {appendonly}, appendfsync {appendfsync}")?;
+        for (_, RedisSettings { product, version, appendonly, appendfsync }) in self.peers {
+            let product = product.to_lowercase();
+            writeln!(out, "{product} {version}: appendonly {appendonly}, appendfsync {appendfsync}")?;
         }
         let writes = if self.is_direct {
             "O_DIRECT"
@@ -215,7 +210,10 @@ impl Report<'_> {
         writeln!(out, "medians of {} rounds, slices of {slice:.2} s that take turns", self.rounds)?;
         for table in &self.summary.tables {
             let (connections, depth, batch) = table.shape;
-            let title = format!("connections {connections}, depth {depth}, batch {}", grouped(batch as u64));
+            let title = match table.load {
+                Load::Top => format!("connections {connections}, top ten by ZREVRANGE"),
+                _ => format!("connections {connections}, depth {depth}, batch {}", grouped(batch as u64)),
+            };
             writeln!(
                 out,
                 "\n{title:<40} {:>14} {:>10} {:>10} {:>10} {:>10}",
@@ -228,14 +226,14 @@ impl Report<'_> {
                 let processor = table.processor(who).map_or_else(String::new, |micros| format!(" {micros:>10.1}"));
                 writeln!(out, "  {:<38} {rate:>14} {p50:>10.1} {p99:>10.1} {p999:>10.1}{processor}", who.name())?;
             }
-            for Ratio { name, median, min, max } in table.ratios(self.has_fair_redis()) {
+            for Ratio { name, median, min, max } in table.ratios(&self.fair_peers()) {
                 writeln!(out, "  {name:<38} {median:>14.2}   ({min:.2} to {max:.2})")?;
             }
         }
         if let Some(warning) = self.environment.busy() {
             writeln!(out, "\n{warning}")?;
         }
-        if let Some(reason) = self.unfair {
+        for reason in self.peers.iter().filter_map(|(_, settings)| settings.unfair()) {
             writeln!(out, "\nNOT A FAIR COMPARISON, so without ratios: {reason}")?;
         }
         out.flush()
@@ -245,18 +243,25 @@ impl Report<'_> {
     pub(crate) fn json(&self) -> Value {
         json!({
             "environment": self.environment.json(),
-            "redis": self.redis_settings.map(|redis_settings| json!({
-                "version": redis_settings.version,
-                "appendonly": redis_settings.appendonly,
-                "appendfsync": redis_settings.appendfsync,
-                "fair": self.unfair.is_none(),
-                "unfair_because": self.unfair,
-            })),
+            "redis": self.peer_json(Contestant::Redis),
+            "valkey": self.peer_json(Contestant::Valkey),
             "durable_write_direct": self.is_direct,
             "rounds": self.rounds,
             "slice_seconds": self.slice.as_secs_f64(),
             "loads": self.summary.tables.iter().map(|table| self.table_json(table)).collect::<Value>(),
         })
+    }
+
+    fn peer_json(&self, peer: Contestant) -> Option<Value> {
+        let (_, settings) = self.peers.iter().find(|(who, _)| *who == peer)?;
+        Some(json!({
+            "product": settings.product,
+            "version": settings.version,
+            "appendonly": settings.appendonly,
+            "appendfsync": settings.appendfsync,
+            "fair": settings.unfair().is_none(),
+            "unfair_because": settings.unfair(),
+        }))
     }
 
     fn table_json(&self, table: &Table) -> Value {
@@ -284,11 +289,12 @@ impl Report<'_> {
             |Ratio { name, median, min, max }: Ratio| json!({ "name": name, "median": median, "min": min, "max": max });
         let (connections, depth, batch) = table.shape;
         json!({
+            "load": table.load.name(),
             "connections": connections,
             "depth": depth,
             "batch": batch,
             "contestants": table.rows.iter().map(contestant).collect::<Value>(),
-            "ratios": table.ratios(self.has_fair_redis()).into_iter().map(ratio).collect::<Value>(),
+            "ratios": table.ratios(&self.fair_peers()).into_iter().map(ratio).collect::<Value>(),
         })
     }
 }
@@ -296,7 +302,7 @@ impl Report<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Contestant::{Dkc, DurableWrite, Echo, Redis};
+    use Contestant::{Dkc, DurableWrite, Echo, Redis, Valkey};
 
     /// Three rounds that become slower and slower, so that only ratios within a round are right.
     fn summary() -> (Summary, Vec<Contestant>) {
@@ -323,9 +329,11 @@ mod tests {
     fn ratios_are_taken_within_rounds_and_the_order_rotates() {
         let (summary, order) = summary();
         assert_eq!(order[..8], [Dkc, Redis, DurableWrite, Echo, Redis, DurableWrite, Echo, Dkc]);
-        let ratios = summary.tables[0].ratios(true);
-        let shown: Vec<(&str, f64, bool)> =
-            ratios.iter().map(|r| (r.name, (r.median * 100.0).round() / 100.0, r.max - r.min < 1e-9)).collect();
+        let ratios = summary.tables[0].ratios(&[Redis]);
+        let shown: Vec<(&str, f64, bool)> = ratios
+            .iter()
+            .map(|r| (r.name.as_str(), (r.median * 100.0).round() / 100.0, r.max - r.min < 1e-9))
+            .collect();
         assert_eq!(
             shown,
             [
@@ -339,17 +347,37 @@ mod tests {
         assert_eq!((summary.slices(), summary.tables[0].median(Dkc, |sample| sample.p50)), (4, 1_200.0));
     }
 
+    fn settings(product: &'static str, version: &str, appendonly: &str) -> RedisSettings {
+        RedisSettings { product, version: version.into(), appendonly: appendonly.into(), appendfsync: "always".into() }
+    }
+
+    #[test]
+    fn each_peer_has_its_own_version_and_ratios() {
+        let mut summary = Summary::new();
+        summary.add(Load::Top, vec![Dkc, Redis, Valkey], (50, 1, 1));
+        let sample = |per_second| Sample { per_second, p50: 1.0, p99: 1.0, p999: 1.0, processor: None };
+        summary.round(0, |_, who| Ok(sample(if who == Valkey { 1.0 } else { 3.0 }))).expect("measured");
+        let report = Report {
+            summary: &summary,
+            environment: &Environment::new(None),
+            peers: &[(Redis, settings("Redis", "8.8", "no")), (Valkey, settings("Valkey", "9.1", "yes"))],
+            is_direct: true,
+            rounds: 1,
+            slice: Duration::from_secs(1),
+        };
+        let json = report.json();
+        assert_eq!((&json["redis"]["version"], &json["valkey"]["version"]), (&json!("8.8"), &json!("9.1")));
+        let first = json!({ "name": "rate, dkc / valkey", "median": 3.0, "min": 3.0, "max": 3.0 });
+        assert_eq!(json["loads"][0]["ratios"][0], first);
+    }
+
     #[test]
     fn an_unfair_comparison_has_no_ratio_with_redis() {
         let (summary, _) = summary();
-        let redis_settings =
-            RedisSettings { version: "7".into(), appendonly: "no".into(), appendfsync: "always".into() };
-        let (unfair, environment) = (redis_settings.unfair(), Environment::new(None));
         let report = Report {
             summary: &summary,
-            environment: &environment,
-            redis_settings: Some(&redis_settings),
-            unfair: unfair.as_deref(),
+            environment: &Environment::new(None),
+            peers: &[(Redis, settings("Redis", "7", "no"))],
             is_direct: true,
             rounds: 3,
             slice: Duration::from_secs(1),

@@ -249,12 +249,12 @@ impl<P: Protocol> LoadConnection<P> {
             Answer::Each(_) => 0,
         };
         if request.measured {
-            let tally = tallies.of_mut(request.operation);
-            tally.note_answer(now.saturating_duration_since(request.since));
-            tally.note_keys(ErrorCode::Ok, keys as u64);
+            let operation = request.operation;
+            tallies.note_answer(operation, now, now.saturating_duration_since(request.since));
+            tallies.note_keys(operation, now, ErrorCode::Ok, keys as u64);
             match &answer {
-                Answer::Counts { found, .. } => tally.found += *found as u64,
-                Answer::Each(codes) => codes.iter().for_each(|&code| tally.note_keys(code, 1)),
+                Answer::Counts { found, .. } => tallies.of_mut(operation).found += *found as u64,
+                Answer::Each(codes) => codes.iter().for_each(|&code| tallies.note_keys(operation, now, code, 1)),
                 _ => {}
             }
         }
@@ -266,7 +266,7 @@ impl<P: Protocol> LoadConnection<P> {
     /// Records a request that was refused as a whole, or whose outcome is unknown.
     fn note_whole(&mut self, plan: &Plan, tallies: &mut Tallies, request: &InFlight, code: ErrorCode) {
         if request.measured {
-            tallies.of_mut(request.operation).note_keys(code, request.keys.max(1) as u64);
+            tallies.note_keys(request.operation, Instant::now(), code, request.keys.max(1) as u64);
         }
         self.remember(plan, request, Exception::Whole(code));
     }

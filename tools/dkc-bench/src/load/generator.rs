@@ -127,7 +127,7 @@ impl<'a, P: Protocol> Generator<'a, P> {
             measure_from: start + plan.warmup,
             requests_left: requests / share.of + u64::from(share.number < requests % share.of),
             is_over: false,
-            tallies: Tallies::new(),
+            tallies: Tallies::new(start + plan.warmup),
             last_answer: None,
             next_tick: start,
         })

@@ -9,3 +9,4 @@ pub(crate) mod schedule;
 pub(crate) mod socket;
 pub(crate) mod stream;
 pub(crate) mod tally;
+pub(crate) mod timeline;

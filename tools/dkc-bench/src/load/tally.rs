@@ -1,10 +1,11 @@
 //! Counters and latencies of requests.
 
 use crate::load::mix::Operation;
+use crate::load::timeline::Timeline;
 use dkc::types::error::ErrorCode;
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Range of latencies, from a tenth of a microsecond to two minutes, with a precision of three digits. Values beyond
 /// the range count as its bounds.
@@ -117,32 +118,51 @@ fn name_of(code: ErrorCode) -> Option<&'static str> {
     })
 }
 
-/// A tally for each operation.
+/// A tally for each operation, and their sum second by second.
 #[derive(Clone, Debug)]
-pub(crate) struct Tallies(Vec<Tally>);
+pub(crate) struct Tallies {
+    by_operation: Vec<Tally>,
+    pub(crate) timeline: Timeline,
+}
 
 impl Tallies {
-    pub(crate) fn new() -> Tallies {
-        Tallies(vec![Tally::new(); Operation::ALL.len()])
+    /// Empty tallies for a measurement that begins at `start`.
+    pub(crate) fn new(start: Instant) -> Tallies {
+        Tallies { by_operation: vec![Tally::new(); Operation::ALL.len()], timeline: Timeline::new(start) }
     }
 
     pub(crate) fn of(&self, operation: Operation) -> &Tally {
-        &self.0[operation as usize]
+        &self.by_operation[operation as usize]
     }
 
     pub(crate) fn of_mut(&mut self, operation: Operation) -> &mut Tally {
-        &mut self.0[operation as usize]
+        &mut self.by_operation[operation as usize]
     }
 
     pub(crate) fn merge(&mut self, other: &Tallies) {
-        self.0.iter_mut().zip(&other.0).for_each(|(tally, other)| tally.merge(other));
+        self.by_operation.iter_mut().zip(&other.by_operation).for_each(|(tally, other)| tally.merge(other));
+        self.timeline.merge(&other.timeline);
     }
 
     /// The sum over all operations.
     pub(crate) fn total(&self) -> Tally {
         let mut total = Tally::new();
-        self.0.iter().for_each(|tally| total.merge(tally));
+        self.by_operation.iter().for_each(|tally| total.merge(tally));
         total
+    }
+
+    /// Records a reply that arrived at `now`.
+    #[inline]
+    pub(crate) fn note_answer(&mut self, operation: Operation, now: Instant, latency: Duration) {
+        self.of_mut(operation).note_answer(latency);
+        self.timeline.at(now).note_answer(latency);
+    }
+
+    /// Records the result of `count` keys, which became known at `now`.
+    #[inline]
+    pub(crate) fn note_keys(&mut self, operation: Operation, now: Instant, code: ErrorCode, count: u64) {
+        self.of_mut(operation).note_keys(code, count);
+        self.timeline.at(now).note_keys(code, count);
     }
 }
 
@@ -152,7 +172,7 @@ mod tests {
 
     #[test]
     fn tallies_add_up() {
-        let mut tallies = Tallies::new();
+        let mut tallies = Tallies::new(Instant::now());
         let tally = tallies.of_mut(Operation::Increment);
         tally.note_answer(Duration::from_micros(5));
         tally.note_keys(ErrorCode::Ok, 7);

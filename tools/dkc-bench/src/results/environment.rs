@@ -26,6 +26,8 @@ struct Server {
     shards: usize,
     /// Whether all logs are written with O_DIRECT.
     direct_io: bool,
+    /// Whether a log is on a file system in memory, so that nothing is durable.
+    log_in_memory: bool,
     memory_bytes_max: u64,
     segment_bytes: u64,
 }
@@ -38,6 +40,7 @@ impl Server {
             stores: stores.len(),
             shards: stores.iter().map(|store| store.shards.len()).sum(),
             direct_io: stores.iter().all(|store| store.direct_io),
+            log_in_memory: stores.iter().any(|store| store.log_in_memory),
             memory_bytes_max: stores.iter().map(|store| store.memory_bytes_max).sum(),
             segment_bytes: stores.iter().map(|store| store.segment_bytes).sum(),
         }
@@ -108,6 +111,7 @@ impl Environment {
                 "stores": server.stores,
                 "shards": server.shards,
                 "direct_io": server.direct_io,
+                "log_in_memory": server.log_in_memory,
                 "memory_bytes_max": server.memory_bytes_max,
                 "segment_bytes": server.segment_bytes,
             })),

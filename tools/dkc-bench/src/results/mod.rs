@@ -2,5 +2,6 @@
 
 pub(crate) mod environment;
 pub(crate) mod hgrm;
+pub(crate) mod output;
 pub(crate) mod processor;
 pub(crate) mod report;

@@ -14,7 +14,10 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 /// The percentiles that are reported, with their names.
-const PERCENTILES: [(&str, f64); 5] = [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("p99.99", 99.99)];
+pub(crate) const PERCENTILES: [(&str, f64); 5] =
+    [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("p99.99", 99.99)];
+/// Points of a latency curve for each halving of the distance to 100 %.
+const CURVE_POINTS_PER_HALVING: u32 = 3;
 /// A generator keeps up if it sends 90 % of the requests at most this late, not counting the time without a free slot.
 const KEPT_UP_PERCENT: f64 = 90.0;
 const KEPT_UP_MAX: Duration = Duration::from_millis(1);
@@ -133,6 +136,7 @@ impl Report<'_> {
             "elapsed_seconds": seconds,
             "operations": operations,
             "total": of_tally(&measured.tallies.total()),
+            "timeline": measured.tallies.timeline.json(measured.elapsed),
             "generator": {
                 "busy_seconds": measured.cost.cpu_time.as_secs_f64(),
                 "elapsed_seconds": measured.cost.elapsed.as_secs_f64(),
@@ -168,6 +172,7 @@ fn tally_json(tally: &Tally, seconds: f64) -> Value {
         "refused": refused,
         "unknown": tally.unknown,
         "latency_micros": latency_json(&tally.latency),
+        "latency_curve": curve_json(&tally.latency),
     })
 }
 
@@ -247,6 +252,12 @@ pub(crate) fn latencies(nanos: &Histogram<u64>) -> Vec<(&'static str, f64)> {
 
 fn latency_json(nanos: &Histogram<u64>) -> Value {
     latencies(nanos).into_iter().map(|(name, micros)| (name.to_owned(), json!(micros))).collect::<Map<_, _>>().into()
+}
+
+/// The latencies at many percentiles, which lie closer together towards the tail.
+fn curve_json(nanos: &Histogram<u64>) -> Value {
+    let steps = nanos.iter_quantiles(CURVE_POINTS_PER_HALVING);
+    steps.map(|at| json!({ "quantile": at.quantile_iterated_to(), "micros": micros(at.value_iterated_to()) })).collect()
 }
 
 /// A summary of how late requests were sent.

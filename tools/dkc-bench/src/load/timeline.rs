@@ -1,0 +1,186 @@
+//! The results of a run, second by second. They show stalls and failovers, which the percentiles of a whole run hide.
+//!
+//! A request belongs to the interval in which its reply arrives. Intervals are one second long. In a long run,
+//! neighbouring intervals are merged, so memory is bounded.
+
+use dkc::types::error::ErrorCode;
+use hdrhistogram::Histogram;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// When a run has more intervals, their length doubles.
+const INTERVALS_MAX: usize = 2_048;
+/// Range and precision of an interval's latencies. They are coarser than those of the run, and take 11 KiB.
+const LATENCY_NANOS: (u64, u64) = (1_000, 120_000_000_000);
+const LATENCY_DIGITS: u8 = 2;
+
+/// What happened in one interval.
+#[derive(Clone, Debug)]
+pub(crate) struct Interval {
+    requests: u64,
+    keys: u64,
+    refused: u64,
+    unknown: u64,
+    latency: Histogram<u32>,
+    latency_nanos_max: u64,
+}
+
+impl Interval {
+    fn new() -> Interval {
+        let latency = Histogram::new_with_bounds(LATENCY_NANOS.0, LATENCY_NANOS.1, LATENCY_DIGITS);
+        let latency = latency.expect("constant bounds, in order, with a valid number of digits");
+        Interval { requests: 0, keys: 0, refused: 0, unknown: 0, latency, latency_nanos_max: 0 }
+    }
+
+    /// Records a reply.
+    #[inline]
+    pub(crate) fn note_answer(&mut self, latency: Duration) {
+        let nanos = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
+        self.requests += 1;
+        self.latency.saturating_record(nanos);
+        self.latency_nanos_max = self.latency_nanos_max.max(nanos);
+    }
+
+    /// Records the result of `count` keys.
+    #[inline]
+    pub(crate) fn note_keys(&mut self, code: ErrorCode, count: u64) {
+        match code {
+            ErrorCode::Ok => self.keys += count,
+            ErrorCode::Unknown => self.unknown += count,
+            _ => self.refused += count,
+        }
+    }
+
+    fn merge(&mut self, other: &Interval) {
+        self.requests += other.requests;
+        self.keys += other.keys;
+        self.refused += other.refused;
+        self.unknown += other.unknown;
+        self.latency.add(&other.latency).expect("all histograms have the same bounds");
+        self.latency_nanos_max = self.latency_nanos_max.max(other.latency_nanos_max);
+    }
+
+    fn json(&self, start_seconds: f64, seconds: f64) -> Value {
+        let micros = |nanos: u64| (self.requests > 0).then(|| nanos.min(self.latency_nanos_max) as f64 / 1e3);
+        json!({
+            "start_seconds": start_seconds,
+            "seconds": seconds,
+            "requests": self.requests,
+            "keys": self.keys,
+            "refused": self.refused,
+            "unknown": self.unknown,
+            "p50_micros": micros(self.latency.value_at_percentile(50.0)),
+            "p99_micros": micros(self.latency.value_at_percentile(99.0)),
+            "max_micros": micros(self.latency_nanos_max),
+        })
+    }
+}
+
+/// Consecutive intervals of equal length.
+#[derive(Clone, Debug)]
+pub(crate) struct Timeline {
+    start: Instant,
+    /// An interval has 2^`doublings` seconds.
+    doublings: u32,
+    intervals: Vec<Interval>,
+}
+
+impl Timeline {
+    pub(crate) fn new(start: Instant) -> Timeline {
+        Timeline { start, doublings: 0, intervals: Vec::new() }
+    }
+
+    /// The interval that contains a moment.
+    #[inline]
+    pub(crate) fn at(&mut self, moment: Instant) -> &mut Interval {
+        self.at_second(moment.saturating_duration_since(self.start).as_secs())
+    }
+
+    #[inline]
+    fn at_second(&mut self, second: u64) -> &mut Interval {
+        while second >> self.doublings >= INTERVALS_MAX as u64 {
+            self.double();
+        }
+        let position = (second >> self.doublings) as usize;
+        if position >= self.intervals.len() {
+            self.intervals.resize_with(position + 1, Interval::new);
+        }
+        &mut self.intervals[position]
+    }
+
+    #[cold]
+    fn double(&mut self) {
+        self.intervals = self.intervals.chunks(2).map(sum).collect();
+        self.doublings += 1;
+    }
+
+    /// Adds a timeline with the same start.
+    pub(crate) fn merge(&mut self, other: &Timeline) {
+        while self.doublings < other.doublings {
+            self.double();
+        }
+        for (position, interval) in other.intervals.iter().enumerate() {
+            self.at_second((position as u64) << other.doublings).merge(interval);
+        }
+    }
+
+    /// The intervals of a run whose last reply arrived after `elapsed`. The last replies arrive a moment after the
+    /// planned end. An interval of their own would have a meaningless rate, so a short rest joins the interval before it.
+    pub(crate) fn json(&self, elapsed: Duration) -> Value {
+        let length = (1u64 << self.doublings) as f64;
+        let Some(last) = self.intervals.len().checked_sub(1) else { return json!([]) };
+        // Requests that time out are recorded after the last reply.
+        let rest = Some(elapsed.as_secs_f64() - last as f64 * length).filter(|rest| *rest >= 0.0).unwrap_or(length);
+        let (whole, rest) = if rest < length / 2.0 && last > 0 { (last - 1, length + rest) } else { (last, rest) };
+        let start = |position: usize| position as f64 * length;
+        let intervals =
+            self.intervals[..whole].iter().enumerate().map(|(at, interval)| interval.json(start(at), length));
+        intervals.chain([sum(&self.intervals[whole..]).json(start(whole), rest)]).collect()
+    }
+}
+
+fn sum(intervals: &[Interval]) -> Interval {
+    let mut sum = Interval::new();
+    intervals.iter().for_each(|interval| sum.merge(interval));
+    sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn column(json: &Value, name: &str) -> Value {
+        json.as_array().expect("a list").iter().map(|interval| interval[name].clone()).collect()
+    }
+
+    #[test]
+    fn replies_count_in_their_second_and_a_short_rest_joins_the_last_one() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut threads = [Timeline::new(start), Timeline::new(start)];
+        threads[0].at(at(999)).note_answer(Duration::from_micros(200));
+        threads[0].at(at(1_000)).note_keys(ErrorCode::Overloaded, 7);
+        threads[1].at(at(2_500)).note_answer(Duration::from_millis(1_300));
+        threads[1].at(at(3_250)).note_answer(Duration::from_micros(100));
+        let [mut all, other] = threads;
+        all.merge(&other);
+        let json = all.json(Duration::from_millis(3_250));
+        assert_eq!(column(&json, "seconds"), json!([1.0, 1.0, 1.25]));
+        assert_eq!(column(&json, "requests"), json!([1, 0, 2]));
+        assert_eq!(column(&json, "refused"), json!([0, 7, 0]));
+        assert_eq!(column(&json, "p99_micros"), json!([200.0, null, 1_300_000.0]));
+        assert_eq!(Timeline::new(start).json(Duration::ZERO), json!([]));
+    }
+
+    #[test]
+    fn a_long_run_has_longer_intervals_and_loses_nothing() {
+        let start = Instant::now();
+        let (mut short, mut long) = (Timeline::new(start), Timeline::new(start));
+        short.at_second(5).note_keys(ErrorCode::Ok, 1);
+        long.at_second(6).note_keys(ErrorCode::Ok, 2);
+        long.at_second(2 * INTERVALS_MAX as u64).note_keys(ErrorCode::Ok, 4);
+        short.merge(&long);
+        assert_eq!((short.doublings, short.intervals.len()), (2, INTERVALS_MAX / 2 + 1));
+        assert_eq!((short.intervals[1].keys, short.intervals[INTERVALS_MAX / 2].keys), (3, 4));
+    }
+}

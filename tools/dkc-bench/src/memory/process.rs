@@ -1,0 +1,78 @@
+//! A server process that the benchmark starts, and the folder of its files.
+
+use anyhow::{Context, bail, ensure};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// How long a start may take. A billion keys take minutes.
+const START_MAX: Duration = Duration::from_secs(3_600);
+const START_PAUSE: Duration = Duration::from_millis(10);
+/// Lines of a server's output that an error shows.
+const LINES_SHOWN_MAX: usize = 5;
+
+/// A new folder, removed with its files when dropped.
+pub(super) struct Folder(pub(super) PathBuf);
+
+impl Folder {
+    pub(super) fn create(parent: &Path) -> anyhow::Result<Folder> {
+        let path = parent.join(format!("dkc-bench-{}-memory", std::process::id()));
+        fs::create_dir(&path).with_context(|| format!("cannot make {}; choose a folder with --dir", path.display()))?;
+        Ok(Folder(path))
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// A running server. Dropping it is a `kill -9`.
+pub(super) struct Process(Child);
+
+impl Process {
+    /// Starts a server, and waits until it prints a line with `marker`. Returns the rest of that line too.
+    ///
+    /// # Errors
+    /// The program cannot be run, ends, or does not get ready in time.
+    pub(super) fn start(command: &mut Command, folder: &Folder, marker: &str) -> anyhow::Result<(Process, String)> {
+        let (program, log) = (command.get_program().to_string_lossy().into_owned(), folder.0.join("output.log"));
+        let file = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        let mut process = Process(command.spawn().with_context(|| format!("cannot run {program}"))?);
+        let deadline = Instant::now() + START_MAX;
+        loop {
+            let status = process.0.try_wait()?;
+            let output = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
+            if let Some(status) = status {
+                let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
+                let last = lines[lines.len().saturating_sub(LINES_SHOWN_MAX)..].join("\n  ");
+                bail!("{program} did not start ({status}):\n  {last}");
+            }
+            if let Some((rest, _)) = output.split_once(marker).and_then(|(_, rest)| rest.split_once('\n')) {
+                return Ok((process, rest.to_owned()));
+            }
+            ensure!(Instant::now() < deadline, "{program} is not ready after {} s", START_MAX.as_secs());
+            std::thread::sleep(START_PAUSE);
+        }
+    }
+
+    /// Its resident memory, in bytes.
+    ///
+    /// # Errors
+    /// It has ended.
+    pub(super) fn resident_bytes(&self) -> anyhow::Result<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.0.id()))?;
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse().ok());
+        kib.map(|kib: u64| kib << 10).context("the server has ended")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,153 @@
+//! The results of `compare`, `memory` and `clusters`. Each is a list of cases, with two figures of every contestant.
+
+use super::Origin;
+use super::field::Field;
+use crate::report::chart::{Bar, Unit, whole};
+use anyhow::Result;
+
+pub(crate) struct Comparison {
+    pub(crate) title: &'static str,
+    pub(crate) summary: String,
+    pub(crate) cases: Vec<Case>,
+}
+
+/// One load, or one kind of keys.
+pub(crate) struct Case {
+    pub(crate) title: String,
+    pub(crate) figures: [Figure; 2],
+    pub(crate) contestants: Vec<Contestant>,
+    /// Ratios within rounds: their names, medians and ranges.
+    pub(crate) ratios: Vec<(String, Bar)>,
+}
+
+/// What a figure is, and its unit.
+pub(crate) type Figure = (&'static str, Unit);
+
+pub(crate) struct Contestant {
+    pub(crate) name: String,
+    /// Whether it is a server under the standard load, and no baseline or variant.
+    pub(crate) is_server: bool,
+    /// One for each figure of the case.
+    pub(crate) bars: [Bar; 2],
+}
+
+const P99: Figure = ("p99 latency", Unit::Micros);
+
+pub(super) fn of_compare(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
+    let mut peers = Vec::new();
+    for key in ["redis", "valkey"] {
+        let Some(peer) = root.get(key).present() else { continue };
+        let product = peer.get("product").present().map_or(Ok("Redis"), |product| product.text())?;
+        let name = format!("{product} {}", peer.get("version").text()?);
+        let verdict = if peer.get("fair").flag() == Some(true) { "durable" } else { "NOT DURABLE" };
+        let (appendonly, appendfsync) = (peer.get("appendonly").text()?, peer.get("appendfsync").text()?);
+        origin.durability += &format!(". {name}: {verdict}, appendonly {appendonly}, appendfsync {appendfsync}");
+        if let Some(reason) = peer.get("unfair_because").present() {
+            origin.warnings.push(reason.text()?.to_owned());
+        }
+        peers.push((key, name));
+    }
+    let rounds = root.get("rounds").number()?;
+    Ok(Comparison {
+        title: "Side by side",
+        summary: format!(
+            "Medians of {rounds} rounds in which all take turns. Thin lines reach from the lowest round to the highest."
+        ),
+        cases: root.get("loads").each(|load| case_of_load(&load, &peers))?,
+    })
+}
+
+/// `peers` has the names of contestants with their products and versions.
+fn case_of_load(load: &Field<'_>, peers: &[(&str, String)]) -> Result<Case> {
+    let (connections, batch) = (load.get("connections").number()?, load.get("batch").number()?);
+    let is_top = load.get("load").text().is_ok_and(|name| name == "top");
+    let title = if is_top {
+        format!("Top ten by ZREVRANGE, {connections} connections")
+    } else if batch > 1.0 {
+        format!("Batches of {}", whole(batch))
+    } else if connections > 1.0 {
+        format!("Single increments, {connections} connections")
+    } else {
+        "One increment at a time".to_owned()
+    };
+    let contestant = |field: Field<'_>| {
+        let bar = |figure| {
+            let rounds = field.get("slices").each(|slice| slice.get(figure).number())?;
+            let range = rounds.iter().copied().reduce(f64::min).zip(rounds.iter().copied().reduce(f64::max));
+            anyhow::Ok(Bar { value: field.get(figure).number()?, range })
+        };
+        let name = field.get("name").text()?;
+        let peer = peers.iter().find(|(key, _)| *key == name).map(|(_, product)| product.as_str());
+        let is_server = peer.is_some() || ["dkc", "other dkc"].contains(&name);
+        Ok(Contestant {
+            name: peer.unwrap_or(name).to_owned(),
+            is_server,
+            bars: [bar("per_second")?, bar("p99_micros")?],
+        })
+    };
+    let ratio = |field: Field<'_>| {
+        let range = field.get("min").optional_number()?.zip(field.get("max").optional_number()?);
+        // A ratio to a time of zero is null.
+        let bar = field.get("median").optional_number()?.map(|value| Bar { value, range });
+        Ok(bar.zip(Some(field.get("name").text()?.to_owned())).map(|(bar, name)| (name, bar)))
+    };
+    Ok(Case {
+        title,
+        figures: [(if is_top { "requests per second" } else { "increments per second" }, Unit::Count), P99],
+        contestants: load.get("contestants").each(contestant)?,
+        ratios: load.get("ratios").each(ratio)?.into_iter().flatten().collect(),
+    })
+}
+
+pub(super) fn of_memory(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
+    if let Some(peer) = root.get("peer").present() {
+        origin.durability += &format!(". {}: without persistence", peer.text()?);
+    }
+    let case = |set: Field<'_>| {
+        let (name, keys, length) =
+            (set.get("name").text()?, set.get("keys").number()?, set.get("key_bytes_mean").number()?);
+        let figures = ["counted_bytes_per_key", "resident_bytes_per_key"];
+        Ok(Case {
+            title: format!("{name}: {} keys of {length:.1} bytes", whole(keys)),
+            figures: [
+                ("bytes a counter, counted by the server", Unit::Bytes),
+                ("bytes a counter, resident", Unit::Bytes),
+            ],
+            contestants: set
+                .get("layouts")
+                .each(|layout| single(layout.get("name").text()?.to_owned(), &layout, figures))?,
+            ratios: Vec::new(),
+        })
+    };
+    Ok(Comparison {
+        title: "Memory of a counter",
+        summary: "Resident memory is the growth of the whole process, with its buffers and caches.".to_owned(),
+        cases: root.get("key_sets").each(case)?,
+    })
+}
+
+pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
+    let clusters = root.get("clusters").each(|cluster| {
+        let name = format!("{} shards", whole(cluster.get("shards").number()?));
+        let load = |load: Field<'_>| {
+            Ok((load.get("name").text()?.to_owned(), single(name.clone(), &load, ["per_second", "p99_micros"])?))
+        };
+        cluster.get("loads").each(load)
+    })?;
+    let mut cases: Vec<Case> = Vec::new();
+    for (position, (title, contestant)) in clusters.into_iter().flat_map(|loads| loads.into_iter().enumerate()) {
+        if position == cases.len() {
+            let figures = [("replies per second", Unit::Count), P99];
+            cases.push(Case { title, figures, contestants: Vec::new(), ratios: Vec::new() });
+        }
+        cases[position].contestants.push(contestant);
+    }
+    let summary = format!("{} nodes on one machine.", root.get("nodes").number()?);
+    Ok(Comparison { title: "Numbers of shards", summary, cases })
+}
+
+/// A contestant that was measured once.
+fn single(name: String, field: &Field<'_>, figures: [&str; 2]) -> Result<Contestant> {
+    let bar = |figure| field.get(figure).number().map(|value| Bar { value, range: None });
+    Ok(Contestant { name, is_server: true, bars: [bar(figures[0])?, bar(figures[1])?] })
+}

@@ -1,0 +1,115 @@
+//! The results of `dkc-bench run`: its JSON, and its `.hgrm` files.
+
+use super::Origin;
+use super::field::{Field, is_measurement};
+use crate::results::report::PERCENTILES;
+use anyhow::{Context, Result, ensure};
+
+/// Latencies in microseconds.
+pub(crate) struct Distribution {
+    pub(crate) requests: f64,
+    /// Quantiles from 0 to 1 in rising order, with their latencies.
+    pub(crate) curve: Vec<(f64, f64)>,
+    /// One for each of [`PERCENTILES`]. An `.hgrm` file has rows at other percentiles.
+    pub(crate) percentiles: Option<Vec<f64>>,
+    pub(crate) max: f64,
+}
+
+/// The totals of one operation.
+pub(crate) struct Totals {
+    pub(crate) operation: String,
+    pub(crate) requests_per_second: f64,
+    pub(crate) keys_per_second: f64,
+    pub(crate) refused: f64,
+    pub(crate) unknown: f64,
+    pub(crate) latency: Distribution,
+}
+
+/// One second of a run, or a longer interval of a long run.
+pub(crate) struct Interval {
+    pub(crate) start: f64,
+    pub(crate) seconds: f64,
+    pub(crate) requests: f64,
+    pub(crate) refused: f64,
+    pub(crate) unknown: f64,
+    /// Latencies in microseconds, if there was a reply.
+    pub(crate) p50: Option<f64>,
+    pub(crate) p99: Option<f64>,
+    pub(crate) max: Option<f64>,
+}
+
+pub(crate) struct Run {
+    pub(crate) operations: Vec<Totals>,
+    /// Released versions do not record it.
+    pub(crate) timeline: Option<Vec<Interval>>,
+    /// Whether requests followed a schedule.
+    pub(crate) is_open_loop: bool,
+}
+
+pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<Run> {
+    let failures = root.get("failures").each(|failure| failure.text())?;
+    if let Some(first) = failures.first() {
+        origin.warnings.push(format!("failed connections: {}; the first: {first}", failures.len()));
+    }
+    if root.get("validation").get("valid").flag() == Some(false) {
+        origin.warnings.push(root.get("validation").get("verdict").text()?.to_owned());
+    }
+    if root.get("generator").get("lateness").get("kept_up").flag() == Some(false) {
+        origin.warnings.push("the load generator did not keep up with its schedule".to_owned());
+    }
+    Ok(Run {
+        operations: root.get("operations").each_named(|name, field| totals(name, &field))?,
+        timeline: root.get("timeline").present().map(|list| list.each(|field| interval(&field))).transpose()?,
+        is_open_loop: root.get("plan").get("rate").present().is_some(),
+    })
+}
+
+fn totals(operation: &str, field: &Field<'_>) -> Result<Totals> {
+    let micros = field.get("latency_micros");
+    let percentiles = PERCENTILES.iter().map(|(name, _)| micros.get(name).number()).collect::<Result<Vec<_>>>()?;
+    let point = |point: Field<'_>| Ok((point.get("quantile").number()?, point.get("micros").number()?));
+    let mut curve = field.get("latency_curve").present().map_or(Ok(Vec::new()), |list| list.each(point))?;
+    curve.extend(PERCENTILES.iter().zip(&percentiles).map(|((_, percent), &micros)| (percent / 100.0, micros)));
+    curve.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let (requests, max) = (field.get("requests").number()?, micros.get("max").number()?);
+    Ok(Totals {
+        operation: operation.to_owned(),
+        requests_per_second: field.get("requests_per_second").number()?,
+        keys_per_second: field.get("keys_per_second").number()?,
+        refused: field.get("refused").each_named(|_, count| count.number())?.iter().fold(0.0, |sum, count| sum + count),
+        unknown: field.get("unknown").number()?,
+        latency: Distribution { requests, curve, percentiles: Some(percentiles), max },
+    })
+}
+
+fn interval(field: &Field<'_>) -> Result<Interval> {
+    Ok(Interval {
+        start: field.get("start_seconds").number()?,
+        seconds: field.get("seconds").number()?.max(1e-9),
+        requests: field.get("requests").number()?,
+        refused: field.get("refused").number()?,
+        unknown: field.get("unknown").number()?,
+        p50: field.get("p50_micros").optional_number()?,
+        p99: field.get("p99_micros").optional_number()?,
+        max: field.get("max_micros").optional_number()?,
+    })
+}
+
+/// Parses what [`crate::results::hgrm`] writes.
+pub(super) fn hgrm(text: &str) -> Result<Distribution> {
+    let (mut curve, mut requests) = (Vec::<(f64, f64)>::new(), 0.0);
+    let lines = text.lines().zip(1..).filter(|(line, _)| !line.trim().is_empty() && !line.starts_with('#'));
+    for (line, number) in lines.skip(1) {
+        let mut columns = line.split_whitespace().map(|column| column.parse().ok().filter(|&at| is_measurement(at)));
+        let mut next =
+            || columns.next().flatten().with_context(|| format!("line {number} does not begin with three numbers"));
+        let (micros, quantile, count) = (next()?, next()?, next()?);
+        let earlier = curve.last().map_or(0.0, |&(quantile, _)| quantile);
+        ensure!((earlier..=1.0).contains(&quantile), "the percentile in line {number} is out of order, or above 1");
+        curve.push((quantile, micros));
+        requests = count;
+    }
+    ensure!(text.contains("\n#[Max"), "it is cut off: its last lines, which begin with #, are missing");
+    let max = curve.last().map_or(0.0, |&(_, micros)| micros);
+    Ok(Distribution { requests, curve, percentiles: None, max })
+}

@@ -1,0 +1,66 @@
+//! Draws saved results as one HTML or SVG file, without scripts and without other files.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `input` | reads and checks a file, and tells which command wrote it |
+//! | `latency`, `timeline`, `peers` | make the sections: by percentile, second by second, side by side |
+//! | `chart` | draws axes, lines and bars into a panel |
+//! | `page` | lays sections out as HTML or SVG. All text passes through its `escape` |
+//!
+//! The drawings are our own: they take their colors from one style sheet, so one file fits light and dark themes.
+
+mod chart;
+mod input;
+mod latency;
+mod page;
+mod peers;
+#[cfg(test)]
+mod tests;
+mod timeline;
+
+use anyhow::Context;
+use input::{Content, Input};
+use page::Section;
+use std::path::PathBuf;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ReportArgs {
+    /// Results: what --save writes or --json prints, and files of --hgrm
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+
+    /// The file to write; its name ends in .html or .svg
+    #[arg(short, long, value_name = "FILE", default_value = "report.html", value_parser = parse_output)]
+    output: PathBuf,
+
+    /// Of a comparison, draw only the servers: no baselines, and no variants of dkc's load
+    #[arg(long)]
+    servers_only: bool,
+}
+
+fn parse_output(text: &str) -> Result<PathBuf, &'static str> {
+    let path = PathBuf::from(text);
+    let is_known = path.extension().is_some_and(|extension| extension == "html" || extension == "svg");
+    is_known.then_some(path).ok_or("the name must end in .html or .svg")
+}
+
+/// Reads all files, and writes the report.
+///
+/// # Errors
+/// A file is no result of `dkc-bench`, or cannot be read or written.
+pub(crate) fn execute(args: &ReportArgs) -> anyhow::Result<()> {
+    let inputs = args.files.iter().map(|path| Input::read(path).with_context(|| format!("cannot read {path:?}")));
+    let sections = sections(&inputs.collect::<anyhow::Result<Vec<_>>>()?, args.servers_only);
+    let is_svg = args.output.extension().is_some_and(|extension| extension == "svg");
+    let text = if is_svg { page::svg(&sections) } else { page::html(&sections) };
+    std::fs::write(&args.output, text).with_context(|| format!("cannot write {:?}", args.output))
+}
+
+fn sections(inputs: &[Input], servers_only: bool) -> Vec<Section> {
+    let own = inputs.iter().filter_map(|input| match &input.content {
+        Content::Run(run) => Some(timeline::section(input, run)),
+        Content::Histogram(_) => None,
+        Content::Comparison(comparison) => Some(peers::section(input, comparison, servers_only)),
+    });
+    latency::sections(inputs).into_iter().chain(own).collect()
+}

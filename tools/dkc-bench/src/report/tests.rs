@@ -1,0 +1,204 @@
+//! Reports of what `dkc-bench` itself writes, of released results, and of bad files.
+
+use super::input::Input;
+use super::{page, sections};
+use crate::load::mix::Operation;
+use crate::load::tally::Tallies;
+use crate::plan::Plan;
+use crate::results::environment::Environment;
+use crate::results::hgrm;
+use crate::results::report::Report;
+use crate::run::{Cost, Measured};
+use dkc::types::error::ErrorCode;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// Written by the `dkc-bench` of commit 0bcafbb. That of 2b067a5 only adds fields.
+const RELEASED_RUN: &str = include_str!("../../../../tests/released/0bcafbb/bench-run.json");
+const RELEASED_COMPARISON: &str = include_str!("../../../../tests/released/0bcafbb/bench-compare.json");
+
+/// Five seconds with a reply each millisecond. One request waits for `stall`, until 2.5 s.
+fn measured(stall: Duration) -> Measured {
+    let (start, elapsed) = (Instant::now(), Duration::from_secs(5));
+    let mut tallies = Tallies::new(start);
+    for millis in (0..5_000).filter(|millis| !(2_500 - stall.as_millis() as u64..2_500).contains(millis)) {
+        let latency =
+            Duration::from_nanos(200_000 + millis * 37) + if millis == 2_500 { stall } else { Duration::ZERO };
+        let now = start + Duration::from_millis(millis);
+        tallies.note_answer(Operation::Increment, now, latency);
+        tallies.note_keys(
+            Operation::Increment,
+            now,
+            if millis < 4_990 { ErrorCode::Ok } else { ErrorCode::DiskFull },
+            3,
+        );
+    }
+    let cost = Cost { cpu_time: Duration::ZERO, elapsed, requests: 0 };
+    Measured { elapsed, tallies, records: Vec::new(), cost, lateness: None }
+}
+
+fn run_json(stall_millis: u64) -> Value {
+    let (plan, measured) = (&Plan::parse(&[]).expect("valid"), &measured(Duration::from_millis(stall_millis)));
+    Report { plan, addresses: &[], measured, validation: None, environment: &Environment::new(None) }.json()
+}
+
+/// The HTML and the SVG of one file.
+fn report(name: &str, text: &str) -> anyhow::Result<[String; 2]> {
+    let sections = sections(&[Input::parse(name.to_owned(), text.as_bytes())?], false);
+    Ok([page::html(&sections), page::svg(&sections)])
+}
+
+/// Asserts that the first table row with this name begins with the numbers of `expected`, as far as it shows digits.
+#[track_caller]
+fn assert_row(html: &str, name: &str, expected: &[&Value]) {
+    let (_, rest) = html.split_once(&format!("<tr><td>{name}</td>")).expect("the row exists");
+    let row = rest.lines().next().unwrap_or_default().replace(',', "");
+    let shown: Vec<&str> =
+        row.split(|at: char| !at.is_ascii_digit() && at != '.').filter(|at| !at.is_empty()).collect();
+    assert!(shown.len() >= expected.len(), "{row}");
+    for (shown, expected) in shown.into_iter().zip(expected) {
+        let decimals = shown.split_once('.').map_or(0, |(_, decimals)| decimals.len());
+        let error = shown.parse::<f64>().expect("a number") - expected.as_f64().expect("a number");
+        assert!(error.abs() <= 0.501 / 10f64.powi(decimals as i32), "{name}: {shown} instead of {expected}");
+    }
+}
+
+#[test]
+fn the_numbers_of_a_run_equal_those_of_its_json() {
+    for json in [run_json(300), serde_json::from_str(RELEASED_RUN).expect("JSON")] {
+        let [html, _] = report("a", &json.to_string()).expect("valid");
+        for (name, totals) in json["operations"].as_object().expect("an object") {
+            let latencies = ["p50", "p90", "p99", "p99.9", "p99.99", "max"].map(|at| &totals["latency_micros"][at]);
+            assert_row(&html, &format!("a, {name}"), &[&[&totals["requests"]][..], &latencies].concat());
+            let refused = json!(totals["refused"]["DiskFull"].as_u64().unwrap_or(0));
+            let rates = ["requests", "requests_per_second", "keys_per_second"].map(|at| &totals[at]);
+            assert_row(&html, name, &[&rates[..], &[&refused, &totals["unknown"]]].concat());
+        }
+        assert_eq!(html.contains("older dkc-bench"), json["timeline"].is_null());
+    }
+    let json = run_json(300);
+    let [html, _] = report("a", &json.to_string()).expect("valid");
+    let seconds = json["timeline"].as_array().expect("a list");
+    for (at, second) in seconds.iter().enumerate() {
+        let fields = ["requests", "refused", "unknown", "p50_micros", "p99_micros", "max_micros"];
+        assert_row(&html, &format!("{at} to {} s", at + 1), &fields.map(|name| &second[name]));
+    }
+    let sum = |name| seconds.iter().filter_map(|second| second[name].as_u64()).sum::<u64>();
+    assert_eq!((sum("requests"), sum("refused"), json!(sum("keys"))), (4_700, 30, json["total"]["keys"].clone()));
+}
+
+#[test]
+fn the_numbers_of_a_comparison_equal_those_of_its_json() {
+    let json: Value = serde_json::from_str(RELEASED_COMPARISON).expect("JSON");
+    let [html, svg] = report("a", RELEASED_COMPARISON).expect("valid");
+    let redis = format!("Redis {}", json["redis"]["version"].as_str().expect("a text"));
+    assert!(svg.contains("dkc-bench compare") && svg.contains(&redis) && svg.contains("CPUs"));
+    let (loads, tables) = (json["loads"].as_array().expect("a list"), html.split("<table>").skip(1));
+    assert_eq!(loads.len(), tables.clone().count());
+    for (load, table) in loads.iter().zip(tables) {
+        for who in load["contestants"].as_array().expect("a list") {
+            let figure = |name: &str| {
+                let slices = who["slices"].as_array().expect("a list").iter();
+                let mut rounds: Vec<f64> = slices.filter_map(|slice| slice[name].as_f64()).collect();
+                rounds.sort_by(f64::total_cmp);
+                [who[name].clone(), json!(rounds.first()), json!(rounds.last())]
+            };
+            let expected = [figure("per_second"), figure("p99_micros")].concat();
+            let name = who["name"].as_str().expect("a text").replace("redis", &redis);
+            assert_row(table, &name, &expected.iter().collect::<Vec<_>>());
+        }
+        for ratio in load["ratios"].as_array().expect("a list") {
+            let name = format!("ratio: {}", ratio["name"].as_str().expect("a text"));
+            assert_row(table, &name, &["median", "min", "max"].map(|at| &ratio[at]));
+        }
+    }
+}
+
+#[test]
+fn a_stall_is_shaded_and_named_although_the_p99_hides_it() {
+    let json = run_json(300);
+    assert!(json["timeline"][2]["p99_micros"].as_f64() < Some(1_000.0));
+    // Each of the three plots shades each second of the stall.
+    for (json, shaded, text) in [(json, 3, "300 ms"), (run_json(1_800), 6, "1.8 s"), (run_json(20), 0, "20.3 ms")] {
+        for page in report("a", &json.to_string()).expect("valid") {
+            assert_eq!(page.matches("class=\"stall\"").count(), shaded, "{text}");
+            assert_eq!(page.contains("One stall"), shaded > 0, "{text}");
+            assert!(page.contains(&format!(">{text}</text>")), "{text}");
+        }
+    }
+}
+
+fn hgrm_text() -> String {
+    let mut text = Vec::new();
+    hgrm::write(&mut text, &measured(Duration::from_millis(300)).tallies.total().latency).expect("a Vec");
+    String::from_utf8(text).expect("text")
+}
+
+#[test]
+fn a_histogram_file_gives_the_same_curve_and_says_what_it_lacks() {
+    let [html, svg] = report("a", &hgrm_text()).expect("valid");
+    let total = &run_json(300)["total"];
+    assert_row(&html, "a", &[&total["requests"], &total["latency_micros"]["p50"]]);
+    assert!(svg.contains("4,700 requests, the slowest 300 ms") && svg.contains("not recorded in this file"));
+}
+
+/// Replaces each number, text and flag for which `new` returns a value.
+fn replace(json: &mut Value, new: &impl Fn(&Value) -> Option<Value>) {
+    match json {
+        Value::Array(list) => list.iter_mut().for_each(|value| replace(value, new)),
+        Value::Object(fields) => fields.values_mut().for_each(|value| replace(value, new)),
+        leaf => *leaf = new(leaf).unwrap_or_else(|| leaf.clone()),
+    }
+}
+
+#[test]
+fn names_in_files_stay_text() {
+    const NAME: &str = "\"><x y='&z;]]>\u{1b}\u{202e}\u{ffff}";
+    let mut run = run_json(300);
+    run["operations"] = json!({ NAME: run["total"] });
+    run["failures"] = json!([""]);
+    for mut json in [run, serde_json::from_str(RELEASED_COMPARISON).expect("JSON")] {
+        replace(&mut json, &|value| value.is_string().then(|| json!(NAME)));
+        for page in report(NAME, &json.to_string()).expect("valid") {
+            assert!(page.contains("&quot;&gt;&lt;x y='&amp;z;]]&gt;\u{fffd}\u{fffd}\u{fffd}"));
+            assert!(["<x", "&z", "]]>", "\u{1b}", "\u{202e}", "\u{ffff}"].iter().all(|raw| !page.contains(raw)));
+        }
+    }
+}
+
+#[test]
+fn extreme_numbers_are_drawn() {
+    for number in [0.0, 1e-300, 1.0, 1e18] {
+        for mut json in [run_json(300), serde_json::from_str(RELEASED_COMPARISON).expect("JSON")] {
+            replace(&mut json, &|value| value.is_number().then(|| json!(number)));
+            let [_, svg] = report("a", &json.to_string()).expect("valid");
+            assert!(!svg.contains("NaN") && !svg.contains("\"inf") && svg.len() < 100_000, "{number}");
+        }
+    }
+}
+
+#[test]
+fn a_bad_file_is_an_error_that_says_what_is_wrong() {
+    let changed = |pointer: &str, value: Value| {
+        let mut json = run_json(0);
+        *json.pointer_mut(pointer).expect("the field exists") = value;
+        json.to_string()
+    };
+    let hgrm = hgrm_text();
+    for (text, expected) in [
+        ("\n", "it is empty"),
+        ("increment: connections 4", "it is no result of dkc-bench"),
+        ("{\"nodes\": []}", "it is no result of dkc-bench"),
+        (&RELEASED_RUN[..200], "not one complete JSON object"),
+        (&"{\"a\":".repeat(1_000), "not one complete JSON object"),
+        (&changed("/timeline/3/requests", json!(-1)), ".timeline[3].requests is not a number from 0"),
+        (&changed("/operations/increment/latency_micros/p99", Value::Null), "latency_micros.p99 is missing"),
+        (&changed("/environment/command_line", json!("a")), ".environment.command_line is not a list"),
+        (&hgrm[..hgrm.find('#').expect("a footer")], "it is cut off"),
+        ("Value\n\n1 0.5 1\nNaN 0.6 2\n", "line 4 does not begin with three numbers"),
+        ("Value\n1 0.5 1\n2 0.4 2\n", "line 3 is out of order"),
+    ] {
+        let error = format!("{:#}", report("a", text).expect_err(expected));
+        assert!(error.contains(expected), "{error}");
+    }
+}
