@@ -1,7 +1,7 @@
-//! `cargo xtask compare-redis`: drives this server and Redis with redis-benchmark.
+//! `cargo xtask compare-redis`: drives this server, Redis and Valkey with redis-benchmark.
 //!
-//! Both count on one thread, and make each increment durable on the same disk before they answer. They take turns, so
-//! that both meet the same noise.
+//! All count on one thread, and make each increment durable on the same disk before they answer. They take turns, so
+//! that all meet the same noise.
 
 use crate::process::{cargo, output};
 use crate::server::{Server, empty_folder, free_address};
@@ -10,23 +10,47 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The depth of the pipeline, the multiple of `--requests` that is sent, and the aim for the ratio of the rates.
-const LOADS: [(u64, u64, f64); 2] = [(1, 1, 1.05), (128, 16, 3.0)];
-const P99_RATIO_MAX: f64 = 1.2;
+/// A load of redis-benchmark with 50 connections.
+struct Load {
+    /// The keys to choose from, and the command.
+    command: &'static str,
+    pipeline: u64,
+    /// The multiple of `--requests` that a turn sends.
+    multiple: u64,
+    /// Requests that create most of the keys before the load, and are not measured.
+    fill: u64,
+}
 
-/// Compares a release build with redis-server (appendfsync always), by redis-benchmark with 50 connections. Needs both
-/// Redis programs.
+const INCREMENT: &str = "-r 100000 INCRBY key:__rand_int__ 1";
+/// The sorted set comes last: a peer that rewrites its log would write it too, and count more slowly.
+const LOADS: [Load; 5] = [
+    Load { command: INCREMENT, pipeline: 1, multiple: 1, fill: 400_000 },
+    Load { command: INCREMENT, pipeline: 16, multiple: 6, fill: 0 },
+    Load { command: INCREMENT, pipeline: 128, multiple: 16, fill: 0 },
+    Load { command: "-r 1000000 ZINCRBY set 1 member:__rand_int__", pipeline: 128, multiple: 8, fill: 2_000_000 },
+    Load { command: "ZREVRANGE set 0 9 WITHSCORES", pipeline: 1, multiple: 1, fill: 0 },
+];
+
+/// Compares a release build with redis-server and valkey-server (appendfsync always), by redis-benchmark with 50
+/// connections. Takes these programs from PATH; Valkey is optional.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Turns of each server for each load.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Increments in a turn with -P 1. With -P 128 there are 16 times as many.
+    /// Requests in a turn without a pipeline. With one there are 6 to 16 times as many.
     #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1_000..100_000_000))]
     requests: u64,
     /// Uses the `dkc-server` in this folder instead of building it.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+}
+
+/// A running server of a comparison.
+pub(crate) struct Contestant {
+    /// Its product and version.
+    name: String,
+    pub(crate) server: Server,
 }
 
 /// What redis-benchmark has measured.
@@ -42,49 +66,74 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     }
     let programs = flags.programs.as_deref().unwrap_or(Path::new("target/release"));
     let folder = empty_folder("compare-redis")?;
-    let servers = [start_dkc(programs, &folder)?, start_redis(&folder)?];
-    for server in &servers {
-        // This creates the keys, and is not measured.
-        turn(server, 128, 4 * flags.requests)?;
+    let mut contestants = vec![start_dkc(programs, &folder)?, start_peer("redis-server", &folder)?];
+    if Command::new("valkey-server").arg("--version").output().is_ok() {
+        contestants.push(start_peer("valkey-server", &folder)?);
+    } else {
+        println!("valkey-server is not in PATH, so Valkey does not take part");
     }
-    for (depth, multiple, aim) in LOADS {
-        println!("redis-benchmark -t incr -r 100000 -c 50 -P {depth}: median (range) of {} rounds", flags.rounds);
-        let mut rounds = vec![[Turn::default(); 2]; flags.rounds as usize];
-        for (number, round) in rounds.iter_mut().enumerate() {
-            for which in [number % 2, 1 - number % 2] {
-                round[which] = turn(&servers[which], depth, multiple * flags.requests)?;
-            }
-        }
-        for (which, name) in ["dkc-server", "redis-server"].into_iter().enumerate() {
-            let rate = summary(rounds.iter().map(|round| round[which].rate), 0);
-            let p99 = summary(rounds.iter().map(|round| round[which].p99_millis), 2);
-            println!("  {name:<14} {rate} increments/s, p99 {p99} ms");
-        }
-        let rate = summary(rounds.iter().map(|[dkc, redis]| dkc.rate / redis.rate), 2);
-        let p99 = summary(rounds.iter().map(|[dkc, redis]| dkc.p99_millis / redis.p99_millis), 2);
-        println!("  ratio of rates {rate}; the aim is at least {aim}");
-        println!("  ratio of p99   {p99}; the aim is at most {P99_RATIO_MAX}");
-    }
-    drop(servers);
+    LOADS.iter().try_for_each(|load| measure(flags, &contestants, load))?;
+    drop(contestants);
     std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))
 }
 
-fn start_dkc(programs: &Path, folder: &Path) -> Result<Server> {
-    let (mut command, address) = (Command::new(programs.join("dkc-server")), free_address()?);
-    command.args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0", "--stores", "1"]);
-    Server::start(command.arg("--data-dir").arg(folder.join("dkc")), address, &folder.join("dkc.log"))
+/// Measures one load, and prints the results. The first contestant is dkc.
+fn measure(flags: &Flags, contestants: &[Contestant], load: &Load) -> Result<()> {
+    let Load { command, pipeline, multiple, fill } = *load;
+    for who in contestants.iter().filter(|_| fill > 0) {
+        turn(&who.server, command, 128, fill.min(100 * flags.requests))?;
+    }
+    println!("redis-benchmark -c 50 -P {pipeline} {command}: median (range) of {} rounds", flags.rounds);
+    let mut rounds = vec![vec![Turn::default(); contestants.len()]; flags.rounds as usize];
+    for (number, round) in rounds.iter_mut().enumerate() {
+        for which in (0..contestants.len()).map(|turn| (number + turn) % contestants.len()) {
+            round[which] = turn(&contestants[which].server, command, pipeline, multiple * flags.requests)?;
+        }
+    }
+    for (which, Contestant { name, .. }) in contestants.iter().enumerate() {
+        let rate = summary(rounds.iter().map(|round| round[which].rate), 0);
+        let p99 = summary(rounds.iter().map(|round| round[which].p99_millis), 2);
+        println!("  {name:<20} {rate} requests/s, p99 {p99} ms");
+    }
+    for (which, Contestant { name, .. }) in contestants.iter().enumerate().skip(1) {
+        let rate = summary(rounds.iter().map(|round| round[0].rate / round[which].rate), 2);
+        let p99 = summary(rounds.iter().map(|round| round[0].p99_millis / round[which].p99_millis), 2);
+        println!("  dkc / {name:<14} rate {rate}, p99 {p99}");
+    }
+    Ok(())
 }
 
-fn start_redis(folder: &Path) -> Result<Server> {
-    let (mut command, address) = (Command::new("redis-server"), free_address()?);
+/// Starts the `dkc-server` of `programs` with one store, and its data in `folder`.
+pub(crate) fn start_dkc(programs: &Path, folder: &Path) -> Result<Contestant> {
+    let program = programs.join("dkc-server");
+    let name = output(&program.to_string_lossy(), &["--version"])?.trim().replace("-server", "");
+    let (mut command, address) = (Command::new(program), free_address()?);
+    command.args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0", "--stores", "1"]);
+    let server = Server::start(command.arg("--data-dir").arg(folder.join("dkc")), address, &folder.join("dkc.log"))?;
+    Ok(Contestant { name, server })
+}
+
+/// Starts `redis-server` or `valkey-server` so that it is as durable as dkc, with its data in `folder`.
+pub(crate) fn start_peer(program: &str, folder: &Path) -> Result<Contestant> {
+    let version = output(program, &["--version"])?;
+    let name = product(&version).with_context(|| format!("{program} printed no version: {version}"))?;
+    let (mut command, address, data) = (Command::new(program), free_address()?, folder.join(program));
+    std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
     command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
     command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
-    Server::start(command.arg("--dir").arg(folder), address, &folder.join("redis.log"))
+    let server = Server::start(command.arg("--dir").arg(&data), address, &data.with_extension("log"))?;
+    Ok(Contestant { name, server })
 }
 
-fn turn(server: &Server, depth: u64, requests: u64) -> Result<Turn> {
+/// The product and its version, from what `--version` prints. Some packages of Valkey install it as `redis-server` too.
+fn product(version: &str) -> Option<String> {
+    let mut words = version.split(' ');
+    Some(format!("{} {}", words.next()?, words.find_map(|word| word.strip_prefix("v="))?))
+}
+
+fn turn(server: &Server, command: &str, pipeline: u64, requests: u64) -> Result<Turn> {
     let port = server.address.port();
-    let args = format!("-h 127.0.0.1 -p {port} -t incr -r 100000 -c 50 -P {depth} -n {requests} --csv");
+    let args = format!("-h 127.0.0.1 -p {port} -c 50 -P {pipeline} -n {requests} --csv {command}");
     let csv = output("redis-benchmark", &args.split(' ').collect::<Vec<_>>())?;
     parse(&csv).with_context(|| format!("redis-benchmark printed no rate and p99: {csv}"))
 }
@@ -103,4 +152,15 @@ fn summary(values: impl Iterator<Item = f64>, digits: usize) -> String {
     let last = values.len() - 1;
     let median = values[last / 2].midpoint(values[last.div_ceil(2)]);
     format!("{median:.digits$} ({:.digits$} to {:.digits$})", values[0], values[last])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::product;
+
+    #[test]
+    fn a_peer_is_named_by_its_own_version() {
+        let version = "Valkey server v=9.1.0 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64\n";
+        assert_eq!((product(version).as_deref(), product("usage")), (Some("Valkey 9.1.0"), None));
+    }
 }

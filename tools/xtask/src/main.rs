@@ -4,10 +4,11 @@
 //! - [`access_log`]: measures how exact windows of time are on the access log of an nginx.
 //! - [`capacity`]: counts the instructions of clusters of 3 to 100 nodes.
 //! - [`chaos`]: injects faults into clusters of real processes; also measures failover, catch-up and growth.
+//! - [`chart`]: compares this server with Redis and Valkey, and draws the chart of the README.
 //! - [`check`]: everything that a change must pass, the same on a developer's machine and in `.ci/run`.
 //! - [`clients`]: tests the clients for C, Python and Go.
 //! - [`codegen`]: generates the committed Rust code from the schema.
-//! - [`compare_redis`]: drives this server and Redis with redis-benchmark, in turns.
+//! - [`compare_redis`]: drives this server, Redis and Valkey with redis-benchmark, in turns.
 //! - [`freed_memory`]: measures the end of a large period, the drop of a large namespace, and many deletes.
 //! - [`fuzz`]: runs the fuzzers.
 //! - [`instructions`]: counts the instructions of an increment.
@@ -28,6 +29,7 @@ mod acceptance;
 mod access_log;
 mod capacity;
 mod chaos;
+mod chart;
 mod check;
 mod clients;
 mod codegen;
@@ -66,6 +68,7 @@ enum Command {
     AccessLog(access_log::Flags),
     Capacity(capacity::Flags),
     Chaos(chaos::Chaos),
+    Chart(chart::Flags),
     Check(check::Flags),
     Clients(clients::Flags),
     Codegen(codegen::Flags),
@@ -104,6 +107,7 @@ fn run(command: Command) -> Result<()> {
         Command::AccessLog(flags) => access_log::run(&flags),
         Command::Capacity(flags) => capacity::run(&flags),
         Command::Chaos(flags) => chaos::chaos(&flags),
+        Command::Chart(flags) => chart::run(&flags),
         Command::Check(flags) => check::run(&flags),
         Command::Clients(flags) => clients::run(&flags),
         Command::Codegen(flags) => codegen::run(&flags),

@@ -1,0 +1,70 @@
+//! `cargo xtask chart`: compares this server with Redis and Valkey, and draws the chart of the README.
+
+use crate::compare_redis::{start_dkc, start_peer};
+use crate::process::cargo;
+use crate::server::empty_folder;
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const CHART: &str = "benches/compare.svg";
+const RESULTS: &str = "compare.json";
+
+/// Runs `dkc-bench compare` against a release build, redis-server and valkey-server (from PATH), prints its tables, and
+/// draws benches/compare.svg. Use a quiet machine.
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Duration of the measurement, in seconds.
+    #[arg(long, value_name = "N", default_value_t = 75)]
+    seconds: u32,
+    /// Turns of each server for each load.
+    #[arg(long, value_name = "N", default_value_t = 9)]
+    rounds: u32,
+    /// Number of distinct keys, and of members of the sorted set.
+    #[arg(long, value_name = "N", default_value_t = 1_000_000)]
+    keys: u64,
+    /// Uses the `dkc-server` and `dkc-bench` in this folder instead of building them.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+pub(crate) fn run(flags: &Flags) -> Result<()> {
+    if flags.programs.is_none() {
+        cargo(&[
+            "build",
+            "--release",
+            "--workspace",
+            "--bin",
+            "dkc-server",
+            "--bin",
+            "dkc-bench",
+            "--target-dir",
+            "target",
+        ])?;
+    }
+    let programs = flags.programs.as_deref().unwrap_or(Path::new("target/release"));
+    let programs = fs::canonicalize(programs).with_context(|| format!("cannot find {}", programs.display()))?;
+    let (folder, data) = (empty_folder("chart")?, empty_folder("chart/data")?);
+    let servers =
+        [start_dkc(&programs, &data)?, start_peer("redis-server", &data)?, start_peer("valkey-server", &data)?];
+    let [dkc, redis, valkey] = servers.each_ref().map(|contestant| contestant.server.address);
+    // The chart shows this command line, so it has no paths of this machine.
+    let bench = |args: &[&str]| {
+        let mut command = Command::new(programs.join("dkc-bench"));
+        println!("$ dkc-bench {}", args.join(" "));
+        let status = command.args(args).current_dir(&folder).env_remove("DKC_CREDENTIALS").status();
+        ensure!(status.context("cannot run dkc-bench")?.success(), "dkc-bench {} failed", args[0]);
+        Ok(())
+    };
+    let Flags { seconds, rounds, keys, .. } = flags;
+    let compare = format!(
+        "compare --loads one,many,batches,top --seconds {seconds} --rounds {rounds} --keys {keys} \
+         --endpoints {dkc} --redis {redis} --valkey {valkey} --save {RESULTS}"
+    );
+    bench(&compare.split(' ').collect::<Vec<_>>())?;
+    drop(servers);
+    bench(&["report", RESULTS, "--servers-only", "-o", &std::path::absolute(CHART)?.to_string_lossy()])?;
+    fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))
+}
