@@ -1,6 +1,7 @@
 //! Short runs of the simulator: fixed seeds hold and are deterministic, every broken guarantee is noticed, and every
-//! injected bug is found. `dkc-sim` runs for longer.
+//! injected bug is found. `cargo xtask check` also runs the ignored tests, and `dkc-sim` runs for longer.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dkc::mutant::{self, Search};
@@ -8,7 +9,17 @@ use dkc::sim::{Sabotage, run, run_sabotaged, search};
 
 #[test]
 fn smoke_seeds_hold_and_repeat_themselves() {
-    for seed in 0..50 {
+    run_seeds(0..12);
+}
+
+#[test]
+#[ignore = "takes a minute; `cargo xtask check simulator` runs it"]
+fn more_smoke_seeds_hold_and_repeat_themselves() {
+    run_seeds(12..50);
+}
+
+fn run_seeds(seeds: Range<u64>) {
+    for seed in seeds {
         let report = || run(seed).unwrap_or_else(|violation| panic!("{violation}"));
         let first = report();
         if seed % 3 == 0 {
@@ -47,6 +58,7 @@ fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
 
 /// The variable `DKC_MUTANT` selects a single bug, also one that other tests have to find.
 #[test]
+#[ignore = "takes two minutes; `cargo xtask check simulator` runs it"]
 fn every_mutant_is_caught() {
     let only = std::env::var("DKC_MUTANT").ok();
     let mutants: Vec<_> = match only {

@@ -31,7 +31,7 @@ pub(crate) enum Outcome {
 type Step = fn() -> Result<Outcome>;
 
 /// In the order in which they run: quick steps first.
-const STEPS: [(&str, Step); 10] = [
+const STEPS: [(&str, Step); 11] = [
     ("fmt", fmt),
     ("codegen", codegen::check),
     ("deny", deny),
@@ -40,6 +40,7 @@ const STEPS: [(&str, Step); 10] = [
     ("features", features),
     ("tidy", tidy),
     ("test", test),
+    ("simulator", simulator),
     ("benches", benches),
     ("docs", docs),
 ];
@@ -111,6 +112,12 @@ fn tidy() -> Result<Outcome> {
 
 fn test() -> Result<Outcome> {
     cargo(&["test", "--workspace"])?;
+    Ok(Outcome::Passed)
+}
+
+/// The tests of the simulator that are too slow for the default suite.
+fn simulator() -> Result<Outcome> {
+    cargo(&["test", "--workspace", "--test", "it", "--", "--ignored", "sim::"])?;
     Ok(Outcome::Passed)
 }
 
