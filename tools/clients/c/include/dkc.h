@@ -187,7 +187,8 @@ typedef struct dkc_result {
     uint64_t resets_at;
     /* dkc_resolve(): a DKC_FATE_*. */
     uint32_t fate;
-    /* How many keys were refused, if there is a reply for each key. */
+    /* How many keys were refused, if there is a reply for each key. dkc_resolve(): how many keys of the applied part would
+     * have overflowed or left their bounds, or were missing in a deletion; it cannot tell that for a request with a TTL. */
     uint32_t refused;
     /* A message in UTF-8. Never NULL; empty with DKC_OK. */
     const char *text;

@@ -38,7 +38,7 @@ pub(crate) struct Client {
     namespaces: BTreeMap<String, NamespaceId>,
     /// Why the client refuses all requests: its options were invalid, or it has panicked.
     broken: Option<String>,
-    /// Whether the descriptor has to be readable after this call.
+    /// Whether the descriptor has to be readable until the next `wait`.
     wake: bool,
     result: Exposed,
     error: Exposed,
@@ -108,7 +108,7 @@ impl Client {
                 self.end_all(FORKED, Status::Unreachable);
             }
             let value = body(self);
-            self.polled.suspend(std::mem::take(&mut self.wake));
+            self.polled.suspend(self.wake);
             value
         }));
         result.map_err(|panic| self.break_down(&describe_panic(panic.as_ref()))).ok()
@@ -123,7 +123,7 @@ impl Client {
             let outcome = self.awaited.take().unwrap_or_else(|| Failure::new(Status::Failed, text).into());
             self.report(outcome);
             self.polled.reset();
-            self.polled.suspend(true);
+            self.polled.suspend(self.wake);
         }));
     }
 
@@ -190,6 +190,7 @@ impl Client {
 
     /// Waits until a result is ready, the timeout has passed, or a signal handler has run.
     pub(crate) fn wait(&mut self, timeout: Option<Duration>) {
+        self.wake = false;
         let timeout = match (self.in_flight.is_empty(), self.polled.has_descriptor()) {
             (false, _) => timeout,
             // The connections of an idle client have events too, and its descriptor must not stay readable.

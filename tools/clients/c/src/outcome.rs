@@ -120,7 +120,7 @@ impl Outcome {
             Ok(Answer::Incremented(reply)) => Outcome::of_write(kind, reply),
             Ok(Answer::Counts(reply)) => Outcome::of_counts(reply),
             Ok(Answer::Top(reply)) => Outcome::of_top(reply),
-            Ok(Answer::Resolved(resolved)) => Outcome { fate: Some(fate(resolved.fate)), ..Outcome::default() },
+            Ok(Answer::Resolved(resolved)) => Outcome::of_fate(resolved.fate),
             Ok(_) => Outcome::default(),
             Err(error) => Failure::from(error).into(),
         };
@@ -195,6 +195,16 @@ impl Outcome {
             errors: reply.window.map(|window| window.errors).unwrap_or_default(),
             ..Outcome::default()
         }
+    }
+
+    fn of_fate(fate: resolved::Fate) -> Outcome {
+        let (fate, refused) = match fate {
+            resolved::Fate::Applied { overflowed } => (Fate::Applied, overflowed),
+            resolved::Fate::NotApplied => (Fate::NotApplied, 0),
+            resolved::Fate::Partly { overflowed, .. } => (Fate::PartlyApplied, overflowed),
+            resolved::Fate::Forgotten => (Fate::Forgotten, 0),
+        };
+        Outcome { fate: Some(fate), refused: refused as usize, ..Outcome::default() }
     }
 
     fn of_write(kind: &Kind, reply: IncrementReply) -> Outcome {
@@ -302,15 +312,6 @@ fn read_replaced(operation: OperationOutcome) -> KeyResult {
         Verdict::Applied(_) | Verdict::NoCase => ErrorCode::Ok,
     };
     KeyResult { code, count: operation.before.map_or(0, |state| state.count), ttl_ms: 0 }
-}
-
-fn fate(fate: resolved::Fate) -> Fate {
-    match fate {
-        resolved::Fate::Applied { .. } => Fate::Applied,
-        resolved::Fate::NotApplied => Fate::NotApplied,
-        resolved::Fate::Partly { .. } => Fate::PartlyApplied,
-        resolved::Fate::Forgotten => Fate::Forgotten,
-    }
 }
 
 fn column<T>(values: &[T]) -> *const T {

@@ -61,7 +61,7 @@ impl Cluster {
         match command {
             "kill-leader" => self.kill_leader(),
             "restart" => self.start_nodes().and_then(|()| self.wait_healthy().map(drop)),
-            "pause" => self.signal("STOP"),
+            "pause" => self.pause(),
             "resume" => self.signal("CONT").and_then(|()| self.wait_healthy().map(drop)),
             _ => bail!("there is no command {command:?}"),
         }
@@ -110,6 +110,19 @@ impl Cluster {
             nodes.filter(|node| leaders(node) > 0).max_by_key(leaders).context("the status names no leader")?;
         let node = self.nodes.iter_mut().find(|node| leader["address"] == node.clients.to_string());
         node.context("the leader has an unknown address")?.server = None;
+        Ok(())
+    }
+
+    /// A process goes on until one of its threads has taken the signal, so this waits for that.
+    fn pause(&self) -> Result<()> {
+        self.signal("STOP")?;
+        let since = Instant::now();
+        for server in self.nodes.iter().filter_map(|node| node.server.as_ref()) {
+            while !fs::read_to_string(format!("/proc/{}/stat", server.id()))?.contains(") T ") {
+                ensure!(since.elapsed() < HEALTHY_TIMEOUT, "the server at {} does not stop", server.address);
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
         Ok(())
     }
 

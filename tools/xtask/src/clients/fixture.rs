@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `kill-leader` | the node that leads most shards is dead |
 //! | `restart` | that node runs again, and the cluster is healthy |
-//! | `pause` | all nodes were sent `SIGSTOP` |
+//! | `pause` | all nodes are stopped by `SIGSTOP` |
 //! | `resume` | the cluster is healthy again |
 
 use super::cluster::Cluster;
