@@ -1,0 +1,149 @@
+// Package dkc is the Go client of DistributedKeyCounter, a durable, linearizable counter service.
+// It wraps the C library libdkc, which routes requests to the leaders and retries them. A write
+// is applied exactly once, however often it is retried.
+//
+// A [Client] is safe for any number of goroutines. Open one for each cluster, and keep it.
+//
+// # Shared batches
+//
+// Concurrent calls of [Counters.Increment] without options are sent together, one batch for each
+// shard. No call waits for a batch to fill. Each caller gets its own count or its own error, and
+// to cancel one call does not affect the others.
+//
+// # Timeouts and cancellation
+//
+// A call returns as soon as its context ends. If a write was submitted by then, the error is
+// [ErrUnknown]. The write goes on in the background, and [Error.Wait] returns its outcome. Do not
+// repeat it: that could count twice.
+//
+// A request is retried until [Options.Timeout]. If a write was sent and has no reply by then, the
+// error is ErrUnknown too, and has a request id for [Client.Resolve].
+package dkc
+
+import (
+	"context"
+	"math"
+	"time"
+)
+
+// Options configure a client. The zero value takes its settings from the environment, as the
+// command dkc does.
+type Options struct {
+	// Endpoints are servers of the cluster, as "host" or "host:port". One is enough. The default
+	// is $DKC_ENDPOINTS, the servers in the credentials, or 127.0.0.1:7400.
+	Endpoints []string
+	// Name is what servers show for this client.
+	Name string
+	// CredentialsFile is the path of a file that "dkc user create" has printed. With credentials,
+	// the client uses only TLS. The default is $DKC_CREDENTIALS.
+	CredentialsFile string
+	// Credentials is the content of such a file, or a CA's certificate in PEM. Set only one of
+	// Credentials and CredentialsFile.
+	Credentials string
+	// Token replaces the token of the credentials. Without credentials, it is sent in plain text.
+	Token string
+	// Timeout limits each request with all its retries, even if its context allows more. The
+	// default is $DKC_TIMEOUT, or 15 s.
+	Timeout time.Duration
+	// MaxRequests limits the requests in flight; the default is 1,024. Further calls wait in
+	// order, until there is room or their context ends. Their Timeout begins after this wait.
+	MaxRequests int
+}
+
+// Client is a client of one cluster. Its embedded [Counters] are the default namespace.
+type Client struct {
+	Counters
+}
+
+// Open creates a client. It does not connect: the first request does. Call [Client.Close] to
+// free it.
+func Open(options Options) (*Client, error) {
+	driver, err := newDriver(options)
+	if err != nil {
+		return nil, err
+	}
+	go driver.run()
+	return &Client{Counters{driver: driver}}, nil
+}
+
+// Close ends all calls, and frees the client's connections and its goroutine. It does not wait
+// for servers. The ended calls and all later ones fail with [ErrClosed]. For a write that was
+// sent, the error is also [ErrUnknown], and has a request id.
+//
+// Close may be called more than once, and concurrently with other calls.
+func (c *Client) Close() error {
+	c.driver.queue.close()
+	<-c.driver.stopped
+	return c.driver.failure
+}
+
+// Namespace returns the counters of a namespace. It sends nothing: if the namespace does not
+// exist, calls fail with [ErrNoNamespace].
+func (c *Client) Namespace(name string) Counters {
+	return Counters{driver: c.driver, scope: scope{namespace: name}}
+}
+
+// CreateNamespace creates a namespace, and returns its counters. It succeeds if the namespace
+// exists with the same settings, so it can be repeated after any error.
+//
+// Options: [Min], [Max], [ResetEvery].
+func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Option) (Counters, error) {
+	counters := c.Namespace(name)
+	_, err := counters.do(ctx, request{operation: opCreateNamespace}, options)
+	return counters, err
+}
+
+// Fate is what happened to a write whose outcome was unknown. It is final.
+type Fate uint32
+
+// The fates of a write.
+const (
+	// Applied: all keys were applied, except for [Resolution.Refused] of them.
+	Applied Fate = fateApplied
+	// NotApplied: nothing was applied, and nothing will be. The write can be repeated.
+	NotApplied Fate = fateNotApplied
+	// PartlyApplied: some shards have applied their keys, and the others never will.
+	PartlyApplied Fate = fatePartlyApplied
+	// Forgotten: the client had received the reply, so servers have dropped the outcome.
+	Forgotten Fate = fateForgotten
+)
+
+// String returns the fate in words.
+func (f Fate) String() string {
+	switch f {
+	case Applied:
+		return "applied"
+	case NotApplied:
+		return "not applied"
+	case PartlyApplied:
+		return "partly applied"
+	case Forgotten:
+		return "forgotten"
+	}
+	return "unknown"
+}
+
+// Resolution is the result of [Client.Resolve].
+type Resolution struct {
+	Fate Fate
+	// Refused is the number of keys that were refused or capped by bounds, would have
+	// overflowed, or did not exist.
+	Refused int
+}
+
+// Resolve finds out what happened to the write with this [Error.RequestID], and fences it: what
+// was not applied yet never will be. Any client of the cluster can do this, also in another
+// process.
+//
+// Increments that shared a batch have one id and one resolution. It holds for each of them,
+// unless some were refused, or their shard was split meanwhile and the fate is [PartlyApplied].
+// Use [Unshared] for increments that must be resolved in these cases too.
+func (c *Client) Resolve(ctx context.Context, requestID string) (Resolution, error) {
+	reply, err := c.do(ctx, request{operation: opResolve, requestID: requestID}, nil)
+	return reply.resolution, err
+}
+
+// fitsUint32 reports whether the library can take the number.
+func fitsUint32(number int64) bool {
+	return 0 <= number && number <= math.MaxUint32
+}

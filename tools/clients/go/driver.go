@@ -1,0 +1,226 @@
+package dkc
+
+import (
+	"errors"
+	"os"
+	"runtime"
+	"time"
+)
+
+// sharingPause is how long increments are sent alone after a server's memory or disk was full.
+// Such a server refuses a whole batch if one of its keys is new.
+const sharingPause = time.Minute
+
+// driver is the only goroutine that calls the library, and those calls never block. It waits for
+// the library's descriptor in Go's network poller, so neither it nor its callers hold a thread.
+type driver struct {
+	queue   queue
+	stopped chan struct{}
+	failure error // Why the driver stopped by itself. Written before stopped is closed.
+
+	// Only the driver's goroutine uses the rest.
+	library    library
+	events     *os.File
+	lastTag    uint64
+	inFlight   map[uint64]group
+	ready      []group         // Taken from the queue, and not yet accepted by the library.
+	full       bool            // The library accepts no request until one has ended.
+	finished   int             // Calls that have ended since the queue was last read.
+	routed     map[string]bool // Namespaces in which the library knows the shards of keys.
+	aloneUntil time.Time
+	shared     batch // A buffer, reused for each shared batch.
+}
+
+// group is the calls of one request: a single call, or increments that share a batch.
+type group []*call
+
+// destination is what increments must have in common to share a batch. With one shard, a batch
+// does not wait for a shard that its callers do not need, and is applied as a whole.
+type destination struct {
+	scope scope
+	shard uint32
+}
+
+func newDriver(options Options) (*driver, error) {
+	library, err := openLibrary(options)
+	if err != nil {
+		return nil, err
+	}
+	events, err := library.events()
+	if err != nil {
+		library.close()
+		return nil, err
+	}
+	d := &driver{library: library, events: events, stopped: make(chan struct{})}
+	d.inFlight, d.routed = map[uint64]group{}, map[string]bool{}
+	// A deadline in the past ends the wait. It fails only if the driver has stopped.
+	d.queue.wake = func() { _ = events.SetReadDeadline(time.Unix(1, 0)) }
+	return d, nil
+}
+
+func (d *driver) run() {
+	defer close(d.stopped)
+	defer d.shutDown()
+	poller, err := d.events.SyscallConn()
+	work := func(uintptr) bool { return d.work() }
+	for err == nil {
+		// Read calls work again whenever the descriptor becomes readable, until that returns true.
+		// The poller is edge-triggered, and Read forgets earlier events, so all work is done inside.
+		if err = poller.Read(work); err == nil {
+			return
+		}
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			err = d.events.SetReadDeadline(time.Time{})
+		}
+	}
+	d.failure = &Error{Kind: ErrFailed, Message: "cannot wait for the library", cause: err}
+}
+
+// work does all that is possible without waiting. It reports whether the client was closed.
+func (d *driver) work() bool {
+	for !d.queue.isClosed() {
+		d.submitReady()
+		d.takeCalls()
+		d.receive(nil)
+		if d.full || len(d.ready) == 0 && d.queue.park() {
+			return false
+		}
+	}
+	return true
+}
+
+// takeCalls submits the queued calls, until the library is full.
+func (d *driver) takeCalls() {
+	if d.full || d.queue.len() == 0 {
+		return
+	}
+	// The first caller wakes the driver, which then runs before the other callers. Yield to them,
+	// or most batches would have one key.
+	if d.finished > 1 || len(d.inFlight) > 0 {
+		runtime.Gosched()
+	}
+	d.finished = 0
+	count := d.queue.len()
+	var open map[destination]group
+	if count > 1 && time.Now().After(d.aloneUntil) {
+		open = map[destination]group{}
+	}
+	for ; count > 0 && !d.full; count-- {
+		c := d.queue.pop()
+		if c == nil {
+			break
+		}
+		if open == nil || !c.shareable || !d.routed[c.scope.namespace] {
+			d.send(group{c})
+			continue
+		}
+		to := destination{c.scope, d.library.shardOf(&c.request)}
+		if open[to] = append(open[to], c); len(open[to]) == maxSharedKeys {
+			d.send(open[to])
+			delete(open, to)
+		}
+	}
+	for _, g := range open {
+		d.send(g)
+	}
+}
+
+func (d *driver) send(g group) {
+	if d.full || !d.submit(g) {
+		d.ready = append(d.ready, g)
+	}
+}
+
+func (d *driver) submitReady() {
+	for len(d.ready) > 0 && !d.full && d.submit(d.ready[0]) {
+		d.ready[0] = nil
+		d.ready = d.ready[1:]
+	}
+}
+
+// submit returns false if the library is full, and the group must be submitted again.
+func (d *driver) submit(g group) bool {
+	r := g[0].request
+	if len(g) > 1 {
+		b := batch{d.shared.keys[:0], d.shared.ends[:0], d.shared.deltas[:0]}
+		for _, c := range g {
+			b.keys = append(b.keys, c.batch.keys...)
+			b.ends = append(b.ends, uint32(len(b.keys)))
+			b.deltas = append(b.deltas, c.batch.deltas[0])
+		}
+		r.batch, d.shared = b, b
+	}
+	d.lastTag++
+	failure, full := d.library.submit(&r, d.lastTag)
+	switch {
+	case full:
+		d.full = true
+		return false
+	case failure != nil:
+		d.finish(g, reply{failure: failure})
+	default:
+		d.inFlight[d.lastTag] = g
+	}
+	return true
+}
+
+// receive delivers all replies that the library has. Their errors get this cause.
+func (d *driver) receive(cause error) {
+	for {
+		tag, r, ok := d.library.next()
+		if !ok {
+			return
+		}
+		g := d.inFlight[tag]
+		delete(d.inFlight, tag)
+		d.full = false
+		if r.failure != nil {
+			r.failure.cause = cause
+		}
+		if namespace := g[0].scope.namespace; len(r.results) > 0 {
+			d.routed[namespace] = true
+		} else if r.failure != nil && r.failure.Code == ErrNoNamespace {
+			delete(d.routed, namespace)
+		}
+		d.finish(g, r)
+	}
+}
+
+// finish gives each call of a group its part of the reply.
+func (d *driver) finish(g group, r reply) {
+	d.finished += len(g)
+	for i, c := range g {
+		part := r
+		if len(g) > 1 {
+			part = r.part(i)
+		}
+		if f := part.failure; f != nil && (f.Code == ErrMemoryFull || f.Code == ErrDiskFull) {
+			d.aloneUntil = time.Now().Add(sharingPause)
+			if len(g) > 1 {
+				// The refusal is final, so this cannot count twice. It may be due to another key.
+				d.ready = append(d.ready, group{c})
+				continue
+			}
+		}
+		c.finish(part)
+	}
+}
+
+// shutDown ends all calls, and frees the library.
+func (d *driver) shutDown() {
+	d.queue.close()
+	d.receive(nil)
+	for tag := range d.inFlight {
+		d.library.cancel(tag)
+	}
+	d.receive(ErrClosed)
+	for c := d.queue.pop(); c != nil; c = d.queue.pop() {
+		d.ready = append(d.ready, group{c})
+	}
+	for _, g := range d.ready {
+		d.finish(g, reply{failure: notApplied(ErrClosed)})
+	}
+	d.ready = nil
+	d.events.Close()
+	d.library.close()
+}

@@ -1,0 +1,128 @@
+package dkc
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// The kinds of errors. With [errors.Is], each error of a call matches exactly one of them.
+// Only after ErrUnknown and ErrPartial may anything have been applied.
+var (
+	// ErrInvalid: an argument or an option is invalid.
+	ErrInvalid = errors.New("dkc: invalid argument")
+	// ErrUnreachable: no trusted server replied before the timeout, the end of the context, or
+	// Close. Nothing was applied.
+	ErrUnreachable = errors.New("dkc: no reply")
+	// ErrRefused: nothing was applied, and nothing will be. The error also matches its [Code].
+	ErrRefused = errors.New("dkc: refused")
+	// ErrPartial: some keys of a batch were applied, and the others were refused. The error also
+	// matches the [Code] of the first refused key.
+	ErrPartial = errors.New("dkc: partly applied")
+	// ErrUnknown: a write may have been applied, or may still be. See [Error.Wait] and
+	// [Client.Resolve].
+	ErrUnknown = errors.New("dkc: outcome unknown")
+	// ErrFailed: an error of the system, the protocol or the library. Nothing was applied.
+	ErrFailed = errors.New("dkc: failed")
+)
+
+// ErrClosed is the cause of an error if [Client.Close] has ended the call. Like the error of a
+// context, it is matched in addition to a kind.
+var ErrClosed = errors.New("the client is closed")
+
+// Code says why a request or a key was refused. Use it as a target of [errors.Is]. Servers may
+// send codes that have no name here.
+type Code uint8
+
+// These codes are no refusals.
+const (
+	OK    Code = codeOK
+	NoKey Code = codeNoKey // The key did not exist.
+)
+
+// The reasons for a refusal.
+const (
+	ErrMalformed       Code = codeMalformed       // The request violates the protocol.
+	ErrTooLarge        Code = codeTooLarge        // A key is empty or too long, or a batch, k or a window is too large.
+	ErrUnsupported     Code = codeUnsupported     // The cluster is too old for the request.
+	ErrOverflow        Code = codeOverflow        // The count would not fit into an int64.
+	ErrOverloaded      Code = codeOverloaded      // The server was overloaded until the timeout.
+	ErrUnavailable     Code = codeUnavailable     // The shard had no leader until the timeout.
+	ErrMemoryFull      Code = codeMemoryFull      // The server has no memory for a new key.
+	ErrDiskFull        Code = codeDiskFull        // The server's disk is full.
+	ErrOutOfBounds     Code = codeOutOfBounds     // The count would leave the bounds of the call or the namespace.
+	ErrNoNamespace     Code = codeNoNamespace     // The namespace does not exist.
+	ErrNoPeriod        Code = codeNoPeriod        // The period is no longer retained, or has not begun.
+	ErrForbidden       Code = codeForbidden       // The user lacks the right.
+	ErrUnauthenticated Code = codeUnauthenticated // The token is missing or wrong.
+)
+
+// Error describes the code.
+func (c Code) Error() string {
+	return codeText(c)
+}
+
+// Limit describes the bounds that have refused a count.
+type Limit struct {
+	// Min and Max are the bounds of the call or the namespace. The smallest and the largest int64
+	// mean none.
+	Min, Max int64
+	// ResetsAt is the end of the period, in a namespace with periods.
+	ResetsAt time.Time
+	// TTL is the time until the key expires, after a single increment with the option [TTL].
+	TTL time.Duration
+}
+
+// Error is the type of all errors of calls. Get it with [errors.As].
+type Error struct {
+	// Kind is ErrInvalid, ErrUnreachable, ErrRefused, ErrPartial, ErrUnknown or ErrFailed.
+	Kind error
+	// Code is set with ErrRefused and ErrPartial.
+	Code Code
+	// Message has the details.
+	Message string
+	// Limit is set with [ErrOutOfBounds].
+	Limit Limit
+	// RequestID is the argument for [Client.Resolve], with ErrUnknown. It is empty while the write
+	// is still in flight; see [Error.Wait]. Keep it secret: it has the token of a session.
+	RequestID string
+
+	cause    error
+	inFlight *call
+}
+
+// Error returns the message. It does not contain the request id.
+func (e *Error) Error() string {
+	if e.cause != nil {
+		return e.Kind.Error() + ": " + e.Message + ": " + e.cause.Error()
+	}
+	return e.Kind.Error() + ": " + e.Message
+}
+
+// Is reports whether target is the error's kind or code.
+func (e *Error) Is(target error) bool {
+	return target == e.Kind || e.Code != OK && target == e.Code
+}
+
+// Unwrap returns the context's error or [ErrClosed], if that has ended the call.
+func (e *Error) Unwrap() error {
+	return e.cause
+}
+
+// Wait returns the outcome of a write whose context ended while it was in flight. It waits until
+// the write or ctx ends. The results are as for [Counters.IncrementMany]. For any other error,
+// Wait returns that error at once.
+func (e *Error) Wait(ctx context.Context) ([]Result, error) {
+	call := e.inFlight
+	if call == nil {
+		return nil, e
+	}
+	if !call.wait(ctx) {
+		return nil, call.abandoned(ctx.Err())
+	}
+	return call.reply.results, call.reply.err()
+}
+
+func notApplied(cause error) *Error {
+	return &Error{Kind: ErrUnreachable, Message: "nothing was applied", cause: cause}
+}

@@ -1,0 +1,3 @@
+module dkc.invalid/dkc
+
+go 1.19

@@ -1,0 +1,315 @@
+package dkc
+
+/*
+#cgo pkg-config: dkc
+#include <dkc.h>
+#include <stdlib.h>
+
+enum { GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE };
+
+// Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
+// The library keeps none of them.
+static int32_t go_submit(dkc_client *client, int operation, dkc_request request, const char *namespace_name,
+                         uint32_t count, const uint8_t *keys, const uint32_t *ends, const int64_t *deltas,
+                         uint32_t k, uint32_t period_seconds, uint32_t periods_kept, const char *id, uint64_t tag) {
+    // An empty key has no address in Go.
+    dkc_batch batch = {.size = sizeof batch, .count = count, .keys = keys ? keys : (const uint8_t *)"", .ends = ends, .deltas = deltas};
+    request.size = sizeof request;
+    request.namespace_name = namespace_name;
+    switch (operation) {
+    case GO_INCREMENT: return dkc_increment(client, &batch, &request, tag);
+    case GO_GET: return dkc_get(client, &batch, &request, tag);
+    case GO_DELETE: return dkc_delete(client, &batch, &request, tag);
+    case GO_SET: return dkc_set(client, &batch, &request, tag);
+    case GO_EXPIRE: return dkc_expire(client, &batch, &request, tag);
+    case GO_TOP: return dkc_top(client, k, &request, tag);
+    case GO_RESOLVE: return dkc_resolve(client, id ? id : "", &request, tag);
+    default: return dkc_create_namespace(client, period_seconds, periods_kept, &request, tag);
+    }
+}
+*/
+import "C"
+
+import (
+	"math"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+	"unsafe"
+)
+
+// Limits of requests.
+const (
+	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The length of a key.
+	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The keys in a batch.
+	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The k of [Counters.Top].
+)
+
+const (
+	maxBatchBytes = C.DKC_BATCH_BYTES_MAX
+	// A batch with this many keys fits into a request, however long they are.
+	maxSharedKeys = maxBatchBytes / (MaxKeyBytes + C.DKC_KEY_OVERHEAD_BYTES)
+
+	flagMinimum  = C.DKC_MINIMUM
+	flagMaximum  = C.DKC_MAXIMUM
+	flagSaturate = C.DKC_SATURATE
+	flagNoCounts = C.DKC_NO_COUNTS
+	flagLocal    = C.DKC_LOCAL
+
+	fateApplied       = C.DKC_FATE_APPLIED
+	fateNotApplied    = C.DKC_FATE_NOT_APPLIED
+	fatePartlyApplied = C.DKC_FATE_PARTLY_APPLIED
+	fateForgotten     = C.DKC_FATE_FORGOTTEN
+
+	codeOK              = C.DKC_CODE_OK
+	codeMalformed       = C.DKC_CODE_MALFORMED
+	codeTooLarge        = C.DKC_CODE_TOO_LARGE
+	codeUnsupported     = C.DKC_CODE_UNSUPPORTED
+	codeOverflow        = C.DKC_CODE_OVERFLOW
+	codeOverloaded      = C.DKC_CODE_OVERLOADED
+	codeUnavailable     = C.DKC_CODE_UNAVAILABLE
+	codeMemoryFull      = C.DKC_CODE_MEMORY_FULL
+	codeDiskFull        = C.DKC_CODE_DISK_FULL
+	codeOutOfBounds     = C.DKC_CODE_OUT_OF_BOUNDS
+	codeNoKey           = C.DKC_CODE_NO_KEY
+	codeNoNamespace     = C.DKC_CODE_NO_NAMESPACE
+	codeNoPeriod        = C.DKC_CODE_NO_PERIOD
+	codeForbidden       = C.DKC_CODE_FORBIDDEN
+	codeUnauthenticated = C.DKC_CODE_UNAUTHENTICATED
+)
+
+// operation names a function of the library.
+type operation int
+
+const (
+	opIncrement       operation = C.GO_INCREMENT
+	opGet             operation = C.GO_GET
+	opDelete          operation = C.GO_DELETE
+	opSet             operation = C.GO_SET
+	opExpire          operation = C.GO_EXPIRE
+	opTop             operation = C.GO_TOP
+	opResolve         operation = C.GO_RESOLVE
+	opCreateNamespace operation = C.GO_CREATE_NAMESPACE
+)
+
+// library is a client of libdkc, for one goroutine at a time. All cgo and unsafe code is in this
+// file, and no pointer to the library's memory leaves it.
+type library struct {
+	client *C.dkc_client
+}
+
+func openLibrary(options Options) (library, error) {
+	if options.Timeout < 0 || !fitsUint32(int64(options.MaxRequests)) {
+		return library{}, &Error{Kind: ErrInvalid, Message: "Timeout or MaxRequests is out of range"}
+	}
+	o := C.dkc_options{
+		size:         C.sizeof_dkc_options,
+		requests_max: C.uint32_t(options.MaxRequests),
+		timeout_us:   C.uint64_t(roundUp(options.Timeout, time.Microsecond)),
+	}
+	for field, text := range map[**C.char]string{
+		&o.endpoints:        strings.Join(options.Endpoints, ","),
+		&o.name:             options.Name,
+		&o.credentials:      options.CredentialsFile,
+		&o.credentials_text: options.Credentials,
+		&o.token:            options.Token,
+	} {
+		if !isCString(text) {
+			return library{}, &Error{Kind: ErrInvalid, Message: "an option has a zero byte"}
+		}
+		*field = C.CString(text)
+		defer C.free(unsafe.Pointer(*field))
+	}
+	var l library
+	if C.dkc_open(&o, &l.client) != C.DKC_OK {
+		defer l.close()
+		return library{}, l.lastError()
+	}
+	return l, nil
+}
+
+func (l library) close() {
+	C.dkc_close(l.client)
+}
+
+// events returns a duplicate of the library's descriptor, registered with Go's poller.
+func (l library) events() (*os.File, error) {
+	original := C.dkc_fd(l.client)
+	if original < 0 {
+		return nil, l.lastError()
+	}
+	fd, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(original), syscall.F_DUPFD_CLOEXEC, 0)
+	if errno != 0 {
+		return nil, &Error{Kind: ErrFailed, Message: "cannot duplicate a descriptor", cause: errno}
+	}
+	// NewFile registers only non-blocking descriptors. A deadline can be set only if it did.
+	err := syscall.SetNonblock(int(fd), true)
+	file := os.NewFile(fd, "dkc")
+	if err == nil {
+		err = file.SetReadDeadline(time.Time{})
+	}
+	if err != nil {
+		file.Close()
+		return nil, &Error{Kind: ErrFailed, Message: "cannot poll a descriptor", cause: err}
+	}
+	return file, nil
+}
+
+// submit starts a request. Unless it fails or the library is full, next will return its reply.
+func (l library) submit(r *request, tag uint64) (failure *Error, full bool) {
+	options := C.dkc_request{
+		flags:        C.uint32_t(r.flags),
+		at:           C.uint64_t(r.scope.at),
+		minimum:      C.int64_t(r.minimum),
+		maximum:      C.int64_t(r.maximum),
+		ttl_ms:       C.uint64_t(r.ttlMillis),
+		last_seconds: C.uint64_t(r.lastSeconds),
+	}
+	b := r.batch
+	status := C.go_submit(l.client, C.int(r.operation), options, cString(r.scope.namespace),
+		C.uint32_t(len(b.ends)), (*C.uint8_t)(address(b.keys)), (*C.uint32_t)(address(b.ends)), (*C.int64_t)(address(b.deltas)),
+		C.uint32_t(r.k), C.uint32_t(r.periodSeconds), C.uint32_t(r.periodsKept), cString(r.requestID), C.uint64_t(tag))
+	if status == C.DKC_OK || status == C.DKC_FULL {
+		return nil, status == C.DKC_FULL
+	}
+	return l.lastError(), false
+}
+
+// shardOf returns the shard of a request with one key, once a request in its namespace has succeeded.
+func (l library) shardOf(r *request) uint32 {
+	key := r.batch.keys
+	return uint32(C.dkc_shard_of(l.client, cString(r.scope.namespace), unsafe.Pointer(address(key)), C.size_t(len(key))))
+}
+
+// cancel ends a request, so that next returns its reply at once.
+func (l library) cancel(tag uint64) {
+	C.dkc_cancel(l.client, C.uint64_t(tag))
+}
+
+// next does the library's I/O without waiting, and returns a reply if there is one.
+func (l library) next() (tag uint64, r reply, ok bool) {
+	result := C.dkc_next(l.client, 0)
+	if result == nil {
+		return 0, reply{}, false
+	}
+	r = reply{
+		failure:    errorOf(result),
+		since:      timeOf(result.since),
+		age:        durationOf(result.age_us, time.Microsecond),
+		resolution: Resolution{Fate: Fate(result.fate), Refused: int(result.refused)},
+	}
+	if result.count > 0 {
+		r.copyColumns(result)
+	}
+	if r.failure != nil {
+		r.limit = Limit{Min: int64(result.minimum), Max: int64(result.maximum), ResetsAt: timeOf(result.resets_at)}
+		if len(r.results) == 1 {
+			r.limit.TTL = r.results[0].TTL
+		}
+		r.explain(r.failure)
+	}
+	return uint64(result.tag), r, true
+}
+
+// copyColumns copies what is valid only until the next call of the library. Each column is nil or
+// has result.count values.
+func (r *reply) copyColumns(result *C.dkc_result) {
+	count := int(result.count)
+	r.results = make([]Result, count)
+	for i, code := range column(result.codes, count) {
+		r.results[i].Code = Code(code)
+	}
+	for i, value := range column(result.counts, count) {
+		r.results[i].Count = int64(value)
+	}
+	for i, added := range column(result.added, count) {
+		r.results[i].Added = int64(added)
+	}
+	for i, millis := range column(result.ttls_ms, count) {
+		r.results[i].TTL = durationOf(millis, time.Millisecond)
+	}
+	for _, maxError := range column(result.errors, count) {
+		r.maxErrors = append(r.maxErrors, uint64(maxError))
+	}
+	if ends := column(result.ends, count); ends != nil {
+		keys := column((*byte)(result.keys), int(ends[count-1]))
+		r.keys = make([]string, count)
+		start := C.uint32_t(0)
+		for i, end := range ends {
+			r.keys[i], start = string(keys[start:end]), end
+		}
+	}
+}
+
+func (l library) lastError() *Error {
+	return errorOf(C.dkc_error(l.client))
+}
+
+// errorOf returns nil after success.
+func errorOf(result *C.dkc_result) *Error {
+	if result.status == C.DKC_OK {
+		return nil
+	}
+	e := &Error{Kind: ErrFailed, Message: C.GoString(result.text)}
+	switch result.status {
+	case C.DKC_USAGE:
+		e.Kind = ErrInvalid
+	case C.DKC_UNREACHABLE:
+		e.Kind = ErrUnreachable
+	case C.DKC_REFUSED:
+		e.Kind, e.Code = ErrRefused, Code(result.code)
+	case C.DKC_PARTIAL:
+		e.Kind, e.Code = ErrPartial, Code(result.code)
+	case C.DKC_UNKNOWN:
+		// The code is left out. It is about one attempt, and another one may have been applied.
+		e.Kind, e.RequestID = ErrUnknown, C.GoString(result.request_id)
+	}
+	return e
+}
+
+func codeText(code Code) string {
+	return C.GoString(C.dkc_code_text(C.uint32_t(code)))
+}
+
+func timeOf(seconds C.uint64_t) time.Time {
+	if seconds == 0 {
+		return time.Time{}
+	}
+	return time.Unix(int64(seconds), 0)
+}
+
+func durationOf(units C.uint64_t, unit time.Duration) time.Duration {
+	if uint64(units) > uint64(math.MaxInt64/unit) {
+		return math.MaxInt64
+	}
+	return time.Duration(units) * unit
+}
+
+func column[T any](first *T, count int) []T {
+	if first == nil {
+		return nil
+	}
+	return unsafe.Slice(first, count)
+}
+
+func address[T any](values []T) *T {
+	if len(values) == 0 {
+		return nil
+	}
+	return &values[0]
+}
+
+func isCString(text string) bool {
+	return strings.IndexByte(text, 0) < 0
+}
+
+// cString returns a copy in Go's memory that ends with a zero byte, or nil for an empty text.
+func cString(text string) *C.char {
+	if text == "" {
+		return nil
+	}
+	bytes := make([]byte, len(text)+1)
+	copy(bytes, text)
+	return (*C.char)(unsafe.Pointer(&bytes[0]))
+}

@@ -1,0 +1,83 @@
+package dkc
+
+import "time"
+
+// Option changes one call. Each method lists the options that it takes; others are [ErrInvalid].
+type Option func(*request)
+
+// Min refuses a new count below the minimum, with [ErrOutOfBounds]. A key that does not exist
+// counts as 0. Min or [Max] in a call replaces both bounds of the namespace.
+func Min(minimum int64) Option {
+	return func(r *request) {
+		r.flags |= flagMinimum
+		r.minimum = minimum
+	}
+}
+
+// Max refuses a new count above the maximum. See [Min].
+func Max(maximum int64) Option {
+	return func(r *request) {
+		r.flags |= flagMaximum
+		r.maximum = maximum
+	}
+}
+
+// Saturate caps a count at [Min] or [Max] instead of refusing it. It does not work with [TTL].
+func Saturate() Option {
+	return func(r *request) { r.flags |= flagSaturate }
+}
+
+// TTL deletes the key after this time, rounded up to milliseconds; 0 means never. An increment
+// sets the TTL only if the key has none. Keys in a namespace with periods have no TTL.
+func TTL(ttl time.Duration) Option {
+	return func(r *request) {
+		r.require(ttl >= 0, "the TTL is negative")
+		r.ttlMillis = roundUp(ttl, time.Millisecond)
+	}
+}
+
+// NoCounts makes a batch cheaper if the new counts are not needed. They may then be 0.
+func NoCounts() Option {
+	return func(r *request) { r.flags |= flagNoCounts }
+}
+
+// Unshared sends an increment in a request of its own. See [Client.Resolve].
+func Unshared() Option {
+	// Only increments without any option share batches.
+	return func(*request) {}
+}
+
+// Local reads from any replica, even one that is cut off from its leader. The counts may be
+// stale; see [Reading.Age].
+func Local() Option {
+	return func(r *request) { r.flags |= flagLocal }
+}
+
+// Last ranks keys by their increase in this window instead of by their counts. The window has
+// 30 days at most, and begins with a whole minute, hour or day; see [Reading.Since].
+func Last(window time.Duration) Option {
+	return func(r *request) {
+		r.require(window > 0, "the window must be longer than 0")
+		r.lastSeconds = roundUp(window, time.Second)
+	}
+}
+
+// ResetEvery gives a new namespace periods: its counts reset after each, and this many past
+// periods stay readable. Periods are counted from 1970 in UTC.
+func ResetEvery(period time.Duration, keep int) Option {
+	return func(r *request) {
+		seconds := int64(period / time.Second)
+		r.require(r.operation == opCreateNamespace, "only CreateNamespace takes ResetEvery")
+		r.require(seconds > 0 && period%time.Second == 0, "a period has whole seconds, and at least one")
+		r.require(fitsUint32(seconds) && fitsUint32(int64(keep)), "the period or the retention is out of range")
+		r.periodSeconds, r.periodsKept = uint32(seconds), uint32(keep)
+	}
+}
+
+func roundUp(duration, unit time.Duration) uint64 {
+	units := uint64(duration / unit)
+	if duration%unit > 0 {
+		units++
+	}
+	return units
+}

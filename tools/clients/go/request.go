@@ -1,0 +1,165 @@
+package dkc
+
+import (
+	"container/list"
+	"context"
+	"fmt"
+	"time"
+)
+
+// scope names a set of counters.
+type scope struct {
+	namespace string
+	at        int64 // A Unix time in the period; 0 for the current one.
+}
+
+// request holds the arguments of one function of the library. It shares no memory with the
+// caller, who may return before the driver reads it.
+type request struct {
+	operation                  operation
+	scope                      scope
+	batch                      batch
+	flags                      uint32
+	minimum, maximum           int64
+	ttlMillis, lastSeconds     uint64
+	k                          uint32
+	periodSeconds, periodsKept uint32
+	requestID                  string
+	shareable                  bool   // It is one increment that may be sent in a batch with others.
+	invalid                    string // What is wrong with the arguments, if anything.
+}
+
+func (r *request) require(condition bool, otherwise string) {
+	if !condition && r.invalid == "" {
+		r.invalid = otherwise
+	}
+}
+
+func (o operation) writes() bool {
+	return o != opGet && o != opTop && o != opResolve
+}
+
+// batch has keys and deltas in columns, as the library takes them.
+type batch struct {
+	keys   []byte
+	ends   []uint32
+	deltas []int64
+}
+
+func batchOfOne(key string, delta int64) batch {
+	// Any longer key is refused in the same way, and its length might not fit into the column.
+	if len(key) > maxBatchBytes {
+		key = key[:maxBatchBytes]
+	}
+	return batch{keys: []byte(key), ends: []uint32{uint32(len(key))}, deltas: []int64{delta}}
+}
+
+// batchOf packs keys. The library checks the exact limits; this check only avoids a huge copy.
+func batchOf(count int, key func(int) string) (batch, error) {
+	bytes := 0
+	for i := 0; i < count && bytes <= maxBatchBytes; i++ {
+		bytes += len(key(i))
+	}
+	if count > MaxBatchKeys || bytes > maxBatchBytes {
+		message := fmt.Sprintf("a batch has at most %d keys and %d bytes; send smaller ones", MaxBatchKeys, maxBatchBytes)
+		return batch{}, &Error{Kind: ErrRefused, Code: ErrTooLarge, Message: message}
+	}
+	b := batch{keys: make([]byte, 0, bytes), ends: make([]uint32, count)}
+	for i := range b.ends {
+		b.keys = append(b.keys, key(i)...)
+		b.ends[i] = uint32(len(b.keys))
+	}
+	return b, nil
+}
+
+// reply is a copy of one result of the library.
+type reply struct {
+	failure    *Error   // nil after success.
+	results    []Result // One for each key, or none if the failure is about the whole request.
+	keys       []string
+	maxErrors  []uint64
+	since      time.Time
+	age        time.Duration
+	resolution Resolution
+	limit      Limit
+}
+
+// err avoids an error that is not nil but holds a nil pointer.
+func (r *reply) err() error {
+	if r.failure == nil {
+		return nil
+	}
+	return r.failure
+}
+
+func (r *reply) first() Result {
+	if len(r.results) == 0 {
+		return Result{}
+	}
+	return r.results[0]
+}
+
+func (r *reply) reading(keys []string) Reading {
+	entries := make([]Entry, len(r.results))
+	for i, result := range r.results {
+		entries[i] = Entry{Key: keys[i], Count: result.Count, Exists: result.Code == OK, TTL: result.TTL}
+		if r.maxErrors != nil {
+			entries[i].MaxError = r.maxErrors[i]
+		}
+	}
+	return Reading{Entries: entries, Since: r.since, Age: r.age}
+}
+
+// part returns the reply that the i-th increment of a shared batch would have got alone.
+func (r *reply) part(i int) reply {
+	if len(r.results) == 0 {
+		failure := *r.failure
+		return reply{failure: &failure}
+	}
+	part := reply{results: r.results[i : i+1 : i+1]}
+	if code := r.results[i].Code; code != OK {
+		part.failure = &Error{Kind: ErrRefused, Code: code, Message: code.Error()}
+		r.explain(part.failure)
+	}
+	return part
+}
+
+// explain adds the reply's limit to an error that it has caused.
+func (r *reply) explain(failure *Error) {
+	if failure.Code == ErrOutOfBounds {
+		failure.Limit = r.limit
+	}
+}
+
+// call is a request with a goroutine that waits for it.
+type call struct {
+	request
+	place *list.Element // In the queue, whose mutex guards this field.
+	reply reply         // Written before done is closed.
+	done  chan struct{}
+}
+
+func (c *call) finish(r reply) {
+	c.reply = r
+	close(c.done)
+}
+
+// wait reports whether the call has its reply. A reply wins over the end of the context.
+func (c *call) wait(ctx context.Context) bool {
+	select {
+	case <-c.done:
+		return true
+	case <-ctx.Done():
+	}
+	select {
+	case <-c.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// abandoned is the error of a write that goes on without its caller.
+func (c *call) abandoned(cause error) *Error {
+	return &Error{Kind: ErrUnknown, Message: "the write is in flight, and may be applied", cause: cause, inFlight: c}
+}
