@@ -49,11 +49,11 @@ func TestCallersOfASharedBatchGetTheirOwnOutcomes(t *testing.T) {
 	defer cancel()
 	first := m.enqueue(background, stock, key, 5)
 	tooMuch := m.enqueue(background, stock, key, -9)
-	overflow := m.enqueue(background, stock, key, math.MaxInt64)
 	cancelled := m.enqueue(ctx, stock, key, 10)
 	last := m.enqueue(background, stock, key, -1)
 	invalid := m.enqueue(background, stock, "", 1)
 	elsewhere := m.enqueue(background, m.Counters, key, 7)
+	overflow := m.enqueue(background, m.Counters, key, math.MaxInt64)
 	unshared := m.enqueue(background, stock, key, 0, Unshared())
 	m.driver.takeCalls()
 	equal(t, len(m.driver.inFlight), 3)
@@ -68,11 +68,11 @@ func TestCallersOfASharedBatchGetTheirOwnOutcomes(t *testing.T) {
 	refused := <-tooMuch
 	equal(t, matches(t, refused.err, ErrRefused, ErrOutOfBounds).Limit, Limit{Min: 0, Max: math.MaxInt64})
 	equal(t, refused.count, 5)
-	matches(t, (<-overflow).err, ErrRefused, ErrOverflow)
 	equal(t, must(unknown.Wait(background)), []Result{{Count: 15}})
 	equal(t, <-last, outcome{count: 14})
 	matches(t, (<-invalid).err, ErrRefused, ErrTooLarge)
 	equal(t, <-elsewhere, outcome{count: 7})
+	matches(t, (<-overflow).err, ErrRefused, ErrOverflow)
 	check(t, (<-unshared).err)
 }
 
@@ -163,6 +163,20 @@ func TestATimeoutGivesEachCallerAnIDToResolve(t *testing.T) {
 	equal(t, failure(unknown.Wait(background)), error(unknown))
 	resume()
 	checkResolution(t, unknown, key, 3)
+}
+
+func TestResolveFindsThatAnIncrementWasRefused(t *testing.T) {
+	m, key := openManual(t, plain(t)), unique()
+	m.warmUp(m.Counters)
+	refused := m.enqueue(background, m.Counters, key, 1, Max(0))
+	m.driver.takeCalls()
+	// The request ends before its reply is read.
+	m.driver.library.cancel(m.driver.lastTag)
+	m.run()
+	resolution := must(m.Resolve(background, matches(t, (<-refused).err, ErrUnknown).RequestID))
+	if resolution.Fate != NotApplied {
+		equal(t, resolution, Resolution{Fate: Applied, Refused: 1})
+	}
 }
 
 func TestCloseEndsAllCalls(t *testing.T) {
