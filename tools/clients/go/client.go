@@ -135,9 +135,9 @@ type Resolution struct {
 // was not applied yet never will be. Any client of the cluster can do this, also in another
 // process.
 //
-// Increments that shared a batch have one id and one resolution. It holds for each of them,
-// unless some were refused, or their shard was split meanwhile and the fate is [PartlyApplied].
-// Use [Unshared] for increments that must be resolved in these cases too.
+// Increments that shared a batch ([Error.Shared]) have one id and one resolution. It holds for
+// each of them, with two exceptions: Refused is above 0, or their shard was split meanwhile and
+// the fate is [PartlyApplied]. Use [Unshared] if an increment must be resolved in these cases too.
 func (c *Client) Resolve(ctx context.Context, requestID string) (Resolution, error) {
 	reply, err := c.do(ctx, request{operation: opResolve, requestID: requestID}, nil)
 	return reply.resolution, err

@@ -177,10 +177,11 @@ func (d *driver) receive(cause error) {
 		if r.failure != nil {
 			r.failure.cause = cause
 		}
-		if namespace := g[0].scope.namespace; len(r.results) > 0 {
-			d.routed[namespace] = true
-		} else if r.failure != nil && r.failure.Code == ErrNoNamespace {
-			delete(d.routed, namespace)
+		if first := g[0]; first.operation == opCreateNamespace || r.failure != nil && r.failure.Code == ErrNoNamespace {
+			// The library will look the name up again.
+			delete(d.routed, first.scope.namespace)
+		} else if len(r.results) > 0 {
+			d.routed[first.scope.namespace] = true
 		}
 		d.finish(g, r)
 	}

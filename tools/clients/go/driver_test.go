@@ -160,6 +160,7 @@ func TestATimeoutGivesEachCallerAnIDToResolve(t *testing.T) {
 	matches(t, failure(m.Get(ctx, key)), ErrUnreachable, context.DeadlineExceeded)
 	unknown := matches(t, (<-first).err, ErrUnknown)
 	equal(t, matches(t, (<-second).err, ErrUnknown).RequestID, unknown.RequestID)
+	equal(t, unknown.Shared, true)
 	equal(t, failure(unknown.Wait(background)), error(unknown))
 	resume()
 	checkResolution(t, unknown, key, 3)

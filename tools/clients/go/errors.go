@@ -86,6 +86,8 @@ type Error struct {
 	// RequestID is the argument for [Client.Resolve], with ErrUnknown. It is empty while the write
 	// is still in flight; see [Error.Wait]. Keep it secret: it has the token of a session.
 	RequestID string
+	// Shared is true if RequestID also covers increments of other callers.
+	Shared bool
 
 	cause    error
 	inFlight *call

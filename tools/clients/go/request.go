@@ -114,6 +114,7 @@ func (r *reply) reading(keys []string) Reading {
 func (r *reply) part(i int) reply {
 	if len(r.results) == 0 {
 		failure := *r.failure
+		failure.Shared = failure.RequestID != ""
 		return reply{failure: &failure}
 	}
 	part := reply{results: r.results[i : i+1 : i+1]}
