@@ -7,7 +7,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Finds the addresses of `host:port`. It may block for any time.
 pub(super) type Resolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
@@ -20,8 +20,9 @@ pub(super) fn resolve(endpoint: &str) -> io::Result<Vec<SocketAddr>> {
 /// A lookup that is under way.
 #[derive(Debug)]
 pub(super) struct Lookup {
-    result: Receiver<io::Result<Vec<SocketAddr>>>,
-    /// The thread shuts down the other end when it has sent the result.
+    /// Not a channel: to drop its receiver can wait for the sender, and a forked child does not have that thread.
+    result: Arc<Mutex<Option<io::Result<Vec<SocketAddr>>>>>,
+    /// The thread shuts down the other end when it has stored the result.
     ended: UnixStream,
 }
 
@@ -29,11 +30,11 @@ impl Lookup {
     /// # Errors
     /// The process has too many threads or open files.
     pub(super) fn start(endpoint: &str, resolver: Resolver) -> io::Result<Lookup> {
-        let ((sender, result), (ended, signal)) = (channel(), UnixStream::pair()?);
-        let endpoint = endpoint.to_owned();
+        let (result, (ended, signal)) = (Arc::new(Mutex::new(None)), UnixStream::pair()?);
+        let (endpoint, shared) = (endpoint.to_owned(), Arc::clone(&result));
         std::thread::Builder::new().name("dkc-resolver".into()).spawn(move || {
-            // The receiver is gone if the client has given up.
-            let _ = sender.send(resolver(&endpoint));
+            let addresses = resolver(&endpoint);
+            *shared.lock().unwrap_or_else(PoisonError::into_inner) = Some(addresses);
             // To close it would not be enough if a forked process has a duplicate.
             let _ = signal.shutdown(std::net::Shutdown::Both);
         })?;
@@ -47,8 +48,8 @@ impl Lookup {
 
     /// The result, once [`file`](Self::file) is readable.
     pub(super) fn result(self) -> io::Result<Vec<SocketAddr>> {
-        let lost = |_| Err(io::Error::other("the lookup of the host name ended without a result"));
-        self.result.try_recv().unwrap_or_else(lost)
+        let lost = || Err(io::Error::other("the lookup of the host name ended without a result"));
+        self.result.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_else(lost)
     }
 }
 

@@ -33,13 +33,13 @@ pub(crate) enum Kind {
     /// Operations that replace counts or TTLs.
     Replacing,
     /// The creation of a namespace.
-    Creating,
+    Creating { name: String },
     /// A request that changes no count.
     Read,
 }
 
 /// Why a call or a request has failed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) status: Status,
     code: ErrorCode,
@@ -225,7 +225,7 @@ impl Outcome {
                 });
                 bounds
             }
-            Kind::Replacing | Kind::Creating | Kind::Read => {
+            Kind::Replacing | Kind::Creating { .. } | Kind::Read => {
                 outcome.read_operations(&operations, |_, operation| read_replaced(operation));
                 None
             }

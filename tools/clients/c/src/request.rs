@@ -170,8 +170,9 @@ impl<'a> Parameters<'a> {
             bounds: self.bounds()?.unwrap_or(Bounds::NONE),
             ..Namespace::default()
         };
+        let kind = Kind::Creating { name: namespace.name.clone() };
         let op = Op::Namespaces(NamespacesRequest::Create(namespace));
-        Ok(Request { namespace: None, at: None, ..self.request(op, Kind::Creating, 0) })
+        Ok(Request { namespace: None, at: None, ..self.request(op, kind, 0) })
     }
 
     fn has(&self, flag: u32) -> bool {

@@ -1,21 +1,23 @@
 //! The state behind a `dkc_client`: requests in flight, results that were not taken, and the ids of namespaces.
 //!
 //! ```text
-//! submit ─► looks up its namespace, unless the id is cached ─► in flight ─► ready ─► take_result
+//! submit ─► deferred, until the id of its namespace is known ─► in flight ─► ready ─► take_result
 //! ```
 //!
-//! Each accepted request is in `in_flight` or in `ready` until its result is taken, also after a fork or a panic.
+//! Each accepted request is in one of these three until its result is taken, also after a fork or a panic.
+
+mod namespaces;
 
 use crate::abi::{DkcResult, Status};
 use crate::outcome::{Failure, Kind, Outcome};
 use crate::request::Request;
 use dkc::client::blocking::{Polled, Wakeup};
-use dkc::client::core::{Answer, Op, OpId, SubmitError};
-use dkc::client::{ClientError, Namespace, Options, Scope};
+use dkc::client::core::{Op, OpId, SubmitError};
+use dkc::client::{Options, Scope};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Micros, NamespaceId, UnixSeconds};
+use dkc::types::ids::{Micros, NamespaceId};
 use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
-use dkc::wire::client::NamespacesRequest;
+use namespaces::{Deferred, Lookup};
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,8 +31,11 @@ const FORKED: &str = "the process was forked while the request was in flight: on
 pub(crate) struct Client {
     polled: Polled,
     requests_max: usize,
+    deferred: VecDeque<Deferred>,
+    /// In flight whenever a request is deferred.
+    lookup: Option<Lookup>,
     in_flight: BTreeMap<OpId, Pending>,
-    /// The bytes of the requests in flight.
+    /// The bytes of the requests that are deferred or in flight.
     bytes: usize,
     ready: VecDeque<(u64, Outcome)>,
     /// The result that `call` waits for.
@@ -44,23 +49,13 @@ pub(crate) struct Client {
     error: Exposed,
 }
 
-/// A request in flight.
+/// A request without a result.
 struct Pending {
     /// `None` for the request of `call`.
     tag: Option<u64>,
     kind: Kind,
     bytes: usize,
     namespace: NamespaceId,
-    /// Set while the operation in flight is the lookup of the namespace.
-    deferred: Option<Box<Deferred>>,
-}
-
-/// An operation that waits for the id of its namespace.
-struct Deferred {
-    op: Op,
-    namespace: String,
-    at: Option<UnixSeconds>,
-    deadline: Micros,
 }
 
 /// A result that C may be reading.
@@ -80,6 +75,8 @@ impl Client {
         Client {
             polled: Polled::new(options),
             requests_max: requests_max.unwrap_or(CLIENT_REQUESTS_DEFAULT),
+            deferred: VecDeque::new(),
+            lookup: None,
             in_flight: BTreeMap::new(),
             bytes: 0,
             ready: VecDeque::new(),
@@ -130,11 +127,12 @@ impl Client {
     /// Ends all requests in flight without a reply. Writes are unknown, and the others get `status`.
     #[cold]
     fn end_all(&mut self, text: &str, status: Status) {
-        for pending in std::mem::take(&mut self.in_flight).into_values() {
+        let deferred = std::mem::take(&mut self.deferred).into_iter().map(|deferred| deferred.pending);
+        for pending in std::mem::take(&mut self.in_flight).into_values().chain(deferred) {
             let status = if matches!(pending.kind, Kind::Read) { status } else { Status::Unknown };
-            self.deliver(pending.tag, Failure::new(status, text).into());
+            self.finish(&pending, Failure::new(status, text).into());
         }
-        (self.bytes, self.wake) = (0, true);
+        (self.lookup, self.wake) = (None, true);
     }
 
     /// Keeps the details of a failed call for `dkc_error`.
@@ -147,7 +145,7 @@ impl Client {
     }
 
     pub(crate) fn pending(&self) -> usize {
-        self.in_flight.len() + self.ready.len()
+        self.deferred.len() + self.in_flight.len() + self.ready.len()
     }
 
     pub(crate) fn shard_of(&self, namespace: Option<&str>, key: &[u8]) -> usize {
@@ -191,7 +189,7 @@ impl Client {
     /// Waits until a result is ready, the timeout has passed, or a signal handler has run.
     pub(crate) fn wait(&mut self, timeout: Option<Duration>) {
         self.wake = false;
-        let timeout = match (self.in_flight.is_empty(), self.polled.has_descriptor()) {
+        let timeout = match (self.pending() == 0, self.polled.has_descriptor()) {
             (false, _) => timeout,
             // The connections of an idle client have events too, and its descriptor must not stay readable.
             (true, true) => Some(Duration::ZERO),
@@ -218,14 +216,14 @@ impl Client {
 
     /// Ends the requests with this tag, and returns how many there were.
     pub(crate) fn cancel(&mut self, tag: u64) -> usize {
-        // A lookup that has ended starts another operation, which is the one to cancel.
         self.collect();
         let tagged = self.in_flight.iter().filter(|(_, pending)| pending.tag == Some(tag));
         let ids: Vec<OpId> = tagged.map(|(id, _)| *id).collect();
         ids.iter().for_each(|id| self.polled.cancel(*id));
+        let cancelled = ids.len() + self.cancel_deferred(tag);
         self.collect();
         self.wake |= !self.ready.is_empty();
-        ids.len()
+        cancelled
     }
 
     fn namespace_id(&self, name: Option<&str>) -> Option<NamespaceId> {
@@ -238,16 +236,15 @@ impl Client {
         }
         let Request { op, kind, namespace: name, at, timeout, bytes } = request;
         let deadline = self.polled.deadline(timeout);
-        let (op, scope, deferred) = match self.namespace_id(name) {
-            Some(namespace) => (op, Scope { namespace, at }, None),
-            None => {
-                let deferred = Deferred { op, namespace: name.unwrap_or_default().to_owned(), at, deadline };
-                (Op::Namespaces(NamespacesRequest::List), Scope::default(), Some(Box::new(deferred)))
+        let pending = Pending { tag, kind, bytes, namespace: NamespaceId::DEFAULT };
+        match self.namespace_id(name) {
+            Some(namespace) => {
+                let id = self.send(op, Scope { namespace, at }, deadline)?;
+                self.in_flight.insert(id, Pending { namespace, ..pending });
+                self.bytes += bytes;
             }
-        };
-        let id = self.send(op, scope, deadline)?;
-        self.bytes += bytes;
-        self.in_flight.insert(id, Pending { tag, kind, bytes, namespace: scope.namespace, deferred });
+            None => self.defer(Deferred::new(pending, op, name.unwrap_or_default(), at, deadline)),
+        }
         Ok(())
     }
 
@@ -261,48 +258,29 @@ impl Client {
     /// Handles the operations that have ended.
     fn collect(&mut self) {
         while let Some((id, result)) = self.polled.try_done() {
-            // Unknown after a fork. A request stays in the map until it has an outcome, so that a panic cannot lose it.
-            let Some(pending) = self.in_flight.get_mut(&id) else { continue };
-            let outcome = match pending.deferred.take() {
-                None => Outcome::new(&pending.kind, result),
-                Some(deferred) => match self.send_deferred(*deferred, result) {
-                    Ok((next, namespace)) => {
-                        let pending = self.in_flight.remove(&id).expect("it was found");
-                        self.in_flight.insert(next, Pending { namespace, ..pending });
-                        continue;
-                    }
-                    Err(failure) => failure.into(),
-                },
-            };
-            let Pending { tag, bytes, namespace, kind, .. } = self.in_flight.remove(&id).expect("it was found");
-            self.bytes -= bytes;
+            if let Some(lookup) = self.lookup.take_if(|lookup| lookup.id == id) {
+                self.end_lookup(&lookup, result);
+                continue;
+            }
+            // A cancelled lookup is not there, nor is the parent's request.
+            // A request stays in the map for now, so that a panic cannot lose it.
+            let Some(pending) = self.in_flight.get(&id) else { continue };
+            let outcome = Outcome::new(&pending.kind, result);
+            let pending = self.in_flight.remove(&id).expect("it was found");
             if outcome.code == ErrorCode::NoNamespace as u8 {
-                self.namespaces.retain(|_, cached| *cached != namespace);
+                self.namespaces.retain(|_, cached| *cached != pending.namespace);
             }
-            if matches!(kind, Kind::Creating) {
-                // It may replace a dropped one of the same name.
-                self.namespaces.clear();
+            if let Kind::Creating { name } = &pending.kind {
+                // It may replace a dropped one.
+                self.namespaces.remove(name);
             }
-            self.deliver(tag, outcome);
+            self.finish(&pending, outcome);
         }
     }
 
-    /// Sends an operation whose lookup has ended.
-    fn send_deferred(
-        &mut self,
-        Deferred { op, namespace: name, at, deadline }: Deferred,
-        lookup: Result<Answer, ClientError>,
-    ) -> Result<(OpId, NamespaceId), Failure> {
-        let all = if let Answer::Namespaces(all) = lookup? { all } else { Vec::new() };
-        let Some(&Namespace { id: namespace, .. }) = all.iter().find(|namespace| namespace.name == name) else {
-            return Err(Failure::refused(ErrorCode::NoNamespace, format!("there is no namespace {name:?}")));
-        };
-        self.namespaces.insert(name, namespace);
-        Ok((self.send(op, Scope { namespace, at }, deadline)?, namespace))
-    }
-
-    fn deliver(&mut self, tag: Option<u64>, outcome: Outcome) {
-        match tag {
+    fn finish(&mut self, pending: &Pending, outcome: Outcome) {
+        self.bytes -= pending.bytes;
+        match pending.tag {
             Some(tag) => self.ready.push_back((tag, outcome)),
             None => self.awaited = Some(outcome),
         }
@@ -344,6 +322,27 @@ mod tests {
         let results = [(); 3].map(|()| next(&mut client));
         assert_eq!(results, [Some((1, Status::Unknown)), Some((2, Status::Failed)), None]);
         assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 3), Status::Failed);
+    }
+
+    #[test]
+    fn requests_share_a_lookup_and_keep_their_own_timeouts() {
+        let server = Server::start();
+        let mut client = Client::new(&Options::new(&[server.endpoint()]).timeout(Duration::from_secs(60)), None);
+        let within = |name, timeout| Parameters { namespace: Some(name), timeout, ..Parameters::default() };
+        assert_eq!(submit(&mut client, within("a", None).create_namespace(0, 0), 0), Status::Ok);
+        assert_eq!(next(&mut client), Some((0, Status::Ok)));
+
+        server.hold_answers(true);
+        let requests = [within("a", None), within("a", Some(Duration::from_millis(5))), within("b", None), within("a", None)];
+        for (tag, parameters) in (1..).zip(requests) {
+            assert_eq!(submit(&mut client, parameters.increment(&KEY), tag), Status::Ok);
+        }
+        assert_eq!(next(&mut client), Some((2, Status::Unreachable)));
+        assert_eq!(client.enter(|client| client.cancel(4)), Some(1));
+        server.hold_answers(false);
+        let results = [(); 4].map(|()| next(&mut client));
+        assert_eq!(results, [Some((4, Status::Unreachable)), Some((3, Status::Refused)), Some((1, Status::Ok)), None]);
+        assert_eq!(client.bytes, 0);
     }
 
     #[test]
