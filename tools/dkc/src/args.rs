@@ -17,8 +17,9 @@ pub use users::UserCommand;
 pub use watch::WatchArgs;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use dkc::client::parse_endpoint;
 use dkc::client::request_id::{RequestId, RequestIdError};
-use dkc::types::limits::{CLIENT_PORT_DEFAULT, SESSION_NAME_BYTES_MAX, TOP_KEYS_MAX};
+use dkc::types::limits::{SESSION_NAME_BYTES_MAX, TOP_KEYS_MAX};
 use dkc::types::units::parse_seconds;
 use std::ffi::OsString;
 use std::fmt;
@@ -666,25 +667,6 @@ fn parse_ids(text: &str) -> Result<RequestIds, RequestIdError> {
         return Ok(RequestIds(Vec::new()));
     }
     text.split(',').map(str::parse).collect::<Result<_, _>>().map(RequestIds)
-}
-
-/// Parses a host and an optional port. Whether the host exists is only known when connecting.
-///
-/// # Errors
-/// The text is no address.
-pub fn parse_endpoint(text: &str) -> Result<String, String> {
-    const EXPECTED: &str = "expected HOST or HOST:PORT, with an IPv6 address in brackets";
-    let text = text.trim();
-    let has_port = text.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    let text = if has_port { text.to_owned() } else { format!("{text}:{CLIENT_PORT_DEFAULT}") };
-    let (host, port) = text.rsplit_once(':').ok_or(EXPECTED)?;
-    let is_port = port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0);
-    let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let is_host = match inside {
-        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || "[]:/@".contains(c)),
-    };
-    if is_port && is_host { Ok(text) } else { Err(EXPECTED.to_owned()) }
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {

@@ -1,10 +1,10 @@
 //! How `dkc` connects: servers, credentials, and the operator's key.
 
-use crate::args::{Args, Command, KeyArgs, UsageError, parse_endpoint};
+use crate::args::{Args, Command, KeyArgs, UsageError};
 use anyhow::{Context, anyhow};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use dkc::client::{Credentials, Options};
+use dkc::client::{Credentials, Options, parse_endpoint};
 use dkc::types::operator::OperatorKey;
 use std::path::{Path, PathBuf};
 

@@ -17,6 +17,7 @@ const WITHOUT_SERVER: &[&[&str]] = &[
     &["--package", "dkc"],
     &["--package", "dkc-bench"],
     &["--package", "dkc-sim"],
+    &["--package", "libdkc"],
     CLIENT,
     &["--package", "distributed-key-counter", "--no-default-features", "--features", "sim"],
 ];

@@ -333,7 +333,8 @@ mod tests {
         assert_eq!(next(&mut client), Some((0, Status::Ok)));
 
         server.hold_answers(true);
-        let requests = [within("a", None), within("a", Some(Duration::from_millis(5))), within("b", None), within("a", None)];
+        let requests =
+            [within("a", None), within("a", Some(Duration::from_millis(5))), within("b", None), within("a", None)];
         for (tag, parameters) in (1..).zip(requests) {
             assert_eq!(submit(&mut client, parameters.increment(&KEY), tag), Status::Ok);
         }
