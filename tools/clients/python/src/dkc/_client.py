@@ -1,0 +1,218 @@
+"""The blocking client."""
+
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import date, datetime
+
+from dkc import _operations as operations
+from dkc._native import Handle, Options, lib, seconds
+from dkc._operations import Scope
+from dkc._threads import Driver
+from dkc._types import Capped, Duration, Fate, K, Key, Trend
+
+
+class Namespace:
+    """A set of counters. Get one from `Client.namespace`; the client itself is the default namespace.
+
+    Each method retries until its `timeout`, which is the client's by default. A write is applied once, however often it
+    is retried. Failures raise `Refused`, `Unreachable` or `Unknown`.
+    """
+
+    def __init__(self, driver: Driver, scope: Scope) -> None:
+        self._driver = driver
+        self._scope = scope
+
+    def at(self, when: datetime | date | float) -> "Namespace":
+        """Returns the counters of the period that contains this time, to read or to change them.
+
+        Args:
+            when: A datetime with a time zone, a date (its midnight in UTC), or a Unix time.
+        """
+        return Namespace(self._driver, self._scope.at(when))
+
+    def increment(
+        self,
+        key: Key,
+        delta: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Adds to a count, and returns the new count.
+
+        Args:
+            key: The counter. A new one begins at 0.
+            delta: What to add; it may be negative.
+            minimum: The lowest allowed new count. Either bound replaces both bounds of the namespace.
+            maximum: The highest allowed new count.
+            ttl: The time after which the key is deleted. It is set only if the key has no TTL.
+            timeout: How long to retry.
+
+        Raises:
+            OutOfBounds: The new count would be outside the bounds, so nothing was added.
+        """
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        return self._driver.run(operations.increment(request, key, delta))
+
+    def increment_capped(
+        self,
+        key: Key,
+        delta: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Capped:
+        """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added."""
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
+        return self._driver.run(operations.increment_capped(request, key, delta))
+
+    def increment_many(
+        self,
+        deltas: Mapping[K, int],
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> dict[K, int]:
+        """Adds to many counts, as `increment` does, and returns the new counts.
+
+        The batch is not atomic. One of more than 16,384 keys or 1 MiB is sent in several requests, each with the whole
+        timeout.
+
+        Raises:
+            Partial: Only some keys were applied.
+        """
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        return self._driver.run(operations.increment_many(request, deltas))
+
+    def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
+        """Returns a count, or None if the key does not exist.
+
+        The read is linearizable. With `local`, any replica answers, and the count may be stale.
+        """
+        request = self._scope.request(lib.dkc_get, timeout, flags=lib.DKC_LOCAL if local else 0)
+        return self._driver.run(operations.one_key(request, key))
+
+    def get_many(
+        self, keys: Iterable[K], *, local: bool = False, timeout: Duration | None = None
+    ) -> dict[K, int | None]:
+        """Returns the count of each key, as `get` does."""
+        request = self._scope.request(lib.dkc_get, timeout, flags=lib.DKC_LOCAL if local else 0)
+        return self._driver.run(operations.each_key(request, operations.distinct(keys)))
+
+    def top(self, k: int = 10, *, local: bool = False, timeout: Duration | None = None) -> list[tuple[str, int]]:
+        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most."""
+        request = self._scope.request(lib.dkc_top, timeout, flags=lib.DKC_LOCAL if local else 0)
+        return self._driver.run(operations.top(request, k))
+
+    def trending(self, k: int = 10, *, last: Duration, timeout: Duration | None = None) -> list[Trend]:
+        """Returns the `k` keys with the largest increase in the `last` 30 days or less. Not with periods."""
+        return self._driver.run(operations.trending(self._scope.request(lib.dkc_top, timeout), k, last))
+
+    def set(self, key: Key, count: int, *, ttl: Duration | None = None, timeout: Duration | None = None) -> int | None:
+        """Sets a count, and replaces or removes its TTL. Returns the previous count, or None for a new key."""
+        return self._driver.run(operations.one_key(self._scope.request(lib.dkc_set, timeout, ttl=ttl), key, count))
+
+    def expire(self, key: Key, ttl: Duration | None, *, timeout: Duration | None = None) -> bool:
+        """Replaces the TTL of a key; None removes it. Returns whether the key exists."""
+        request = self._scope.request(lib.dkc_expire, timeout, ttl=ttl)
+        return self._driver.run(operations.one_key(request, key)) is not None
+
+    def ttl(self, key: Key, *, timeout: Duration | None = None) -> float | None:
+        """Returns the seconds until a key expires: `math.inf` if it has no TTL, None if it does not exist."""
+        return self._driver.run(operations.ttl(self._scope.request(lib.dkc_get, timeout), key))
+
+    def delete(self, key: Key, *, timeout: Duration | None = None) -> int | None:
+        """Deletes a key. Returns its last count, or None if it did not exist."""
+        return self._driver.run(operations.one_key(self._scope.request(lib.dkc_delete, timeout), key))
+
+    def delete_many(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, int | None]:
+        """Deletes keys, and returns their last counts. Raises `Partial` if only some were deleted."""
+        request = self._scope.request(lib.dkc_delete, timeout)
+        return self._driver.run(operations.each_key(request, operations.distinct(keys)))
+
+
+class Client(Namespace):
+    """A blocking client of a cluster. It connects at its first call.
+
+    One client is enough for a program. Threads can share it, and their requests are in flight together. A forked child
+    can use it too, and gets its own connections. A call that waits releases the GIL. Ctrl-C ends it; a write may then
+    have been applied or not.
+
+    Args:
+        endpoints: One or more servers, as "HOST[:PORT]". The default is $DKC_ENDPOINTS, those in the credentials, or
+            127.0.0.1:7400.
+        credentials: The path of a credentials file; $DKC_CREDENTIALS by default. With credentials, only TLS is used.
+        credentials_text: The content of such a file, or a CA's certificate in PEM, instead of the path.
+        token: A user's token. It replaces that of the credentials. Without credentials it is sent in plain text.
+        name: The name that servers show for this client.
+        timeout: How long each call retries, unless it has its own timeout.
+        requests_max: The limit of requests in flight. Further calls wait for room.
+
+    Raises:
+        ValueError: An argument is invalid, or the credentials cannot be used.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        credentials: str | os.PathLike[str] | None = None,
+        credentials_text: str | None = None,
+        token: str | None = None,
+        name: str | None = None,
+        timeout: Duration = 15,
+        requests_max: int = 1024,
+    ) -> None:
+        handle = Handle(Options(endpoints, credentials, credentials_text, token, name, requests_max))
+        super().__init__(Driver(handle), Scope(seconds("timeout", timeout)))
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes the connections. Calls that still wait end with an error, as do later ones."""
+        self._driver.close()
+
+    def namespace(self, name: str) -> Namespace:
+        """Returns a namespace. It shares this client's connections, and its first call checks that it exists."""
+        return Namespace(self._driver, self._scope.named(name))
+
+    def create_namespace(
+        self,
+        name: str,
+        *,
+        every: Duration | None = None,
+        keep: int | None = None,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Namespace:
+        """Creates a namespace, and returns it. Succeeds also if it exists with the same settings.
+
+        Args:
+            name: Its name.
+            every: The length of its periods, after which all counts reset. By default they never do.
+            keep: The retention: how many past periods stay readable. The default is 1.
+            minimum: The lowest allowed count of each key.
+            maximum: The highest allowed count. With `every`, this makes a rate limiter.
+            timeout: How long to retry.
+        """
+        scope = self._scope.named(name)
+        request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum)
+        self._driver.run(operations.create_namespace(request, every, keep))
+        return Namespace(self._driver, scope)
+
+    def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Fate:
+        """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.
+
+        Any client of the cluster can resolve it, also in another process.
+        """
+        return self._driver.run(operations.resolve(self._scope.request(lib.dkc_resolve, timeout), request_id))

@@ -1,0 +1,83 @@
+"""The exceptions. Each class says whether the call has changed anything. All can be pickled."""
+
+from datetime import datetime
+from enum import IntEnum
+from typing import Any
+
+
+class Code(IntEnum):
+    """Why a request or a key was refused."""
+
+    MALFORMED = 1
+    TOO_LARGE = 2
+    UNSUPPORTED = 3
+    OVERFLOW = 4
+    OVERLOADED = 5
+    UNAVAILABLE = 6
+    MEMORY_FULL = 7
+    DISK_FULL = 8
+    OUT_OF_BOUNDS = 21
+    NO_NAMESPACE = 23
+    NO_PERIOD = 24
+    FORBIDDEN = 25
+    UNAUTHENTICATED = 26
+
+
+class Error(Exception):
+    """The base class. It is raised itself for a closed client, or an error of the system; nothing was applied."""
+
+
+class Unreachable(Error):
+    """No trusted server replied in time. Nothing was applied, so it is safe to repeat the call."""
+
+
+class Refused(Error):
+    """The request was refused. Nothing was applied, and nothing will be.
+
+    Attributes:
+        code: The reason: a `Code`, or another error code of the protocol.
+    """
+
+    code: int
+
+
+class OutOfBounds(Refused):
+    """The count would have left the bounds of the request or of the namespace.
+
+    Attributes:
+        count: The unchanged count.
+        minimum: The lower bound, if there is one.
+        maximum: The upper bound, if there is one.
+        resets_at: The end of the period, in a namespace with periods.
+        ttl: The seconds until the key expires, if it has a TTL and the increment had one too.
+    """
+
+    count: int
+    minimum: int | None
+    maximum: int | None
+    resets_at: datetime | None
+    ttl: float | None
+
+
+class Unknown(Error):
+    """A write was sent, but no reply came. It was applied once or not at all, or may still be.
+
+    A repeated call could count twice. Pass the id to `resolve` first.
+
+    Attributes:
+        request_id: The id, if the request can be resolved. It is a secret, so the message does not contain it.
+    """
+
+    request_id: str | None
+
+
+class Partial(Error):
+    """The keys of a batch had different outcomes. Each key is in one of the two attributes.
+
+    Attributes:
+        counts: The results of the keys that were applied.
+        errors: For each other key, a `Refused`, `Unreachable`, `Unknown` or plain `Error`.
+    """
+
+    counts: dict[Any, int | None]
+    errors: dict[Any, Error]

@@ -1,0 +1,127 @@
+"""Runs operations for the tasks of an event loop over one C client. The loop watches the client's descriptor."""
+
+import asyncio
+import os
+import time
+
+from dkc._native import CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
+from dkc._operations import Operation
+from dkc._types import T
+
+
+class Multiplexer:
+    """The state that the tasks of one event loop share."""
+
+    def __init__(self, handle: Handle, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self._handle = handle
+        self._futures: dict[int, asyncio.Future[Reply]] = {}
+        # Under backpressure, tasks queue for this lock. The one that has it waits for room.
+        self._queue = asyncio.Lock()
+        self._room = asyncio.Event()
+        self._descriptor = handle.fileno()
+        loop.add_reader(self._descriptor, self._drain)
+
+    async def call(self, request: Request) -> Reply:
+        """Sends a request, and waits for its reply. If the task is cancelled, a request that was submitted goes on."""
+        future: asyncio.Future[Reply] = self.loop.create_future()
+        if self._queue.locked() or not self._submit(request, future, request.timeout):
+            queued = self._submit_when_room(request, future, time.monotonic() + request.timeout)
+            try:
+                await asyncio.wait_for(queued, request.timeout)
+            except asyncio.TimeoutError:
+                if not future.done() and future not in self._futures.values():
+                    return QUEUE_TIMEOUT
+        return await future
+
+    def detach(self) -> None:
+        """Ends all calls, and stops watching the descriptor."""
+        if self._handle.interrupted:
+            self._drain()
+        for tag in self._futures:
+            self._handle.cancel(tag)
+        self._drain()
+        if not self.loop.is_closed():
+            self.loop.remove_reader(self._descriptor)
+            self._room.set()
+        self._descriptor = -1
+
+    async def _submit_when_room(self, request: Request, future: asyncio.Future[Reply], deadline: float) -> None:
+        async with self._queue:
+            while not self._submit(request, future, deadline - time.monotonic()):
+                self._room.clear()
+                await self._room.wait()
+
+    def _submit(self, request: Request, future: asyncio.Future[Reply], timeout: float) -> bool:
+        """Returns False if there is no room. Otherwise the future has its reply, or will get it."""
+        if self._descriptor < 0 or timeout <= 0:
+            future.set_result(CLOSED if self._descriptor < 0 else QUEUE_TIMEOUT)
+            return True
+        if self._handle.interrupted:
+            self._drain()
+        tag = next(tags)
+        rejection = self._handle.submit(request, tag, timeout)
+        if rejection is None:
+            self._futures[tag] = future
+        elif rejection.status == lib.DKC_FULL:
+            return False
+        else:
+            future.set_result(rejection)
+        return True
+
+    def _drain(self) -> None:
+        self._handle.drain(self._deliver)
+
+    def _deliver(self, tag: int, reply: Reply) -> None:
+        future = self._futures.pop(tag, None)
+        if not self.loop.is_closed():
+            self._room.set()
+            if future is not None and not future.done():
+                future.set_result(reply)
+
+
+class Driver:
+    """What a client shares with its namespaces. It attaches to the running event loop at the first call there."""
+
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
+        self._pid = os.getpid()
+        self._multiplexer: Multiplexer | None = None
+
+    async def run(self, operation: Operation[T]) -> T:
+        """Runs an operation to its end."""
+        try:
+            request = next(operation)
+            while True:
+                multiplexer = self._attach()
+                request = operation.send(await multiplexer.call(request) if multiplexer else CLOSED)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+
+    def close(self) -> None:
+        """Closes the client in this process."""
+        self._detach()
+        self._handle.close()
+
+    def _attach(self) -> Multiplexer | None:
+        """The multiplexer for the running loop, unless the client is closed."""
+        loop = asyncio.get_running_loop()
+        if self._multiplexer is None or self._multiplexer.loop is not loop or self._pid != os.getpid():
+            self._detach()
+            if not self._handle.closed:
+                self._multiplexer = Multiplexer(self._handle, loop)
+        return self._multiplexer
+
+    def _detach(self) -> None:
+        if self._pid != os.getpid():
+            # The parent's loop must be left alone: its epoll set is shared with this child. If it was running,
+            # its thread may have been inside the library.
+            self._handle.busy = self._multiplexer is not None and self._multiplexer.loop.is_running()
+            self._handle, self._pid = self._handle.after_fork(), os.getpid()
+        elif self._multiplexer is not None:
+            loop = self._multiplexer.loop
+            if loop.is_running() and loop is not asyncio.get_running_loop():
+                raise RuntimeError("the client is in use by another event loop; give each loop its own client")
+            self._multiplexer.detach()
+        self._multiplexer = None

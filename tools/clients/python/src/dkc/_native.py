@@ -1,0 +1,218 @@
+"""The binding of libdkc: requests go in, and copies of results come out. Nothing here waits or locks."""
+
+import itertools
+import math
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, TypeAlias
+
+from dkc._errors import Error
+from dkc._header import ffi as ffi
+from dkc._types import Duration
+
+CData: TypeAlias = Any
+
+lib = ffi.dlopen(str(Path(__file__).with_name("libdkc.so")))
+
+# Longer durations are cut to this, so that infinity is allowed and the result fits into 64 bits.
+SECONDS_MAX = 2**32 - 1
+
+tags = itertools.count(1)
+"""Tags are unique in the process, and a child goes on after its parent's."""
+
+
+def seconds(name: str, duration: Duration) -> float:
+    """Converts a duration. Refuses 0, which the library would take for its default."""
+    value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if not value > 0:
+        raise ValueError(f"{name} must be positive, not {duration!r}")
+    return min(value, SECONDS_MAX)
+
+
+def c_string(name: str, text: str | None) -> CData:
+    """Converts a string. Refuses those that the library would cut short, or take for its default."""
+    if text is None:
+        return ffi.NULL
+    if not isinstance(text, str):
+        raise TypeError(f"{name} must be a str, not {type(text).__name__}")
+    if not text or "\0" in text:
+        raise ValueError(f"{name} must not be empty or contain a zero byte")
+    return ffi.new("char[]", text.encode("utf-8", "surrogateescape"))
+
+
+def read_string(pointer: CData) -> str:
+    """Copies a string of the library."""
+    return str(ffi.string(pointer), "utf-8", "replace")
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The arguments of a client."""
+
+    endpoints: str | Sequence[str] | None
+    credentials: str | os.PathLike[str] | None
+    credentials_text: str | None = field(repr=False)
+    token: str | None = field(repr=False)
+    name: str | None
+    requests_max: int
+
+
+@dataclass(slots=True)
+class Request:
+    """A call of a function that submits. `buffers` keeps alive what the arguments point to."""
+
+    function: Callable[..., int]
+    arguments: tuple[CData, ...]
+    options: CData
+    timeout: float
+    buffers: object = None
+
+
+@dataclass(slots=True)
+class Reply:
+    """A copy of a `dkc_result`. Columns that it lacks are empty."""
+
+    status: int
+    text: str = ""
+    code: int = 0
+    request_id: str | None = None
+    counts: Sequence[int] = ()
+    codes: bytes = b""
+    ttls_ms: Sequence[int] = ()
+    added: Sequence[int] = ()
+    keys: bytes = b""
+    ends: Sequence[int] = ()
+    errors: Sequence[int] = ()
+    fate: int = 0
+    minimum: int = 0
+    maximum: int = 0
+    resets_at: int = 0
+
+
+CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
+QUEUE_TIMEOUT = Reply(lib.DKC_UNREACHABLE, "not sent: too many other requests were in flight until the timeout")
+
+
+def copy_result(result: CData) -> Reply:
+    """Copies a result, which is valid only until the next call."""
+    reply = Reply(result.status)
+    if count := result.count:
+        reply.counts = ffi.unpack(result.counts, count)
+        reply.codes = ffi.buffer(result.codes, count)[:]
+        if result.ttls_ms:
+            reply.ttls_ms = ffi.unpack(result.ttls_ms, count)
+        if result.added:
+            reply.added = ffi.unpack(result.added, count)
+        if result.keys:
+            reply.ends = ffi.unpack(result.ends, count)
+            reply.keys = ffi.buffer(result.keys, reply.ends[-1])[:]
+            reply.errors = ffi.unpack(result.errors, count) if result.errors else ()
+    else:
+        reply.fate = result.fate
+    if reply.status:
+        reply.code, reply.text = result.code, read_string(result.text)
+        reply.request_id = read_string(result.request_id) if result.request_id else None
+        reply.minimum, reply.maximum, reply.resets_at = result.minimum, result.maximum, result.resets_at
+    return reply
+
+
+class Handle:
+    """Owns a `dkc_client`. One thread at a time may use it.
+
+    Attributes:
+        busy: Whether a thread may be inside the library; the drivers set it. If a forked child finds it set, the C
+            client may have been copied in the middle of a call, and must be neither used nor closed.
+    """
+
+    def __init__(self, options: Options) -> None:
+        self._client: CData = None
+        self.busy = False
+        if options.credentials is not None:
+            # A child may open the file again, in another working directory.
+            options = replace(options, credentials=Path(options.credentials).absolute())
+        self._options = options
+        endpoints = options.endpoints
+        texts = {
+            "endpoints": endpoints if endpoints is None or isinstance(endpoints, str) else ",".join(endpoints),
+            "credentials": None if options.credentials is None else os.fspath(options.credentials),
+            "credentials_text": options.credentials_text,
+            "token": options.token,
+            "name": options.name,
+        }
+        if options.requests_max < 1:
+            raise ValueError(f"requests_max must be positive, not {options.requests_max}")
+        fields = {name: c_string(name, text) for name, text in texts.items()}
+        fields |= {"size": ffi.sizeof("dkc_options"), "requests_max": options.requests_max}
+        opened = ffi.new("dkc_client **")
+        status = lib.dkc_open(ffi.new("dkc_options *", fields), opened)
+        self._client = opened[0]
+        if status:
+            text = read_string(lib.dkc_error(self._client).text)
+            self.close()
+            raise ValueError(text) if status == lib.DKC_USAGE else Error(text)
+        self._results = map(lib.dkc_next, itertools.repeat(self._client), itertools.repeat(0))
+        self._undelivered: list[CData] = []
+
+    def __del__(self) -> None:
+        if not self.busy:
+            self.close()
+
+    @property
+    def closed(self) -> bool:
+        """Whether `close` was called. No other method may be called then."""
+        return self._client is None
+
+    def close(self) -> None:
+        """Frees the C client."""
+        client, self._client = self._client, None
+        if client is not None:
+            lib.dkc_close(client)
+
+    def after_fork(self) -> "Handle":
+        """The handle for a forked child. The library itself replaces the connections of an inherited one."""
+        if self.closed:
+            self.busy = False
+        return Handle(self._options) if self.busy else self
+
+    def fileno(self) -> int:
+        """The descriptor that is readable when `drain` has work."""
+        descriptor: int = lib.dkc_fd(self._client)
+        if descriptor < 0:
+            raise Error(read_string(lib.dkc_error(self._client).text))
+        return descriptor
+
+    def submit(self, request: Request, tag: int, timeout: float) -> Reply | None:
+        """Submits a request. Returns a reply only if it was not accepted."""
+        request.options.timeout_us = math.ceil(timeout * 1e6)
+        if request.function(self._client, *request.arguments, request.options, tag):
+            return copy_result(lib.dkc_error(self._client))
+        return None
+
+    def cancel(self, tag: int) -> None:
+        """Ends a request. The next `drain` delivers its result."""
+        lib.dkc_cancel(self._client, tag)
+
+    @property
+    def interrupted(self) -> bool:
+        """Whether an exception has ended `drain`. Then `drain` must be the next call, or a result is lost."""
+        return bool(self._undelivered)
+
+    def drain(self, deliver: Callable[[int, Reply], None]) -> None:
+        """Does the I/O, and delivers all results. After an interruption, one may be delivered twice.
+
+        KeyboardInterrupt can be raised between any two bytecodes, and the result at hand may be another thread's. So
+        it is taken and stored in one step that runs no bytecode, and is removed only after its delivery.
+        """
+        undelivered = self._undelivered
+        while True:
+            if not undelivered:
+                undelivered.extend(itertools.islice(self._results, 1))
+            result = undelivered[0]
+            if result:
+                deliver(result.tag, copy_result(result))
+            undelivered.clear()
+            if not result:
+                return

@@ -1,0 +1,288 @@
+"""What each method of the clients sends, and how it reads the replies.
+
+An operation is a generator: it yields requests, is sent their replies, and returns the result. It does no I/O, so the
+blocking client and the asyncio client share it.
+"""
+
+import math
+from array import array
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import date, datetime, time, timezone
+from itertools import accumulate, pairwise
+from typing import Any, TypeAlias
+
+from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
+from dkc._native import CData, Reply, Request, c_string, ffi, lib, read_string, seconds
+from dkc._types import Capped, Duration, Fate, K, Key, T, Trend
+
+Operation: TypeAlias = Generator[Request, Reply, T]
+
+COUNT_MIN = -(2**63)
+COUNT_MAX = 2**63 - 1
+REQUEST_TYPE = ffi.typeof("dkc_request *")
+REQUEST_SIZE = ffi.sizeof("dkc_request")
+BATCH_TYPE = ffi.typeof("dkc_batch *")
+BATCH_SIZE = ffi.sizeof("dkc_batch")
+CODES = {code.value: code for code in Code}
+SUCCESSES = (lib.DKC_CODE_OK, lib.DKC_CODE_NO_KEY)
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The counters that a `Namespace` object stands for, and the client's timeout."""
+
+    timeout: float
+    namespace: CData = ffi.NULL
+    unix_time: int = 0
+
+    def named(self, name: str) -> "Scope":
+        """The current period of a namespace."""
+        if name is None:
+            raise TypeError("the name of a namespace must be a str, not None")
+        return Scope(self.timeout, c_string("the name of a namespace", name))
+
+    def at(self, when: datetime | date | float) -> "Scope":
+        """Another period of this namespace."""
+        if isinstance(when, datetime):
+            if when.utcoffset() is None:
+                raise ValueError("the datetime needs a time zone, such as timezone.utc")
+            when = when.timestamp()
+        elif isinstance(when, date):
+            when = datetime.combine(when, time(), timezone.utc).timestamp()
+        if not when >= 1:
+            raise ValueError("the time must be after 1970-01-01T00:00:00Z")
+        return replace(self, unix_time=int(when))
+
+    def request(
+        self,
+        function: Callable[..., int],
+        timeout: Duration | None,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+        flags: int = 0,
+    ) -> Request:
+        """A request without its arguments."""
+        options = ffi.new(REQUEST_TYPE, (REQUEST_SIZE, flags, self.namespace, self.unix_time))
+        if minimum is not None:
+            options.flags |= lib.DKC_MINIMUM
+            options.minimum = minimum
+        if maximum is not None:
+            options.flags |= lib.DKC_MAXIMUM
+            options.maximum = maximum
+        if ttl is not None:
+            options.ttl_ms = math.ceil(seconds("ttl", ttl) * 1000)
+        return Request(function, (), options, self.timeout if timeout is None else seconds("timeout", timeout))
+
+
+def error_of(reply: Reply) -> Error:
+    """The exception for a reply that is about all keys of its request."""
+    if reply.status == lib.DKC_REFUSED:
+        return refusal(reply, 0, reply.code, reply.text)
+    if reply.status == lib.DKC_UNKNOWN:
+        unknown = Unknown(reply.text)
+        unknown.request_id = reply.request_id
+        return unknown
+    if reply.status == lib.DKC_USAGE:
+        raise ValueError(reply.text)
+    return Unreachable(reply.text) if reply.status == lib.DKC_UNREACHABLE else Error(reply.text)
+
+
+def refusal(reply: Reply, index: int, code: int, text: str) -> Refused:
+    """The exception for one refused key."""
+    error = OutOfBounds(text) if code == Code.OUT_OF_BOUNDS else Refused(text)
+    error.code = CODES.get(code, code)
+    if isinstance(error, OutOfBounds):
+        error.count = reply.counts[index]
+        error.minimum = None if reply.minimum == COUNT_MIN else reply.minimum
+        error.maximum = None if reply.maximum == COUNT_MAX else reply.maximum
+        error.resets_at = datetime.fromtimestamp(reply.resets_at, timezone.utc) if reply.resets_at else None
+        error.ttl = ttl_of(reply, index)
+    return error
+
+
+def ttl_of(reply: Reply, index: int) -> float | None:
+    """The seconds until a key expires."""
+    return reply.ttls_ms[index] / 1000 if reply.ttls_ms and reply.ttls_ms[index] else None
+
+
+def checked(reply: Reply) -> Reply:
+    """Raises the reply's error, if it has one."""
+    if reply.status:
+        raise error_of(reply)
+    return reply
+
+
+def encode(key: Key) -> bytes:
+    """The bytes of a key."""
+    if isinstance(key, str):
+        return key.encode("utf-8", "surrogateescape")
+    if isinstance(key, bytes):
+        return key
+    raise TypeError(f"a key must be a str or bytes, not {type(key).__name__}")
+
+
+def encode_all(keys: Sequence[Any]) -> tuple[bytes, list[int]]:
+    """The bytes of all keys, and the length of each."""
+    try:
+        text = "".join(keys)
+        # Most batches need no Python code for each key.
+        if text.isascii():
+            return text.encode(), list(map(len, keys))
+    except TypeError:
+        pass
+    encoded = list(map(encode, keys))
+    return b"".join(encoded), list(map(len, encoded))
+
+
+def with_keys(request: Request, data: bytes, lengths: list[int], deltas: "array[int] | None") -> Request:
+    """Makes a batch the argument of a request."""
+    keys = ffi.from_buffer(data)
+    ends = ffi.new("uint32_t[]", list(accumulate(lengths)))
+    numbers = ffi.NULL if deltas is None else ffi.from_buffer("int64_t[]", deltas)
+    request.arguments = (ffi.new(BATCH_TYPE, (BATCH_SIZE, len(lengths), keys, ends, numbers)),)
+    request.buffers = (keys, ends, numbers)
+    return request
+
+
+def with_key(request: Request, key: Key, delta: int = 0) -> Request:
+    """Makes a batch of one key the argument of a request."""
+    data = encode(key)
+    return with_keys(request, data, [len(data)], array("q", (delta,)))
+
+
+def split(lengths: list[int], total: int, overhead: int) -> Iterator[tuple[slice, slice]]:
+    """Divides keys into batches that fit into a request. Yields the range of keys and the range of bytes of each."""
+    keys_max, bytes_max = lib.DKC_BATCH_KEYS_MAX, lib.DKC_BATCH_BYTES_MAX
+    if len(lengths) <= keys_max and total + overhead * len(lengths) <= bytes_max:
+        yield slice(0, len(lengths)), slice(0, total)
+        return
+    # The library would find a bad key only after earlier batches were applied.
+    if min(lengths) < 1 or max(lengths) > lib.DKC_KEY_BYTES_MAX:
+        raise error_of(Reply(lib.DKC_REFUSED, f"a key must have 1 to {lib.DKC_KEY_BYTES_MAX} bytes", Code.TOO_LARGE))
+    first = offset = 0
+    while first < len(lengths):
+        count = keys_max
+        while (size := sum(batch := lengths[first : first + count])) + overhead * len(batch) > bytes_max:
+            count = len(batch) * 3 // 4
+        yield slice(first, first + len(batch)), slice(offset, offset + size)
+        first, offset = first + len(batch), offset + size
+
+
+def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None) -> Operation[dict[K, Any]]:
+    """Sends distinct keys in as many requests as they need, one after another. Stops at a request that fails."""
+    counts: dict[K, int | None] = {}
+    errors: dict[K, Error] = {}
+    if not keys:
+        return counts
+    data, lengths = encode_all(keys)
+    overhead = lib.DKC_TTL_KEY_OVERHEAD_BYTES if request.options.ttl_ms else lib.DKC_KEY_OVERHEAD_BYTES
+    for part, part_bytes in split(lengths, len(data), overhead):
+        reply = yield with_keys(request, data[part_bytes], lengths[part], None if deltas is None else deltas[part])
+        if not reply.codes:
+            error = error_of(reply)
+            is_nothing_applied = not counts and not isinstance(error, Unknown)
+            if is_nothing_applied or len(lengths[part]) == len(keys):
+                raise error
+            errors |= dict.fromkeys(keys[part], error)
+            errors |= dict.fromkeys(keys[part.stop :], Unreachable("not sent: an earlier request of the batch failed"))
+            break
+        if reply.codes.count(0) == len(reply.codes):
+            counts.update(zip(keys[part], reply.counts, strict=True))
+            continue
+        for index, (key, code) in enumerate(zip(keys[part], reply.codes, strict=True)):
+            if code in SUCCESSES:
+                counts[key] = None if code else reply.counts[index]
+            else:
+                errors[key] = refusal(reply, index, code, read_string(lib.dkc_code_text(code)))
+    if errors:
+        raise batch_error(counts, errors)
+    return counts
+
+
+def batch_error(counts: dict[K, int | None], errors: dict[K, Error]) -> Error:
+    """The exception for a batch of which some keys, or all, have failed."""
+    first = next(iter(errors.values()))
+    if not counts and all(isinstance(error, Refused) for error in errors.values()):
+        return first
+    partial = Partial(f"{len(errors)} of {len(errors) + len(counts)} keys failed; the first: {first}")
+    partial.counts, partial.errors = counts, errors
+    return partial
+
+
+def distinct(keys: Iterable[K]) -> list[K]:
+    """The keys without repetitions."""
+    if isinstance(keys, str | bytes):
+        raise TypeError("expected several keys, not a single one")
+    return list(dict.fromkeys(keys))
+
+
+def increment(request: Request, key: Key, delta: int) -> Operation[int]:
+    """Returns the new count."""
+    return checked((yield with_key(request, key, delta))).counts[0]
+
+
+def increment_capped(request: Request, key: Key, delta: int) -> Operation[Capped]:
+    """Returns the new count, and what was added."""
+    reply = checked((yield with_key(request, key, delta)))
+    return Capped(reply.counts[0], reply.added[0])
+
+
+def increment_many(request: Request, deltas: Mapping[K, int]) -> Operation[dict[K, int]]:
+    """Returns the new counts."""
+    if not isinstance(deltas, Mapping):
+        raise TypeError(f"expected a mapping of keys to deltas, such as a Counter, not {type(deltas).__name__}")
+    return each_key(request, list(deltas), array("q", list(deltas.values())))
+
+
+def one_key(request: Request, key: Key, value: int = 0) -> Operation[int | None]:
+    """Returns the count that the key had, if it existed."""
+    reply = checked((yield with_key(request, key, value)))
+    return None if reply.codes[0] else reply.counts[0]
+
+
+def ttl(request: Request, key: Key) -> Operation[float | None]:
+    """Returns the seconds until the key expires."""
+    reply = checked((yield with_key(request, key)))
+    return None if reply.codes[0] else ttl_of(reply, 0) or math.inf
+
+
+def top(request: Request, k: int) -> Operation[list[tuple[str, int]]]:
+    """Returns keys and their counts."""
+    request.arguments = (k,)
+    reply = checked((yield request))
+    return list(zip(keys_of(reply), reply.counts, strict=True))
+
+
+def trending(request: Request, k: int, last: Duration) -> Operation[list[Trend]]:
+    """Returns keys and their increases."""
+    request.arguments = (k,)
+    request.options.last_seconds = math.ceil(seconds("last", last))
+    reply = checked((yield request))
+    return list(map(Trend, keys_of(reply), reply.counts, reply.errors))
+
+
+def keys_of(reply: Reply) -> list[str]:
+    """The keys of a TopK."""
+    return [reply.keys[start:end].decode("utf-8", "surrogateescape") for start, end in pairwise([0, *reply.ends])]
+
+
+def create_namespace(request: Request, every: Duration | None, keep: int | None) -> Operation[None]:
+    """Creates the namespace of the request."""
+    if every is None:
+        if keep is not None:
+            raise ValueError("keep needs every")
+        request.arguments = (0, 0)
+    else:
+        period = seconds("every", every)
+        if period % 1:
+            raise ValueError(f"every must be whole seconds, not {every!r}")
+        request.arguments = (int(period), 1 if keep is None else keep)
+    checked((yield request))
+
+
+def resolve(request: Request, request_id: str) -> Operation[Fate]:
+    """Returns the outcome of an earlier request."""
+    request.arguments = (c_string("request_id", request_id),)
+    return Fate(checked((yield request)).fate)

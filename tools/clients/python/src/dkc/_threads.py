@@ -1,0 +1,179 @@
+"""Runs operations for any number of threads over one C client, without a thread of its own.
+
+Each thread submits its own request. One of those that wait is the poller: it sleeps on the client's descriptor, and
+delivers all results. The others sleep until they have their result or become the poller. The lock is held only during
+calls of the library, which never wait.
+"""
+
+import os
+import select
+import threading
+import time
+from collections.abc import Callable
+
+from dkc._native import CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
+from dkc._operations import Operation
+from dkc._types import T
+
+# The longest sleep. After it, a thread notices a closed client, room for its request, or a missing poller.
+SLEEP_SECONDS_MAX = 0.1
+# A poller that is absent for this long is replaced. Its thread may be in a signal handler that waits for a result.
+LEASE_SECONDS = 0.3
+
+
+class Call:
+    """A request that a thread waits for."""
+
+    __slots__ = ("deadline", "is_submitted", "reply", "request", "tag", "wake")
+
+    def __init__(self, request: Request) -> None:
+        self.request = request
+        self.tag = next(tags)
+        self.deadline = time.monotonic() + request.timeout
+        self.is_submitted = False
+        self.reply: Reply | None = None
+        self.wake = threading.Lock()
+        self.wake.acquire()
+
+    def notify(self) -> None:
+        """Ends the thread's present or next sleep as a follower."""
+        if self.wake.locked():
+            self.wake.release()
+
+
+class Multiplexer:
+    """The state that the threads of one process share."""
+
+    def __init__(self, handle: Handle) -> None:
+        self.pid = os.getpid()
+        self._handle = handle
+        # Reentrant, so that a call from a signal handler can be refused instead of blocking for ever.
+        self._lock = threading.RLock()
+        self._descriptor = -1
+        self._calls: dict[int, Call] = {}
+        self._poller: Call | None = None
+        self._lease_end = 0.0
+        self._children: dict[int, Multiplexer] = {}
+
+    def after_fork(self) -> "Multiplexer":
+        """The replacement in a forked child, which lacks the threads of this one. All its threads get the same."""
+        return self._children.setdefault(os.getpid(), Multiplexer(self._handle.after_fork()))
+
+    def call(self, request: Request) -> Reply:
+        """Sends a request, and waits for its reply."""
+        call = Call(request)
+        try:
+            self._locked(self._advance, call)
+            while call.reply is None:
+                if self._poller is call:
+                    poll = select.poll()
+                    poll.register(self._descriptor, select.POLLIN)
+                    poll.poll(SLEEP_SECONDS_MAX * 1000)
+                    self._locked(self._drain_and_advance, call)
+                else:
+                    call.wake.acquire(timeout=SLEEP_SECONDS_MAX)
+                    if call.reply is None:
+                        self._locked(self._advance, call)
+            return call.reply
+        finally:
+            if call.tag in self._calls or self._poller is call:
+                self._locked(self._leave, call)
+
+    def close(self) -> None:
+        """Ends all calls, and frees the C client."""
+        if not self._handle.closed:
+            self._locked(self._close, None)
+
+    def _locked(self, step: Callable[[T], None], argument: T) -> None:
+        handle = self._handle
+        with self._lock:
+            if handle.busy:
+                raise RuntimeError("reentrant call: a signal handler or finalizer has interrupted this client")
+            try:
+                handle.busy = True
+                if handle.interrupted and not handle.closed:
+                    handle.drain(self._deliver)
+                step(argument)
+            finally:
+                handle.busy = False
+
+    def _advance(self, call: Call) -> None:
+        """Submits the request unless that is done, and makes its thread the poller if one is needed."""
+        now = time.monotonic()
+        if call.reply is None and not call.is_submitted:
+            self._submit(call, call.deadline - now)
+        if call.reply is not None:
+            self._leave(call)
+        elif self._poller is None or self._poller is call or now > self._lease_end:
+            self._poller, self._lease_end = call, now + LEASE_SECONDS
+
+    def _drain_and_advance(self, call: Call) -> None:
+        if not self._handle.closed:
+            self._handle.drain(self._deliver)
+        self._advance(call)
+
+    def _submit(self, call: Call, timeout: float) -> None:
+        if self._handle.closed or timeout <= 0:
+            call.reply = CLOSED if self._handle.closed else QUEUE_TIMEOUT
+            return
+        if self._descriptor < 0:
+            self._descriptor = self._handle.fileno()
+        self._calls[call.tag] = call
+        rejection = self._handle.submit(call.request, call.tag, timeout)
+        if rejection is None:
+            call.is_submitted = True
+        elif rejection.status != lib.DKC_FULL:
+            call.reply = rejection
+
+    def _deliver(self, tag: int, reply: Reply) -> None:
+        if call := self._calls.get(tag):
+            call.reply = reply
+            call.notify()
+            del self._calls[tag]
+
+    def _leave(self, call: Call) -> None:
+        """Removes a call, and wakes the next poller."""
+        if self._calls.pop(call.tag, None) and call.reply is None and not self._handle.closed:
+            # It was interrupted. Left in flight, it would be sent with the client's next call, however late that is.
+            self._handle.cancel(call.tag)
+            self._handle.drain(self._deliver)
+        if self._poller is call or self._poller is None:
+            self._poller = None
+            if self._calls:
+                next(iter(self._calls.values())).notify()
+
+    def _close(self, _: None) -> None:
+        if not self._handle.closed:
+            for tag in self._calls:
+                self._handle.cancel(tag)
+            self._handle.drain(self._deliver)
+            self._handle.close()
+
+
+class Driver:
+    """What a client shares with its namespaces."""
+
+    def __init__(self, handle: Handle) -> None:
+        self._multiplexer = Multiplexer(handle)
+
+    def run(self, operation: Operation[T]) -> T:
+        """Runs an operation to its end."""
+        multiplexer = self._current()
+        try:
+            request = next(operation)
+            while True:
+                request = operation.send(multiplexer.call(request))
+        except StopIteration as end:
+            result: T = end.value
+            return result
+
+    def close(self) -> None:
+        """Closes the client in this process."""
+        self._current().close()
+
+    def _current(self) -> Multiplexer:
+        multiplexer = self._multiplexer
+        # Servers that fork in C, such as uWSGI, do not run the hooks of `os.register_at_fork`.
+        if multiplexer.pid != os.getpid():
+            multiplexer = self._multiplexer = multiplexer.after_fork()
+        return multiplexer

@@ -1,0 +1,42 @@
+"""The types of arguments and results."""
+
+from datetime import timedelta
+from enum import Enum
+from typing import NamedTuple, TypeAlias, TypeVar
+
+Key: TypeAlias = str | bytes
+"""1 to 1,024 bytes. A str is encoded as UTF-8; other bytes are represented as in file names (`surrogateescape`)."""
+
+Duration: TypeAlias = float | timedelta
+"""A number is in seconds."""
+
+K = TypeVar("K", bound=Key)
+T = TypeVar("T")
+
+
+class Capped(NamedTuple):
+    """The new count after `increment_capped`, and what was added."""
+
+    value: int
+    added: int
+
+
+class Trend(NamedTuple):
+    """A trending key. Its count grew by at least `increase`, and by at most `increase + error`."""
+
+    key: str
+    increase: int
+    error: int
+
+
+class Fate(Enum):
+    """The final outcome of a request, as `resolve` finds it."""
+
+    APPLIED = 1
+    """All of it was applied, except for keys that were refused."""
+    NOT_APPLIED = 2
+    """Nothing was applied, and nothing will be. It is safe to repeat the call."""
+    PARTLY_APPLIED = 3
+    """Some shards have applied their keys of a batch; the others never will."""
+    FORGOTTEN = 4
+    """The client had received the reply, so servers have dropped the outcome."""

@@ -1,0 +1,191 @@
+"""The client for asyncio. It has the methods of the blocking client, `dkc.Client`, as coroutines.
+
+async with dkc.aio.Client("db1:7400") as client:
+    await client.increment("apples", 3)
+"""
+
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import date, datetime
+
+from dkc import _operations as operations
+from dkc._event_loop import Driver
+from dkc._native import Handle, Options, lib, seconds
+from dkc._operations import Scope
+from dkc._types import Capped, Duration, Fate, K, Key, Trend
+
+__all__ = ["Client", "Namespace"]
+
+
+class Namespace:
+    """A set of counters, as `dkc.Namespace` is. Get one from `Client.namespace`."""
+
+    def __init__(self, driver: Driver, scope: Scope) -> None:
+        self._driver = driver
+        self._scope = scope
+
+    def at(self, when: datetime | date | float) -> "Namespace":
+        """Returns the counters of the period that contains this time, to read or to change them.
+
+        See `dkc.Namespace.at`.
+        """
+        return Namespace(self._driver, self._scope.at(when))
+
+    async def increment(
+        self,
+        key: Key,
+        delta: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Adds to a count, and returns the new count.
+
+        See `dkc.Namespace.increment`.
+        """
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        return await self._driver.run(operations.increment(request, key, delta))
+
+    async def increment_capped(
+        self,
+        key: Key,
+        delta: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Capped:
+        """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added."""
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
+        return await self._driver.run(operations.increment_capped(request, key, delta))
+
+    async def increment_many(
+        self,
+        deltas: Mapping[K, int],
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> dict[K, int]:
+        """Adds to many counts, as `increment` does, and returns the new counts.
+
+        See `dkc.Namespace.increment_many`.
+        """
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        return await self._driver.run(operations.increment_many(request, deltas))
+
+    async def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
+        """Returns a count, or None if the key does not exist.
+
+        See `dkc.Namespace.get`.
+        """
+        request = self._scope.request(lib.dkc_get, timeout, flags=lib.DKC_LOCAL if local else 0)
+        return await self._driver.run(operations.one_key(request, key))
+
+    async def get_many(
+        self, keys: Iterable[K], *, local: bool = False, timeout: Duration | None = None
+    ) -> dict[K, int | None]:
+        """Returns the count of each key, as `get` does."""
+        request = self._scope.request(lib.dkc_get, timeout, flags=lib.DKC_LOCAL if local else 0)
+        return await self._driver.run(operations.each_key(request, operations.distinct(keys)))
+
+    async def top(self, k: int = 10, *, local: bool = False, timeout: Duration | None = None) -> list[tuple[str, int]]:
+        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most."""
+        request = self._scope.request(lib.dkc_top, timeout, flags=lib.DKC_LOCAL if local else 0)
+        return await self._driver.run(operations.top(request, k))
+
+    async def trending(self, k: int = 10, *, last: Duration, timeout: Duration | None = None) -> list[Trend]:
+        """Returns the `k` keys with the largest increase in the `last` 30 days or less. Not with periods."""
+        return await self._driver.run(operations.trending(self._scope.request(lib.dkc_top, timeout), k, last))
+
+    async def set(
+        self, key: Key, count: int, *, ttl: Duration | None = None, timeout: Duration | None = None
+    ) -> int | None:
+        """Sets a count, and replaces or removes its TTL. Returns the previous count, or None for a new key."""
+        return await self._driver.run(
+            operations.one_key(self._scope.request(lib.dkc_set, timeout, ttl=ttl), key, count)
+        )
+
+    async def expire(self, key: Key, ttl: Duration | None, *, timeout: Duration | None = None) -> bool:
+        """Replaces the TTL of a key; None removes it. Returns whether the key exists."""
+        request = self._scope.request(lib.dkc_expire, timeout, ttl=ttl)
+        return await self._driver.run(operations.one_key(request, key)) is not None
+
+    async def ttl(self, key: Key, *, timeout: Duration | None = None) -> float | None:
+        """Returns the seconds until a key expires: `math.inf` if it has no TTL, None if it does not exist."""
+        return await self._driver.run(operations.ttl(self._scope.request(lib.dkc_get, timeout), key))
+
+    async def delete(self, key: Key, *, timeout: Duration | None = None) -> int | None:
+        """Deletes a key. Returns its last count, or None if it did not exist."""
+        return await self._driver.run(operations.one_key(self._scope.request(lib.dkc_delete, timeout), key))
+
+    async def delete_many(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, int | None]:
+        """Deletes keys, and returns their last counts. Raises `Partial` if only some were deleted."""
+        request = self._scope.request(lib.dkc_delete, timeout)
+        return await self._driver.run(operations.each_key(request, operations.distinct(keys)))
+
+
+class Client(Namespace):
+    """An asyncio client of a cluster, with the arguments of `dkc.Client`. It connects at its first call.
+
+    Any number of tasks can share it, and their requests are in flight together. It serves one event loop at a time,
+    and can be created before that loop runs, or before a fork. If a task is cancelled, its request may still be
+    applied. To learn the outcome of a slow write, pass `timeout` instead of cancelling it.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        credentials: str | os.PathLike[str] | None = None,
+        credentials_text: str | None = None,
+        token: str | None = None,
+        name: str | None = None,
+        timeout: Duration = 15,
+        requests_max: int = 1024,
+    ) -> None:
+        handle = Handle(Options(endpoints, credentials, credentials_text, token, name, requests_max))
+        super().__init__(Driver(handle), Scope(seconds("timeout", timeout)))
+
+    async def __aenter__(self) -> "Client":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Closes the connections. Calls that still wait end with an error, as do later ones."""
+        self._driver.close()
+
+    def namespace(self, name: str) -> Namespace:
+        """Returns a namespace. It shares this client's connections, and its first call checks that it exists."""
+        return Namespace(self._driver, self._scope.named(name))
+
+    async def create_namespace(
+        self,
+        name: str,
+        *,
+        every: Duration | None = None,
+        keep: int | None = None,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Namespace:
+        """Creates a namespace, and returns it. Succeeds also if it exists with the same settings.
+
+        See `dkc.Client.create_namespace`.
+        """
+        scope = self._scope.named(name)
+        request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum)
+        await self._driver.run(operations.create_namespace(request, every, keep))
+        return Namespace(self._driver, scope)
+
+    async def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Fate:
+        """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.
+
+        See `dkc.Client.resolve`.
+        """
+        return await self._driver.run(operations.resolve(self._scope.request(lib.dkc_resolve, timeout), request_id))
