@@ -81,7 +81,7 @@ def test_children_use_the_parents_asyncio_client(key: str) -> None:
     async def main() -> None:
         async with client:
             await client.increment(key)
-            await asyncio.to_thread(lambda: fork(2, count)())
+            fork(2, count)()
             assert await client.increment(key) == 7
 
     count()

@@ -99,22 +99,26 @@ def test_a_namespace_has_periods_and_bounds(client: dkc.Client, key: str) -> Non
 
 def test_an_unknown_outcome_is_resolved(client: dkc.Client, key: str) -> None:
     client.increment(key)
-    large = {f"{key}{number:0900}": 1 for number in range(1200)}
     with PLAIN.paused():
         with pytest.raises(dkc.Unknown) as unknown:
             client.increment(key, timeout=0.3)
-        with pytest.raises(dkc.Partial) as partial:
-            client.increment_many(large, timeout=0.3)
         with pytest.raises(dkc.Unreachable):
             client.get(key, timeout=0.05)
-    errors = list(partial.value.errors.values())
-    assert (type(errors[0]), type(errors[-1]), len(errors)) == (dkc.Unknown, dkc.Unreachable, len(large))
     request_id = unknown.value.request_id
     assert request_id
     assert request_id not in repr(unknown.value)
     with PLAIN.client() as other:
         fate = other.resolve(request_id)
     assert client.get(key) == {dkc.Fate.APPLIED: 2, dkc.Fate.NOT_APPLIED: 1}[fate]
+
+
+def test_a_split_batch_says_which_keys_were_not_sent(client: dkc.Client, key: str) -> None:
+    client.increment(key)
+    deltas = {f"{key}{number:0900}": 1 for number in range(1200)}
+    with PLAIN.paused(), pytest.raises(dkc.Partial) as partial:
+        client.increment_many(deltas, timeout=0.3)
+    errors = list(partial.value.errors.values())
+    assert (type(errors[0]), type(errors[-1]), len(errors)) == (dkc.Unknown, dkc.Unreachable, len(deltas))
 
 
 def test_a_port_without_a_server_is_unreachable(key: str) -> None:
@@ -156,7 +160,7 @@ def test_credentials_and_tokens_are_used(key: str) -> None:
         (ValueError, lambda client, key: client.create_namespace(key, every=1.5)),
         (ValueError, lambda client, key: client.create_namespace(key, keep=3)),
         (ValueError, lambda client, key: client.resolve("no id")),
-        (ValueError, lambda client, key: dkc.Client(credentials=key)),
+        (dkc.Error, lambda client, key: dkc.Client(credentials=key)),
         (ValueError, lambda client, key: dkc.Client([])),
         (dkc.Refused, lambda client, key: client.increment("")),
         (dkc.Refused, lambda client, key: client.increment_many({key: 1, "x" * 1025: 1})),

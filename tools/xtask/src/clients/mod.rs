@@ -6,6 +6,7 @@ mod c;
 mod cluster;
 mod fixture;
 mod go;
+mod python;
 
 use crate::process::install_packages;
 use anyhow::{Context, Result};
@@ -16,7 +17,7 @@ use std::time::Instant;
 
 type Check = fn(&Fixture) -> Result<()>;
 
-const LANGUAGES: &[(&str, Check)] = &[("c", c::run), ("go", go::run)];
+const LANGUAGES: &[(&str, Check)] = &[("c", c::run), ("python", python::run), ("go", go::run)];
 
 /// Tests the native clients against a plain and a secure cluster, also while leaders are killed. Installs the tools on
 /// Debian. DKC_PROGRAMS can name a folder with `dkc-server` and `dkc`, and DKC_LIBRARY the prefix of an installed libdkc.

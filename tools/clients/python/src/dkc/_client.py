@@ -154,7 +154,8 @@ class Client(Namespace):
         requests_max: The limit of requests in flight. Further calls wait for room.
 
     Raises:
-        ValueError: An argument is invalid, or the credentials cannot be used.
+        ValueError: An argument is invalid.
+        Error: The credentials cannot be read.
     """
 
     def __init__(
