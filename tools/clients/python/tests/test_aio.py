@@ -39,7 +39,7 @@ def test_each_method_works(key: str) -> None:
             assert await names.delete_many(["b"]) == {"b": 7}
             with PLAIN.paused(), pytest.raises(dkc.Unknown) as unknown:
                 await names.increment("c", timeout=0.3)
-            fate = await client.resolve(unknown.value.request_id or "")
+            fate, _ = await client.resolve(unknown.value.request_id or "")
             assert await names.get("c") == {dkc.Fate.APPLIED: 1, dkc.Fate.NOT_APPLIED: None}[fate]
 
     asyncio.run(main())

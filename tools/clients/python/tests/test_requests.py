@@ -97,19 +97,20 @@ def test_a_namespace_has_periods_and_bounds(client: dkc.Client, key: str) -> Non
     assert client.namespace(key).get("a") is None
 
 
-def test_an_unknown_outcome_is_resolved(client: dkc.Client, key: str) -> None:
+@pytest.mark.parametrize("maximum", [1, 2])
+def test_an_unknown_outcome_is_resolved(client: dkc.Client, key: str, maximum: int) -> None:
     client.increment(key)
     with PLAIN.paused():
         with pytest.raises(dkc.Unknown) as unknown:
-            client.increment(key, timeout=0.3)
+            client.increment(key, maximum=maximum, timeout=0.3)
         with pytest.raises(dkc.Unreachable):
             client.get(key, timeout=0.05)
     request_id = unknown.value.request_id
     assert request_id
     assert request_id not in repr(unknown.value)
     with PLAIN.client() as other:
-        fate = other.resolve(request_id)
-    assert client.get(key) == {dkc.Fate.APPLIED: 2, dkc.Fate.NOT_APPLIED: 1}[fate]
+        fate, refused = other.resolve(request_id)
+    assert client.get(key) == {dkc.Fate.APPLIED: 2 - refused, dkc.Fate.NOT_APPLIED: 1}[fate]
 
 
 def test_a_split_batch_says_which_keys_were_not_sent(client: dkc.Client, key: str) -> None:

@@ -8,7 +8,7 @@
 
 from dkc._client import Client, Namespace
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
-from dkc._types import Capped, Duration, Fate, Key, Trend
+from dkc._types import Capped, Duration, Fate, Key, Resolved, Trend
 
 __all__ = [
     "Capped",
@@ -22,6 +22,7 @@ __all__ = [
     "OutOfBounds",
     "Partial",
     "Refused",
+    "Resolved",
     "Trend",
     "Unknown",
     "Unreachable",

@@ -8,7 +8,7 @@ from dkc import _operations as operations
 from dkc._native import Handle, Options, lib, seconds
 from dkc._operations import Scope
 from dkc._threads import Driver
-from dkc._types import Capped, Duration, Fate, K, Key, Trend
+from dkc._types import Capped, Duration, K, Key, Resolved, Trend
 
 
 class Namespace:
@@ -211,7 +211,7 @@ class Client(Namespace):
         self._driver.run(operations.create_namespace(request, every, keep))
         return Namespace(self._driver, scope)
 
-    def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Fate:
+    def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Resolved:
         """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.
 
         Any client of the cluster can resolve it, also in another process.

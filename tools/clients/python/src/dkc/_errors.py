@@ -53,10 +53,10 @@ class OutOfBounds(Refused):
     """
 
     count: int
-    minimum: int | None
-    maximum: int | None
-    resets_at: datetime | None
-    ttl: float | None
+    minimum: int | None = None
+    maximum: int | None = None
+    resets_at: datetime | None = None
+    ttl: float | None = None
 
 
 class Unknown(Error):
@@ -68,7 +68,7 @@ class Unknown(Error):
         request_id: The id, if the request can be resolved. It is a secret, so the message does not contain it.
     """
 
-    request_id: str | None
+    request_id: str | None = None
 
 
 class Partial(Error):

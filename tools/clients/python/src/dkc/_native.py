@@ -87,6 +87,7 @@ class Reply:
     ends: Sequence[int] = ()
     errors: Sequence[int] = ()
     fate: int = 0
+    refused: int = 0
     minimum: int = 0
     maximum: int = 0
     resets_at: int = 0
@@ -111,7 +112,7 @@ def copy_result(result: CData) -> Reply:
             reply.keys = ffi.buffer(result.keys, reply.ends[-1])[:]
             reply.errors = ffi.unpack(result.errors, count) if result.errors else ()
     else:
-        reply.fate = result.fate
+        reply.fate, reply.refused = result.fate, result.refused
     if reply.status:
         reply.code, reply.text = result.code, read_string(result.text)
         reply.request_id = read_string(result.request_id) if result.request_id else None

@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
 from dkc._native import CData, Reply, Request, c_string, ffi, lib, read_string, seconds
-from dkc._types import Capped, Duration, Fate, K, Key, T, Trend
+from dkc._types import Capped, Duration, Fate, K, Key, Resolved, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
 
@@ -282,7 +282,8 @@ def create_namespace(request: Request, every: Duration | None, keep: int | None)
     checked((yield request))
 
 
-def resolve(request: Request, request_id: str) -> Operation[Fate]:
+def resolve(request: Request, request_id: str) -> Operation[Resolved]:
     """Returns the outcome of an earlier request."""
     request.arguments = (c_string("request_id", request_id),)
-    return Fate(checked((yield request)).fate)
+    reply = checked((yield request))
+    return Resolved(Fate(reply.fate), reply.refused)

@@ -30,7 +30,7 @@ class Trend(NamedTuple):
 
 
 class Fate(Enum):
-    """The final outcome of a request, as `resolve` finds it."""
+    """Whether a request was applied. This is final."""
 
     APPLIED = 1
     """All of it was applied, except for keys that were refused."""
@@ -40,3 +40,16 @@ class Fate(Enum):
     """Some shards have applied their keys of a batch; the others never will."""
     FORGOTTEN = 4
     """The client had received the reply, so servers have dropped the outcome."""
+
+
+class Resolved(NamedTuple):
+    """The result of `resolve`.
+
+    Attributes:
+        fate: Whether the request was applied.
+        refused: How many of its keys were unchanged all the same: out of bounds, overflowed, or missing in a deletion.
+            Servers cannot tell this for `set`, `expire` or an increment with a TTL; read the key instead.
+    """
+
+    fate: Fate
+    refused: int

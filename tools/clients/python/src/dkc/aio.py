@@ -12,7 +12,7 @@ from dkc import _operations as operations
 from dkc._event_loop import Driver
 from dkc._native import Handle, Options, lib, seconds
 from dkc._operations import Scope
-from dkc._types import Capped, Duration, Fate, K, Key, Trend
+from dkc._types import Capped, Duration, K, Key, Resolved, Trend
 
 __all__ = ["Client", "Namespace"]
 
@@ -183,7 +183,7 @@ class Client(Namespace):
         await self._driver.run(operations.create_namespace(request, every, keep))
         return Namespace(self._driver, scope)
 
-    async def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Fate:
+    async def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Resolved:
         """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.
 
         See `dkc.Client.resolve`.
