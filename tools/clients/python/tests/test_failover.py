@@ -10,7 +10,7 @@ from cluster import PATIENCE, Cluster
 
 KILLS = 2
 # A step is one single increment, and a batch of the other keys.
-KEYS = 10
+KEYS = 25
 STEPS = int(os.environ["DKC_TEST_INCREMENTS"]) // KEYS // KILLS
 
 

@@ -29,7 +29,7 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
 fn check(fixture: &Fixture, folder: &Path) -> Result<()> {
     let python = install(folder, &fixture.library)?;
     let python = python.to_string_lossy();
-    pip(&python, "install", &TOOLS, &[])?;
+    pip(&python, "install", &[&["--no-compile"], &TOOLS[..]].concat(), &[])?;
     let checks: [&[&str]; 4] = [
         &["ruff", "format", "--check", "--no-cache"],
         &["ruff", "check", "--no-cache"],
