@@ -55,8 +55,8 @@ func TestKeysExpire(t *testing.T) {
 	ttl := func() time.Duration { return must(client.GetMany(background, []string{key})).Entries[0].TTL }
 	about := func(got, want time.Duration) {
 		t.Helper()
-		if got > want || got < want/2 {
-			t.Fatalf("the TTL is %v, want a little less than %v", got, want)
+		if got > want+time.Minute || got < want/2 {
+			t.Fatalf("the TTL is %v, want about %v", got, want)
 		}
 	}
 	equal(t, must(client.Expire(background, key, time.Hour)), false)

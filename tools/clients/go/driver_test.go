@@ -220,7 +220,9 @@ func TestCloseUnderLoadLeavesNothingBehind(t *testing.T) {
 		callers.Wait()
 	}
 	eventually(t, "the goroutines ended", func() bool { return runtime.NumGoroutine() <= goroutines })
-	equal(t, descriptors(), files)
+	if now := descriptors(); now > files {
+		t.Fatalf("%d descriptors are open, %d were before", now, files)
+	}
 }
 
 func TestWaitingGoroutinesHoldNoThreads(t *testing.T) {

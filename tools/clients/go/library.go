@@ -41,9 +41,9 @@ import (
 
 // Limits of requests.
 const (
-	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The length of a key.
-	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The keys in a batch.
-	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The k of [Counters.Top].
+	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The length of a key: 1,024.
+	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The keys in a batch: 16,384.
+	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The k of [Counters.Top]: 10,000.
 )
 
 const (
