@@ -102,7 +102,7 @@ impl Drop for Fixture {
 }
 
 /// The folder that a variable names, or else the one that `build` fills.
-fn prebuilt_or(variable: &str, build: impl FnOnce() -> Result<PathBuf>) -> Result<PathBuf> {
+pub(super) fn prebuilt_or(variable: &str, build: impl FnOnce() -> Result<PathBuf>) -> Result<PathBuf> {
     let folder = std::env::var_os(variable).map(PathBuf::from).map_or_else(build, Ok)?;
     fs::canonicalize(&folder).with_context(|| format!("cannot find {}", folder.display()))
 }

@@ -2,6 +2,7 @@
 //!
 //! [`fixture`] describes what the tests can use. Each language has a file.
 
+mod bench;
 mod c;
 mod cluster;
 mod fixture;
@@ -13,7 +14,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use fixture::Fixture;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 type Check = fn(&Fixture) -> Result<()>;
 
@@ -32,9 +33,18 @@ pub(crate) struct Flags {
     /// Runs this command with the clusters instead, in the root of the repository.
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "COMMAND", conflicts_with = "languages")]
     exec: Vec<String>,
+    /// Measures the CPU time of each client instead, on release builds. DKC_PROGRAMS then needs `examples/client_cpu` too.
+    #[arg(long, conflicts_with_all = ["languages", "exec"])]
+    bench: bool,
+    /// How long the benchmark measures, after its builds.
+    #[arg(long, default_value_t = 60, requires = "bench")]
+    seconds: u64,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
+    if flags.bench {
+        return bench::run(Duration::from_secs(flags.seconds));
+    }
     let fixture = Fixture::start(flags.increments)?;
     if let Some((program, args)) = flags.exec.split_first() {
         return fixture.run(program, &args.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
