@@ -383,9 +383,8 @@ fn drive<P: Protocol + Send>(
     }
     anyhow::ensure!(tally.unknown == 0, "{name}: {} increments have an unknown outcome", tally.unknown);
     anyhow::ensure!(tally.requests > 0, "{name}: no answer within a slice; use more --seconds");
-    // The warm-up is the same load, so it has used its share.
-    let share = measured.elapsed.as_secs_f64() / (plan.warmup + measured.elapsed).as_secs_f64();
-    let processor = used.map(|used| used.as_secs_f64() * 1e6 * share / tally.requests as f64);
+    // The processor time includes the warm-up.
+    let processor = used.map(|used| used.as_secs_f64() * 1e6 / measured.cost.requests as f64);
     let done = if operation == Operation::Top {
         let expected = tally.requests * plan.keys.min(plan.top_keys.into());
         anyhow::ensure!(
@@ -397,5 +396,8 @@ fn drive<P: Protocol + Send>(
     } else {
         tally.keys
     };
-    Ok(Sample::new(done as f64 / measured.elapsed.as_secs_f64(), &tally.latency).with_processor(processor))
+    // The requests were sent within the planned time. Adding the wait for the last replies would lower the rate by a
+    // latency for each slice, and most for the slowest server.
+    let time = if let Until::Elapsed(planned) = plan.until { planned } else { measured.elapsed };
+    Ok(Sample::new(done as f64 / time.as_secs_f64(), &tally.latency).with_processor(processor))
 }

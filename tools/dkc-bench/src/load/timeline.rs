@@ -3,6 +3,7 @@
 //! A request belongs to the interval in which its reply arrives. Intervals are one second long. In a long run,
 //! neighbouring intervals are merged, so memory is bounded.
 
+use crate::load::tally::histogram;
 use dkc::types::error::ErrorCode;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
@@ -60,8 +61,10 @@ impl Interval {
         self.latency_nanos_max = self.latency_nanos_max.max(other.latency_nanos_max);
     }
 
-    fn json(&self, start_seconds: f64, seconds: f64) -> Value {
-        let micros = |nanos: u64| (self.requests > 0).then(|| nanos.min(self.latency_nanos_max) as f64 / 1e3);
+    /// The maximum is rounded as `run_latency` would, so the highest one equals that of the whole run.
+    fn json(&self, run_latency: &Histogram<u64>, start_seconds: f64, seconds: f64) -> Value {
+        let max = run_latency.highest_equivalent(self.latency_nanos_max);
+        let micros = |nanos: u64| (self.requests > 0).then(|| nanos.min(max) as f64 / 1e3);
         json!({
             "start_seconds": start_seconds,
             "seconds": seconds,
@@ -71,7 +74,7 @@ impl Interval {
             "unknown": self.unknown,
             "p50_micros": micros(self.latency.value_at_percentile(50.0)),
             "p99_micros": micros(self.latency.value_at_percentile(99.0)),
-            "max_micros": micros(self.latency_nanos_max),
+            "max_micros": micros(max),
         })
     }
 }
@@ -132,10 +135,10 @@ impl Timeline {
         // Requests that time out are recorded after the last reply.
         let rest = Some(elapsed.as_secs_f64() - last as f64 * length).filter(|rest| *rest >= 0.0).unwrap_or(length);
         let (whole, rest) = if rest < length / 2.0 && last > 0 { (last - 1, length + rest) } else { (last, rest) };
-        let start = |position: usize| position as f64 * length;
-        let intervals =
-            self.intervals[..whole].iter().enumerate().map(|(at, interval)| interval.json(start(at), length));
-        intervals.chain([sum(&self.intervals[whole..]).json(start(whole), rest)]).collect()
+        let run_latency = histogram();
+        let json = |at: usize, interval: &Interval, seconds| interval.json(&run_latency, at as f64 * length, seconds);
+        let intervals = self.intervals[..whole].iter().enumerate().map(|(at, interval)| json(at, interval, length));
+        intervals.chain([json(whole, &sum(&self.intervals[whole..]), rest)]).collect()
     }
 }
 
@@ -168,7 +171,9 @@ mod tests {
         assert_eq!(column(&json, "seconds"), json!([1.0, 1.0, 1.25]));
         assert_eq!(column(&json, "requests"), json!([1, 0, 2]));
         assert_eq!(column(&json, "refused"), json!([0, 7, 0]));
-        assert_eq!(column(&json, "p99_micros"), json!([200.0, null, 1_300_000.0]));
+        let percent_of =
+            |at: usize, micros: f64| json[at]["p99_micros"].as_f64().map(|p99| (100.0 * p99 / micros).round());
+        assert_eq!([percent_of(0, 200.0), percent_of(1, 1.0), percent_of(2, 1.3e6)], [Some(100.0), None, Some(100.0)]);
         assert_eq!(Timeline::new(start).json(Duration::ZERO), json!([]));
     }
 

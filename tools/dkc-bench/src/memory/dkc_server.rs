@@ -7,14 +7,17 @@ use crate::args::options_for;
 use crate::results::report::grouped;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
+use dkc::types::totals::Totals;
 use dkc::wire::client::{Status, TopKReply};
 use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Timeout of a request. After a start, the first TopK of a billion keys has to scan them all.
-const TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout of a request during the load. The client retries for this long if the memory or the disk is full.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of a request after a start. The first TopK has to scan all keys.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 const TOP_KEYS: u32 = 100;
 /// TopK requests of which the median time is reported.
 const TOP_REQUESTS: usize = 101;
@@ -24,7 +27,7 @@ const PROGRESS_KEYS: u64 = 50_000_000;
 /// What a load has put into the server.
 #[derive(Clone, Debug)]
 pub(super) struct Loaded {
-    /// Acknowledged increments.
+    /// Increments that were counted.
     pub(super) increments: u64,
     /// Distinct keys.
     pub(super) keys: u64,
@@ -57,24 +60,11 @@ pub(super) fn measure(
     let mut command = Command::new(args.server()?);
     command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--data-dir"]);
     command.arg(folder.0.join("data")).args(flags).args(&args.server_flags);
-    let (process, mut client) = start(&mut command, &folder)?;
-    let (empty_bytes, since) = (process.resident_bytes()?, Instant::now());
-    let mut loaded = load(&mut client, source, args.keys)?;
-    let (load_time, status, resident_bytes) = (since.elapsed(), client.status()?, process.resident_bytes()?);
-    let top = client.top_k(TOP_KEYS)?;
-    let totals = top.totals.context("the server does not report totals")?;
-    let Loaded { increments, .. } = loaded;
-    ensure!(
-        totals.sum == i128::from(increments),
-        "the counts add up to {}, but {increments} were acknowledged",
-        totals.sum
-    );
-    ensure!(
-        !source.is_distinct() || totals.keys == increments,
-        "there are {} keys instead of {increments}",
-        totals.keys
-    );
-    loaded.keys = totals.keys;
+    let (process, mut client) = start(&mut command, &folder, LOAD_TIMEOUT)?;
+    client.tell_refusals(|reason| crate::warn(&format!("{reason}; retrying for {} s", LOAD_TIMEOUT.as_secs())));
+    let empty_bytes = process.resident_bytes()?;
+    let (loaded, load_time, top) = load(&mut client, source, args.keys)?;
+    let (status, resident_bytes) = (client.status()?, process.resident_bytes()?);
     drop((process, client));
     let footprint = Footprint {
         counted_bytes: status.stores.iter().map(|store| store.memory_bytes).sum(),
@@ -86,35 +76,46 @@ pub(super) fn measure(
     Ok((loaded, footprint, status))
 }
 
-fn start(command: &mut Command, folder: &Folder) -> anyhow::Result<(Process, Client)> {
+fn start(command: &mut Command, folder: &Folder, timeout: Duration) -> anyhow::Result<(Process, Client)> {
     let (process, endpoint) = Process::start(command, folder, "\nready ")?;
-    Ok((process, Client::with_options(&options_for(&[endpoint], None).timeout(TIMEOUT))))
+    Ok((process, Client::with_options(&options_for(&[endpoint], None).timeout(timeout))))
 }
 
-/// Increments each key once, until the server refuses one.
-fn load(client: &mut Client, source: &Source, count: u64) -> anyhow::Result<Loaded> {
+/// Increments each key once, until the server refuses one, and verifies the totals. Also returns the time of the load,
+/// and the highest counts.
+fn load(client: &mut Client, source: &Source, count: u64) -> anyhow::Result<(Loaded, Duration, TopKReply)> {
     let (refusal, since) = (OnceCell::new(), Instant::now());
     let mut producer = client.producer(|failed| {
-        refusal.get_or_init(|| failed.error.to_string());
+        // The increment was first refused a timeout ago.
+        refusal.get_or_init(|| (failed.error.to_string(), since.elapsed().saturating_sub(LOAD_TIMEOUT)));
     });
-    let (mut sent, mut bytes) = (0, 0);
+    let (mut sent, mut bytes) = (0u64, 0);
     source.for_each(count, |key| {
         producer.push(key, 1)?;
         (sent, bytes) = (sent + 1, bytes + key.len());
-        if u64::is_multiple_of(sent, PROGRESS_KEYS) {
+        if sent.is_multiple_of(PROGRESS_KEYS) {
             crate::warn(&format!("{} keys after {} s", grouped(sent), since.elapsed().as_secs()));
         }
         Ok(if refusal.get().is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
-    let (tally, refusal) = (producer.finish(), refusal.into_inner());
-    ensure!(tally.unknown == 0 && tally.acknowledged > 0, "the load failed: {}", refusal.unwrap_or_default());
-    Ok(Loaded { increments: tally.acknowledged, keys: 0, key_bytes_mean: bytes as f64 / sent as f64, refusal })
+    let tally = if refusal.get().is_some() { producer.abandon() } else { producer.finish() };
+    let (refusal, time) = refusal.into_inner().map_or((None, since.elapsed()), |(reason, time)| (Some(reason), time));
+    ensure!(tally.acknowledged > 0, "the load failed: {}", refusal.unwrap_or_default());
+
+    let top = client.top_k(TOP_KEYS)?;
+    let Totals { keys, sum } = top.totals.context("the server does not report totals")?;
+    let expected = tally.acknowledged..=tally.acknowledged + tally.unknown;
+    let increments = u64::try_from(sum).ok().filter(|sum| expected.contains(sum));
+    let increments =
+        increments.with_context(|| format!("the counts add up to {sum}, but the outcomes were {tally:?}"))?;
+    ensure!(!source.is_distinct() || keys == increments, "there are {keys} keys instead of {increments}");
+    Ok((Loaded { increments, keys, key_bytes_mean: bytes as f64 / sent as f64, refusal }, time, top))
 }
 
 /// Starts the killed server, and checks that its totals and highest counts are those of `before`.
 fn restart(command: &mut Command, folder: &Folder, before: &TopKReply) -> anyhow::Result<Restart> {
     let since = Instant::now();
-    let (process, mut client) = start(command, folder)?;
+    let (process, mut client) = start(command, folder, RESTART_TIMEOUT)?;
     let start = since.elapsed();
     let mut timed_top = || {
         let since = Instant::now();

@@ -1,4 +1,4 @@
-//! Drawing: numbers with units, axes, and panels of SVG. Colors and fonts are classes of `style.css`.
+//! Drawing: numbers with units, axes, and panels of SVG. Colors and fonts are classes of `drawing.css`.
 
 use super::page::escape;
 use crate::results::report::grouped;
@@ -99,7 +99,9 @@ impl Axis {
         let exponent = |micros: Option<f64>| micros.unwrap_or(1_000.0).max(1.0).log10();
         let low = exponent(micros.clone().reduce(f64::min)).floor() as i32;
         let high = (exponent(micros.reduce(f64::max)).ceil() as i32).max(low + 1);
-        let ticks = (low..=high).map(|exponent| 10f64.powi(exponent)).map(|at| (at, Unit::Micros.short(at))).collect();
+        let factors: &[f64] = if high - low <= 2 { &[2.0, 5.0, 10.0] } else { &[10.0] };
+        let above = (low..high).flat_map(|exponent| factors.iter().map(move |factor| factor * 10f64.powi(exponent)));
+        let ticks = [10f64.powi(low)].into_iter().chain(above).map(|at| (at, Unit::Micros.short(at))).collect();
         Axis { min: 10f64.powi(low), max: 10f64.powi(high), is_logarithmic: true, ticks }
     }
 

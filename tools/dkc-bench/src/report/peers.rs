@@ -1,6 +1,6 @@
 //! Contestants side by side: for each case, two panels of bars that begin at zero.
 
-use super::chart::{Axis, Bar, Panel, Unit, WIDTH, fitted};
+use super::chart::{Axis, Bar, CHARACTER_WIDTH, Panel, Unit, WIDTH, fitted};
 use super::input::Input;
 use super::input::comparison::{Case, Comparison, Contestant};
 use super::page::{Note, Section, Table};
@@ -8,8 +8,9 @@ use super::page::{Note, Section, Table};
 /// Heights of a panel's heading and of a bar's row, and widths of the names and the values, in pixels.
 const HEADING: f64 = 44.0;
 const ROW: f64 = 20.0;
-const NAME_WIDTH: f64 = 136.0;
-const VALUE_WIDTH: f64 = 76.0;
+const NAME_WIDTH_MIN: f64 = 80.0;
+const NAME_WIDTH_MAX: f64 = 136.0;
+const VALUE_WIDTH: f64 = 64.0;
 
 pub(super) fn section(input: &Input, comparison: &Comparison, servers_only: bool) -> Section {
     let (mut panels, mut tables) = (Vec::new(), Vec::new());
@@ -32,19 +33,25 @@ fn panel(case: &Case, contestants: &[&Contestant], figure: usize) -> Panel {
     let better = if matches!(unit, Unit::Count) { "higher" } else { "lower" };
     panel.text("muted", (0.0, 37.0), &format!("{name}; {better} is better"));
     let bars = || contestants.iter().map(|who| who.bars[figure]);
-    // One slow round should not squeeze all bars.
-    let highest_median = bars().map(|bar| bar.value).fold(0.0, f64::max);
-    let highest = bars().filter_map(|bar| bar.range).map(|(_, max)| max).fold(highest_median, f64::max);
-    let end = highest.min(2.0 * highest_median);
+    // Neither one slow round nor a baseline should squeeze the bars of the servers.
+    let servers = contestants.iter().filter(|who| who.is_server).map(|who| who.bars[figure].value);
+    let highest = bars().map(|bar| bar.range.map_or(bar.value, |(_, max)| max)).fold(0.0, f64::max);
+    let end = highest.min(2.0 * servers.reduce(f64::max).unwrap_or(highest));
     let axis = Axis::up_to(end);
-    let left = NAME_WIDTH + VALUE_WIDTH - 16.0;
+    let longest_name = contestants.iter().map(|who| who.name.chars().count()).max().unwrap_or(0);
+    let left = (longest_name as f64 * CHARACTER_WIDTH).clamp(NAME_WIDTH_MIN, NAME_WIDTH_MAX) + VALUE_WIDTH;
     let x = |value| left + axis.share(value) * (width - left - 28.0);
     for (row, who) in contestants.iter().enumerate() {
         let (Bar { value, range }, y) = (who.bars[figure], HEADING + ROW * (row as f64 + 0.5));
-        panel.text("", (0.0, y + 4.0), &fitted(&who.name, NAME_WIDTH));
+        panel.text("", (0.0, y + 4.0), &fitted(&who.name, NAME_WIDTH_MAX));
         panel.text("end", (left - 8.0, y + 4.0), &unit.short(value));
         let class = if who.name.starts_with("dkc") { "c0" } else { "peer" };
         panel.rectangle(class, (left, y - 7.0), (x(value).max(left + 1.0), y + 7.0));
+        if value > end {
+            // A gap shows that the bar is cut.
+            panel.rectangle("gap", (x(end) - 14.0, y - 8.0), (x(end) - 10.0, y + 8.0));
+            continue;
+        }
         let Some((min, max)) = range else { continue };
         panel.line("range", &[(x(min), y - 3.0), (x(min), y + 3.0), (x(min), y), (x(max), y)]);
         // A range that goes beyond the panel ends in an arrow.

@@ -118,6 +118,7 @@ fn the_numbers_of_a_comparison_equal_those_of_its_json() {
 fn a_stall_is_shaded_and_named_although_the_p99_hides_it() {
     let json = run_json(300);
     assert!(json["timeline"][2]["p99_micros"].as_f64() < Some(1_000.0));
+    assert_eq!(json["timeline"][2]["max_micros"], json["total"]["latency_micros"]["max"]);
     // Each of the three plots shades each second of the stall.
     for (json, shaded, text) in [(json, 3, "300 ms"), (run_json(1_800), 6, "1.8 s"), (run_json(20), 0, "20.3 ms")] {
         for page in report("a", &json.to_string()).expect("valid") {

@@ -10,7 +10,9 @@ use super::page::{Note, Section, Table};
 
 /// An interval has a stall if a reply took this long, and also this many times the usual p99.
 const STALL_MICROS_MIN: f64 = 100_000.0;
-const STALL_FACTOR: f64 = 10.0;
+const STALL_FACTOR: f64 = 4.0;
+/// The least distance between two labels of slow replies, in pixels.
+const LABEL_DISTANCE: f64 = 56.0;
 /// With more intervals, dots and gaps would merge.
 const SPARSE_INTERVALS_MAX: usize = 120;
 
@@ -34,7 +36,8 @@ pub(super) fn section(input: &Input, run: &Run) -> Section {
         Some([]) => section.summary += "No reply arrived in the measured time.",
         Some(intervals) => {
             let end = intervals.iter().map(|interval| interval.start + interval.seconds).fold(0.0, f64::max);
-            let time = Axis::linear(end, 12.0, |seconds| format!("{} s", (seconds * 1e6).round() / 1e6));
+            let time =
+                Axis::linear(end.max(end.round()), 12.0, |seconds| format!("{} s", (seconds * 1e6).round() / 1e6));
             let timeline = Timeline { intervals, time, stalled: stalled(intervals) };
             let pace = if run.is_open_loop {
                 "Open loop: latency counts from the time at which a request was due."
@@ -114,7 +117,7 @@ impl Timeline<'_> {
     }
 
     fn rate(&self) -> Panel {
-        self.columns("Replies per second", 190.0, [("c0", |interval| interval.requests)]).panel
+        self.columns("Successful requests per second", 190.0, [("c0", |interval| interval.requests)]).panel
     }
 
     fn latency(&self) -> Panel {
@@ -133,10 +136,23 @@ impl Timeline<'_> {
             }
         }
         plot.legend(&lines.map(|(class, name, _)| (class, name)));
-        if let Some((interval, micros)) = self.slowest() {
-            plot.annotate(plot.point(middle(interval), micros), &Unit::Micros.short(micros));
-        }
+        self.label_slow_replies(&mut plot);
         plot.panel
+    }
+
+    /// Labels the slowest reply of the run, and those of other stalls as far as there is room.
+    fn label_slow_replies(&self, plot: &mut Plot<'_>) {
+        let stalls = self.intervals.iter().zip(&self.stalled).filter(|(_, is_stalled)| **is_stalled);
+        let mut slow: Vec<_> = stalls.filter_map(|(at, _)| Some((at, at.max?))).chain(self.slowest()).collect();
+        slow.sort_by(|a, b| b.1.total_cmp(&a.1));
+        let mut taken: Vec<f64> = Vec::new();
+        for (interval, micros) in slow {
+            let point = plot.point(middle(interval), micros);
+            if taken.iter().all(|x| (x - point.0).abs() >= LABEL_DISTANCE) {
+                taken.push(point.0);
+                plot.annotate(point, &Unit::Micros.short(micros));
+            }
+        }
     }
 
     fn refusals(&self) -> Panel {
@@ -175,7 +191,7 @@ fn intervals_table(intervals: &[Interval]) -> Table {
             [interval.p50, interval.p99, interval.max].map(|micros| micros.map(|at| Unit::Micros.exact(at)));
         [time].into_iter().chain(counts).chain(latencies.map(Option::unwrap_or_default)).collect()
     };
-    let header = ["", "replies", "refused keys", "unknown outcomes", "p50", "p99", "slowest reply"];
+    let header = ["", "requests", "refused keys", "unknown outcomes", "p50", "p99", "slowest reply"];
     Table {
         folded_title: Some("The numbers of each second".to_owned()),
         header: header.map(str::to_owned).into(),
