@@ -17,18 +17,21 @@ struct Load {
     pipeline: u64,
     /// The multiple of `--requests` that a turn sends.
     multiple: u64,
-    /// Requests that create most of the keys before the load, and are not measured.
-    fill: u64,
+    /// A command that prepares the load and is not measured, and how often it is sent.
+    fill: Option<(&'static str, u64)>,
 }
 
 const INCREMENT: &str = "-r 100000 INCRBY key:__rand_int__ 1";
+const INCREMENT_MEMBER: &str = "-r 1000000 ZINCRBY set 1 member:__rand_int__";
+/// Puts 100 members ahead. Otherwise chance would decide how many members tie for rank ten, and so the cost of a reply.
+const INCREMENT_LEADER: &str = "-r 100 ZINCRBY set 1 member:__rand_int__";
 /// The sorted set comes last: a peer that rewrites its log would write it too, and count more slowly.
 const LOADS: [Load; 5] = [
-    Load { command: INCREMENT, pipeline: 1, multiple: 1, fill: 400_000 },
-    Load { command: INCREMENT, pipeline: 16, multiple: 6, fill: 0 },
-    Load { command: INCREMENT, pipeline: 128, multiple: 16, fill: 0 },
-    Load { command: "-r 1000000 ZINCRBY set 1 member:__rand_int__", pipeline: 128, multiple: 8, fill: 2_000_000 },
-    Load { command: "ZREVRANGE set 0 9 WITHSCORES", pipeline: 1, multiple: 1, fill: 0 },
+    Load { command: INCREMENT, pipeline: 1, multiple: 1, fill: Some((INCREMENT, 400_000)) },
+    Load { command: INCREMENT, pipeline: 16, multiple: 6, fill: None },
+    Load { command: INCREMENT, pipeline: 128, multiple: 16, fill: None },
+    Load { command: INCREMENT_MEMBER, pipeline: 128, multiple: 8, fill: Some((INCREMENT_MEMBER, 2_000_000)) },
+    Load { command: "ZREVRANGE set 0 9 WITHSCORES", pipeline: 1, multiple: 1, fill: Some((INCREMENT_LEADER, 100_000)) },
 ];
 
 /// Compares a release build with redis-server and valkey-server (appendfsync always), by redis-benchmark with 50
@@ -80,8 +83,9 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
 /// Measures one load, and prints the results. The first contestant is dkc.
 fn measure(flags: &Flags, contestants: &[Contestant], load: &Load) -> Result<()> {
     let Load { command, pipeline, multiple, fill } = *load;
-    for who in contestants.iter().filter(|_| fill > 0) {
-        turn(&who.server, command, 128, fill.min(100 * flags.requests))?;
+    if let Some((command, requests)) = fill {
+        let requests = requests.min(100 * flags.requests);
+        contestants.iter().try_for_each(|who| turn(&who.server, command, 128, requests).map(drop))?;
     }
     println!("redis-benchmark -c 50 -P {pipeline} {command}: median (range) of {} rounds", flags.rounds);
     let mut rounds = vec![vec![Turn::default(); contestants.len()]; flags.rounds as usize];
