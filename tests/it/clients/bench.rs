@@ -1,6 +1,8 @@
 //! `dkc-bench` against a real server: after every kind of load the counts equal what was acknowledged.
 
-use crate::harness::server::{Server, bench, run_dkc, stdout};
+use crate::harness::server::{Server, bare_command_of, bench, dkc_bench, run_dkc, stdout};
+use std::fs;
+use std::path::Path;
 
 #[test]
 fn every_kind_of_load_is_counted_exactly() {
@@ -57,4 +59,36 @@ fn comparison_loads_another_server_in_turns() {
     let report = stdout(&bench(&server, &args));
     assert!(report.contains("rate, dkc / other") && !report.contains("depth 1,"), "{report}");
     assert_eq!(stdout(&run_dkc(&other, &["top", "-k", "1"])).lines().count(), 1, "it has counted");
+}
+
+/// Runs a command of `dkc-bench` that needs no running server, in a folder. Returns what it prints.
+fn bench_in(folder: &Path, args: &str) -> String {
+    stdout(&bare_command_of(dkc_bench()).args(args.split(' ')).current_dir(folder).output().expect("dkc-bench runs"))
+}
+
+#[test]
+fn the_top_ten_are_compared_and_drawn_and_their_set_is_dropped() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
+    let (disk, saved) = (folder.path().to_str().expect("a plain path"), folder.path().join("top.json"));
+    let load = ["compare", "--loads", "top", "--keys", "30", "--connections", "2", "--seconds", "0.3", "--rounds", "1"];
+    let table = stdout(&bench(&server, &[&load[..], &["--dir", disk, "--save", saved.to_str().unwrap()]].concat()));
+    assert!(table.contains("connections 2, top ten by ZREVRANGE"), "{table}");
+    assert!(!stdout(&run_dkc(&server, &["namespace", "list"])).contains("bench-"));
+    bench_in(folder.path(), "report top.json -o top.svg");
+    let chart = fs::read_to_string(folder.path().join("top.svg")).unwrap();
+    assert!(chart.starts_with("<svg") && chart.contains("Top ten by ZREVRANGE, 2 connections"), "{chart}");
+}
+
+#[test]
+fn the_memory_benchmark_verifies_the_total_after_a_kill_and_leaves_no_data() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("keys"), "a\nb\n\na\n").unwrap();
+    let args = "memory --file keys --layouts dkc --restart --save memory.json -- --stores 1 --wal-segment 16MiB";
+    let table = bench_in(folder.path(), args);
+    assert!(table.contains("keys: 2 keys of 1.0 bytes; the total of 3 is verified"), "{table}");
+    assert!(table.contains("dkc after kill -9: ready in"), "{table}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+    bench_in(folder.path(), "report memory.json");
+    assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("keys: 2 keys of 1.0 bytes"));
 }

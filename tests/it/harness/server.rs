@@ -284,12 +284,17 @@ fn tool(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_dkc-server")).with_file_name(name)
 }
 
+/// The path of `dkc-bench`.
+pub(crate) fn dkc_bench() -> &'static Path {
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| tool("dkc-bench"));
+    &PATH
+}
+
 /// Runs `dkc-bench` against a server.
 pub(crate) fn bench(server: &Server, args: &[&str]) -> Output {
-    static PATH: LazyLock<PathBuf> = LazyLock::new(|| tool("dkc-bench"));
     let patience = TEST_TIMEOUT.as_secs().to_string();
     let patient = ["--dial-timeout", &patience, "--timeout", &patience];
-    Command::new(&*PATH)
+    Command::new(dkc_bench())
         .env("DKC_ENDPOINTS", &server.address)
         .args(args)
         .args(patient)
