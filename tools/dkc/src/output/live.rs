@@ -3,7 +3,7 @@
 use crate::args::Format;
 use crate::output::keys::escape;
 use crate::output::spreadsheet::csv_key;
-use crate::output::terminal::JsonEscaper;
+use crate::output::terminal::{self, JsonEscaper};
 use crate::output::{Row, json_of};
 use dkc::types::units::show_micros;
 use dkc::wire::client::TopKReply;
@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 /// Moves the cursor to the top of a terminal, and clears it from there.
 pub(crate) const CLEAR: &str = "\x1b[H\x1b[J";
-/// Moves the cursor to the top, and lets the terminal cut long lines instead of wrapping them.
+/// Moves the cursor to the top, and stops the wrapping of lines that wide characters make too long.
 const BEGIN_FRAME: &str = "\x1b[H\x1b[?7l";
 const CLEAR_LINE: &str = "\x1b[K";
 /// Clears the rest of the screen, and wraps lines again.
 const END_FRAME: &str = "\x1b[J\x1b[?7h";
-/// The height of a terminal that does not tell its size.
-const HEIGHT_DEFAULT: usize = 24;
+/// Width and height of a terminal that does not tell its size.
+const SIZE_DEFAULT: (usize, usize) = (80, 24);
 /// Lines that are not rows: the heading, the column titles, the note, and the line of the cursor.
 const OTHER_LINES: usize = 4;
 
@@ -102,6 +102,14 @@ impl Reading {
     }
 }
 
+/// A line of up to `width` characters. A mark shows that it was cut, so that it is not mistaken for a shorter key.
+fn cut(line: &str, width: usize) -> String {
+    match line.chars().nth(width) {
+        None => line.to_owned(),
+        Some(_) => line.chars().take(width.saturating_sub(1)).chain(['…']).collect(),
+    }
+}
+
 fn with_separators(number: i64) -> String {
     format!("{}{}", if number < 0 { "-" } else { "" }, HumanCount(number.unsigned_abs()))
 }
@@ -128,8 +136,8 @@ impl CountsScreen {
 
     /// Replaces the table. It clears line by line, so the screen does not flicker.
     pub(crate) fn draw(&mut self, out: &mut impl Write, reading: Reading) -> io::Result<()> {
-        let height = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_row));
-        let rows_max = if height == 0 { HEIGHT_DEFAULT } else { height }.saturating_sub(OTHER_LINES);
+        let (width, height) = terminal::size().unwrap_or(SIZE_DEFAULT);
+        let rows_max = height.saturating_sub(OTHER_LINES);
         let (time, interval) = (Zoned::now().strftime("%H:%M:%S"), show_micros(self.interval.as_micros() as u64));
         let mut lines = vec![format!("{time}, every {interval}; Ctrl-C ends")];
         lines.extend(reading.table(self.shown.as_ref().map(|(before, at)| (before, at.elapsed())), rows_max));
@@ -140,7 +148,7 @@ impl CountsScreen {
             reading.age_micros.map(describe_age),
         ];
         lines.push(notes.into_iter().flatten().collect::<Vec<_>>().join("; "));
-        let text: String = lines.iter().flat_map(|line| [CLEAR_LINE, line, "\n"]).collect();
+        let text: String = lines.iter().map(|line| [CLEAR_LINE, &cut(line, width), "\n"].concat()).collect();
         let clear = if self.shown.is_none() { CLEAR } else { "" };
         self.shown = Some((reading, Instant::now()));
         out.write_all(format!("{clear}{BEGIN_FRAME}{text}{END_FRAME}").as_bytes())
@@ -170,6 +178,11 @@ mod tests {
         ];
         assert_eq!(now.table(Some((&before, Duration::from_secs(2))), 3), expected);
         assert_eq!(now.table(Some((&before, Duration::ZERO)), 9).len(), 5, "nothing overflows");
+    }
+
+    #[test]
+    fn a_cut_line_is_marked() {
+        assert_eq!([cut("äöü", 3), cut("äöüß", 3), cut("äö", 1)], ["äöü", "äö…", "…"]);
     }
 
     #[test]

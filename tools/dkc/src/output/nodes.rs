@@ -3,8 +3,8 @@
 use crate::args::Format;
 use crate::commands::rates::{Rate, Rates};
 use crate::commands::status::printable;
-use crate::output::csv_field;
 use crate::output::time_left::{Look, TimeLeft};
+use crate::output::{csv_field, terminal};
 use dkc::types::cluster::{ClusterSettings, ClusterStatus, NodeState, NodeStatus};
 use dkc::types::ids::NodeNumber;
 use dkc::types::limits::{CHECKPOINT_RATE_DEFAULT, DEAD_AFTER_MICROS_MIN};
@@ -17,6 +17,9 @@ use std::time::Duration;
 
 /// A node that was seen within this time is not reported as unreachable: nodes report only every two seconds.
 const UNREACHABLE_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
+
+/// The columns of the table, without the rates.
+const TITLES: [&str; 8] = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"];
 
 /// What only repeated looks at a cluster show.
 #[derive(Debug, Default)]
@@ -180,23 +183,31 @@ fn write_table(
             .chain(rates.map(|rate| rate.map_or_else(|| "-".to_owned(), |rate| HumanCount(rate).to_string())))
             .collect()
     };
-    let titles = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"].into_iter();
-    let titles = titles.chain(progress.rates.iter().flat_map(|_| ["incr/s", "reads/s"])).map(str::to_owned).collect();
+    let titles = TITLES
+        .into_iter()
+        .chain(progress.rates.iter().flat_map(|_| ["incr/s", "reads/s"]))
+        .map(str::to_owned)
+        .collect();
     let rows: Vec<Vec<String>> = std::iter::once(titles).chain(nodes.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
+    // The rates are left out if they would make the lines wrap.
+    let line_width = widths.iter().map(|width| width + 2).sum::<usize>() - 2;
+    let columns =
+        if terminal::size().is_some_and(|(width, _)| width < line_width) { TITLES.len() } else { widths.len() };
     let align = |(column, cell): (usize, &String)| match column {
         // Address, zone and state.
         1..=3 => format!("{cell:<0$}", widths[column]),
         _ => format!("{cell:>0$}", widths[column]),
     };
-    rows.iter()
-        .try_for_each(|row| writeln!(out, "{}", row.iter().enumerate().map(align).collect::<Vec<_>>().join("  ")))
+    rows.iter().try_for_each(|row| {
+        writeln!(out, "{}", row[..columns].iter().enumerate().map(align).collect::<Vec<_>>().join("  "))
+    })
 }
 
-/// Prints the sum of the rates, if there are several.
+/// Prints the sum of the rates, once any is known.
 fn write_total_rate(out: &mut impl Write, progress: &Progress) -> io::Result<()> {
-    let Some(rates) = progress.rates.as_ref().filter(|rates| rates.len() > 1) else { return Ok(()) };
+    let Some(rates) = progress.rates.as_ref().filter(|rates| !rates.is_empty()) else { return Ok(()) };
     let sum = |of: fn(&Rate) -> u64| HumanCount(rates.values().map(of).fold(0, u64::saturating_add));
     writeln!(out, "{} increments and {} reads per second", sum(|rate| rate.increments), sum(|rate| rate.reads))
 }

@@ -9,6 +9,12 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
+/// Width and height of the terminal on standard output, if there is one and it tells them.
+pub(crate) fn size() -> Option<(usize, usize)> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    (size.ws_col > 0 && size.ws_row > 0).then(|| (size.ws_col.into(), size.ws_row.into()))
+}
+
 /// A message with its control characters escaped. Line breaks and tabs stay.
 pub(crate) fn message(text: &str) -> Cow<'_, str> {
     replace_controls(text, |escaped, control| push_hex(escaped, control.encode_utf8(&mut [0; 4]).as_bytes()))
