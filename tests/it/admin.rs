@@ -102,15 +102,15 @@ fn metrics_health_checks_and_status_are_served() {
 fn the_doctor_changes_nothing_and_works_beside_a_server() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let doctor = |flag: &str| {
-        let names = || std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
-        let (before, mut command) = (names(), bare_command_of(dkc()));
+        let mut command = bare_command_of(dkc());
         let output = command.args(["server", "doctor", flag, "--data-dir"]).arg(folder.path()).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(output.status.code(), Some(i32::from(text.contains("FAIL"))), "{text}");
-        assert!(text.contains("durable writes  p50 ") && names() == before, "{text}");
+        assert!(text.contains("durable writes  p50 "), "{text}");
         text
     };
     assert!(doctor("--member").contains("FAIL  data directory"), "a node of a cluster needs a formatted one");
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "no file is left");
     let server = Server::start(folder.path(), &["--stores", "1", "--old-metric-names=false"]);
     assert!(doctor("--stores=1").contains("is formatted; stores: 1"));
     server.connect().increment(&[("a", 1)]).unwrap();

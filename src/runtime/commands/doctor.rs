@@ -2,10 +2,9 @@
 //!
 //! It is safe beside a running server: it takes no lock, binds no port, and writes only to a file without a name.
 
+mod finding;
 mod machine;
 mod storage;
-
-use std::fmt::Display;
 
 use crate::runtime::commands::output::print;
 use crate::runtime::config::Config;
@@ -13,22 +12,7 @@ use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::server::other_stores;
 use crate::runtime::server::serve_error::ServeError;
-
-/// The result of a check: what was found, and unless it passed, what to do.
-#[derive(Debug, PartialEq, Eq)]
-enum Finding {
-    Passed(String),
-    /// A server works, but slower or with a risk.
-    Warning(String),
-    /// A server does not start, or loses data.
-    Failed(String),
-}
-
-impl Finding {
-    fn failed(error: impl Display) -> Finding {
-        Finding::Failed(error.to_string())
-    }
-}
+use finding::Finding;
 
 /// Prints a line for each check.
 ///
@@ -82,13 +66,5 @@ fn data_directory(config: &Config, opened: Result<Node, NodeError>) -> Finding {
         }
         Err(NodeError::NoDataDirectory { .. }) => Finding::Passed(format!("{path} is not formatted yet")),
         Err(error) => Finding::failed(error),
-    }
-}
-
-/// A size for people.
-fn show_bytes(bytes: u64) -> String {
-    match bytes >> 30 {
-        0 => format!("{} MiB", bytes >> 20),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
     }
 }

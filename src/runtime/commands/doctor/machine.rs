@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use rustix::process::{Resource, getrlimit};
 
-use super::{Finding, show_bytes};
+use super::finding::{Finding, show_bytes};
 use crate::runtime::os::memory::process_limit;
 use crate::runtime::server::checks;
 

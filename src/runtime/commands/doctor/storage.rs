@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags, fcntl_setfl};
 use rustix::io::Errno;
 
-use super::{Finding, show_bytes};
+use super::finding::{Finding, show_bytes};
 use crate::node_file::Shape;
 use crate::runtime::os::disk_space::DiskSpace;
 use crate::types::limits::WAL_BLOCK_BYTES;
@@ -86,7 +86,7 @@ pub(super) fn mount_options(mount: &Mount) -> Finding {
         let text = "`discard` stalls log writes on some disks; mount without it, and run fstrim at quiet times";
         Finding::Warning(text.into())
     } else {
-        Finding::Passed("neither `discard` nor `nobarrier`".into())
+        Finding::Passed("none that stalls or endangers writes".into())
     }
 }
 
