@@ -5,8 +5,10 @@
 //! simulator has to find a violation within its budget of runs. A mutant that survives shows that the tests or the
 //! simulated world are too weak.
 
+mod compression;
 mod splits;
 
+pub use compression::COMPRESSION;
 pub use splits::SPLITS;
 
 /// An injected bug, and what it breaks.
@@ -695,7 +697,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// All bugs.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, CAUGHT_BY_TESTS].into_iter().flatten()
+    [NODE, CLUSTER, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.
@@ -749,6 +751,7 @@ pub(crate) fn caught_here(name: &str) -> &'static Mutant {
         .iter()
         .chain(CORE_CAUGHT_BY_TESTS)
         .chain(SPLITS)
+        .chain(COMPRESSION)
         .find(|mutant| mutant.name == name)
         .expect("the bug is listed")
 }

@@ -31,10 +31,23 @@
 //!
 //! **Order.** Table entries are returned in the order in which they are stored. It depends only on the history of the
 //! page.
+//!
+//! **Compression.** In an arena with a symbol table, the key bytes of an entry are codes ([`super::compression`]), and the
+//! length is theirs. A key that is stored out of line is plain if its number has the bit [`PLAIN_KEY`]. Whether the arena is full
+//! or fragmented goes by the layout that it would have with plain keys ([`PlainLayout`]). So its counters always fit into an
+//! arena without compression, and pages split at the same moments with and without it. The exception is a page whose codes need
+//! more blocks than a page may have: it is full earlier.
 
+#[cfg(test)]
+mod tests;
+
+use std::rc::Rc;
+
+use super::compression::{KEY_BUFFER, KeyRef, Symbols};
 use super::long_keys::LongKeys;
 use super::pool::{Block, Pool};
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
+use crate::mutant::mutant;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::{BLOCK_BYTES, DEADLINE_MILLIS_MAX, KEY_BYTES_MAX, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
 use crate::types::operation::KeyState;
@@ -53,24 +66,29 @@ const DEADLINE_BYTES: usize = 6;
 const COPY_BYTES: usize = 32;
 /// Size of the index of a key that is stored out of line.
 const NUMBER_BYTES: usize = 2;
+/// Bit of that index if the key is not encoded. Codes can be a byte longer than the longest key, and would fit into no slab.
+const PLAIN_KEY: u16 = 1 << 15;
+/// The codes of long keys may be stored inline in so many blocks, even if compression has not saved any yet.
+const INLINE_CREDIT_BLOCKS: usize = 4;
 
 const POSITION_BITS: u32 = BLOCK_BYTES.ilog2();
 const _: () = {
     assert!(BLOCK_BYTES.is_power_of_two() && PAGE_BLOCKS_MAX << POSITION_BITS <= 1 << u16::BITS);
     assert!(KEY_BYTES_MAX <= BLOCK_BYTES);
+    assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES / (2 + 1 + NUMBER_BYTES) < PLAIN_KEY as usize);
     // The length of a gap fits into one byte, and so does that of a key.
     assert!(2 + 8 + DEADLINE_BYTES + KEY_INLINE_BYTES_MAX <= u8::MAX as usize);
     assert!(HAS_DEADLINE as usize + KEY_INLINE_BYTES_MAX < OUT_OF_LINE as usize);
     assert!(DEADLINE_MILLIS_MAX < 1 << (8 * DEADLINE_BYTES));
 };
 
-/// A counter in an arena, decoded.
+/// A counter in an arena.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TableEntry<'a> {
     pub(super) count: i64,
     /// Whether the key is in the candidate set. Owned by [`super::top`].
     pub(super) member: bool,
-    pub(super) key: &'a [u8],
+    pub(super) key: KeyRef<'a>,
     pub(super) deadline: Option<UnixMillis>,
 }
 
@@ -78,7 +96,7 @@ impl<'a> TableEntry<'a> {
     /// The entry of a key that is not in the candidate set.
     #[inline]
     pub(super) fn new(key: &'a [u8], KeyState { count, deadline }: KeyState) -> TableEntry<'a> {
-        TableEntry { count, member: false, key, deadline }
+        TableEntry { count, member: false, key: key.into(), deadline }
     }
 
     #[inline]
@@ -199,19 +217,86 @@ enum StoredKey<'a> {
     OutOfLine(u16),
 }
 
-/// The packed counters of one page. Call [`Arena::release`] before dropping it, to return its blocks to the pool.
-#[derive(Default)]
-pub(super) struct Arena {
-    blocks: Vec<Block>,
-    /// Bytes used in the last block.
-    fill: u16,
+/// Everything of a table entry but its key.
+#[derive(Clone, Copy)]
+struct Head {
+    /// The header without its length bits.
+    flags: u8,
+    state: KeyState,
+}
+
+impl Head {
+    /// With the narrowest count.
+    #[inline]
+    fn new(state: KeyState, member: bool) -> Head {
+        Head { flags: width_bits(state.count) | if member { MEMBER } else { 0 }, state }
+    }
+
+    /// The size of the table entry with a plain key of this length.
+    #[inline]
+    fn plain_bytes(self, key_bytes: usize) -> usize {
+        let has_deadline = self.state.deadline.is_some();
+        let has_length_byte = has_deadline || !(1..usize::from(LENGTH_FOLLOWS)).contains(&key_bytes);
+        let key_bytes = if fits_inline(key_bytes) { key_bytes } else { NUMBER_BYTES };
+        1 + usize::from(has_length_byte) + width(self.flags) + usize::from(has_deadline) * DEADLINE_BYTES + key_bytes
+    }
+}
+
+#[inline]
+fn fits_inline(key_bytes: usize) -> bool {
+    (1..=KEY_INLINE_BYTES_MAX).contains(&key_bytes)
+}
+
+/// How full an arena would be with plain keys.
+#[derive(Clone, Copy, Default)]
+struct PlainLayout {
+    blocks: u16,
+    /// Bytes that are free in the last block.
+    room: u16,
     /// Bytes in gaps, which moved and deleted table entries have left, and in deleted long keys.
     gaps: u32,
+    /// Bytes of the keys out of line, including deleted ones.
+    long_key_bytes: u32,
+}
+
+impl PlainLayout {
+    /// The layout with one more table entry. `None` if that would need more blocks than a page may have.
+    #[inline]
+    fn with_entry(self, bytes: usize) -> Option<PlainLayout> {
+        if let Some(room) = self.room.checked_sub(bytes as u16) {
+            return Some(PlainLayout { room, ..self });
+        }
+        let has_room = usize::from(self.blocks) < PAGE_BLOCKS_MAX || mutant!("pages-fill-by-codes");
+        has_room.then_some(PlainLayout { blocks: self.blocks + 1, room: (BLOCK_BYTES - bytes) as u16, ..self })
+    }
+
+    #[inline]
+    fn bytes(self) -> usize {
+        usize::from(self.blocks) * BLOCK_BYTES + self.long_key_bytes as usize
+    }
+}
+
+/// The packed counters of one page. Call [`Arena::release`] before dropping it, to return its blocks to the pool. Lookups use
+/// the first fields.
+#[derive(Default)]
+#[repr(C)]
+pub(super) struct Arena {
+    blocks: Vec<Block>,
+    /// The symbol table that the keys are encoded with.
+    symbols: Option<Rc<Symbols>>,
     /// The keys that are stored out of line. Most pages have none.
     long_keys: Option<Box<LongKeys>>,
+    plain: PlainLayout,
+    /// Bytes used in the last block.
+    fill: u16,
 }
 
 impl Arena {
+    /// An empty arena that encodes its keys with these symbols.
+    pub(super) fn new(symbols: Option<Rc<Symbols>>) -> Arena {
+        Arena { symbols, ..Arena::default() }
+    }
+
     /// Returns all blocks to the pool and leaves the arena empty.
     pub(super) fn release(&mut self, pool: &Pool) {
         pool.give_back(self.blocks.drain(..));
@@ -219,22 +304,52 @@ impl Arena {
         *self = Arena::default();
     }
 
-    /// Bytes allocated, without the arena's own fields.
+    /// The symbol table that the keys are encoded with.
+    pub(super) fn symbols(&self) -> Option<&Rc<Symbols>> {
+        self.symbols.as_ref()
+    }
+
+    /// Replaces the symbol table by a copy of it.
+    pub(super) fn replace_symbols(&mut self, copy: Rc<Symbols>) {
+        self.symbols = Some(copy);
+    }
+
+    /// Bytes allocated, without the arena's own fields and the symbol table.
+    #[inline]
     pub(super) fn heap_bytes(&self) -> usize {
         self.blocks.len() * BLOCK_BYTES
             + self.blocks.capacity() * size_of::<Block>()
             + self.long_keys.as_ref().map_or(0, |keys| size_of::<LongKeys>() + keys.heap_bytes())
     }
 
-    /// Whether the arena is so fragmented that it should be repacked.
-    pub(super) fn is_fragmented(&self) -> bool {
-        self.gaps as usize * 8
-            > self.blocks.len() * BLOCK_BYTES + self.long_keys.as_ref().map_or(0, |keys| keys.slab_bytes())
+    /// Bytes that the table entries would take with plain keys.
+    pub(super) fn plain_bytes(&self) -> usize {
+        self.plain.bytes()
     }
 
-    /// The key that is stored out of line under the number in these bytes.
-    fn long_key(&self, bytes: &[u8]) -> &[u8] {
-        self.long_keys.as_ref().expect("an entry names a long key").key(number(bytes))
+    /// How many more bytes the table entries would take with plain keys.
+    #[inline]
+    pub(super) fn saved_bytes(&self) -> usize {
+        let long_key_bytes = self.long_keys.as_ref().map_or(0, |keys| keys.key_bytes());
+        self.plain.bytes().saturating_sub(self.blocks.len() * BLOCK_BYTES + long_key_bytes)
+    }
+
+    /// Whether the arena is so fragmented that it should be repacked.
+    pub(super) fn is_fragmented(&self) -> bool {
+        self.plain.gaps as usize * 8 > self.plain.bytes()
+    }
+
+    /// The key of a table entry with this layout.
+    #[inline(always)]
+    fn key_at<'a>(&'a self, block: &'a [u8; BLOCK_BYTES], layout: &EntryLayout) -> KeyRef<'a> {
+        let bytes = &block[layout.key..layout.end()];
+        if layout.out_of_line { self.long_key(number(bytes)) } else { KeyRef::new(bytes, self.symbols.as_deref()) }
+    }
+
+    /// The key that is stored out of line under a number.
+    fn long_key(&self, number: u16) -> KeyRef<'_> {
+        let stored = self.long_keys.as_ref().expect("an entry names a long key").key(number & !PLAIN_KEY);
+        KeyRef::new(stored, self.symbols.as_deref().filter(|_| number & PLAIN_KEY == 0))
     }
 
     /// The table entry at an offset that [`Arena::push`], [`Arena::rewrite`] or [`Arena::offsets`] returned.
@@ -242,10 +357,7 @@ impl Arena {
     pub(super) fn entry(&self, offset: u16) -> TableEntry<'_> {
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
-        let mut key = &block[layout.key..layout.end()];
-        if layout.out_of_line {
-            key = self.long_key(key);
-        }
+        let key = self.key_at(block, &layout);
         let count = read_count(&block[layout.count..layout.deadline]);
         let deadline = if layout.has_deadline() { block.get(layout.deadline..).and_then(read_deadline) } else { None };
         TableEntry { count, member: block[position] & MEMBER != 0, key, deadline }
@@ -253,11 +365,16 @@ impl Arena {
 
     /// The key of the table entry at an offset.
     #[inline(always)]
-    pub(super) fn key(&self, offset: u16) -> &[u8] {
+    pub(super) fn key(&self, offset: u16) -> KeyRef<'_> {
         let (block, position) = self.at(offset);
-        let layout = EntryLayout::at(block, position);
-        let key = &block[layout.key..layout.end()];
-        if layout.out_of_line { self.long_key(key) } else { key }
+        self.key_at(block, &EntryLayout::at(block, position))
+    }
+
+    /// The rest of the table entry at an offset.
+    #[inline]
+    fn head(&self, offset: u16) -> Head {
+        let (block, position) = self.at(offset);
+        Head { flags: block[position] & !LENGTH_MASK, state: self.entry(offset).state() }
     }
 
     /// Whether the key of the table entry at an offset is in the candidate set.
@@ -274,10 +391,17 @@ impl Arena {
         let header = block[position];
         let length = usize::from(header & LENGTH_MASK);
         if length == usize::from(LENGTH_FOLLOWS) {
-            return self.entry(offset).key == key;
+            return self.is_of_any(offset, key);
         }
         let start = position + 1 + width(header);
-        length == key.len() && are_equal(&block[start..start + length], key)
+        let stored = KeyRef::new(&block[start..start + length], self.symbols.as_deref());
+        stored.with(|own| own.len() == key.len() && are_equal(own, key))
+    }
+
+    /// Like [`Arena::is_of`], for any layout.
+    #[inline(never)]
+    fn is_of_any(&self, offset: u16, key: &[u8]) -> bool {
+        self.key(offset).with(|own| own == key)
     }
 
     /// Prefetches the address of the block that has an offset. Any offset is allowed.
@@ -351,53 +475,98 @@ impl Arena {
         true
     }
 
-    /// Appends a table entry. `None` if that would need more blocks than a page may have.
-    pub(super) fn push(&mut self, pool: &Pool, entry: TableEntry<'_>) -> Option<u16> {
-        if (1..=KEY_INLINE_BYTES_MAX).contains(&entry.key.len()) {
-            return self.append(pool, &StoredKey::Inline(entry.key), entry.state(), entry.member);
+    /// Appends a table entry with the narrowest count. `key` is its plain key. `None` if the arena is full.
+    #[inline]
+    pub(super) fn push(&mut self, pool: &Pool, entry: TableEntry<'_>, key: &[u8]) -> Option<u16> {
+        self.store(pool, Head::new(entry.state(), entry.member), entry.key, key)
+    }
+
+    /// Appends a table entry. `key` is what `source` stands for. `None` if the arena is full; then nothing has changed.
+    #[inline(always)]
+    fn store(&mut self, pool: &Pool, head: Head, source: KeyRef<'_>, key: &[u8]) -> Option<u16> {
+        let mut plain = self.plain.with_entry(head.plain_bytes(key.len()))?;
+        if !fits_inline(key.len()) {
+            plain.long_key_bytes += key.len() as u32;
         }
-        let number = self.long_keys.as_ref().map_or(0, |keys| keys.len());
-        let number = u16::try_from(number).expect("a page has fewer entries than offsets");
-        let offset = self.append(pool, &StoredKey::OutOfLine(number), entry.state(), entry.member)?;
-        self.long_keys.get_or_insert_default().push(pool, entry.key);
+        let (mut short, mut long);
+        let stored = match self.symbols.as_deref() {
+            None => key,
+            Some(symbols) => match source.codes_of(symbols) {
+                Some(codes) => codes,
+                None if key.len() < COPY_BYTES * 2 => {
+                    short = [0; COPY_BYTES * 2];
+                    symbols.encode(key, &mut short)
+                }
+                None => {
+                    long = KEY_BUFFER;
+                    symbols.encode(key, &mut long)
+                }
+            },
+        };
+        let offset = if fits_inline(stored.len()) && (fits_inline(key.len()) || self.has_room_for_long_keys()) {
+            self.append(pool, &StoredKey::Inline(stored), head)?
+        } else if stored.len() < key.len() {
+            self.append_out_of_line(pool, head, stored, 0)?
+        } else {
+            self.append_out_of_line(pool, head, key, PLAIN_KEY)?
+        };
+        self.plain = plain;
         Some(offset)
     }
 
-    /// Appends the table entry at an offset again, with another state, and leaves a gap where it was. `None` if
-    /// that would need more blocks than a page may have; then nothing has changed.
+    /// Whether the codes of a key that is too long to be inline may be. They use only what compression has saved, or the blocks
+    /// would run out before the page is full.
+    fn has_room_for_long_keys(&self) -> bool {
+        self.blocks.len() < usize::from(self.plain.blocks).max(INLINE_CREDIT_BLOCKS)
+    }
+
+    fn append_out_of_line(&mut self, pool: &Pool, head: Head, stored: &[u8], flag: u16) -> Option<u16> {
+        let number = self.long_keys.as_ref().map_or(0, |keys| keys.len()) as u16;
+        let offset = self.append(pool, &StoredKey::OutOfLine(number | flag), head)?;
+        self.long_keys.get_or_insert_default().push(pool, stored);
+        Some(offset)
+    }
+
+    /// Appends the table entry at an offset again, with another state, and leaves a gap where it was. `None` if the arena is
+    /// full; then nothing has changed.
     pub(super) fn rewrite(&mut self, pool: &Pool, offset: u16, state: KeyState) -> Option<u16> {
+        let (old, key_bytes) = (self.head(offset), self.key(offset).plain_len());
+        let head = Head::new(state, old.flags & MEMBER != 0);
+        let plain = self.plain.with_entry(head.plain_bytes(key_bytes))?;
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
-        let member = block[position] & MEMBER != 0;
         let mut copy = [0; KEY_INLINE_BYTES_MAX];
         let copy = &mut copy[..layout.key_bytes];
         copy.copy_from_slice(&block[layout.key..layout.end()]);
-        let stored = if layout.out_of_line { StoredKey::OutOfLine(number(copy)) } else { StoredKey::Inline(copy) };
-        let new = self.append(pool, &stored, state, member)?;
-        let bytes = layout.end() - position;
-        self.leave_gap(offset, bytes);
+        let new = if layout.out_of_line {
+            self.append(pool, &StoredKey::OutOfLine(number(copy)), head)?
+        } else if fits_inline(key_bytes) || self.has_room_for_long_keys() {
+            self.append(pool, &StoredKey::Inline(copy), head)?
+        } else {
+            self.append_out_of_line(pool, head, copy, 0)?
+        };
+        self.plain = PlainLayout { gaps: plain.gaps + old.plain_bytes(key_bytes) as u32, ..plain };
+        self.leave_gap(offset);
         Some(new)
     }
 
-    /// Removes the table entry at an offset, and leaves a gap.
-    pub(super) fn remove(&mut self, offset: u16) {
-        let (block, position) = self.at(offset);
-        let layout = EntryLayout::at(block, position);
-        if layout.out_of_line {
-            self.gaps += self.long_key(&block[layout.key..layout.end()]).len() as u32;
-        }
-        self.leave_gap(offset, layout.end() - position);
+    /// Removes the table entry at an offset, and leaves a gap. Its plain key has `key_bytes`.
+    pub(super) fn remove(&mut self, offset: u16, key_bytes: usize) {
+        let out_of_line_bytes = if fits_inline(key_bytes) { 0 } else { key_bytes };
+        self.plain.gaps += (self.head(offset).plain_bytes(key_bytes) + out_of_line_bytes) as u32;
+        self.leave_gap(offset);
     }
 
-    fn leave_gap(&mut self, offset: u16, bytes: usize) {
+    fn leave_gap(&mut self, offset: u16) {
         let (block, position) = self.at_mut(offset);
+        let bytes = EntryLayout::at(block, position).end() - position;
         block[position..position + 2].copy_from_slice(&[0, bytes as u8]);
-        self.gaps += bytes as u32;
     }
 
-    fn append(&mut self, pool: &Pool, key: &StoredKey<'_>, state: KeyState, member: bool) -> Option<u16> {
+    #[inline]
+    fn append(&mut self, pool: &Pool, key: &StoredKey<'_>, Head { flags, state }: Head) -> Option<u16> {
         let KeyState { count, deadline } = state;
-        let mut head = [width_bits(count) | if member { MEMBER } else { 0 }, 0];
+        let mut head = [flags, 0];
         let number;
         let (head_bytes, key) = match *key {
             StoredKey::Inline(key) if key.len() < usize::from(LENGTH_FOLLOWS) && deadline.is_none() => {
@@ -434,16 +603,20 @@ impl Arena {
         Some((number << POSITION_BITS | position) as u16)
     }
 
-    /// Copies a table entry from another arena, byte for byte. `None` if that would need more blocks than a page may
-    /// have.
+    /// Copies a table entry from another arena, with the width of its count. `key` is its plain key. `None` if the arena is
+    /// full.
     #[inline]
-    pub(super) fn copy(&mut self, pool: &Pool, from: &Arena, offset: u16) -> Option<u16> {
+    pub(super) fn copy(&mut self, pool: &Pool, from: &Arena, offset: u16, key: &[u8]) -> Option<u16> {
         let (source, start) = from.at(offset);
-        let layout = EntryLayout::at(source, start);
-        let bytes = layout.end() - start;
-        if layout.out_of_line {
-            return self.push(pool, from.entry(offset));
+        let (layout, head) = (EntryLayout::at(source, start), from.head(offset));
+        let has_same_symbols = self.symbols().map(Rc::as_ptr) == from.symbols().map(Rc::as_ptr);
+        if layout.out_of_line
+            || !fits_inline(key.len())
+            || !(has_same_symbols || mutant!("codes-copied-to-new-symbols"))
+        {
+            return self.store(pool, head, from.key(offset), key);
         }
+        let (plain, bytes) = (self.plain.with_entry(head.plain_bytes(key.len()))?, layout.end() - start);
         if self.blocks.is_empty() || usize::from(self.fill) + bytes > BLOCK_BYTES {
             self.begin_block(pool)?;
         }
@@ -456,7 +629,7 @@ impl Arena {
             (Some(to), Some(from)) if bytes <= COPY_BYTES => *to = *from,
             _ => block[position..position + bytes].copy_from_slice(&source[start..start + bytes]),
         }
-        self.fill += bytes as u16;
+        (self.fill, self.plain) = (self.fill + bytes as u16, plain);
         Some((number << POSITION_BITS | position) as u16)
     }
 
@@ -502,6 +675,16 @@ impl Arena {
         let long_keys = self.long_keys.as_ref().map_or(0, |keys| keys.len());
         assert!(out_of_line_keys.count() <= long_keys, "a key out of line belongs to one entry");
         assert!(self.blocks.len() <= PAGE_BLOCKS_MAX, "offsets reach every block");
+        let plain = self.offsets().try_fold(PlainLayout::default(), |plain, offset| {
+            plain.with_entry(self.head(offset).plain_bytes(self.key(offset).plain_len()))
+        });
+        let plain_blocks = usize::from(self.plain.blocks);
+        assert!(plain.is_some_and(|plain| plain.blocks <= self.plain.blocks), "the plain layout has every entry");
+        assert!(plain_blocks <= PAGE_BLOCKS_MAX, "the entries fit into a page without compression");
+        assert!(
+            self.symbols.is_some() || plain_blocks == self.blocks.len(),
+            "without symbols the layout is the plain one"
+        );
     }
 }
 
@@ -551,138 +734,5 @@ impl Iterator for Offsets<'_> {
             self.position = EntryLayout::at(block, self.position).end();
             return Some(offset);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::counters::arena::*;
-    use crate::types::prng::Prng;
-
-    const COUNTS: [i64; 14] = [
-        0,
-        -1,
-        i8::MAX as i64,
-        i8::MIN as i64,
-        i8::MAX as i64 + 1,
-        i8::MIN as i64 - 1,
-        i16::MAX as i64,
-        i16::MIN as i64,
-        i16::MIN as i64 - 1,
-        i32::MAX as i64,
-        i32::MIN as i64,
-        i32::MAX as i64 + 1,
-        i64::MAX,
-        i64::MIN,
-    ];
-
-    /// No deadline, the first, the last, and one with six different bytes.
-    const DEADLINES: [Option<UnixMillis>; 4] =
-        [None, Some(UnixMillis(0)), Some(UnixMillis(DEADLINE_MILLIS_MAX)), Some(UnixMillis(0x0102_0304_0506))];
-
-    fn key(len: usize) -> Vec<u8> {
-        (0..len).map(|i| (i * 7 + len) as u8).collect()
-    }
-
-    #[test]
-    fn entries_of_every_length_and_width_come_back() {
-        let pool = Pool::heap();
-        for len in (0..=KEY_INLINE_BYTES_MAX + 2).chain([1_024]) {
-            let mut arena = Arena::default();
-            let key = key(len);
-            let entry = |count, deadline| TableEntry { count, member: count % 3 == 0, key: &key, deadline };
-            let entries = COUNTS.map(|count| DEADLINES.map(|deadline| entry(count, deadline))).concat();
-            let offsets: Vec<u16> =
-                entries.iter().map(|&entry| arena.push(&pool, entry).expect("there is room")).collect();
-            assert_eq!(arena.offsets().collect::<Vec<_>>(), offsets);
-            for (&offset, &entry) in offsets.iter().zip(&entries) {
-                assert_eq!(arena.entry(offset), entry);
-                assert!(arena.is_of(offset, &key) && !arena.is_of(offset, &[&key[..], b"more"].concat()));
-                arena.set_member(offset, !entry.member);
-                assert_eq!(arena.entry(offset), TableEntry { member: !entry.member, ..entry });
-            }
-            arena.invariants();
-            arena.release(&pool);
-        }
-    }
-
-    #[test]
-    fn a_count_that_outgrows_its_width_moves_and_leaves_a_gap() {
-        let pool = Pool::heap();
-        for len in [1, 2, 16, 30, 31, KEY_INLINE_BYTES_MAX, KEY_INLINE_BYTES_MAX + 1] {
-            let mut arena = Arena::default();
-            let mut expected: Vec<(u16, i64)> = Vec::new();
-            let mut prng = Prng::new(len as u64);
-            for _ in 0..200 {
-                let entry = TableEntry { count: 0, member: false, key: &key(len), deadline: None };
-                expected.push((arena.push(&pool, entry).expect("there is room"), 0));
-            }
-            for _ in 0..300 {
-                let at = prng.below(200) as usize;
-                let count = COUNTS[prng.below(COUNTS.len() as u64) as usize];
-                let before = expected[at].0;
-                let sum = expected[at].1.checked_add(count);
-                match arena.add(before, count) {
-                    AddResult::Done { old, new, .. } => assert_eq!((old, Some(new)), (expected[at].1, sum)),
-                    AddResult::NeedsWiderCount { old, new, .. } => {
-                        assert_eq!((old, Some(new)), (expected[at].1, sum));
-                        expected[at].0 = arena.rewrite(&pool, before, new.into()).expect("there is room");
-                        assert_ne!(expected[at].0, before);
-                    }
-                    AddResult::Overflow => assert_eq!(sum, None),
-                }
-                expected[at].1 = sum.unwrap_or(expected[at].1);
-            }
-            for &(offset, count) in &expected {
-                assert_eq!(arena.entry(offset), TableEntry::new(&key(len), count.into()));
-            }
-            let mut offsets: Vec<u16> = expected.iter().map(|(offset, _)| *offset).collect();
-            offsets.sort_unstable();
-            assert_eq!(arena.offsets().collect::<Vec<_>>(), offsets);
-            assert!(arena.gaps > 0);
-            arena.invariants();
-            arena.release(&pool);
-        }
-    }
-
-    #[test]
-    fn a_copy_holds_what_the_original_does() {
-        let pool = Pool::heap();
-        let (mut arena, mut copy) = (Arena::default(), Arena::default());
-        let keys: Vec<Vec<u8>> =
-            (1..=KEY_INLINE_BYTES_MAX + 2).chain((0..600).map(|number| 1 + number % 40)).map(key).collect();
-        let entries = keys.iter().zip(COUNTS.iter().cycle());
-        for (number, (key, &count)) in entries.enumerate() {
-            let deadline = DEADLINES[number % 7 % DEADLINES.len()];
-            arena.push(&pool, TableEntry { count, member: number % 5 == 0, key, deadline }).expect("there is room");
-        }
-        // Skips the first ones, so that every copy has another offset than its original.
-        let offsets: Vec<u16> = arena.offsets().skip(3).collect();
-        let copies: Vec<u16> =
-            offsets.iter().map(|&offset| copy.copy(&pool, &arena, offset).expect("there is room")).collect();
-        assert_eq!(copy.offsets().collect::<Vec<_>>(), copies);
-        assert!(offsets.iter().zip(&copies).all(|(&offset, &twin)| arena.entry(offset) == copy.entry(twin)));
-        copy.invariants();
-        arena.release(&pool);
-        copy.release(&pool);
-    }
-
-    #[test]
-    fn a_full_arena_refuses_and_changes_nothing() {
-        let pool = Pool::heap();
-        let mut arena = Arena::default();
-        let entry = TableEntry { count: 5, member: true, key: &key(16), deadline: None };
-        let mut pushed = 0;
-        while arena.push(&pool, entry).is_some() {
-            pushed += 1;
-        }
-        assert_eq!(pushed, PAGE_BLOCKS_MAX * (BLOCK_BYTES / 18));
-        let offset = arena.offsets().last().expect("it is full");
-        assert!(matches!(arena.add(offset, 1 << 40), AddResult::NeedsWiderCount { old: 5, member: true, .. }));
-        assert_eq!(arena.rewrite(&pool, offset, (1 << 40).into()), None);
-        assert_eq!(arena.entry(offset), entry);
-        assert_eq!(arena.offsets().count(), pushed);
-        arena.release(&pool);
-        assert_eq!((arena.offsets().count(), arena.heap_bytes()), (0, 0));
     }
 }

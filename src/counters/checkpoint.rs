@@ -14,7 +14,9 @@ use std::cmp::Ordering;
 use super::recent::Recent;
 use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
-use super::{CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, PageView, RoutingHash};
+use super::{
+    CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash,
+};
 use crate::archive::{ArchivedDeadlinePagePiece, DeadlinePagePiece, NO_DEADLINE, SlicePiece};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
@@ -34,9 +36,10 @@ impl PageView<'_> {
 
     /// Calls `each` with the key and the count of every counter, in storage order.
     pub fn for_each(self, mut each: impl FnMut(&[u8], i64)) {
+        let mut buffer = KEY_BUFFER;
         for offset in self.page.offsets() {
             let entry = self.page.entry(offset);
-            each(entry.key, entry.count);
+            each(entry.key.decode(&mut buffer), entry.count);
         }
     }
 
@@ -179,7 +182,7 @@ impl CountersRestore {
 
     pub(super) fn hashed_by(setup: CountersConfig, route: RoutingHash) -> CountersRestore {
         let hashing = Hashing::of_shard(&setup, route);
-        let pages = TableRestore::new(hashing, setup.pool.clone(), setup.page_keys_max);
+        let pages = TableRestore::new(hashing, setup.pool.clone(), setup.page_keys_max, setup.compression);
         CountersRestore { setup, pages, applied: AppliedUpTo::default(), lowest: 0, slices: Vec::new() }
     }
 
@@ -432,7 +435,7 @@ mod tests {
             live.apply_batch(&[Increment { hash: KeyHash(5), key: &key(number), delta: 1 }], &mut outcomes);
         }
         let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 9, HashSecret([3, 4]), same);
-        let mut pages = TableRestore::new(hashing, Pool::default(), 3);
+        let mut pages = TableRestore::new(hashing, Pool::default(), 3, None);
         for page in live.pages() {
             let image = take(page, Index(1));
             let counters = image.counters.iter().map(|(key, count)| (&key[..], (*count).into()));

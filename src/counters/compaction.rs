@@ -105,7 +105,7 @@ impl CandidateSet {
                     let lowest = with_same_hashes(table, member, probe)
                         .reduce(|a, b| if ranks(&a.1, &b.1).is_gt() { a } else { b });
                     let (_, TableEntry { count, key, .. }) = lowest.expect("every member is flagged");
-                    pairs.push(count, key);
+                    key.with(|key| pairs.push(count, key));
                 });
                 self.compaction = if until < self.members.len() {
                     Some(Compaction::Gathering { at: until, pairs })
@@ -129,6 +129,7 @@ impl CandidateSet {
     /// is nothing to drop.
     fn raise_to(&mut self, pairs: &Pairs) -> Option<Compaction> {
         let (count, key) = pairs.select(self.target).filter(|_| self.target < pairs.len())?;
+        let key = key.into();
         if !mutant!("flags-cleared-first") {
             self.raise(count, key);
         } else if !self.admission.is_above(count, key) {
@@ -189,5 +190,5 @@ pub(super) fn with_same_hashes(
 
 /// The order of answers: highest count first, equal counts by ascending key.
 fn ranks(a: &TableEntry<'_>, b: &TableEntry<'_>) -> Ordering {
-    b.count.cmp(&a.count).then_with(|| a.key.cmp(b.key))
+    b.count.cmp(&a.count).then_with(|| a.key.cmp(&b.key))
 }

@@ -21,6 +21,8 @@ pub(super) struct LongKeys {
     fill: usize,
     /// Size of all slabs.
     slab_bytes: usize,
+    /// Size of all keys.
+    key_bytes: usize,
     /// Deleted keys keep their span until the page is repacked.
     spans: Vec<Span>,
 }
@@ -38,6 +40,7 @@ impl LongKeys {
         self.slabs[slab][self.fill..self.fill + key.len()].copy_from_slice(key);
         self.spans.push(Span { slab: slab as u16, start: self.fill as u16, bytes: key.len() as u16 });
         self.fill += key.len();
+        self.key_bytes += key.len();
     }
 
     pub(super) fn key(&self, number: u16) -> &[u8] {
@@ -50,9 +53,9 @@ impl LongKeys {
         self.spans.len()
     }
 
-    /// Size of all slabs.
-    pub(super) fn slab_bytes(&self) -> usize {
-        self.slab_bytes
+    /// Size of all keys, including deleted ones.
+    pub(super) fn key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     /// Bytes allocated.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `pool` | the memory pool: blocks of one size |
 //! | `arena` | the byte layout of a counter |
+//! | `compression` | compresses the keys of large tables |
 //! | `page` | a page: a few thousand counters, an index over an arena |
 //! | `index_memory` | the allocator that puts the pages' indexes into the pool |
 //! | `hashing` | which bits of which hash decide what |
@@ -38,7 +39,7 @@
 //! keys is used for new ones of any length and any shard of the store. For 16-byte keys, a counter takes this many bytes:
 //!
 //! ```text
-//!   18     header, count, key
+//!   18     header, count, key; compression leaves 7 for a key like `key:000000000042`
 //!   0.5    unused ends of blocks, the last block of each page, the page's list of blocks
 //!   5      index: 3 bytes per bucket, at a load of 0.44 to 0.88
 //!   0.1    page header, directory, candidate set
@@ -48,6 +49,7 @@
 mod arena;
 pub mod checkpoint;
 mod compaction;
+mod compression;
 mod deadlines;
 mod divide;
 mod hashing;
@@ -89,6 +91,7 @@ use scan::Scan;
 use table::{CountChange, Cursor, EntryRef, Lookups, Table};
 use top::CandidateSet;
 
+pub use compression::{Compression, KEY_BUFFER, KeyBuffer, KeyRef, Symbols};
 pub use deadlines::DueSearch;
 pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{BlockBytes, Pool, REGION_BYTES_MIN};
@@ -163,7 +166,7 @@ pub struct Counter<'a> {
     /// The hash of the key.
     pub hash: KeyHash,
     /// The key.
-    pub key: &'a [u8],
+    pub key: KeyRef<'a>,
     /// Its count.
     pub count: i64,
     /// When it expires; `None` if it never does.
@@ -176,7 +179,7 @@ impl Counter<'_> {
     #[must_use]
     pub fn digest(self) -> u64 {
         // The count is mixed separately: as a seed of the hash it would cancel against the bytes of short keys.
-        let digest = mix(xxh3_64(self.key) ^ mix(self.count as u64));
+        let digest = mix(self.key.with(xxh3_64) ^ mix(self.count as u64));
         self.deadline.map_or(digest, |deadline| mix(digest ^ mix(!deadline.0)))
     }
 }
@@ -194,7 +197,7 @@ impl<'a> PageView<'a> {
         let PageView { table, page } = self;
         page.offsets().map(move |offset| {
             let TableEntry { key, count, deadline, .. } = page.entry(offset);
-            Counter { hash: table.hashing().hash(key), key, count, deadline }
+            Counter { hash: key.with(|key| table.hashing().hash(key)), key, count, deadline }
         })
     }
 
@@ -251,6 +254,8 @@ pub struct CountersConfig {
     pub page_keys_max: usize,
     /// Members of the open slice of the sketch of recent rises, at most. Fewer make windows of time less exact.
     pub sketch_members_max: usize,
+    /// How keys are compressed; `None` if they are not. It changes no answer.
+    pub compression: Option<Compression>,
 }
 
 impl CountersConfig {
@@ -279,6 +284,7 @@ impl CountersConfig {
             top_slice_members: TOP_SLICE_MEMBERS,
             page_keys_max: PAGE_KEYS_MAX,
             sketch_members_max: candidates,
+            compression: Some(Compression::DEFAULT),
         }
     }
 }
@@ -312,7 +318,7 @@ impl Counters {
     fn hashed_by(setup: CountersConfig, route: RoutingHash) -> Counters {
         let hashing = Hashing::of_shard(&setup, route);
         Counters {
-            table: Table::new(hashing, setup.pool, setup.page_keys_max),
+            table: Table::new(hashing, setup.pool, setup.page_keys_max, setup.compression),
             candidates: CandidateSet::new(setup.candidates, setup.top_slice_members),
             scans: Vec::new(),
             recent: Recent::new(setup.sketch_members_max),
@@ -599,6 +605,12 @@ impl Counters {
     pub fn memory_bytes(&self) -> u64 {
         (self.table.memory_bytes() + self.candidates.memory_bytes() + self.recent.memory_bytes() + self.scans_bytes())
             as u64
+    }
+
+    /// How many more bytes the counters would use without compression. Takes constant time.
+    #[must_use]
+    pub fn saved_bytes(&self) -> u64 {
+        self.table.saved_bytes() as u64
     }
 
     /// The page at a cursor. Going from [`PageCursor::START`] along [`PageView::next`] visits pages in hash order and

@@ -10,9 +10,12 @@
 
 mod checkpoint;
 
+use std::rc::Rc;
+
 use hashbrown::HashTable;
 
 use super::arena::{AddResult, Arena, Offsets, TableEntry};
+use super::compression::{Compressor, KEY_BUFFER, KeyRef, Symbols};
 use super::deadlines::PageDeadlines;
 use super::hashing::{Bits, Hashing};
 use super::index_memory::IndexMemory;
@@ -30,6 +33,7 @@ pub(super) struct TableContext {
     pub(super) hashing: Hashing,
     /// The maximum number of keys in a page.
     pub(super) keys_max: usize,
+    pub(super) compressor: Compressor,
 }
 
 /// The search for a hash looks at the tags of this many buckets at once.
@@ -41,17 +45,20 @@ const COLLISIONS_MAX: usize = 64;
 /// The bits of a hash that an index of 4,096 buckets uses: the tag and the bucket.
 const INDEX_BITS: u64 = 0x7f << 57 | 0xfff;
 
+/// The subtable of a page, if any, and its prefix and depth.
+pub(super) type Place = (Option<u32>, u64, u32);
+
 /// The counters whose positions begin with the top `depth` bits of `prefix`. Lookups use the first fields.
 #[repr(C)]
 pub(super) struct Page {
     /// Where the index ends with the values of its buckets and begins with their tags. Only for prefetching.
     tags: usize,
-    index: HashTable<u16, IndexMemory>,
-    arena: Arena,
     /// The log index of the last change.
     changed: Index,
     /// The sum of the counts, so that a split of the shard need not read them.
     sum: i128,
+    index: HashTable<u16, IndexMemory>,
+    arena: Arena,
     deadlines: PageDeadlines,
     prefix: u64,
     depth: u32,
@@ -133,7 +140,7 @@ impl Page {
         for entry in self.arena.offsets().map(|offset| self.arena.entry(offset)) {
             let Some(deadline) = entry.deadline else { continue };
             if deadline <= now {
-                due.push(entry.key);
+                entry.key.with(|key| due.push(key));
             }
             if deadline > now || !mutant!("bound-without-due-keys") {
                 earliest = earliest.min(deadline);
@@ -147,6 +154,27 @@ impl Page {
         self.index.allocation_size() + self.arena.heap_bytes()
     }
 
+    /// Bytes that the table entries would take with plain keys.
+    pub(super) fn plain_bytes(&self) -> usize {
+        self.arena.plain_bytes()
+    }
+
+    /// How many more bytes the page would take with plain keys.
+    #[inline]
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.arena.saved_bytes()
+    }
+
+    /// The symbol table that the keys are encoded with.
+    pub(super) fn symbols(&self) -> Option<&Rc<Symbols>> {
+        self.arena.symbols()
+    }
+
+    /// Replaces the symbol table by a copy of it.
+    pub(super) fn replace_symbols(&mut self, copy: Rc<Symbols>) {
+        self.arena.replace_symbols(copy);
+    }
+
     /// The table entry at an offset that [`Page::find`], [`Page::insert`] or [`Page::offsets`] returned.
     #[inline]
     pub(super) fn entry(&self, offset: u16) -> TableEntry<'_> {
@@ -155,7 +183,7 @@ impl Page {
 
     /// The key of the table entry at an offset.
     #[inline]
-    pub(super) fn key(&self, offset: u16) -> &[u8] {
+    pub(super) fn key(&self, offset: u16) -> KeyRef<'_> {
         self.arena.key(offset)
     }
 
@@ -176,7 +204,7 @@ impl Page {
         let address = std::ptr::from_ref(self).addr();
         prefetch(address);
         prefetch(address + CACHE_LINE_BYTES);
-        prefetch(std::ptr::from_ref(&self.sum).addr());
+        prefetch(address + 2 * CACHE_LINE_BYTES - 1);
     }
 
     /// Prefetches where the search for a hash begins: tags, and the values of the buckets.
@@ -229,25 +257,31 @@ impl Page {
 
     /// The keys that collide with a hash even in the largest index.
     fn colliding(&self, shared: &TableContext, index_hash: u64) -> impl Iterator<Item = u16> {
-        let bits = |offset| shared.hashing.bits(self.subtable.is_some(), self.entry(offset).key).index;
+        let bits = |offset| self.key(offset).with(|key| shared.hashing.bits(self.subtable.is_some(), key).index);
         self.index.iter_hash(index_hash).copied().filter(move |&offset| (bits(offset) ^ index_hash) & INDEX_BITS == 0)
     }
 
     /// The largest number of keys that collide with each other.
     #[cfg(test)]
     pub(super) fn collisions_max(&self, shared: &TableContext) -> usize {
-        let bits = |offset| shared.hashing.bits(self.subtable.is_some(), self.entry(offset).key).index;
+        let bits = |offset| self.key(offset).with(|key| shared.hashing.bits(self.subtable.is_some(), key).index);
         self.offsets().map(|offset| self.colliding(shared, bits(offset)).count()).max().unwrap_or(0)
     }
 
     /// Adds a key that is not in the page and returns its offset. `None` if the page is full.
-    pub(super) fn insert(&mut self, shared: &TableContext, index_hash: u64, entry: TableEntry<'_>) -> Option<u16> {
+    pub(super) fn insert(
+        &mut self,
+        shared: &TableContext,
+        index_hash: u64,
+        key: &[u8],
+        state: KeyState,
+    ) -> Option<u16> {
         if self.len() >= shared.keys_max {
             return None;
         }
-        let offset = self.arena.push(&shared.pool, entry)?;
+        let offset = self.arena.push(&shared.pool, TableEntry::new(key, state), key)?;
         self.add_to_index(shared, index_hash, offset);
-        self.add_to_sums(entry.state());
+        self.add_to_sums(state);
         Some(offset)
     }
 
@@ -266,7 +300,7 @@ impl Page {
     #[inline(always)]
     fn add_to_index(&mut self, shared: &TableContext, index_hash: u64, offset: u16) {
         let (arena, in_subtable) = (&self.arena, self.subtable.is_some());
-        let hasher = |&offset: &u16| shared.hashing.bits(in_subtable, arena.entry(offset).key).index;
+        let hasher = |&offset: &u16| arena.key(offset).with(|key| shared.hashing.bits(in_subtable, key).index);
         let entry = self.index.insert_unique(index_hash, offset, hasher);
         self.tags = std::ptr::from_ref(entry.get()).addr() + (entry.bucket_index() + 1) * size_of::<u16>();
     }
@@ -307,12 +341,12 @@ impl Page {
         Some(new)
     }
 
-    /// Removes the table entry at an offset.
-    pub(super) fn remove(&mut self, index_hash: u64, offset: u16) {
+    /// Removes the table entry at an offset, which has this key.
+    pub(super) fn remove(&mut self, index_hash: u64, offset: u16, key: &[u8]) {
         let slot = self.index.find_entry(index_hash, |&slot| slot == offset);
         slot.expect("an entry is in the index").remove();
         self.remove_from_sums(self.entry(offset).state());
-        self.arena.remove(offset);
+        self.arena.remove(offset, key.len());
     }
 
     /// Whether the arena is so fragmented that it should be repacked.
@@ -322,22 +356,27 @@ impl Page {
 
     /// Repacks the table entries, without gaps and with counts as narrow as possible. All offsets change.
     pub(super) fn pack(&mut self, shared: &TableContext) {
-        let mut packed = self.empty_like(shared, self.subtable, self.prefix, self.depth, self.len());
-        for offset in self.arena.offsets() {
-            let entry = self.arena.entry(offset);
-            packed.insert_existing(shared, shared.hashing.bits(self.subtable.is_some(), entry.key), entry);
-        }
-        self.replace(shared, packed);
+        self.repack(shared, self.place(), shared.compressor.choose_for(self));
     }
 
     /// Makes the page the first page of a subtable: from now on its positions are secret hashes. All offsets change.
     pub(super) fn begin_subtable(&mut self, shared: &TableContext, subtable: u32) {
-        let mut first = self.empty_like(shared, Some(subtable), 0, 0, self.len());
-        for offset in self.arena.offsets() {
-            let entry = self.arena.entry(offset);
-            first.insert_existing(shared, shared.hashing.bits(true, entry.key), entry);
-        }
-        self.replace(shared, first);
+        self.repack(shared, (Some(subtable), 0, 0), shared.compressor.choose_for(self));
+    }
+
+    fn place(&self) -> Place {
+        (self.subtable, self.prefix, self.depth)
+    }
+
+    fn repack(&mut self, shared: &TableContext, place: Place, symbols: Option<Rc<Symbols>>) {
+        let [packed] = self.rebuild(shared, [place], self.len(), symbols, |[page], offset, key| {
+            let entry = self.entry(offset);
+            let pushed = page.arena.push(&shared.pool, entry, key)?;
+            page.add_to_index(shared, shared.hashing.bits(page.subtable.is_some(), key).index, pushed);
+            page.add_to_sums(entry.state());
+            Some(())
+        });
+        self.replace(shared, packed);
     }
 
     /// Splits the page by the next bit of the positions. The lower half stays, the upper half is returned. Both keep
@@ -363,31 +402,54 @@ impl Page {
     ) -> Page {
         // Room for about half of the keys on each side.
         let keys = self.len() / 2 + self.len() / 32;
-        let mut lower = self.empty_like(shared, self.subtable, self.prefix, depth, keys);
-        let mut upper = self.empty_like(shared, self.subtable, upper_prefix, depth, keys);
-        for offset in self.arena.offsets() {
-            let entry = self.arena.entry(offset);
-            let bits = shared.hashing.bits(self.subtable.is_some(), entry.key);
-            let half = if is_upper(bits, entry.key) { &mut upper } else { &mut lower };
-            let copied = half.arena.copy(&shared.pool, &self.arena, offset);
-            half.add_to_index(shared, bits.index, copied.expect("some of the entries of a page fit into a page"));
-            half.add_to_sums(entry.state());
-        }
+        let places = [self.prefix, upper_prefix].map(|prefix| (self.subtable, prefix, depth));
+        let symbols = shared.compressor.choose_for(self);
+        let [lower, upper] = self.rebuild(shared, places, keys, symbols, |halves, offset, key| {
+            let bits = shared.hashing.bits(self.subtable.is_some(), key);
+            let half = &mut halves[usize::from(is_upper(bits, key))];
+            let copied = half.arena.copy(&shared.pool, &self.arena, offset, key)?;
+            half.add_to_index(shared, bits.index, copied);
+            half.add_to_sums(self.entry(offset).state());
+            Some(())
+        });
         self.replace(shared, lower);
         upper
     }
 
-    /// An empty page with index capacity for `keys` keys and the same log index of the last change.
-    fn empty_like(&self, shared: &TableContext, subtable: Option<u32>, prefix: u64, depth: u32, keys: usize) -> Page {
-        let index = HashTable::with_capacity_in(keys, IndexMemory::of(&shared.pool));
-        Page { index, changed: self.changed, ..Page::empty(&shared.pool, subtable, prefix, depth) }
+    /// Builds the pages that replace this one, each with index capacity for `keys` keys. `add` adds the table entry at an
+    /// offset, with its plain key, to one of them. It returns `None` if that page is full.
+    ///
+    /// Codes may be longer than keys. If they do not fit, the pages become plain. Then there is always room: blocks are filled in
+    /// order ("next fit"), and leaving out or shortening table entries never makes that need more blocks.
+    fn rebuild<const N: usize>(
+        &self,
+        shared: &TableContext,
+        places: [Place; N],
+        keys: usize,
+        symbols: Option<Rc<Symbols>>,
+        add: impl Fn(&mut [Page; N], u16, &[u8]) -> Option<()>,
+    ) -> [Page; N] {
+        let mut buffer = KEY_BUFFER;
+        for symbols in [symbols, None] {
+            let mut pages = places.map(|place| Page::with_capacity(shared, place, self.changed, keys, symbols.clone()));
+            if self.offsets().all(|offset| add(&mut pages, offset, self.key(offset).decode(&mut buffer)).is_some()) {
+                return pages;
+            }
+            pages.iter_mut().for_each(|page| page.release(&shared.pool));
+        }
+        unreachable!("some of the entries of a page fit into a plain page")
     }
 
-    /// Adds a table entry of the page that this one replaces or was split from. There is always room: blocks are filled
-    /// in order ("next fit"), and leaving out or shortening table entries never makes that need more blocks.
-    fn insert_existing(&mut self, shared: &TableContext, bits: Bits, entry: TableEntry<'_>) {
-        let offset = self.insert(shared, bits.index, entry);
-        offset.expect("some of the entries of a page fit into a page");
+    /// An empty page with index capacity for `keys` keys.
+    fn with_capacity(
+        shared: &TableContext,
+        (subtable, prefix, depth): Place,
+        changed: Index,
+        keys: usize,
+        symbols: Option<Rc<Symbols>>,
+    ) -> Page {
+        let index = HashTable::with_capacity_in(keys, IndexMemory::of(&shared.pool));
+        Page { index, arena: Arena::new(symbols), changed, ..Page::empty(&shared.pool, subtable, prefix, depth) }
     }
 
     fn replace(&mut self, shared: &TableContext, page: Page) {
@@ -400,8 +462,10 @@ impl Page {
         self.arena.invariants();
         assert_eq!(self.index.len(), self.offsets().count(), "every entry is in the index once");
         let (mut sum, mut deadlines) = (0, PageDeadlines::NONE);
+        let mut buffer = KEY_BUFFER;
         for offset in self.offsets() {
             let TableEntry { key, count, deadline, .. } = self.entry(offset);
+            let key = key.decode(&mut buffer);
             sum += i128::from(count);
             deadlines.add(deadline);
             let bits = shared.hashing.bits(self.subtable.is_some(), key);

@@ -9,7 +9,7 @@ use std::iter;
 use std::ops::RangeInclusive;
 
 use super::table::Cursor;
-use super::{Counter, Counters, PageCursor, PageView};
+use super::{Counter, Counters, KeyRef, PageCursor, PageView};
 use crate::types::ids::KeyHash;
 
 /// Pages that one range spans, at most. A subtable counts as one. Deletes can leave any number of empty pages.
@@ -22,11 +22,11 @@ pub struct RangeRead<'a> {
     pub counters: Vec<Counter<'a>>,
     /// Where the next read begins; `None` at the end of the shard. The key is empty unless the read ended between two keys
     /// with the same hash.
-    pub next: Option<(KeyHash, &'a [u8])>,
+    pub next: Option<(KeyHash, KeyRef<'a>)>,
 }
 
 impl<'a> Counter<'a> {
-    fn sort_key(&self) -> (KeyHash, &'a [u8]) {
+    fn sort_key(&self) -> (KeyHash, KeyRef<'a>) {
         (self.hash, self.key)
     }
 }
@@ -37,6 +37,7 @@ impl Counters {
     #[must_use]
     pub fn read_range(&self, from: (KeyHash, &[u8]), keys_max: usize, key_bytes_max: usize) -> RangeRead<'_> {
         let keys_max = keys_max.max(1);
+        let (from, no_key) = ((from.0, KeyRef::from(from.1)), KeyRef::from(&[][..]));
         let last = self.range_end(from.0, keys_max);
         let mut counters = Vec::new();
         for counter in self.counters_in(from.0..=last).filter(|counter| counter.sort_key() >= from) {
@@ -50,14 +51,14 @@ impl Counters {
         counters.sort_unstable_by_key(Counter::sort_key);
         let mut key_bytes = 0;
         let fits = |counter: &&Counter<'_>| {
-            key_bytes += counter.key.len();
+            key_bytes += counter.key.plain_len();
             key_bytes <= key_bytes_max
         };
         let count = counters.iter().take(keys_max).take_while(fits).count().max(1);
         let next = match counters.get(count) {
             Some(next) if next.hash == counters[count - 1].hash => Some(next.sort_key()),
-            Some(next) => Some((next.hash, &[][..])),
-            None => (last < self.table.hashing().last()).then(|| (KeyHash(last.0 + 1), &[][..])),
+            Some(next) => Some((next.hash, no_key)),
+            None => (last < self.table.hashing().last()).then(|| (KeyHash(last.0 + 1), no_key)),
         };
         counters.truncate(count);
         RangeRead { counters, next }
@@ -125,7 +126,9 @@ mod tests {
     fn replica((first, last): (u64, u64), page_keys_max: usize, keys: &[Vec<u8>]) -> Counters {
         let config = CountersConfig::new(KeyHash(first)..=KeyHash(last), 0, 4);
         let secret = HashSecret([page_keys_max as u64, 1]);
-        let mut counters = Counters::with_hash(CountersConfig { page_keys_max, secret, ..config }, first_bytes);
+        let compression = crate::counters::tests::compression_of(page_keys_max as u64);
+        let mut counters =
+            Counters::with_hash(CountersConfig { page_keys_max, secret, compression, ..config }, first_bytes);
         update(&mut counters, Update::Add, keys);
         counters
     }
@@ -150,10 +153,11 @@ mod tests {
             let replicas = [4, 16, 7].map(|page_keys_max| replica(range, page_keys_max, &keys));
             keys.sort();
             for (keys_max, key_bytes_max) in [(1, 1_000), (10, 1_000), (50, 30), (50, 0), (1_000, usize::MAX)] {
-                let (mut from, mut found) = (Some((KeyHash(range.0), &[][..])), Vec::new());
+                let (mut from, mut found) = (Some((KeyHash(range.0), KeyRef::from(&[][..]))), Vec::new());
                 for replica in replicas.iter().cycle() {
                     let Some(start) = from else { break };
-                    let RangeRead { counters, next } = replica.read_range(start, keys_max, key_bytes_max);
+                    let RangeRead { counters, next } =
+                        replica.read_range((start.0, &start.1.to_vec()), keys_max, key_bytes_max);
                     assert!(counters.len() <= keys_max.min(key_bytes_max / 12).max(1));
                     assert!(next.is_none_or(|next| next > start), "each read makes progress");
                     found.extend(counters.iter().map(|counter| counter.key.to_vec()));

@@ -331,9 +331,9 @@ impl Recent {
         let total = table.totals().sum - sum_before;
         let (mut risen, floor) = merge.finish(table, self.lowest);
         risen.retain(|one| one.entry_ref.is_some() && one.rise_max > floor);
-        let key = |one: &Risen| one.entry_ref.map_or(&[][..], |entry_ref| table.entry(entry_ref).key);
+        let key = |one: &Risen| one.entry_ref.map_or([][..].into(), |entry_ref| table.key(entry_ref));
         let shown = |one: &Risen| i64::try_from(one.rise).unwrap_or(i64::MAX);
-        let order = |a: &Risen, b: &Risen| shown(b).cmp(&shown(a)).then_with(|| key(a).cmp(key(b)));
+        let order = |a: &Risen, b: &Risen| shown(b).cmp(&shown(a)).then_with(|| key(a).cmp(&key(b)));
         // Keys that may not have risen at all are not listed.
         let listed = risen.iter().filter(|one| one.rise > 0).count().min(k);
         let mut unlisted_max = floor;
@@ -344,7 +344,7 @@ impl Recent {
         risen.sort_unstable_by(order);
         let mut top = RecentTop { unlisted_max, since, total, ..RecentTop::default() };
         for one in &risen {
-            top.keys.push(key(one));
+            key(one).with(|key| top.keys.push(key));
             top.rises.push(shown(one));
             top.errors.push(one.rise_max.saturating_sub(shown(one).unsigned_abs()));
         }

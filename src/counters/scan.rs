@@ -19,6 +19,7 @@
 
 use std::collections::BTreeMap;
 
+use super::compression::KEY_BUFFER;
 use super::table::{Cursor, Table};
 use crate::mutant::mutant;
 use crate::types::limits::{KEY_BYTES_MAX, SCAN_CHANGES_BYTES_MAX};
@@ -119,13 +120,15 @@ impl Scan {
             return ScanProgress::Lost;
         }
         let page = table.page_at(cursor);
+        let mut buffer = KEY_BUFFER;
         for entry in page.offsets().map(|offset| page.entry(offset)) {
+            let key = entry.key.decode(&mut buffer);
             let state = match self.before.is_empty() {
                 true => Some(entry.state()),
-                false => self.take_old_state(entry.key).unwrap_or(Some(entry.state())),
+                false => self.take_old_state(key).unwrap_or(Some(entry.state())),
             };
             if let Some(state) = state {
-                each(entry.key, state);
+                each(key, state);
             }
         }
         self.cursor = table.end_of(page);
@@ -193,6 +196,7 @@ mod tests {
             let setup = CountersConfig {
                 secret: HashSecret([seed, 7]),
                 page_keys_max: 8,
+                compression: crate::counters::tests::compression_of(seed),
                 ..CountersConfig::new(all_hashes, 0, 4)
             };
             let mut counters = Counters::with_hash(setup, route);

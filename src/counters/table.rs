@@ -42,6 +42,7 @@ mod tests;
 use std::ops::Range;
 
 use super::arena::{AddResult, TableEntry};
+use super::compression::{Compression, Compressor, KeyRef};
 use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
 use super::page::{Page, TableContext, end};
@@ -223,6 +224,8 @@ pub(super) struct Table {
     keys_max: u64,
     /// Total of [`Page::heap_bytes`] over all pages, and of the subtables' directories.
     page_bytes: usize,
+    /// Total of [`Page::saved_bytes`] over all pages.
+    saved_bytes: usize,
     /// Counts how often keys have changed their page, or pages were packed.
     layout_version: u64,
     /// The log index of the entry that is being applied.
@@ -231,9 +234,9 @@ pub(super) struct Table {
 
 impl Table {
     /// An empty table. Its pages hold at most `keys_max` keys.
-    pub(super) fn new(hashing: Hashing, pool: Pool, keys_max: usize) -> Table {
+    pub(super) fn new(hashing: Hashing, pool: Pool, keys_max: usize, compression: Option<Compression>) -> Table {
         assert!((1..=usize::from(u16::MAX)).contains(&keys_max), "a page holds at least one key");
-        let shared = TableContext { pool, hashing, keys_max };
+        let shared = TableContext { pool, hashing, keys_max, compressor: Compressor::new(compression) };
         let first = Page::empty(&shared.pool, None, 0, 0);
         Table {
             shared,
@@ -244,6 +247,7 @@ impl Table {
             deadlines: TableDeadlines::default(),
             keys_max: 0,
             page_bytes: 0,
+            saved_bytes: 0,
             layout_version: 0,
             applying: Index(0),
         }
@@ -281,6 +285,12 @@ impl Table {
             + self.pages.capacity() * size_of::<Page>()
             + self.directory.heap_bytes()
             + self.subtables.capacity() * size_of::<Subtable>()
+            + self.shared.compressor.heap_bytes()
+    }
+
+    /// How many more bytes the table would use without compression.
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.saved_bytes.saturating_sub(self.shared.compressor.heap_bytes())
     }
 
     /// Reads a table entry.
@@ -291,14 +301,13 @@ impl Table {
 
     /// Reads only the key of a table entry.
     #[inline]
-    pub(super) fn key(&self, entry_ref: EntryRef) -> &[u8] {
+    pub(super) fn key(&self, entry_ref: EntryRef) -> KeyRef<'_> {
         self.pages[entry_ref.page as usize].key(entry_ref.offset)
     }
 
     /// The hashes that identify a key in the candidate set.
     pub(super) fn member(&self, entry_ref: EntryRef) -> MemberHashes {
-        let key = self.entry(entry_ref).key;
-        self.member_hashes(self.shared.hashing.hash(key), key)
+        self.key(entry_ref).with(|key| self.member_hashes(self.shared.hashing.hash(key), key))
     }
 
     /// Like [`Table::member`], for a key whose routing hash is known.
@@ -428,13 +437,14 @@ impl Table {
     }
 
     /// Whether a key has the routing hash of a member.
-    pub(super) fn has_hash(&self, key: &[u8], member: MemberHashes) -> bool {
-        self.shared.hashing.hash(key) == member.hash
+    pub(super) fn has_hash(&self, key: KeyRef<'_>, member: MemberHashes) -> bool {
+        key.with(|key| self.shared.hashing.hash(key) == member.hash)
     }
 
     /// Whether a key has both hashes of a member.
-    pub(super) fn has_hashes(&self, key: &[u8], member: MemberHashes) -> bool {
-        self.has_hash(key, member) && self.shared.hashing.secret_hash(key) == member.second
+    pub(super) fn has_hashes(&self, key: KeyRef<'_>, member: MemberHashes) -> bool {
+        let hashing = &self.shared.hashing;
+        key.with(|key| hashing.hash(key) == member.hash && hashing.secret_hash(key) == member.second)
     }
 
     /// The members of the candidate set that have both hashes of `member`.
@@ -453,7 +463,9 @@ impl Table {
 
     /// Adds a key that [`Table::find`] did not find. This makes every earlier [`EntryRef`] invalid.
     pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) -> EntryRef {
-        let entry = TableEntry::new(key, state);
+        if self.shared.compressor.count_new_key() {
+            self.review_symbols();
+        }
         loop {
             let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
             let page = &self.pages[number as usize];
@@ -461,7 +473,7 @@ impl Table {
                 self.split_or_convert(number);
                 continue;
             }
-            if let Some(offset) = self.change_page(number, |page, shared| page.insert(shared, index_hash, entry)) {
+            if let Some(offset) = self.change_page(number, |page, shared| page.insert(shared, index_hash, key, state)) {
                 self.pages[number as usize].set_changed(self.applying);
                 self.totals.keys += 1;
                 self.totals.sum += i128::from(state.count);
@@ -472,13 +484,19 @@ impl Table {
         }
     }
 
+    /// Lets the compressor replace its newest symbol table. No page changes.
+    fn review_symbols(&mut self) {
+        self.shared.compressor.review(&self.pages, self.totals.keys, self.page_bytes + self.saved_bytes);
+    }
+
     /// Changes a page, and keeps the table's sums of bytes and deadlines up to date.
     #[inline(always)]
     fn change_page<T>(&mut self, number: u32, change: impl FnOnce(&mut Page, &TableContext) -> T) -> T {
         let page = &mut self.pages[number as usize];
-        let (bytes, deadlines) = (page.heap_bytes(), page.deadlines());
+        let (bytes, saved_bytes, deadlines) = (page.heap_bytes(), page.saved_bytes(), page.deadlines());
         let result = change(page, &self.shared);
         self.page_bytes = self.page_bytes + page.heap_bytes() - bytes;
+        self.saved_bytes = self.saved_bytes + page.saved_bytes() - saved_bytes;
         self.deadlines.replace(deadlines, page.deadlines());
         result
     }
@@ -488,6 +506,7 @@ impl Table {
         let number = self.pages.len() as u32;
         assert!(number < SUBTABLE, "2^31 page headers would be 352 GiB");
         self.page_bytes += page.heap_bytes();
+        self.saved_bytes += page.saved_bytes();
         self.deadlines.replace(PageDeadlines::NONE, page.deadlines());
         self.pages.push(page);
         number
@@ -523,7 +542,8 @@ impl Table {
         self.pages[entry_ref.page as usize].set_changed(self.applying);
         let mut is_stored = false;
         while !is_stored {
-            let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(self.entry(entry_ref).key));
+            let second = || self.key(entry_ref).with(|key| self.shared.hashing.secret_hash(key));
+            let (number, index_hash) = self.locate(hash, second);
             debug_assert_eq!(number, entry_ref.page, "the place is that of the key");
             let offset = self.change_page(number, |page, shared| page.set(shared, index_hash, entry_ref.offset, state));
             is_stored = offset.is_some();
@@ -543,7 +563,7 @@ impl Table {
         debug_assert_eq!(number, entry_ref.page, "the place is that of the key");
         self.totals.keys -= 1;
         self.totals.sum -= i128::from(self.entry(entry_ref).count);
-        self.change_page(number, |page, _| page.remove(index_hash, entry_ref.offset));
+        self.change_page(number, |page, _| page.remove(index_hash, entry_ref.offset, key));
         let page = &mut self.pages[number as usize];
         page.set_changed(self.applying);
         if page.is_fragmented() {
@@ -568,6 +588,7 @@ impl Table {
     fn pack(&mut self, number: u32) {
         self.layout_version += 1;
         self.change_page(number, Page::pack);
+        self.shared.compressor.free_unused();
     }
 
     /// Splits a page, or makes it a subtable if the directory is at its depth limit. An insert of one of its keys must
@@ -602,6 +623,7 @@ impl Table {
                 }
             }
         }
+        self.shared.compressor.free_unused();
     }
 
     /// The depth limit for the table's largest size so far.
@@ -678,6 +700,12 @@ impl Table {
         assert_eq!(pages, self.pages.len(), "every page is in a directory");
         assert_eq!((totals, bytes), (self.totals, self.page_bytes), "the sums are those of the pages");
         assert_eq!(deadlines, self.deadlines, "the deadlines are those of the pages");
+        assert_eq!(
+            self.saved_bytes,
+            self.pages.iter().map(Page::saved_bytes).sum::<usize>(),
+            "the savings are those of the pages"
+        );
+        self.shared.compressor.invariants(&self.pages);
     }
 }
 

@@ -85,6 +85,7 @@ use std::cmp::{Ordering, Reverse};
 use super::CountersConfig;
 use super::arena::TableEntry;
 use super::compaction::{Compaction, Pairs};
+use super::compression::{KEY_BUFFER, KeyRef};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
@@ -143,16 +144,16 @@ pub(super) struct Boundary {
 impl Boundary {
     const MINUS_INFINITY: Boundary = Boundary { count: i64::MIN, prefix: u128::MAX, key: None };
 
-    pub(super) fn new(count: i64, key: &[u8]) -> Boundary {
-        Boundary { count, prefix: prefix(key), key: Some(key.into()) }
+    pub(super) fn new(count: i64, key: KeyRef<'_>) -> Boundary {
+        key.with(|key| Boundary { count, prefix: prefix(key), key: Some(key.into()) })
     }
 
     /// Whether the boundary is above the pair.
-    pub(super) fn is_above(&self, count: i64, key: &[u8]) -> bool {
+    pub(super) fn is_above(&self, count: i64, key: KeyRef<'_>) -> bool {
         match count.cmp(&self.count) {
             Ordering::Less => true,
             Ordering::Greater => false,
-            Ordering::Equal => self.key.as_deref().is_some_and(|boundary| key > boundary),
+            Ordering::Equal => self.key.as_deref().is_some_and(|boundary| key > boundary.into()),
         }
     }
 
@@ -255,7 +256,7 @@ impl CandidateSet {
     /// A set for a restored table, whose members a rebuild still has to find. Until then A holds, because no key
     /// reaches the boundary.
     pub(super) fn for_restored_table(candidates: usize, slice_members: usize) -> CandidateSet {
-        let certification = Boundary::new(i64::MAX, &[]);
+        let certification = Boundary::new(i64::MAX, [][..].into());
         CandidateSet { certification, rebuild: Some(Cursor::START), ..CandidateSet::new(candidates, slice_members) }
     }
 
@@ -482,7 +483,7 @@ impl CandidateSet {
         }
         let mut top = Top { exhausted: k as u64 == table.len(), ..Top::default() };
         for candidate in &best[..k] {
-            top.keys.push(key(candidate));
+            key(candidate).with(|key| top.keys.push(key));
             top.counts.push(candidate.count);
         }
         self.head = best.last().map(|last| CachedHead {
@@ -551,8 +552,10 @@ impl CandidateSet {
         let Some(cursor) = self.rebuild else { return };
         // A compaction may raise the boundary during the loop, so each key is checked again before it is admitted.
         let visited = table.entries_at(cursor);
+        let mut buffer = KEY_BUFFER;
         let found: Vec<EntryRef> = visited
-            .filter(|(_, entry)| self.may_admit(entry.count, entry.key) && !entry.member)
+            .filter(|(_, entry)| entry.count >= self.admission.count && !entry.member)
+            .filter(|(_, entry)| self.may_admit(entry.count, entry.key.decode(&mut buffer)))
             .map(|(entry_ref, _)| entry_ref)
             .collect();
         for entry_ref in found {
@@ -593,7 +596,7 @@ impl CandidateSet {
     }
 
     /// Raises `admission` to a pair, unless the pair is below it. Raises `certification` too if that was lower.
-    pub(super) fn raise(&mut self, count: i64, key: &[u8]) {
+    pub(super) fn raise(&mut self, count: i64, key: KeyRef<'_>) {
         if !self.admission.is_above(count, key) {
             self.last_answer = None;
             self.admission = Boundary::new(count, key);
@@ -621,7 +624,7 @@ impl CandidateSet {
                 assert!(equal, "C: the boundaries are equal unless a rebuild runs");
             }
             (Some(_), Some(key)) => {
-                let ordered = !self.admission.is_above(self.certification.count, key);
+                let ordered = !self.admission.is_above(self.certification.count, key[..].into());
                 assert!(ordered, "C: admission is not above certification");
             }
             (Some(_), None) => panic!("C: a rebuild runs only if certification is finite"),
@@ -631,7 +634,7 @@ impl CandidateSet {
         let mut best = Vec::new();
         let last = self.last_answer.as_ref().map(|last_answer| {
             let Top { keys, counts, .. } = &last_answer.top;
-            Boundary::new(last_answer.last, keys.key(counts.len() - 1))
+            Boundary::new(last_answer.last, keys.key(counts.len() - 1).into())
         });
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
@@ -657,7 +660,7 @@ impl CandidateSet {
         }
         if let Some(CachedAnswer { top, .. }) = &self.last_answer {
             best.sort_unstable();
-            let answer = top.counts.iter().map(|&count| Reverse(count)).zip(top.keys.iter());
+            let answer = top.counts.iter().map(|&count| Reverse(count)).zip(top.keys.iter().map(KeyRef::from));
             assert!(answer.eq(best), "E: the last answer is the right one");
         }
         let mut members = self.members.clone();
@@ -735,7 +738,7 @@ fn all_of(table: &Table, member: MemberHashes) -> impl Iterator<Item = Candidate
 
 /// The order of answers: highest count first, equal counts by ascending key.
 fn highest_first(table: &Table, a: &Candidate, b: &Candidate) -> Ordering {
-    b.count.cmp(&a.count).then_with(|| table.key(a.entry_ref).cmp(table.key(b.entry_ref)))
+    b.count.cmp(&a.count).then_with(|| table.key(a.entry_ref).cmp(&table.key(b.entry_ref)))
 }
 
 #[cfg(test)]

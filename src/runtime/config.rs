@@ -77,6 +77,8 @@ pub struct Config {
     pub memory_bytes_max: Option<u64>,
     /// Whether to ask the kernel for huge pages for the counters.
     pub huge_pages: bool,
+    /// Whether keys are compressed in memory.
+    pub compress_keys: bool,
     /// When to make checkpoints, and at which rate.
     pub checkpoints: CheckpointConfig,
     /// Whether to keep the parts of the log that nothing needs any more.
@@ -268,6 +270,14 @@ struct Flags {
         require_equals = true, action = clap::ArgAction::Set
     )]
     huge_pages: bool,
+
+    /// Compress keys in memory. Turn it off to save CPU time if memory is plentiful. It changes no file, and may differ
+    /// between nodes and between starts
+    #[arg(
+        long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
+        require_equals = true, action = clap::ArgAction::Set
+    )]
+    compress_keys: bool,
 
     /// Size of a log segment file, fixed when the data directory is formatted [default: 64MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
@@ -572,6 +582,7 @@ impl From<Flags> for Config {
             shape: RequestedShape { stores: flags.stores, shards: flags.shards, segment_bytes: flags.wal_segment },
             memory_bytes_max: flags.memory_max,
             huge_pages: flags.huge_pages,
+            compress_keys: flags.compress_keys,
             checkpoints: CheckpointConfig { log_bytes: flags.checkpoint_log, bytes_per_second: flags.checkpoint_rate },
             keep_log: flags.keep_log,
             auto_rebuild: flags.auto_rebuild,

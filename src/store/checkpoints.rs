@@ -97,18 +97,19 @@ impl Checkpoints {
         let configuration = replica.group.configuration_at(at.index);
         self.scheduler.begin(replica.shard, &replica.machine, replica.range(), configuration, at, total_disk_bytes);
         // Spreads the other shards' checkpoints over the log growth until this shard is due again.
-        let bytes = |replica: &Replica| self.scheduler.estimated_bytes(replica.shard, replica.machine.memory_bytes());
+        let bytes = |replica: &Replica| self.scheduler.estimated_bytes(replica.shard, replica.machine.plain_bytes());
         self.scheduler.set_pace(replicas.iter().map(bytes).sum(), total_disk_bytes);
     }
 
-    /// Reserves disk space for a checkpoint of the largest shard, when the store has grown or lost a replica.
-    fn request_reserve(&mut self, memory_bytes: u64, replicas: &[Replica]) {
-        if memory_bytes.abs_diff(self.reserve_for_bytes) <= memory_bytes / 16 {
+    /// Reserves disk space for a checkpoint of the largest shard, when the store has grown or lost a replica. `plain_bytes` is
+    /// the memory that all replicas would use without compression.
+    fn request_reserve(&mut self, plain_bytes: u64, replicas: &[Replica]) {
+        if plain_bytes.abs_diff(self.reserve_for_bytes) <= plain_bytes / 16 {
             return;
         }
-        let largest = replicas.iter().map(|replica| replica.machine.memory_bytes()).max().unwrap_or(0);
+        let largest = replicas.iter().map(|replica| replica.machine.plain_bytes()).max().unwrap_or(0);
         self.scheduler.want_reserve(largest);
-        self.reserve_for_bytes = memory_bytes;
+        self.reserve_for_bytes = plain_bytes;
     }
 
     /// A child has begun after this split entry. Until it has a checkpoint, a start needs its parent.
@@ -173,7 +174,7 @@ impl Store {
         }
         let checkpoints = &mut self.checkpoints;
         checkpoints.transfers.give_up_idle(self.now);
-        checkpoints.request_reserve(self.memory.replica_bytes(), &self.replicas);
+        checkpoints.request_reserve(self.memory.replica_bytes() + self.memory.saved_bytes(), &self.replicas);
         checkpoints.begin(&self.wal, self.now, &self.replicas);
         let (total_disk_bytes, disk_full) = (self.wal.total_disk_bytes(), self.wal.is_disk_full());
         let shard_to_write = checkpoints.scheduler.shard_to_write(self.now, total_disk_bytes, disk_full);

@@ -10,6 +10,7 @@ use crate::cluster::ClusterMap;
 use crate::cluster::codec::DecodeError;
 use crate::cluster::state::{ChangeError, ClusterState};
 use crate::counters::{CountersConfig, HashSecret, IncrementOutcome, Pool};
+use crate::mutant::mutant;
 use crate::raft::Entry;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
@@ -162,6 +163,16 @@ impl StateMachine {
     /// Memory in use, in bytes. That of the meta shard is not counted.
     pub(super) fn memory_bytes(&self) -> u64 {
         self.counting().map_or(0, CountingShard::memory_bytes)
+    }
+
+    /// How many more bytes the state would use without compression.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        self.counting().map_or(0, |shard| shard.tables.saved_bytes())
+    }
+
+    /// The memory that the state would use without compression. Checkpoints have plain keys, so their size goes by this.
+    pub(super) fn plain_bytes(&self) -> u64 {
+        self.memory_bytes() + if mutant!("reserve-by-compressed-size") { 0 } else { self.saved_bytes() }
     }
 
     /// Number of pages of all tables.

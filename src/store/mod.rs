@@ -70,7 +70,7 @@ use std::sync::Arc;
 
 use crate::cluster::ClusterMap;
 use crate::cluster::state::ClusterState;
-use crate::counters::{HashSecret, Pool};
+use crate::counters::{Compression, HashSecret, Pool};
 use crate::mutant::mutant;
 use crate::raft::Effects;
 #[cfg(any(test, feature = "sim"))]
@@ -143,6 +143,8 @@ pub struct StoreConfig {
     /// Members of the sketch of recent rises, at most. The same in all stores. `None` except in simulations: then it
     /// follows from the number of shards.
     pub sketch_members_max: Option<usize>,
+    /// How keys are compressed in memory; `None` if they are not. It may differ between stores, and between starts.
+    pub compression: Option<Compression>,
     /// Bytes of applied entries kept in memory for lagging followers:
     /// [`STORE_CACHE_BYTES_MAX`](crate::types::limits::STORE_CACHE_BYTES_MAX) except in simulations.
     pub cache_bytes_max: usize,
@@ -494,6 +496,12 @@ impl Store {
             // The runtime adds the rest.
             ..StoreStatus::default()
         }
+    }
+
+    /// How many more bytes of memory the counters would use without compression.
+    #[must_use]
+    pub fn compression_saved_bytes(&self) -> u64 {
+        self.memory.saved_bytes()
     }
 
     /// The size of each namespace in this store, without the default one.

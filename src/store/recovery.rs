@@ -239,6 +239,7 @@ fn local_replicas(
 pub(super) fn wanted(config: &StoreConfig, pool: &Pool, shard: ShardId, range: (KeyHash, KeyHash)) -> LoadOptions {
     let setup = || {
         let setup = StateMachine::setup(range, &config.founding_map, config.secret, config.page_keys_max, pool);
+        let setup = CountersConfig { compression: config.compression, ..setup };
         let Some(sketch_members_max) = config.sketch_members_max else { return setup };
         // The children of a split keep this size.
         CountersConfig { sketch_members_max, founding_shards: None, ..setup }

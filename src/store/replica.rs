@@ -331,7 +331,8 @@ impl Replica {
     /// Memory that it uses at present.
     pub(super) fn memory(&self) -> ReplicaMemory {
         let session_bytes = self.machine.counting().map_or(0, |shard| shard.windows.memory_bytes());
-        ReplicaMemory { bytes: self.machine.memory_bytes() + self.scans.answers_bytes() as u64, session_bytes }
+        let bytes = self.machine.memory_bytes() + self.scans.answers_bytes() as u64;
+        ReplicaMemory { bytes, session_bytes, saved_bytes: self.machine.saved_bytes() }
     }
 
     /// Whether no accepted part waits for its answer.

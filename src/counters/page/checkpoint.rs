@@ -1,10 +1,6 @@
 //! Restores a page from a checkpoint. The page is built at its final size, so nothing is moved or grown on the way.
 
-use hashbrown::HashTable;
-
-use super::{Page, TableContext};
-use crate::counters::arena::TableEntry;
-use crate::counters::index_memory::IndexMemory;
+use super::{Page, Place, TableContext};
 use crate::types::ids::Index;
 use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
 use crate::types::operation::KeyState;
@@ -16,7 +12,7 @@ impl Page {
     /// The counters cannot belong to such a page. All memory goes back to the pool.
     pub(in crate::counters) fn of_counters<'a>(
         shared: &TableContext,
-        (subtable, prefix, depth): (Option<u32>, u64, u32),
+        place: Place,
         changed: Index,
         keys: usize,
         counters: impl Iterator<Item = (&'a [u8], KeyState)>,
@@ -24,9 +20,7 @@ impl Page {
         if keys > shared.keys_max {
             return Err("a page has too many counters");
         }
-        let mut page = Page::empty(&shared.pool, subtable, prefix, depth);
-        page.index = HashTable::with_capacity_in(keys, IndexMemory::of(&shared.pool));
-        page.changed = changed;
+        let mut page = Page::with_capacity(shared, place, changed, keys, shared.compressor.newest());
         let filled = page.fill(shared, counters);
         if filled.is_err() {
             page.release(&shared.pool);
@@ -53,10 +47,12 @@ impl Page {
             if self.find(bits.index, key).is_some() {
                 return Err("a page has a duplicate key");
             }
-            // Table entries come in their original order and are not longer than they were, so they need no more
-            // blocks.
-            let entry = TableEntry::new(key, state);
-            self.insert(shared, bits.index, entry).ok_or("a page is too large")?;
+            // Table entries come in their original order and are not longer than they were, so with plain keys they need no more
+            // blocks. Their codes may.
+            if self.insert(shared, bits.index, key, state).is_none() {
+                self.repack(shared, self.place(), None);
+                self.insert(shared, bits.index, key, state).ok_or("a page is too large")?;
+            }
         }
         Ok(())
     }

@@ -30,6 +30,7 @@ fn setup(candidates: usize) -> CountersConfig {
     CountersConfig {
         secret: HashSecret([5, 6]),
         page_keys_max: 8,
+        compression: crate::counters::tests::compression_of(candidates as u64),
         ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, candidates)
     }
 }

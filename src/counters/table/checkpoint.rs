@@ -1,8 +1,9 @@
 //! Restores a table from the pages of a checkpoint, and describes which part of the table each page covers.
 
 use super::{Cursor, Directory, SUBTABLE, Subtable, Table, top_bits};
+use crate::counters::compression::{Compression, Compressor};
 use crate::counters::hashing::Hashing;
-use crate::counters::page::{Page, end};
+use crate::counters::page::{Page, Place, end};
 use crate::counters::pool::Pool;
 use crate::types::ids::{Index, KeyHash};
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
@@ -146,9 +147,14 @@ pub(in crate::counters) struct TableRestore {
 }
 
 impl TableRestore {
-    pub(in crate::counters) fn new(hashing: Hashing, pool: Pool, keys_max: usize) -> TableRestore {
+    pub(in crate::counters) fn new(
+        hashing: Hashing,
+        pool: Pool,
+        keys_max: usize,
+        compression: Option<Compression>,
+    ) -> TableRestore {
         let proportion = DirectorySizeCheck::after_splits(hashing.splits());
-        let mut table = Table::new(hashing, pool, keys_max);
+        let mut table = Table::new(hashing, pool, keys_max, compression);
         table.pages.clear();
         TableRestore {
             table,
@@ -181,7 +187,20 @@ impl TableRestore {
             counters.inspect(|(key, _)| strays |= may_have_strays && !hashing.has_prefix(key, position, depth));
         let page = Page::of_counters(&self.table.shared, place, changed, keys, counters)?;
         self.append(extent, page);
+        self.train_once(keys);
         if strays { Err("a key is in the wrong subtable or shard") } else { Ok(extent.start()) }
+    }
+
+    /// Trains as soon as the pages so far are enough, and compresses them. The other pages are like them, so they are
+    /// compressed with the same symbols as they arrive.
+    fn train_once(&mut self, new_keys: usize) {
+        let table = &mut self.table;
+        if table.shared.compressor.count_restored_keys(new_keys as u64, table.page_bytes) {
+            table.review_symbols();
+            if table.shared.compressor.newest().is_some() {
+                (0..table.pages.len() as u32).for_each(|number| table.pack(number));
+            }
+        }
     }
 
     /// Adds the next page, which comes from a table with the same positions.
@@ -192,7 +211,7 @@ impl TableRestore {
     }
 
     /// Enters the next page into the directories. Returns its subtable, and its prefix and depth there.
-    fn place(&mut self, extent: Extent) -> Result<(Option<u32>, u64, u32), &'static str> {
+    fn place(&mut self, extent: Extent) -> Result<Place, &'static str> {
         if !extent.is_valid() || self.next != Some(extent.start()) {
             return Err("pages are missing, overlapping or repeated");
         }
@@ -239,18 +258,26 @@ impl TableRestore {
     ///
     /// # Errors
     /// Some pages are missing, or a directory would be too large for the number of pages.
-    pub(in crate::counters) fn finish(self) -> Result<Table, &'static str> {
+    pub(in crate::counters) fn finish(mut self) -> Result<Table, &'static str> {
         if self.next.is_some() {
             return Err("the last pages are missing");
         }
         if !self.proportion.is_within_limit() {
             return Err("the directory would be too large for the number of pages");
         }
+        self.table.shared.compressor.end_restore(self.table.totals.keys);
         Ok(self.assemble())
     }
 
+    /// Like [`TableRestore::assemble`], for adopted pages. `compressor` has their symbol tables.
+    pub(super) fn assemble_with(mut self, mut compressor: Compressor) -> Table {
+        compressor.free_unused();
+        self.table.shared.compressor = compressor;
+        self.assemble()
+    }
+
     /// Builds the directories of a complete table.
-    pub(super) fn assemble(mut self) -> Table {
+    fn assemble(mut self) -> Table {
         self.table.directory = directory(&self.slot_values);
         // The table was at least so large when its directory became so deep.
         let full_pages =

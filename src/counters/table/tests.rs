@@ -12,7 +12,7 @@ fn first_bytes(_: u64, key: &[u8]) -> KeyHash {
 fn empty(start: u64, last: u64, keys_max: usize) -> Table {
     let secret = HashSecret([1, 2]);
     let hashing = Hashing::new(&(KeyHash(start)..=KeyHash(last)), 0, secret, first_bytes);
-    Table::new(hashing, Pool::default(), keys_max)
+    Table::new(hashing, Pool::default(), keys_max, Some(Compression::restless(20)))
 }
 
 fn key(hash: u64, number: u64) -> [u8; 16] {
@@ -39,7 +39,7 @@ fn filled(start: u64, last: u64, keys_max: usize, hashes: impl Iterator<Item = u
 /// The hashes in the table, page by page in page order.
 fn walk(table: &Table) -> Vec<Vec<u64>> {
     std::iter::successors(Some(table.page_at(Cursor::START)), |page| table.end_of(page).map(|at| table.page_at(at)))
-        .map(|page| page.offsets().map(|offset| first_bytes(0, page.entry(offset).key).0).collect())
+        .map(|page| page.offsets().map(|offset| first_bytes(0, &page.key(offset).to_vec()).0).collect())
         .collect()
 }
 
@@ -134,7 +134,10 @@ fn wider_counts_move_and_pages_are_packed() {
         for key in &keys {
             let entry_ref = table.find(first_bytes(0, key), key).expect("it was inserted");
             let entry_ref = table.add(entry_ref, first_bytes(0, key), delta).expect("it fits").entry_ref;
-            assert_eq!(table.entry(entry_ref), TableEntry { count, member: *key == keys[0], key, deadline: None });
+            assert_eq!(
+                table.entry(entry_ref),
+                TableEntry { count, member: *key == keys[0], key: key[..].into(), deadline: None }
+            );
             assert_eq!(table.find(first_bytes(0, key), key), Some(entry_ref));
         }
         table.invariants();
@@ -180,7 +183,7 @@ fn a_dropped_table_gives_its_blocks_back() {
     let pool = Pool::heap();
     let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret::default(), KeyHash::of);
     for _ in 0..3 {
-        let mut table = Table::new(hashing.clone(), pool.clone(), 100);
+        let mut table = Table::new(hashing.clone(), pool.clone(), 100, None);
         for number in 0..5_000u64 {
             let key = number.to_be_bytes();
             table.insert(KeyHash::of(0, &key), &key, 1.into());

@@ -62,7 +62,12 @@ impl Pair {
     pub(super) fn new(seed: u64, hashes: RangeInclusive<KeyHash>) -> Pair {
         let route = if seed.is_multiple_of(2) { KeyHash::of } else { colliding_hash };
         let (page_keys_max, secret) = (2 + (seed % 13) as usize, HashSecret([seed, 3]));
-        let config = CountersConfig { page_keys_max, secret, ..CountersConfig::new(hashes, 0, 4) };
+        let config = CountersConfig {
+            page_keys_max,
+            secret,
+            compression: super::compression_of(seed),
+            ..CountersConfig::new(hashes, 0, 4)
+        };
         Pair { counters: Counters::with_hash(config.clone(), route), simple: SimpleStates::default(), config, route }
     }
 
@@ -140,10 +145,10 @@ impl Pair {
         }
         self.counters.begin_scan(9);
         assert_eq!(self.scan(9, |_| {}), expected);
-        let (mut from, mut read) = (Some((*self.config.hashes.start(), &[][..])), Vec::new());
+        let (mut from, mut read) = (Some((*self.config.hashes.start(), KeyRef::from(&[][..]))), Vec::new());
         while let Some(start) = from {
             assert!(self.config.hashes.contains(&start.0), "a range read ends at the last hash of the shard");
-            let RangeRead { counters, next } = self.counters.read_range(start, 40, usize::MAX);
+            let RangeRead { counters, next } = self.counters.read_range((start.0, &start.1.to_vec()), 40, usize::MAX);
             let state = |one: &Counter<'_>| (one.key.to_vec(), KeyState { count: one.count, deadline: one.deadline });
             read.extend(counters.iter().map(state));
             from = next;
@@ -301,7 +306,7 @@ fn an_entry_without_a_time_deletes_nothing() {
 
 #[test]
 fn a_digest_includes_the_deadline_and_is_unchanged_without_one() {
-    let counter = Counter { hash: KeyHash(0), key: b"a", count: 5, deadline: None };
+    let counter = Counter { hash: KeyHash(0), key: b"a"[..].into(), count: 5, deadline: None };
     assert_eq!(counter.digest(), mix(xxh3_64(b"a") ^ mix(5)));
     let [first, second] = [0, 1].map(|millis| Counter { deadline: Some(UnixMillis(millis)), ..counter }.digest());
     assert!(first != counter.digest() && first != second);

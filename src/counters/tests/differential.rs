@@ -16,11 +16,26 @@ struct Pair {
 
 impl Pair {
     fn new(page_keys_max: usize, candidates: usize, route: RoutingHash) -> Pair {
+        Pair::with_compression(page_keys_max, candidates, route, Some(Compression::DEFAULT))
+    }
+
+    fn with_compression(
+        page_keys_max: usize,
+        candidates: usize,
+        route: RoutingHash,
+        compression: Option<Compression>,
+    ) -> Pair {
         let secret = HashSecret([page_keys_max as u64, candidates as u64]);
         // Only larger pages have indexes that are large enough for the pool.
         let region = || vec![[0; BLOCK_BYTES]; 2 * REGION_BYTES_MIN / BLOCK_BYTES].leak();
         let pool = if page_keys_max >= 512 { Pool::with_indexes(region) } else { Pool::default() };
-        let setup = CountersConfig { page_keys_max, secret, pool, ..CountersConfig::new(ALL_HASHES, 0, candidates) };
+        let setup = CountersConfig {
+            page_keys_max,
+            secret,
+            pool,
+            compression,
+            ..CountersConfig::new(ALL_HASHES, 0, candidates)
+        };
         let counters = Counters::with_hash(setup, route);
         Pair { counters, simple: SimpleCounters::default(), route, outcomes: Default::default() }
     }
@@ -45,9 +60,9 @@ impl Pair {
             assert_eq!(read, Some(count));
             assert_eq!(self.counters.count((self.route)(0, key), key), Some(count));
         }
-        let mut scanned: Vec<(&[u8], i64)> =
+        let mut scanned: Vec<(KeyRef<'_>, i64)> =
             self.counters.pages().flat_map(PageView::counters).map(|counter| (counter.key, counter.count)).collect();
-        let mut expected: Vec<(&[u8], i64)> = self.simple.counters().collect();
+        let mut expected: Vec<_> = self.simple.counters().map(|(key, count)| (KeyRef::from(key), count)).collect();
         scanned.sort_unstable();
         expected.sort_unstable();
         assert_eq!(scanned, expected);
@@ -81,12 +96,34 @@ fn key(number: u64) -> Vec<u8> {
     key
 }
 
+/// Like [`key`], but most keys have few different bytes, and shrink.
+fn repetitive_key(number: u64) -> Vec<u8> {
+    let mut key = key(number);
+    key.iter_mut().skip(8).for_each(|byte| *byte &= [0x00, 0x01, 0x83, 0xff][number as usize % 4]);
+    key
+}
+
 #[test]
 fn keys_of_all_lengths_with_counts_of_all_widths() {
-    for (page_keys_max, keys, rounds) in
-        [(1, 60, 40), (2, 60, 40), (3, 200, 60), (7, 400, 100), (64, 2_000, 200), (PAGE_KEYS_MAX, 20_000, 1_000)]
-    {
-        let mut pair = Pair::new(page_keys_max, 1 + page_keys_max % 50, KeyHash::of);
+    compare_random_batches(key, 20_000, |_| Some(Compression::DEFAULT));
+}
+
+#[test]
+fn keys_of_all_lengths_with_symbol_tables_that_change_all_the_time() {
+    compare_random_batches(repetitive_key, 5_000, |keys| Some(Compression::restless(1 + keys / 100)));
+}
+
+/// `compression` is given the number of keys, which is at most `keys_max`.
+fn compare_random_batches(key: fn(u64) -> Vec<u8>, keys_max: u64, compression: fn(u64) -> Option<Compression>) {
+    for (page_keys_max, keys, rounds) in [
+        (1, 60, 40),
+        (2, 60, 40),
+        (3, 200, 60),
+        (7, 400, 100),
+        (64, 2_000, 200),
+        (PAGE_KEYS_MAX, keys_max, keys_max / 20),
+    ] {
+        let mut pair = Pair::with_compression(page_keys_max, 1 + page_keys_max % 50, KeyHash::of, compression(keys));
         let mut prng = Prng::new(page_keys_max as u64);
         let keys: Vec<Vec<u8>> = (0..keys).map(key).collect();
         for round in 0..rounds {

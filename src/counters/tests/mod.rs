@@ -1,5 +1,6 @@
 //! Random histories compared with a simple model: a sorted map, and a full sort for every top-k read.
 
+mod compression;
 mod deadlines;
 mod differential;
 mod divide;
@@ -16,6 +17,11 @@ use crate::types::limits::{BLOCK_BYTES, PAGE_BLOCKS_MAX};
 use crate::types::prng::Prng;
 
 type Key = Vec<u8>;
+
+/// For two seeds out of three, symbol tables that change all the time.
+pub(super) fn compression_of(seed: u64) -> Option<Compression> {
+    (!seed.is_multiple_of(3)).then(|| Compression::restless(4 + seed % 29))
+}
 
 /// How the test assigns hashes to its keys.
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +90,7 @@ impl Subject {
         let seed = (spread * RANGES.len() + range) as u64;
         let setup =
             CountersConfig { page_keys_max, ..CountersConfig::new(KeyHash(start)..=KeyHash(last), seed, candidates) };
+        let setup = CountersConfig { compression: compression_of(candidates as u64), ..setup };
         let counters = Counters::with_hash(setup.clone(), route);
         Subject { counters, model: BTreeMap::new(), seed, setup }
     }
@@ -106,9 +113,9 @@ impl Subject {
         let setup = CountersConfig { secret: HashSecret([7, self.model.len() as u64]), ..self.setup.clone() };
         let mut restored = Counters::with_hash(setup, route);
         for page in self.counters.pages() {
-            let increments: Vec<Increment<'_>> = page
-                .counters()
-                .map(|counter| Increment { hash: counter.hash, key: counter.key, delta: counter.count })
+            let keys: Vec<Key> = page.counters().map(|counter| counter.key.to_vec()).collect();
+            let increments: Vec<Increment<'_>> = (page.counters().zip(&keys))
+                .map(|(counter, key)| Increment { hash: counter.hash, key, delta: counter.count })
                 .collect();
             restored.apply_batch(&increments, &mut Vec::new());
         }
@@ -188,7 +195,7 @@ impl Subject {
         for page in self.counters.pages() {
             assert_eq!(page.counters().count(), page.len());
             for counter in page.counters() {
-                assert_eq!(counter.hash, self.hash(counter.key));
+                assert_eq!(counter.hash, self.hash(&counter.key.to_vec()));
                 assert_eq!(scanned.insert(counter.key.to_vec(), counter.count), None, "a key is scanned once");
             }
         }
@@ -355,7 +362,7 @@ fn the_digest_sees_keys_and_counts_and_nothing_else() {
 fn memory_is_counted_and_in_proportion() {
     let pool = Pool::heap();
     let setup = CountersConfig { pool: pool.clone(), ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 100) };
-    let mut counters = Counters::new(setup);
+    let mut counters = Counters::new(CountersConfig { compression: None, ..setup });
     let mut outcomes = Vec::new();
     let mut memory_before = counters.memory_bytes();
     for number in 0..60_000u64 {
@@ -385,7 +392,7 @@ fn pages_know_their_last_change() {
         counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta }], &mut Vec::new());
         changes.insert(key, Index(index));
         for page in counters.pages() {
-            let last = page.counters().map(|counter| changes[counter.key]).max();
+            let last = page.counters().map(|counter| changes[&counter.key.to_vec()]).max();
             assert!(last.is_none_or(|last| last <= page.last_change()), "a change was missed");
         }
     }

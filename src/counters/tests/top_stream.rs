@@ -68,7 +68,7 @@ impl Stream {
     fn restore(&mut self) {
         let mut restored = Counters::new(self.setup.clone());
         for counter in self.counters.pages().flat_map(PageView::counters) {
-            let increment = Increment { hash: counter.hash, key: counter.key, delta: counter.count };
+            let increment = Increment { hash: counter.hash, key: &counter.key.to_vec(), delta: counter.count };
             restored.apply_batch(&[increment], &mut Vec::new());
         }
         self.counters = restored;

@@ -9,7 +9,7 @@ use crate::types::prng::Prng;
 
 fn table(keys_max: usize) -> Table {
     let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret::default(), KeyHash::of);
-    Table::new(hashing, Pool::default(), keys_max)
+    Table::new(hashing, Pool::default(), keys_max, None)
 }
 
 fn add(set: &mut CandidateSet, table: &mut Table, number: u64, delta: i64) {

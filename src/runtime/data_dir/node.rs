@@ -26,7 +26,7 @@ use std::{fs, io};
 use thiserror::Error;
 
 use crate::cluster::ClusterMap;
-use crate::counters::HashSecret;
+use crate::counters::{Compression, HashSecret};
 use crate::node_file::members::ClusterMember;
 use crate::node_file::{self, COPY_FILE, Copies, ReadError, Shape};
 pub use crate::node_file::{FILE, Node};
@@ -190,6 +190,7 @@ impl Node {
             scrub_every_micros: config.scrub_every_micros,
             page_keys_max: PAGE_KEYS_MAX,
             sketch_members_max: None,
+            compression: config.compress_keys.then_some(Compression::DEFAULT),
             cache_bytes_max: STORE_CACHE_BYTES_MAX,
             memory_bytes_max,
             secret,

@@ -193,7 +193,8 @@ mod tests {
     fn a_pool_holds_little_more_than_its_counters_use() {
         let pool = pool(true);
         let hashes = KeyHash(0)..=KeyHash(u64::MAX);
-        let mut counters = Counters::new(CountersConfig { pool: pool.clone(), ..CountersConfig::new(hashes, 0, 100) });
+        let config = CountersConfig { pool: pool.clone(), compression: None, ..CountersConfig::new(hashes, 0, 100) };
+        let mut counters = Counters::new(config);
         for number in 0..300_000u64 {
             let key = number.to_le_bytes();
             counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 1 }], &mut Vec::new());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::MemoryDir;
 use crate::cluster::ClusterMap;
-use crate::counters::{HashSecret, Pool};
+use crate::counters::{Compression, HashSecret, Pool};
 use crate::store::CONTROLLER_POLL_MICROS;
 use crate::store::checkpoint::{CheckpointConfig, FileDone, FileOp};
 use crate::store::input::Input;
@@ -37,6 +37,7 @@ pub fn store_config(map: Arc<ClusterMap>, location: StoreLocation) -> StoreConfi
         scrub_every_micros: 0,
         page_keys_max: PAGE_KEYS_MAX,
         sketch_members_max: None,
+        compression: Some(Compression::DEFAULT),
         cache_bytes_max: STORE_CACHE_BYTES_MAX,
         secret: HashSecret::default(),
         session_age_micros: SESSION_AGE_MICROS_DEFAULT,

@@ -737,6 +737,8 @@ fn store_config(
         scrub_every_micros: 0,
         page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },
         sketch_members_max: prng.chance(7, 8).then(|| 4 << prng.below(5).saturating_sub(2)),
+        // Each start of a node chooses its own.
+        compression: None,
         // In most runs a follower that lags only a little already needs a checkpoint.
         cache_bytes_max: if prng.chance(1, 4) { STORE_CACHE_BYTES_MAX } else { 1 << prng.below(14) },
         memory_bytes_max: u64::MAX,

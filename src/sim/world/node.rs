@@ -10,7 +10,7 @@ use super::operators::OPERATOR_SLOT;
 use super::users::SECRET;
 use super::{CLUSTER, World};
 use crate::cluster::state::ClusterState;
-use crate::counters::Pool;
+use crate::counters::{Compression, HashSecret, Pool};
 use crate::gateway::{ConnectionId, Gateway, GatewayConfig};
 use crate::sim::disk::SimDisk;
 use crate::sim::lineage::check_cover;
@@ -28,6 +28,7 @@ use crate::types::keys::PackedKeys;
 use crate::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
+use crate::types::prng::mix;
 use crate::wal::recovery::RecoveryCase;
 use crate::wal::{DiskAction, GroupState, Record, Removal, WalIdentity, recover};
 use crate::wire::client::{Encoder, Reply, Request, SessionStamp, decode_reply, decode_request};
@@ -532,8 +533,17 @@ impl World {
             cluster_state: Arc::clone(&one.saved_cluster),
             memory_bytes_max: one.memory_bytes_max.unwrap_or(u64::MAX),
             adopted_level: one.levels.adopted,
+            compression: self.compression(node),
             ..self.config.clone()
         }
+    }
+
+    /// In half of the worlds, most starts of a node compress keys, with symbol tables that change after a few new keys.
+    fn compression(&self, node: usize) -> Option<Compression> {
+        let HashSecret([of_world, seed]) = self.config.secret;
+        let of_start = mix(seed ^ mix(self.now.0) ^ node as u64);
+        (of_world.is_multiple_of(2) && !of_start.is_multiple_of(4))
+            .then(|| Compression::restless(1 + (of_start >> 2) % 16))
     }
 
     fn try_open(&mut self, node: usize) -> Result<Option<Process>, String> {

@@ -130,7 +130,7 @@ struct ShardCheckpoints {
     /// [`Wal::total_disk_bytes`](crate::wal::Wal::total_disk_bytes) when the newest one began, or less.
     newest_at: u64,
     /// Memory of the shard's state when this process began the newest one; 0 if another process or node made it.
-    newest_memory_bytes: u64,
+    newest_plain_bytes: u64,
     /// Damaged checkpoints that the log still names. Their files are removed when the next checkpoint is valid.
     unreadable: Vec<CheckpointFile>,
     /// The log no longer has the shard's first entry, so a restart needs one of the checkpoints.
@@ -165,7 +165,7 @@ struct RunningCheckpoint {
     builder: CheckpointBuilder,
     begun_at: u64,
     /// Memory of the shard's state when it began.
-    memory_bytes: u64,
+    plain_bytes: u64,
     phase: CheckpointPhase,
     /// How much disk space its file has from the reserve.
     reserved: u64,
@@ -274,7 +274,7 @@ impl CheckpointScheduler {
         first_index: Index,
     ) {
         let is_log_cut = first_index > Index(1);
-        self.shards.insert(shard, ShardCheckpoints { kept, newest_at, newest_memory_bytes: 0, unreadable, is_log_cut });
+        self.shards.insert(shard, ShardCheckpoints { kept, newest_at, newest_plain_bytes: 0, unreadable, is_log_cut });
     }
 
     /// Schedules the leftover files for removal. [`CheckpointScheduler::take_ops`] must not be called before the log has a new
@@ -359,15 +359,15 @@ impl CheckpointScheduler {
         self.config.log_bytes.max(last / CHECKPOINT_GROWTH_DIVISOR).max(all / CHECKPOINTS_PER_LOG)
     }
 
-    /// Estimates the size of a checkpoint of a shard whose state now uses `memory_bytes`. The shard may have grown a lot
-    /// since its last one.
-    pub(crate) fn estimated_bytes(&self, shard: ShardId, memory_bytes: u64) -> u64 {
-        let Some(own) = self.shards.get(&shard) else { return memory_bytes };
-        match (own.kept.newest, own.newest_memory_bytes) {
-            (None, _) => memory_bytes,
-            (Some(newest), 0) => newest.bytes.max(memory_bytes / CHECKPOINT_COMPRESSION),
+    /// Estimates the size of a checkpoint of a shard whose state would now use `plain_bytes` without compression. The
+    /// shard may have grown a lot since its last one.
+    pub(crate) fn estimated_bytes(&self, shard: ShardId, plain_bytes: u64) -> u64 {
+        let Some(own) = self.shards.get(&shard) else { return plain_bytes };
+        match (own.kept.newest, own.newest_plain_bytes) {
+            (None, _) => plain_bytes,
+            (Some(newest), 0) => newest.bytes.max(plain_bytes / CHECKPOINT_COMPRESSION),
             (Some(newest), then) => {
-                let bytes = u128::from(newest.bytes) * u128::from(memory_bytes) / u128::from(then);
+                let bytes = u128::from(newest.bytes) * u128::from(plain_bytes) / u128::from(then);
                 u64::try_from(bytes).unwrap_or(u64::MAX)
             }
         }
@@ -388,12 +388,12 @@ impl CheckpointScheduler {
         let preamble = Preamble { store: self.store, file };
         let builder = CheckpointBuilder::begin(&preamble, machine, range, configuration, at);
         // A small checkpoint leaves the reserve to large ones, unless the last attempt failed.
-        let from_reserve = self.failing.contains_key(&shard) || machine.memory_bytes() >= self.reserve.bytes / 4;
+        let from_reserve = self.failing.contains_key(&shard) || machine.plain_bytes() >= self.reserve.bytes / 4;
         self.running = Some(RunningCheckpoint {
             file,
             builder,
             begun_at: total_disk_bytes,
-            memory_bytes: machine.memory_bytes(),
+            plain_bytes: machine.plain_bytes(),
             phase: CheckpointPhase::Create { from_reserve },
             reserved: 0,
         });
@@ -756,7 +756,7 @@ impl CheckpointScheduler {
         self.obsolete.extend(own.kept.older.map(|older| (file(older.number), older.bytes)));
         self.obsolete.extend(own.unreadable.drain(..).map(|file| (file, 0)));
         own.kept = CheckpointPair { newest: Some(reference), older: own.kept.newest };
-        (own.newest_at, own.newest_memory_bytes) = (installed.begun_at, installed.memory_bytes);
+        (own.newest_at, own.newest_plain_bytes) = (installed.begun_at, installed.plain_bytes);
         own.is_log_cut |= own.kept.released() > Index(0);
         if own.kept.older.is_some() {
             self.children.remove(&shard);

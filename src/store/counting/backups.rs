@@ -26,7 +26,7 @@ pub(crate) fn read_range(store: &mut Store, position: usize, call: &ReadRange) -
     let Some(table) = tables.get(call.table) else { return Ok(reply) };
     let RangeRead { counters, next } = keys_in_range(&table.counters, call);
     for counter in counters {
-        reply.keys.push(counter.key);
+        counter.key.with(|key| reply.keys.push(key));
         reply.counts.push(counter.count);
         reply.deadlines.push(counter.deadline);
     }
@@ -40,7 +40,9 @@ pub(crate) fn read_range(store: &mut Store, position: usize, call: &ReadRange) -
 pub(super) fn keys_in_range<'a>(counters: &'a Counters, call: &ReadRange) -> RangeRead<'a> {
     let from = (call.from.hash, &call.from.key[..]);
     let mut read = counters.read_range(from, RangeReply::KEYS_MAX, RangeReply::KEY_BYTES_MAX);
-    read.counters.retain(|counter| counter.key.starts_with(&call.prefix));
+    if !call.prefix.is_empty() {
+        read.counters.retain(|counter| counter.key.with(|key| key.starts_with(&call.prefix)));
+    }
     read
 }
 

@@ -88,7 +88,8 @@ impl ConfirmedRead {
             }
             PartBody::Call(call) if let AnyCall::ReadRange(range) = &**call => {
                 let found = keys_in_range(counters, range).counters.into_iter();
-                found.filter(|one| one.deadline.is_some_and(|at| at <= time)).for_each(|one| due.push(one.key));
+                let found = found.filter(|one| one.deadline.is_some_and(|at| at <= time));
+                found.for_each(|one| one.key.with(|key| due.push(key)));
             }
             _ => return (!mutant!("top-lists-due-keys")).then_some(Due::Table(table, time)),
         }

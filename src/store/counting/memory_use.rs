@@ -39,6 +39,8 @@ pub(crate) struct ReplicaMemory {
     pub(crate) bytes: u64,
     /// What deduplication tables take of it.
     pub(crate) session_bytes: u64,
+    /// How much more it would be without compression.
+    pub(crate) saved_bytes: u64,
 }
 
 impl MemoryUse {
@@ -56,10 +58,11 @@ impl MemoryUse {
     pub(crate) fn update(&mut self, replica: &mut Replica) {
         let now = replica.memory();
         let before = std::mem::replace(&mut replica.accounted, now);
-        let ReplicaMemory { bytes, session_bytes } = self.replicas;
+        let ReplicaMemory { bytes, session_bytes, saved_bytes } = self.replicas;
         self.replicas = ReplicaMemory {
             bytes: bytes + now.bytes - before.bytes,
             session_bytes: session_bytes + now.session_bytes - before.session_bytes,
+            saved_bytes: saved_bytes + now.saved_bytes - before.saved_bytes,
         };
     }
 
@@ -67,11 +70,17 @@ impl MemoryUse {
     pub(crate) fn forget(&mut self, replica: &Replica) {
         self.replicas.bytes -= replica.accounted.bytes;
         self.replicas.session_bytes -= replica.accounted.session_bytes;
+        self.replicas.saved_bytes -= replica.accounted.saved_bytes;
     }
 
     /// Memory that the replicas use, in bytes.
     pub(crate) fn replica_bytes(&self) -> u64 {
         self.replicas.bytes
+    }
+
+    /// How many more bytes the replicas would use without compression.
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        self.replicas.saved_bytes
     }
 
     /// Memory in use, in bytes. What new keys can have from the pool is not.
@@ -199,7 +208,7 @@ mod tests {
             let pool = Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak());
             let mut memory = MemoryUse::new(pool.clone(), &mut []);
             let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 16);
-            let mut counters = Counters::new(CountersConfig { pool: pool.clone(), ..config });
+            let mut counters = Counters::new(CountersConfig { pool: pool.clone(), compression: None, ..config });
             for bytes in lengths {
                 let mut added = 0;
                 memory.replicas.bytes = counters.memory_bytes();

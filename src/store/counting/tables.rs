@@ -51,6 +51,8 @@ pub(crate) struct Tables {
     dropped: Vec<DroppedCounters>,
     /// Memory of `others`. There may be thousands, so the sum is kept up to date.
     others_bytes: u64,
+    /// What compression saves in `others`.
+    others_saved_bytes: u64,
     /// A time at which no table is expired. It saves the search for the other entries of that second.
     none_expired_at: Option<UnixSeconds>,
     /// The tables in `others` that have keys with deadlines.
@@ -69,12 +71,14 @@ pub(crate) struct Table {
     pub(crate) applied: Option<AppliedUpTo>,
     /// Its share of `Tables::others_bytes`.
     bytes: u64,
+    /// Its share of `Tables::others_saved_bytes`.
+    saved_bytes: u64,
 }
 
 impl Table {
     pub(crate) fn new(counters: Counters, periods: Option<Periods>, born: Index, applied: Option<AppliedUpTo>) -> Self {
-        let bytes = counters.memory_bytes();
-        Table { counters, periods, born, applied, bytes }
+        let (bytes, saved_bytes) = (counters.memory_bytes(), counters.saved_bytes());
+        Table { counters, periods, born, applied, bytes, saved_bytes }
     }
 }
 
@@ -120,6 +124,7 @@ impl Tables {
             list: saved.list,
             deleted_below: saved.deleted_below.into_iter().collect(),
             others_bytes: tables.values().map(|table| table.bytes).sum(),
+            others_saved_bytes: tables.values().map(|table| table.saved_bytes).sum(),
             expiring: tables.iter().filter(|(_, one)| one.counters.deadline_count() > 0).map(|(key, _)| *key).collect(),
             entry_millis: None,
             others: tables,
@@ -157,9 +162,10 @@ impl Tables {
         for table in self.values_mut() {
             table.applied = None;
             table.counters.end_replay();
-            table.bytes = table.counters.memory_bytes();
+            (table.bytes, table.saved_bytes) = (table.counters.memory_bytes(), table.counters.saved_bytes());
         }
         self.others_bytes = self.others.values().map(|table| table.bytes).sum();
+        self.others_saved_bytes = self.others.values().map(|table| table.saved_bytes).sum();
     }
 
     /// Why an entry of this time can count nothing there, if it cannot.
@@ -239,6 +245,8 @@ impl Tables {
         {
             let before = std::mem::replace(&mut table.bytes, table.counters.memory_bytes());
             self.others_bytes = self.others_bytes - before + table.bytes;
+            let before = std::mem::replace(&mut table.saved_bytes, table.counters.saved_bytes());
+            self.others_saved_bytes = self.others_saved_bytes - before + table.saved_bytes;
             match table.counters.deadline_count() {
                 0 => self.expiring.remove(&key),
                 _ => self.expiring.insert(key),
@@ -249,6 +257,7 @@ impl Tables {
     fn remove(&mut self, key: TableKey) {
         if let Some(table) = self.others.remove(&key) {
             self.others_bytes -= table.bytes;
+            self.others_saved_bytes -= table.saved_bytes;
             self.expiring.remove(&key);
             if table.counters.len() > PAGE_KEYS_MAX as u64 {
                 self.dropped.push(DroppedCounters::new(table.counters));
@@ -337,6 +346,11 @@ impl Tables {
     pub(crate) fn memory_bytes(&self) -> u64 {
         let dropped: u64 = self.dropped.iter().map(DroppedCounters::memory_bytes).sum();
         self.default.counters.memory_bytes() + self.others_bytes + dropped
+    }
+
+    /// How many more bytes the tables would use without compression.
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        self.default.counters.saved_bytes() + self.others_saved_bytes
     }
 
     /// Number of keys of all tables.

@@ -170,7 +170,8 @@ impl<W: Write> Salvage<W> {
             let scope = PartScope { namespace, periods: table.periods, period };
             let name = Table { scope, cleared: namespaces.cleared(namespace).unwrap_or_default() };
             for counter in table.counters.counters_in(first..=last) {
-                self.writer.add(name, counter.key, KeyState { count: counter.count, deadline: counter.deadline })?;
+                let state = KeyState { count: counter.count, deadline: counter.deadline };
+                counter.key.with(|key| self.writer.add(name, key, state))?;
             }
             keys += table.counters.len();
         }

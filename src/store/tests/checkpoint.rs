@@ -36,7 +36,7 @@ fn content() -> StoreConfig {
 
 impl Subject {
     /// Runs a bounded piece of background work; returns the answers.
-    fn spare(&mut self) -> Vec<PartReply> {
+    pub(super) fn spare(&mut self) -> Vec<PartReply> {
         self.store.step(self.now, Input::Idle);
         self.settle()
     }

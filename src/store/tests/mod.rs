@@ -3,6 +3,7 @@
 mod calls;
 mod checkpoint;
 mod checks;
+mod compression;
 mod expiry;
 mod follower;
 mod idle;

@@ -257,10 +257,10 @@ fn full_memory_refuses_new_keys_only() {
 fn memory_of_a_replaced_state_is_available_for_new_keys() {
     const MOST: u64 = 4 << 20;
     let pool = Pool::heap();
-    let config = StoreConfig { memory_bytes_max: MOST, ..config() };
+    let config = StoreConfig { memory_bytes_max: MOST, compression: None, ..config() };
     let mut subject = Subject::open_in(pool.clone(), NOW, MemoryDir::default(), config);
     let name = |number: u64| format!("{number:0100}");
-    let setup = CountersConfig { pool, ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 1) };
+    let setup = CountersConfig { pool, compression: None, ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 1) };
     let mut other = Counters::new(setup);
     for number in 0..50_000 {
         let key = name(number);

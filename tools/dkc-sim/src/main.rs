@@ -31,8 +31,8 @@ fn main() -> ExitCode {
         let (first, runs_max) = (args.seed.unwrap_or(0), args.runs.unwrap_or(1_000));
         let wanted = mutant::NODE.iter().chain(mutant::CLUSTER).filter(|mutant| mutant.name.contains(only));
         // A bug that other tests have to find is searched for only by its whole name.
-        let wanted =
-            wanted.chain(mutant::CAUGHT_BY_TESTS.iter().chain(mutant::SPLITS).filter(|mutant| mutant.name == only));
+        let of_tests = [mutant::CAUGHT_BY_TESTS, mutant::SPLITS, mutant::COMPRESSION].into_iter().flatten();
+        let wanted = wanted.chain(of_tests.filter(|mutant| mutant.name == only));
         return exit_code(mutants::catch_mutants(wanted, |mutant| search(mutant, first, runs_max)));
     }
     match (args.seed, args.runs, args.minutes) {

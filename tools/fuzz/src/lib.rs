@@ -13,6 +13,7 @@
 //! | [`recovery`] | recovery; the bytes damage a log that was written correctly |
 //! | [`damaged_log`] | the tolerant reader of salvage, with the same damage |
 //! | [`backup`] | the reader of backup files, and the choice among their ranges |
+//! | [`key_codes`] | the training of symbol tables, and the encoder and decoder of compressed keys |
 //!
 //! What must hold:
 //!
@@ -31,6 +32,7 @@
 //!   order. Only zeros and missing files may lose records.
 //! - [`damaged_log`]: every intact write is found, nothing else is, and each loss is reported as a gap.
 //! - [`backup`]: a file is refused, or has content that writing and reading does not change. Memory is limited.
+//! - [`key_codes`]: any key decodes to itself with any table. Any codes are refused, or decode within their buffer.
 //!
 //! A new format needs a function here, a row in [`Target::ALL`], seeds in [`seeds`], and a file of a few lines in
 //! `libfuzzer/targets`. The tests check the rest.
@@ -49,6 +51,7 @@ mod checkpoint;
 mod client_frame;
 mod damaged_log;
 mod gateway;
+mod key_codes;
 mod lua;
 mod peer_frame;
 mod recovery;
@@ -63,6 +66,7 @@ pub use checkpoint::checkpoint;
 pub use client_frame::client_frame;
 pub use damaged_log::damaged_log;
 pub use gateway::gateway;
+pub use key_codes::key_codes;
 pub use lua::lua;
 pub use peer_frame::peer_frame;
 pub use recovery::recovery;
@@ -107,13 +111,14 @@ pub struct Target {
 
 impl Target {
     /// All targets.
-    pub const ALL: [Target; 11] = [
+    pub const ALL: [Target; 12] = [
         Target { name: "backup", run: backup },
         Target { name: "before_login", run: before_login },
         Target { name: "checkpoint", run: checkpoint },
         Target { name: "client_frame", run: client_frame },
         Target { name: "damaged_log", run: damaged_log },
         Target { name: "gateway", run: gateway },
+        Target { name: "key_codes", run: key_codes },
         Target { name: "lua", run: lua },
         Target { name: "peer_frame", run: peer_frame },
         Target { name: "redis", run: redis },

@@ -1,0 +1,15 @@
+//! Bugs in the compression of keys.
+
+use super::Mutant;
+
+/// Each is named in the test that finds it.
+pub const COMPRESSION: &[Mutant] = &[
+    Mutant { name: "symbols-match-past-the-key", what: "a key is encoded with a symbol that has zeros after its end" },
+    Mutant { name: "pages-fill-by-codes", what: "a compressed page takes more keys than fit without compression" },
+    Mutant { name: "codes-copied-to-new-symbols", what: "a page that changes its symbol table keeps the old codes" },
+    Mutant { name: "ties-ordered-by-codes", what: "keys with equal counts are ordered by their codes" },
+    Mutant {
+        name: "reserve-by-compressed-size",
+        what: "the disk reserve for a checkpoint goes by the compressed keys",
+    },
+];
