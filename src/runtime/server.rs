@@ -38,6 +38,7 @@ use crate::counters::HashSecret;
 use crate::node_file::members::ClusterMember;
 use crate::runtime::admin::Admin;
 use crate::runtime::admin::access::Logins;
+use crate::runtime::admin::console::OwnCluster;
 use crate::runtime::config::{ClientLimits, Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file, refuse_foreign_directory};
@@ -155,7 +156,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         identity_saves: SaveAttempts::default(),
         level_saves: SaveAttempts::default(),
     };
-    server.start_background(config, admin_listener, &events)?;
+    server.start_background(config, admin_listener, bound[0], &events)?;
     server.start_stores(config, limits, ports, &told, &description, &events)?;
     if !server.wait_until_ready()? {
         return Ok(());
@@ -342,6 +343,7 @@ impl Server {
         &self,
         config: &Config,
         admin_listener: Option<TcpListener>,
+        client_address: SocketAddr,
         events: &Sender<ServerEvent>,
     ) -> Result<(), ServeError> {
         let admin = Admin {
@@ -364,8 +366,15 @@ impl Server {
             stores: self.mailboxes.clone(),
             events: events.clone(),
         });
+        let own = OwnCluster {
+            address: client_address,
+            ca: self.node.ca_pem()?,
+            node: self.node.node,
+            logins: self.logins.clone(),
+            security: self.security.clone(),
+        };
         let start = move |replies: tasks::Replies| {
-            admin.spawn(admin_listener, &replies);
+            admin.spawn(admin_listener, own, &replies);
             if let Some(scrubber) = scrubber {
                 tasks::spawn(scrubber.run(replies));
             }

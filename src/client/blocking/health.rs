@@ -49,23 +49,32 @@ impl Health {
     /// Judges a survey.
     #[must_use]
     pub fn of(survey: &Survey) -> Health {
+        Health::during_elections(survey, &BTreeSet::new())
+    }
+
+    /// Like [`Health::of`], but it is no problem that the shards in `electing` have no leader. Each split and each move
+    /// of a leader leaves a shard without one for a moment.
+    #[must_use]
+    pub fn during_elections(survey: &Survey, electing: &BTreeSet<ShardId>) -> Health {
         let shards = survey.shard_leaders();
-        let leaderless = shards.values().filter(|leader| leader.is_none()).count();
+        let without_leader = shards.iter().filter(|(_, leader)| leader.is_none()).map(|(id, _)| *id);
+        let (electing, leaderless): (Vec<_>, Vec<_>) = without_leader.partition(|id| electing.contains(id));
         let (reachable, nodes) = (survey.statuses().count(), survey.nodes.len());
-        let of_shards = match leaderless {
-            0 => format!("All {} shards have a leader", shards.len()),
-            _ => format!("{leaderless} of {} shards {} no leader", shards.len(), has(leaderless)),
+        let of_shards = match (leaderless.len(), electing.len()) {
+            (0, 0) => format!("All {} shards have a leader", shards.len()),
+            (0, count) => format!("{count} of {} shards {} electing a leader", shards.len(), is(count)),
+            (count, _) => format!("{count} of {} shards {} no leader", shards.len(), has(count)),
         };
         let of_nodes = match nodes {
             1 if reachable == 1 => "the node is reachable".to_owned(),
             _ => format!("{reachable} of {nodes} nodes {} reachable", is(reachable)),
         };
         let mut findings = Findings { survey, all: Vec::new() };
-        findings.availability(&shards);
+        findings.availability(&shards, &leaderless);
         findings.sessions(shards.get(&ShardId::META).copied().flatten());
         findings.disks();
         findings.procedures();
-        findings.warnings(&shards);
+        findings.warnings(&shards, &leaderless);
         findings.all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         Health { summary: format!("{of_shards}; {of_nodes}"), findings: findings.all }
     }
@@ -149,12 +158,11 @@ impl Findings<'_> {
         self.all.push(Finding { severity, text, remedy: remedy.to_owned() });
     }
 
-    fn availability(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>) {
+    fn availability(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>, leaderless: &[ShardId]) {
         let unreachable = self.survey.nodes.iter().filter(|node| node.status.is_err());
         let unreachable: BTreeSet<NodeNumber> = unreachable.map(|node| node.number).collect();
-        let leaderless: Vec<_> = shards.iter().filter(|(_, leader)| leader.is_none()).map(|(id, _)| *id).collect();
         if !leaderless.is_empty() {
-            let text = match leaderless[..] {
+            let text = match leaderless {
                 [ShardId::META] => "Shard 0 has no leader, so no session can be opened.".to_owned(),
                 _ => "Keys of shards without a leader cannot be counted.".to_owned(),
             };
@@ -242,9 +250,9 @@ impl Findings<'_> {
     }
 
     /// The warnings of the stores. Equal ones of several nodes are one finding.
-    fn warnings(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>) {
+    fn warnings(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>, leaderless: &[ShardId]) {
         let is_known = |kind| match kind {
-            WarningKind::Leaderless => shards.values().any(Option::is_none),
+            WarningKind::Leaderless => !leaderless.is_empty(),
             WarningKind::UnderReplicated => shards.values().flatten().any(|(_, leader)| leader.is_under_replicated()),
             _ => false,
         };

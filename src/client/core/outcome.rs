@@ -89,7 +89,7 @@ impl Answer {
         }
     }
 
-    pub(in crate::client) fn into_top(self) -> Result<TopKReply, ClientError> {
+    pub(crate) fn into_top(self) -> Result<TopKReply, ClientError> {
         match self {
             Answer::Top(reply) => Ok(reply),
             _ => Err(unexpected_reply()),

@@ -7,6 +7,8 @@
 //! | with a token, in plain text | as over TLS, and counted as anonymous | refused |
 //! | with a token, over TLS | needs the right `monitor` | needs the right `monitor` |
 //!
+//! The routes of the [console](super::console) have policies of their own.
+//!
 //! Each request is checked against the node's newest cluster state, so no login outlasts its user.
 
 use std::cell::RefCell;
@@ -17,18 +19,14 @@ use super::connections::Client;
 use super::http::{Bearer, HttpRequest, Response};
 use crate::cluster::state::ClusterState;
 use crate::gateway::audit::{AuditEvent, AuditKind, AuditTrail};
-use crate::gateway::login::{Identity, LoginError, authenticate};
+use crate::gateway::login::{Identity, LoginError, authenticate, operator_token};
 use crate::runtime::config::audit;
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::net::Security;
 use crate::sessions::token::SessionSecret;
 use crate::store::peer::admission::PortSecurity;
-use crate::types::ids::Micros;
+use crate::types::ids::{FormatLevel, Micros};
 use crate::types::user::{Right, Token};
-
-/// How to get in.
-const REMEDY: &str = "use https:// and the header `Authorization: Bearer TOKEN`. `dkc user create NAME --may monitor` \
-    prints a token and the CA certificate. Only /livez and /readyz need neither";
 
 /// An admin port is secure if the client port is, and other machines can reach it.
 #[must_use]
@@ -56,10 +54,33 @@ impl Logins {
         *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = cluster;
     }
 
-    fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {
-        let cluster = Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner));
-        authenticate(&self.operator_secrets, &cluster, self.adopted.level(), token)
+    /// The node's newest cluster state.
+    pub(super) fn cluster(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
+
+    /// The format level that the node has adopted.
+    pub(super) fn level(&self) -> FormatLevel {
+        self.adopted.level()
+    }
+
+    /// The present token of the built-in user. The first secret signs, so all nodes accept it also during a rotation.
+    pub(super) fn operator_token(&self) -> Option<Token> {
+        Some(operator_token(self.operator_secrets.first()?, &self.cluster()))
+    }
+
+    fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {
+        authenticate(&self.operator_secrets, &self.cluster(), self.level(), token)
+    }
+}
+
+/// Who may use a route.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Policy {
+    /// Whether a request without a token is refused.
+    pub(super) needs_token: bool,
+    /// The right that the user of a token needs.
+    pub(super) right: Option<Right>,
 }
 
 /// What a request may see.
@@ -79,7 +100,7 @@ enum Refusal {
     NoToken,
     Login(LoginError),
     /// This user lacks the right.
-    Forbidden(String),
+    Forbidden(String, Right),
 }
 
 /// Decides about the requests of the admin port.
@@ -98,61 +119,90 @@ impl AccessControl {
         AccessControl { is_secure: port == PortSecurity::Secure, logins, audit_trail: RefCell::default(), security }
     }
 
-    /// Checks a request. The error is its response.
+    /// Whether the port accepts only TLS.
+    pub(super) fn is_secure(&self) -> bool {
+        self.is_secure
+    }
+
+    /// Checks a request for metrics, status or health. The error is its response.
     pub(super) fn check(&self, now: Micros, request: &HttpRequest, client: &Client) -> Result<Grant, Response> {
+        let policy = Policy { needs_token: self.is_secure, right: Some(Right::Monitor) };
+        if !matches!(&request.path[..], "/livez" | "/readyz") || request.is_verbose {
+            return self.authorize(now, request, client, policy).map(|_| Grant::Monitor);
+        }
+        let Err(refusal) = self.check_login(request, client, policy) else { return Ok(Grant::Monitor) };
+        if !matches!(refusal, Refusal::PlainText(None) | Refusal::NoToken) {
+            self.audit(now, &refusal, client);
+        }
+        Ok(if self.is_secure { Grant::Probe } else { Grant::Monitor })
+    }
+
+    /// Checks a request against a policy, and returns its user, if it has one. The error is its response.
+    pub(super) fn authorize(
+        &self,
+        now: Micros,
+        request: &HttpRequest,
+        client: &Client,
+        policy: Policy,
+    ) -> Result<Option<Identity>, Response> {
+        let user = self.check_login(request, client, policy).map_err(|refusal| {
+            self.audit(now, &refusal, client);
+            refusal.response(policy.right.unwrap_or(Right::Monitor))
+        })?;
+        if user.is_none() || !client.is_encrypted {
+            self.security.count_anonymous();
+        }
+        Ok(user)
+    }
+
+    fn check_login(&self, request: &HttpRequest, client: &Client, policy: Policy) -> Result<Option<Identity>, Refusal> {
         let login = match request.bearer {
             Bearer::Absent => None,
             Bearer::Token(token) => Some(self.logins.authenticate(token)),
             // A proxy in front of an open port may pass on tokens of its own.
             Bearer::Foreign(key) => match key.ok_or(LoginError::Wrong).and_then(|key| self.logins.authenticate(key)) {
-                Err(_) if !self.is_secure => None,
+                Err(_) if !policy.needs_token => None,
                 login => Some(login),
             },
         };
-        let is_anonymous = login.is_none() || !client.is_encrypted;
-        let is_probe = matches!(&request.path[..], "/livez" | "/readyz") && !request.is_verbose;
-        let Err(refusal) = self.check_login(login, client) else {
-            if is_anonymous && !is_probe {
-                self.security.count_anonymous();
-            }
-            return Ok(Grant::Monitor);
-        };
-        if !is_probe || !matches!(refusal, Refusal::PlainText(None) | Refusal::NoToken) {
-            let event = self.audit_trail.borrow_mut().admit(now, refusal.audit_event(client));
-            event.iter().for_each(audit::log);
-        }
-        match is_probe {
-            true if self.is_secure => Ok(Grant::Probe),
-            true => Ok(Grant::Monitor),
-            false => Err(refusal.response()),
-        }
-    }
-
-    fn check_login(&self, login: Option<Result<Identity, LoginError>>, client: &Client) -> Result<(), Refusal> {
         match login {
             _ if self.is_secure && !client.is_encrypted => {
                 Err(Refusal::PlainText(login.and_then(Result::ok).map(|user| user.name)))
             }
-            None if self.is_secure => Err(Refusal::NoToken),
-            None => Ok(()),
+            None if policy.needs_token => Err(Refusal::NoToken),
+            None => Ok(None),
             Some(Err(error)) => Err(Refusal::Login(error)),
-            Some(Ok(user)) if user.rights.has(Right::Monitor) => Ok(()),
-            Some(Ok(user)) => Err(Refusal::Forbidden(user.name)),
+            Some(Ok(user)) => match policy.right.filter(|right| !user.rights.has(*right)) {
+                None => Ok(Some(user)),
+                // Its rights are known once the node has the cluster state.
+                Some(_) if user.is_provisional => Err(Refusal::Login(LoginError::NotYetKnown)),
+                Some(right) => Err(Refusal::Forbidden(user.name, right)),
+            },
         }
+    }
+
+    fn audit(&self, now: Micros, refusal: &Refusal, client: &Client) {
+        self.audit_trail.borrow_mut().admit(now, refusal.audit_event(client)).iter().for_each(audit::log);
     }
 }
 
 impl Refusal {
-    fn response(&self) -> Response {
+    /// `right` is what the route needs.
+    fn response(&self, right: Right) -> Response {
+        let right = right.name();
+        let remedy = format!(
+            "use https:// and the header `Authorization: Bearer TOKEN`. `dkc user create NAME --may {right}` prints a \
+             token and the CA certificate. Only /livez and /readyz need neither"
+        );
         let (code, text) = match self {
-            Refusal::PlainText(_) => (403, format!("this port needs TLS and a login: {REMEDY}")),
-            Refusal::NoToken => (401, format!("this port needs a login: {REMEDY}")),
+            Refusal::PlainText(_) => (403, format!("this port needs TLS and a login: {remedy}")),
+            Refusal::NoToken => (401, format!("this port needs a login: {remedy}")),
             Refusal::Login(LoginError::Wrong) => {
                 (401, "the token is wrong, or its user was dropped; see `dkc user list`".into())
             }
             Refusal::Login(LoginError::NotYetKnown) => (503, "this node does not know the token yet; try again".into()),
-            Refusal::Forbidden(user) => {
-                (403, format!("user {user} lacks the right `monitor`; run `dkc user create NAME --may monitor`"))
+            Refusal::Forbidden(user, _) => {
+                (403, format!("user {user} lacks the right `{right}`; run `dkc user create NAME --may {right}`"))
             }
         };
         Response::text(code, text + "\n")
@@ -169,7 +219,9 @@ impl Refusal {
             Refusal::Login(LoginError::NotYetKnown) => {
                 (AuditKind::FailedLogin, None, "a token that this node does not know yet")
             }
-            Refusal::Forbidden(user) => (AuditKind::Refusal, Some(user), "the user lacks the right monitor"),
+            Refusal::Forbidden(user, right) => {
+                (AuditKind::Refusal, Some(user), &format!("the user lacks the right {}", right.name())[..])
+            }
         };
         AuditEvent::new(kind, user.map(String::as_str), &client.address, format!("admin port: {detail}"))
     }
@@ -177,7 +229,6 @@ impl Refusal {
 
 #[cfg(test)]
 mod tests {
-    use crate::gateway::login::operator_token;
     use crate::runtime::admin::access::*;
     use crate::runtime::admin::http::parse;
     use crate::types::ids::FormatLevel;

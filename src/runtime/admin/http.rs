@@ -17,6 +17,16 @@ pub(super) struct HttpRequest {
     /// Whether only the headers of the answer are wanted.
     pub(super) is_head: bool,
     pub(super) bearer: Bearer,
+    /// The header `Host`. `None` unless there is exactly one.
+    pub(super) host: Option<String>,
+    query: String,
+}
+
+impl HttpRequest {
+    /// The value of a parameter in the query, with its percent-encoding.
+    pub(super) fn parameter(&self, name: &str) -> Option<&str> {
+        self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    }
 }
 
 /// The content of the header `Authorization: Bearer` (RFC 6750).
@@ -51,17 +61,24 @@ pub(super) struct Response {
     pub(super) code: u16,
     /// Content type.
     pub(super) kind: &'static str,
+    /// Further header lines, each with its line ending.
+    pub(super) headers: &'static str,
     pub(super) body: String,
 }
 
 impl Response {
     pub(super) fn text(code: u16, body: String) -> Response {
-        Response { code, kind: "text/plain; charset=utf-8", body }
+        Response { code, kind: "text/plain; charset=utf-8", headers: "", body }
+    }
+
+    pub(super) fn json(body: String) -> Response {
+        Response { kind: "application/json", ..Response::text(200, body) }
     }
 
     pub(super) fn encode(&self, is_head: bool) -> Vec<u8> {
         let reason = match self.code {
             200 => "OK",
+            202 => "Accepted",
             400 => "Bad Request",
             401 => "Unauthorized",
             403 => "Forbidden",
@@ -70,14 +87,14 @@ impl Response {
             431 => "Request Header Fields Too Large",
             _ => "Service Unavailable",
         };
-        let Response { code, kind, body } = self;
+        let Response { code, kind, headers, body } = self;
         let required = match code {
             401 => "WWW-Authenticate: Bearer\r\n",
             405 => "Allow: GET, HEAD\r\n",
             _ => "",
         };
         let head = format!(
-            "HTTP/1.1 {code} {reason}\r\nDate: {}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\n{required}Connection: close\r\n\r\n",
+            "HTTP/1.1 {code} {reason}\r\nDate: {}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\n{required}{headers}Connection: close\r\n\r\n",
             date(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()),
             body.len()
         );
@@ -157,7 +174,10 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<HttpRequest>, u16> {
     };
     let (path, query) = request.path.map(|path| path.split_once('?').unwrap_or((path, ""))).unwrap_or_default();
     let is_verbose = query.split('&').any(|word| word == "verbose" || word.starts_with("verbose="));
-    Ok(Some(HttpRequest { path: unescaped(path), is_verbose, is_head, bearer: Bearer::of(request.headers) }))
+    let mut hosts = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
+    let host = hosts.next().filter(|_| hosts.next().is_none()).map(|host| String::from_utf8_lossy(host.value).into());
+    let (path, query, bearer) = (unescaped(path), query.to_owned(), Bearer::of(request.headers));
+    Ok(Some(HttpRequest { path, is_verbose, is_head, bearer, host, query }))
 }
 
 #[cfg(test)]
@@ -166,10 +186,10 @@ mod tests {
 
     #[test]
     fn requests_are_read_or_refused() {
-        let parse = |text: &str| parse(text.as_bytes());
-        let request = |path: &str, is_verbose, is_head| {
-            Ok(Some(HttpRequest { path: path.into(), is_verbose, is_head, bearer: Bearer::Absent }))
-        };
+        let fields = |request: HttpRequest| (request.path, request.is_verbose, request.is_head, request.bearer);
+        let parse = |text: &str| parse(text.as_bytes()).map(|request| request.map(fields));
+        let request =
+            |path: &str, is_verbose, is_head| Ok(Some((path.to_owned(), is_verbose, is_head, Bearer::Absent)));
         assert_eq!(parse("GET /readyz?verbose HTTP/1.1\r\nHost: a\r\n\r\n"), request("/readyz", true, false));
         assert_eq!(parse("HEAD /metrics HTTP/1.0\r\n\r\n"), request("/metrics", false, true));
         assert_eq!(parse("GET /%6Detrics%2f%zz%4 HTTP/1.1\r\n\r\n"), request("/metrics/%zz%4", false, false));
@@ -178,6 +198,18 @@ mod tests {
         assert_eq!(parse("\0\0"), Err(400));
         let many = "a: b\r\n".repeat(ADMIN_HEADERS_MAX + 1);
         assert_eq!(parse(&format!("GET / HTTP/1.1\r\n{many}\r\n")), Err(431));
+    }
+
+    #[test]
+    fn parameters_and_a_single_host_are_found() {
+        let parse = |headers: &str| {
+            let request = parse(format!("GET /?ab=1&a=2&c HTTP/1.1\r\n{headers}\r\n").as_bytes());
+            request.expect("it is valid").expect("it is complete")
+        };
+        let request = parse("");
+        assert_eq!(["a", "ab", "c"].map(|name| request.parameter(name)), [Some("2"), Some("1"), None]);
+        let hosts = ["", "HOST: a:1\r\n", "Host: a\r\nHost: b\r\n"].map(|headers| parse(headers).host);
+        assert_eq!(hosts, [None, Some("a:1".into()), None]);
     }
 
     #[test]

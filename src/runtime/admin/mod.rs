@@ -1,10 +1,12 @@
-//! The admin port: `/metrics`, `/livez`, `/readyz` and `/status`, by HTTP or HTTPS. [`access`] says who may use it.
+//! The admin port: `/metrics`, `/livez`, `/readyz`, `/status` and the [`console`], by HTTP or HTTPS. [`access`] says who
+//! may use it.
 //!
 //! It runs as tasks on the [background executor](tasks). They ask the stores for reports ([`Mailbox::ask_status`]), each
 //! for a limited time. A store that does not answer is missing from the result, and makes `/livez` fail.
 
 pub mod access;
 mod connections;
+pub mod console;
 mod exposition;
 mod health;
 mod http;
@@ -26,10 +28,11 @@ use crate::types::limits::ADMIN_ANSWER_MICROS_MAX;
 use crate::wire::client::Status;
 use access::{AccessControl, Grant, Logins, port_security};
 use connections::Client;
+use console::{Console, OwnCluster};
 use health::HealthChecks;
 use http::{HttpRequest, Response};
 
-const PATHS: &str = "/metrics\n/livez\n/readyz?verbose\n/status\n";
+const PATHS: &str = "/metrics\n/livez\n/readyz?verbose\n/status\n/console\n";
 
 /// How long after its start a node first logs that it is not ready, and how often it checks again until it is.
 const READY_CHECK_MICROS: u64 = 5_000_000;
@@ -60,7 +63,7 @@ pub struct Admin {
 impl Admin {
     /// Starts its tasks on the background executor: one that serves the port, if there is one, and one that logs why the
     /// node is not ready.
-    pub fn spawn(self, listener: Option<TcpListener>, replies: &Replies) {
+    pub fn spawn(self, listener: Option<TcpListener>, own: OwnCluster, replies: &Replies) {
         let admin = Rc::new(self);
         if let Some(listener) = listener {
             let (admin, replies) = (Rc::clone(&admin), replies.clone());
@@ -68,13 +71,16 @@ impl Admin {
             let port = listener.local_addr().map_or(client_port, |address| port_security(client_port, address));
             let access = AccessControl::new(port, Arc::clone(&admin.logins), Arc::clone(&admin.security));
             let acceptor = admin.security.tls.client_acceptor().clone();
-            let answer = async move |request: &HttpRequest, client: &Client| match access.check(
-                admin.clock.now(),
-                request,
-                client,
-            ) {
-                Ok(grant) => admin.answer(request, grant, &replies).await,
-                Err(refusal) => refusal,
+            let is_on_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
+            let console = Console::new(own, Arc::clone(&admin.lifecycle), admin.clock, is_on_loopback);
+            let answer = async move |request: &HttpRequest, client: &Client| {
+                if let Some(response) = console.answer(&access, request, client) {
+                    return response;
+                }
+                match access.check(admin.clock.now(), request, client) {
+                    Ok(grant) => admin.answer(request, grant, &replies).await,
+                    Err(refusal) => refusal,
+                }
             };
             tasks::spawn(connections::serve(tasks::adopt_listener(listener), acceptor, answer));
         }
@@ -95,7 +101,7 @@ impl Admin {
             }
             "/livez" => respond(health::live(phase, &reports.await)),
             "/readyz" => respond(health::ready(phase, &reports.await)),
-            "/status" => Response { kind: "application/json", ..Response::text(200, self.status(reports.await)) },
+            "/status" => Response::json(self.status(reports.await)),
             _ => Response::text(404, format!("not found; there are\n{PATHS}")),
         }
     }

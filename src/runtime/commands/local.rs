@@ -29,7 +29,7 @@ use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::{SOCKET_VARIABLE, ServiceManager};
 use crate::runtime::os::signals::handle_signals;
 use crate::runtime::server::serve_error::ServeError;
-use crate::runtime::server::startup_message::{first_commands, print_to_stdout};
+use crate::runtime::server::startup_message::{CONSOLE_LABEL, first_commands, print_to_stdout};
 use crate::store::peer::admission::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::limits::{
@@ -116,7 +116,8 @@ pub fn format(wanted: &Format) -> Result<(), ServeError> {
 
 /// Events while a local cluster runs.
 enum NodeEvent {
-    Ready(usize),
+    /// A node serves. The text is the address of its console.
+    Ready(usize, Option<String>),
     Ended(usize, io::Result<ExitStatus>),
     Signal,
 }
@@ -143,6 +144,7 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
         flags: tls_flags(wanted),
         events,
         pids: BTreeMap::new(),
+        consoles: BTreeMap::new(),
     };
     let is_there = |number: &usize| !nodes.is_removed(*number) && !nodes.is_lost(*number);
     let present: Vec<usize> = (1..=count).filter(is_there).collect();
@@ -281,6 +283,9 @@ fn greeting(cluster: &ClusterFile, nodes: &Nodes) -> String {
         text.push_str(&format!("  node {number}  {clients}  pid {}\n", pid.as_raw_nonzero()));
         endpoints.extend(clients.parse::<SocketAddr>().ok());
     }
+    if let Some(console) = nodes.consoles.values().next() {
+        text.push_str(&format!("{CONSOLE_LABEL}{console}\n"));
+    }
     // Clients learn the other addresses.
     endpoints.truncate(SMALL_CLUSTER_NODES_MAX);
     if let Some((first, number)) = endpoints.first().zip(nodes.pids.keys().next()) {
@@ -299,6 +304,8 @@ struct Nodes {
     flags: Vec<String>,
     events: Sender<NodeEvent>,
     pids: BTreeMap<usize, Pid>,
+    /// The address of each node's console, at its first start.
+    consoles: BTreeMap<usize, String>,
 }
 
 impl Nodes {
@@ -363,7 +370,10 @@ impl Nodes {
     ) -> Result<bool, ServeError> {
         while missing > 0 {
             match event_receiver.recv().expect("a sender is kept") {
-                NodeEvent::Ready(_) => missing -= 1,
+                NodeEvent::Ready(number, console) => {
+                    self.consoles.extend(console.map(|console| (number, console)));
+                    missing -= 1;
+                }
                 NodeEvent::Signal => return Ok(false),
                 NodeEvent::Ended(number, _) => {
                     self.pids.remove(&number);
@@ -385,7 +395,7 @@ impl Nodes {
             let left = Duration::from_micros(next.0.saturating_sub(clock.now().0).min(LOCAL_RESTART_MICROS));
             match event_receiver.recv_timeout(left) {
                 Ok(NodeEvent::Signal) => return,
-                Ok(NodeEvent::Ready(number)) => print_to_stdout(&format!("node {number} is ready again\n")),
+                Ok(NodeEvent::Ready(number, _)) => print_to_stdout(&format!("node {number} is ready again\n")),
                 Ok(NodeEvent::Ended(number, _)) if self.is_removed(number) => {
                     self.pids.remove(&number);
                     print_to_stdout(&format!("node {number} was removed from the cluster\n"));
@@ -468,9 +478,12 @@ fn last_error(log: &Path) -> String {
 /// Reports when a node serves, and when it has ended.
 fn listen(number: usize, mut child: Child, events: &Sender<NodeEvent>) {
     if let Some(stdout) = child.stdout.take() {
+        let mut console = None;
         for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-            if line.starts_with("ready ") {
-                let _ = events.send(NodeEvent::Ready(number));
+            if let Some(address) = line.strip_prefix(CONSOLE_LABEL) {
+                console = Some(address.to_owned());
+            } else if line.starts_with("ready ") {
+                let _ = events.send(NodeEvent::Ready(number, console.take()));
             }
         }
     }
@@ -498,7 +511,14 @@ mod tests {
         let (events, _events) = mpsc::channel();
         // The log of a node cannot be opened in a folder that does not exist.
         let folder = tempfile::tempdir().expect("a temporary directory").path().join("missing");
-        let mut nodes = Nodes { folder, memory_bytes: None, flags: Vec::new(), events, pids: BTreeMap::new() };
+        let mut nodes = Nodes {
+            folder,
+            memory_bytes: None,
+            flags: Vec::new(),
+            events,
+            pids: BTreeMap::new(),
+            consoles: BTreeMap::new(),
+        };
         let mut dead = vec![(Micros(5), 2), (Micros(9), 1)];
         nodes.restart_due(Micros(7), &mut dead);
         assert_eq!(dead, [(Micros(9), 1), (Micros(7 + LOCAL_RESTART_MICROS), 2)]);
@@ -511,7 +531,14 @@ mod tests {
         assert!(!is_lost(&folder, 2), "it was never started");
         fs::write(node_log(&folder, 2), "").expect("written");
         let (events, _events) = mpsc::channel();
-        let mut nodes = Nodes { folder, memory_bytes: None, flags: Vec::new(), events, pids: BTreeMap::new() };
+        let mut nodes = Nodes {
+            folder,
+            memory_bytes: None,
+            flags: Vec::new(),
+            events,
+            pids: BTreeMap::new(),
+            consoles: BTreeMap::new(),
+        };
         let mut dead = vec![(Micros(5), 2)];
         nodes.restart_due(Micros(7), &mut dead);
         assert!(dead.is_empty() && nodes.pids.is_empty());

@@ -31,6 +31,8 @@ pub struct Security {
     pub peer_port: PortSecurity,
     /// Whether `--insecure` was given.
     pub is_insecure: bool,
+    /// The names in the node's certificate.
+    pub names: Vec<String>,
     anonymous_connections: AtomicU64,
 }
 
@@ -38,7 +40,14 @@ impl Security {
     /// No connection is counted yet.
     #[must_use]
     pub fn new(tls: NodeTls, client_port: PortSecurity, peer_port: PortSecurity, is_insecure: bool) -> Security {
-        Security { tls, client_port, peer_port, is_insecure, anonymous_connections: AtomicU64::new(0) }
+        Security {
+            tls,
+            client_port,
+            peer_port,
+            is_insecure,
+            names: Vec::new(),
+            anonymous_connections: AtomicU64::new(0),
+        }
     }
 
     /// What `dkc status` shows.

@@ -34,5 +34,7 @@ pub(super) fn set_up(
     }
     let peers = ports.peers.iter().flatten().next().map_or(Ok(bound), |listener| listener.local_addr());
     let peers = peers.map_err(|error| ServeError::Process("read the address of a listening socket", error))?;
-    Ok(Arc::new(Security::new(tls, settings.of_port(bound), settings.of_port(peers), settings.insecure)))
+    let mut security = Security::new(tls, settings.of_port(bound), settings.of_port(peers), settings.insecure);
+    security.names = names;
+    Ok(Arc::new(security))
 }

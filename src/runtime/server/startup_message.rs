@@ -5,16 +5,20 @@
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use crate::cluster::state::ClusterState;
 use crate::runtime::admin::access::port_security;
+use crate::runtime::admin::console::{self, reachable};
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::Node;
 use crate::store::peer::admission::PortSecurity;
 use crate::types::cluster::NodeState;
 use crate::types::limits::CLIENT_PORT_DEFAULT;
+
+/// How the line with the address of the console begins.
+pub(crate) const CONSOLE_LABEL: &str = "  console  ";
 
 /// The addresses that a server listens on.
 pub(crate) struct ListenAddresses<'a> {
@@ -43,9 +47,10 @@ pub(crate) fn print_startup_message(
     };
     let admin = listening.admin.map_or_else(
         || "none".into(),
-        |admin| match port_security(config.security.of_port(first), admin) {
-            PortSecurity::Open => format!("http://{admin}"),
-            PortSecurity::Secure => format!("https://{admin}"),
+        |admin| {
+            let is_secure = port_security(config.security.of_port(first), admin) == PortSecurity::Secure;
+            let scheme = if is_secure { "https" } else { "http" };
+            format!("{scheme}://{admin}\n{CONSOLE_LABEL}{scheme}://{}{}", reachable(admin), console::PATH)
         },
     );
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
@@ -117,15 +122,7 @@ fn quoted(path: &Path) -> String {
 
 /// The `--endpoints` option for these addresses; empty if they are the default of `dkc`.
 fn endpoints(addresses: &[SocketAddr]) -> String {
-    let reached = addresses.iter().map(|address| {
-        let ip = match address.ip() {
-            ip if !ip.is_unspecified() => ip,
-            IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-        };
-        SocketAddr::new(ip, address.port())
-    });
-    let reached: Vec<SocketAddr> = reached.collect();
+    let reached: Vec<SocketAddr> = addresses.iter().copied().map(reachable).collect();
     if reached == [SocketAddr::from((Ipv4Addr::LOCALHOST, CLIENT_PORT_DEFAULT))] {
         return String::new();
     }

@@ -1,0 +1,696 @@
+// The script of the console. It polls three routes, and draws the page from their latest replies.
+// Text reaches the page only as text nodes and attribute values, never as HTML.
+
+/**
+ * The replies, as `cluster.rs`, `keys.rs` and `mod.rs` write them.
+ * @typedef {"notice" | "warning" | "critical"} Severity
+ * @typedef {{severity: Severity, text: string, remedy: string}} Finding
+ * @typedef {{increments: number, reads: number, increment_p99: ?number, log_p99: ?number}} Load
+ * @typedef {{number: number, address: string, zone: string, pending?: [replicas: number, bytes: number]}} NodeBase
+ * @typedef {NodeBase & {state: "unreachable", error: string, last_seen_seconds: ?number}} UnreachableNode
+ * @typedef {NodeBase & {state: "active" | "leaving" | "drained", version: string, uptime_seconds: number,
+ *     memory: [used: number, limit: number], disk: [free: number, total: number], load: ?Load}} ReachableNode
+ * @typedef {[id: number, leader: ?number, keys: number, voters: number[], learners: number[], missing: number[]]} Shard
+ * @typedef {{node: number, uptime_micros: number, cluster_id: string, summary: string, findings: Finding[],
+ *     findings_omitted: number, load: ?Load, splits_pending: number, is_balancing: boolean,
+ *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[]}} Cluster
+ * @typedef {{id: number, name: string}} Namespace
+ * @typedef {{key: string, count: string, error: string}} KeyRow
+ * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, age_micros: number}} KeyList
+ * @typedef {{highest: KeyList, trending: KeyList | {error: string} | null}} Keys
+ */
+
+/**
+ * @typedef {{code: number, text: string}} Failure An HTTP status code, or 0 if no reply came.
+ * @typedef {{at: number, load: ?Load, tone: Severity | "good"}} Sample
+ * @typedef {{tag: string, attributes: Record<string, string | number>, children: View[]} | string} View
+ */
+
+const POLL_MILLIS = 1000;
+const RETRY_MILLIS = 200;
+const NAMESPACES_POLL_MILLIS = 5000;
+const TIMEOUT_MILLIS = 8000;
+/** The time span of a chart grows from the first to the second. */
+const CHART_MILLIS = { min: 30_000, max: 300_000 };
+/** Samples that are further apart are not joined by a line. */
+const GAP_MILLIS = 8000;
+/** With more shards, the squares have no numbers. */
+const LABELLED_SHARDS_MAX = 32;
+const MOVES_LISTED_MAX = 4;
+/** Older keys are marked as out of date. */
+const FRESH_MICROS = 5_000_000;
+/** Colors of nodes. Red and amber are left for problems. */
+const COLORS = ["#2f6fde", "#0d8a7b", "#8455d6", "#64748b", "#b04aa6", "#4c8a2f", "#1783a8", "#4a4fb0"];
+const TOKEN_ITEM = "dkc-token";
+
+// Numbers
+
+const WHOLE = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
+const THREE_DIGITS = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
+
+/** @param {number | bigint} count @param {string} noun */
+function counted(count, noun) {
+    return `${WHOLE.format(count)} ${noun}${Number(count) === 1 ? "" : "s"}`;
+}
+
+/** @param {number} value @param {number} step @param {string[]} units */
+function scaled(value, step, units) {
+    const power = Math.min(units.length - 1, Math.floor(Math.log(Math.max(value, 1) * 1.0005) / Math.log(step)));
+    return `${THREE_DIGITS.format(value / step ** power)} ${units[power]}`;
+}
+
+/** @param {number} bytes */
+const showBytes = (bytes) => scaled(bytes, 1024, ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]);
+/** @param {number} micros */
+const showMicros = (micros) => scaled(micros, 1000, ["µs", "ms", "s"]);
+/** @param {number} rate */
+const showRate = (rate) => `${WHOLE.format(rate)} /s`;
+
+/** @param {number} seconds */
+function showSeconds(seconds) {
+    if (seconds < 120) return `${Math.round(seconds)} s`;
+    if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+    return seconds < 172_800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} days`;
+}
+
+/** A time of the last hours, or a date with its time. @param {number} millis */
+function showTime(millis) {
+    const date = new Date(millis);
+    const day = date.toLocaleDateString("en-US", { month: "short", day: "numeric" });
+    const time = date.toTimeString().slice(0, 8);
+    return date.toDateString() === new Date().toDateString() ? time : `${day}, ${time}`;
+}
+
+/** @param {number} part @param {number} whole */
+const percent = (part, whole) => `${(100 * Math.min(1, Math.max(0, part / (whole || 1)))).toFixed(1)}%`;
+
+// Drawing
+
+/**
+ * Describes an element. Attributes that begin with `--` are CSS variables.
+ * @param {string} tag @param {Record<string, string | number>} attributes @param {(View | false)[]} children
+ * @returns {View}
+ */
+function h(tag, attributes, ...children) {
+    return { tag, attributes, children: children.filter((child) => child !== false) };
+}
+
+/** @type {WeakMap<Element, Record<string, string | number>>} */
+const drawnAttributes = new WeakMap();
+
+/**
+ * Makes the children of an element match these views. It changes only what differs, so selections and tooltips stay.
+ * @param {Element} parent @param {(View | false)[]} views
+ */
+function draw(parent, ...views) {
+    let next = parent.firstChild;
+    for (const view of views) {
+        if (view === false) continue;
+        const name = typeof view === "string" ? "#text" : view.tag;
+        const node = next?.nodeName.toLowerCase() === name ? next : parent.insertBefore(create(name), next);
+        next = node.nextSibling;
+        if (typeof view === "string") {
+            if (node.nodeValue !== view) node.nodeValue = view;
+        } else if (node instanceof HTMLElement || node instanceof SVGElement) {
+            setAttributes(node, view.attributes);
+            draw(node, ...view.children);
+        }
+    }
+    while (next) {
+        const unused = next;
+        next = next.nextSibling;
+        unused.remove();
+    }
+}
+
+/** @param {string} name @returns {ChildNode} */
+function create(name) {
+    if (name === "#text") return document.createTextNode("");
+    const isSvg = ["svg", "path", "rect", "circle"].includes(name);
+    return isSvg ? document.createElementNS("http://www.w3.org/2000/svg", name) : document.createElement(name);
+}
+
+/** @param {HTMLElement | SVGElement} element @param {Record<string, string | number>} attributes */
+function setAttributes(element, attributes) {
+    const before = drawnAttributes.get(element) ?? {};
+    for (const name of Object.keys({ ...before, ...attributes })) {
+        const value = attributes[name];
+        if (value === before[name]) continue;
+        if (name.startsWith("--")) element.style.setProperty(name, String(value ?? ""));
+        else if (value === undefined) element.removeAttribute(name);
+        else element.setAttribute(name, String(value));
+    }
+    drawnAttributes.set(element, attributes);
+}
+
+/** @template {Element} T @param {string} id @param {new () => T} type */
+function find(id, type) {
+    const element = document.getElementById(id);
+    if (element instanceof type) return element;
+    throw new Error(`the page lacks #${id}`);
+}
+
+/** @param {string} id */
+const part = (id) => find(id, HTMLElement);
+/** Text in which commands stand in backticks. @param {string} text */
+const prose = (text) => text.split("`").map((piece, index) => (index % 2 ? h("code", {}, piece) : piece));
+/** @param {string} tag @param {string} title @param {string} note */
+const heading = (tag, title, note) => h("div", { class: "heading" }, h(tag, {}, title), h("small", {}, note));
+/** @param {string} text */
+const empty = (text) => h("p", { class: "empty" }, ...prose(text));
+/** @param {number} node */
+const colorOf = (node) => COLORS[(node + COLORS.length - 1) % COLORS.length] ?? "";
+
+/** @param {number} used @param {number} total @param {string} [tone] */
+const meter = (used, total, tone = "") => h("div", { class: `meter ${tone}`, "--share": percent(used, total) });
+
+// Polling
+
+/** Requests a route again and again, and keeps its latest reply. @template T */
+class Poller {
+    /** @type {?T} */
+    value = null;
+    /** Why the latest request has failed. @type {?Failure} */
+    failure = null;
+    /** When `value` came. */
+    at = 0;
+    #abort = new AbortController();
+
+    /** @param {number} pauseMillis @param {() => void} onReply */
+    constructor(pauseMillis, onReply) {
+        this.pauseMillis = pauseMillis;
+        this.onReply = onReply;
+    }
+
+    /** Whether the user has to sign in for this route. */
+    get isRefused() {
+        return this.failure?.code === 401 || this.failure?.code === 403;
+    }
+
+    stop() {
+        this.#abort.abort();
+        this.value = this.failure = null;
+    }
+
+    /** Polls until it is stopped or refused: each refusal is a line in the audit log. @param {string} route */
+    async start(route) {
+        this.stop();
+        this.#abort = new AbortController();
+        const { signal } = this.#abort;
+        while (!signal.aborted && !this.isRefused) {
+            const reply = await request(route);
+            if (signal.aborted) return;
+            this.failure = reply.code === 200 || reply.code === 202 ? null : reply;
+            if (reply.code === 200) [this.value, this.at] = [JSON.parse(reply.text), Date.now()];
+            if (this.isRefused) this.value = null;
+            if (reply.code !== 202) this.onReply();
+            const millis = reply.code === 202 ? RETRY_MILLIS : this.pauseMillis;
+            await new Promise((resolve) => setTimeout(resolve, millis));
+        }
+    }
+}
+
+/** @param {string} route @returns {Promise<{code: number, text: string}>} */
+async function request(route) {
+    const token = sessionStorage.getItem(TOKEN_ITEM);
+    const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
+    try {
+        const url = `${location.pathname.replace(/\/$/, "")}/${route}`;
+        const response = await fetch(url, { headers, signal: AbortSignal.timeout(TIMEOUT_MILLIS) });
+        return { code: response.status, text: (await response.text()).trim() };
+    } catch {
+        return { code: 0, text: "this node does not reply" };
+    }
+}
+
+/** @type {Poller<Cluster>} */
+const cluster = new Poller(POLL_MILLIS, onCluster);
+/** @type {Poller<Namespace[]>} */
+const namespaces = new Poller(NAMESPACES_POLL_MILLIS, onNamespaces);
+/** @type {Poller<Keys>} */
+const keys = new Poller(POLL_MILLIS, drawKeys);
+
+/** @type {Sample[]} */
+let samples = [];
+let sampledUptime = -1;
+/** The most work that each move or split had left, for its progress bar. @type {Map<string, number>} */
+let workPeaks = new Map();
+/** @type {Namespace | undefined} */
+let chosen;
+/** Why the last token was dropped. */
+let loginError = "";
+
+// Health
+
+const VERDICTS = {
+    good: { title: "Healthy", icon: "M7 12.5l3.5 3.5 6.5-7.5" },
+    notice: { title: "No status", icon: "M12 11v6M12 7v.1" },
+    warning: { title: "Needs attention", icon: "M12 7v6M12 17v.1" },
+    critical: { title: "Unavailable", icon: "M8 8l8 8M16 8l-8 8" },
+};
+
+/** @param {Cluster} view @returns {Severity | "good"} */
+function toneOf(view) {
+    const worst = view.findings[0]?.severity;
+    return worst === "critical" || worst === "warning" ? worst : "good";
+}
+
+/** @param {Severity | "good"} tone @param {string} summary @param {Finding[]} findings @param {string} title */
+function banner(tone, summary, findings, title = VERDICTS[tone].title) {
+    document.title = `${title} · DistributedKeyCounter`;
+    const item = (/** @type {Finding} */ { severity, text, remedy }) =>
+        h("li", { class: severity }, ...prose(text), " ", h("span", {}, ...prose(remedy)));
+    return h(
+        "div",
+        { class: `card banner ${tone}` },
+        h(
+            "svg",
+            { viewBox: "0 0 24 24", "aria-hidden": "true" },
+            h("circle", { cx: 12, cy: 12, r: 12 }),
+            h("path", { d: VERDICTS[tone].icon }),
+        ),
+        h("p", { class: "verdict" }, h("strong", {}, title), " ", ...prose(summary)),
+        findings.length > 0 && h("ul", { class: "findings" }, ...findings.map(item)),
+    );
+}
+
+function health() {
+    const { value: view, failure } = cluster;
+    if (failure?.code === 401) return false;
+    if (failure) {
+        const age = view ? ` What you see is from ${showTime(cluster.at)}.` : "";
+        const advice = cluster.isRefused ? "" : " Every other node has a console, too.";
+        return banner("notice", `${capitalized(failure.text)}.${age}${advice}`, []);
+    }
+    if (!view) return empty("Reading the status of all nodes…");
+    const text = `${counted(view.findings_omitted, "more finding")}.`;
+    /** @type {Finding[]} */
+    const more = view.findings_omitted ? [{ severity: "notice", text, remedy: "`dkc status` lists all." }] : [];
+    const isPartial = toneOf(view) === "critical" && view.shards.some(([, leader]) => leader !== null);
+    const title = isPartial ? "Partly unavailable" : undefined;
+    return banner(toneOf(view), `${view.summary}.`, [...view.findings, ...more], title);
+}
+
+/** @param {string} text */
+const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+// Load
+
+/** @type {{title: string, field: keyof Load, show: (value: number) => string}[]} */
+const MEASURES = [
+    { title: "Increments", field: "increments", show: showRate },
+    { title: "Reads", field: "reads", show: showRate },
+    { title: "Increment p99", field: "increment_p99", show: showMicros },
+    { title: "Log write p99", field: "log_p99", show: showMicros },
+];
+
+/** @param {typeof MEASURES[number]} measure @param {?Load} load */
+function measured({ field, show }, load) {
+    const value = load?.[field] ?? null;
+    return value === null ? "–" : show(value);
+}
+
+/** A number with its chart. @param {typeof MEASURES[number]} measure @param {?Load} load */
+function tile(measure, load) {
+    const end = samples.at(-1)?.at ?? 0;
+    const span = Math.max(CHART_MILLIS.min, end - (samples[0]?.at ?? 0));
+    const peak = Math.max(0, ...samples.map((sample) => sample.load?.[measure.field] ?? 0));
+    const [number = "", unit = ""] = measured(measure, load).split(" ");
+    return h(
+        "section",
+        { class: "card tile", id: measure.field },
+        h("h2", {}, measure.title),
+        h("p", {}, h("strong", {}, number), " ", unit),
+        chart(measure.field, (at) => 100 - (100 * (end - at)) / span, peak),
+        h(
+            "footer",
+            { class: "muted" },
+            h("span", {}, `${showSeconds(span / 1000)} ago`),
+            h("span", {}, peak ? `peak ${measure.show(peak)}` : ""),
+        ),
+    );
+}
+
+/**
+ * Draws the samples from zero to their peak. The times in which the cluster was not healthy are shaded.
+ * @param {keyof Load} field @param {(at: number) => number} xOf @param {number} peak
+ */
+function chart(field, xOf, peak) {
+    /** @type {[x: number, y: number][][]} */
+    const runs = [];
+    /** @type {{tone: string, from: number, to: number}[]} */
+    const phases = [];
+    samples.forEach(({ at, load, tone }, index) => {
+        const [before, x, value] = [samples[index - 1], xOf(at), load?.[field] ?? null];
+        const follows = before !== undefined && at - before.at <= GAP_MILLIS;
+        const phase = phases.at(-1);
+        if (follows && phase?.tone === tone) phase.to = x;
+        else phases.push({ tone, from: follows ? xOf(before.at) : x, to: x });
+        if (value === null) return;
+        if (!follows || (before.load?.[field] ?? null) === null) runs.push([]);
+        runs.at(-1)?.push([x, 100 - (90 * value) / (peak || 1)]);
+    });
+    const points = (/** @type {[number, number][]} */ run) =>
+        run.map(([x, y]) => `${x.toFixed(2)},${y.toFixed(1)}`).join(" ");
+    const troubled = phases.filter(({ tone }) => tone !== "good");
+    return h(
+        "svg",
+        { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
+        h("path", { class: "area", d: runs.map((run) => `M${run[0]?.[0]},100 ${points(run)}V100Z`).join("") }),
+        h("path", { class: "curve", d: runs.map((run) => `M${points(run)}h0`).join("") }),
+        ...troubled.map(({ tone, from, to }) => h("rect", { class: tone, x: from, width: to - from, height: 100 })),
+    );
+}
+
+// Nodes
+
+const STATE_TONES = { unreachable: "critical", leaving: "warning", drained: "warning", active: "good" };
+/** The load of a node, without its reads. */
+const NODE_MEASURES = MEASURES.filter(({ field }) => field !== "reads");
+const NODE_COLUMNS = ["Leads", ...NODE_MEASURES.map(({ title }) => title), "Memory", "Disk"];
+/** A fuller memory or disk gets a warning color. */
+const FULL_SHARE = 0.9;
+
+/** @param {Cluster} view */
+function drawNodes(view) {
+    /** @type {Map<?number, number>} */
+    const led = new Map();
+    for (const [, leader] of view.shards) led.set(leader, (led.get(leader) ?? 0) + 1);
+    const states = Object.keys(STATE_TONES);
+    // In a long list, the nodes with a problem come first.
+    const urgency = (/** @type {Cluster["nodes"][number]} */ node) =>
+        view.nodes.length > 9 ? states.indexOf(node.state) : 0;
+    const rows = view.nodes
+        .toSorted((a, b) => urgency(a) - urgency(b))
+        .map((node) => nodeRow(node, led.get(node.number) ?? 0));
+    const counts = states.map((state) => ({ state, count: view.nodes.filter((node) => node.state === state).length }));
+    const note = counts.filter(({ count }) => count > 0).map(({ state, count }) => `${count} ${state}`);
+    const titles = ["Node", "State", ...NODE_COLUMNS].map((title) => h("th", { scope: "col" }, title));
+    const table = h("table", {}, h("thead", {}, h("tr", {}, ...titles)), h("tbody", {}, ...rows));
+    draw(
+        part("nodes"),
+        heading("h2", "Nodes", note.reverse().join(", ")),
+        h("div", { class: "scroll" }, table),
+        h("div", { class: "tasks" }, ...tasks(view)),
+    );
+}
+
+/** @param {Cluster["nodes"][number]} node @param {number} led */
+function nodeRow(node, led) {
+    const row = (/** @type {string[]} */ details, /** @type {string} */ time, /** @type {View[]} */ cells) => {
+        const name = h(
+            "div",
+            { title: node.address },
+            node.address,
+            h("small", {}, details.filter(Boolean).join(" · ")),
+        );
+        const number = h("span", { class: "number", "--color": colorOf(node.number) }, String(node.number));
+        const state = h("span", { class: `state ${STATE_TONES[node.state]}` }, capitalized(node.state));
+        return h(
+            "tr",
+            {},
+            h("td", {}, h("div", { class: "node" }, number, name)),
+            h("td", {}, state, h("small", {}, time)),
+            ...cells,
+        );
+    };
+    const zone = node.zone && `zone ${node.zone}`;
+    if (node.state === "unreachable") {
+        const seen = node.last_seen_seconds === null ? "" : `last seen ${showSeconds(node.last_seen_seconds)} ago`;
+        return row([zone], seen, [h("td", { class: "reason", colspan: NODE_COLUMNS.length }, node.error)]);
+    }
+    const [[used, limit], [free, size]] = [node.memory, node.disk];
+    const cells = [
+        counted(led, "shard"),
+        ...NODE_MEASURES.map((measure) => measured(measure, node.load)),
+        gauge(`${showBytes(used)} used`, used, limit),
+        size > 0 ? gauge(`${showBytes(free)} free`, size - free, size) : "–",
+    ];
+    const labelled = cells.map((cell, column) => h("td", { "data-label": NODE_COLUMNS[column] ?? "" }, cell));
+    return row([zone, `version ${node.version}`], `up ${showSeconds(node.uptime_seconds)}`, labelled);
+}
+
+/** @param {string} text @param {number} usedBytes @param {number} totalBytes */
+function gauge(text, usedBytes, totalBytes) {
+    const title = `${showBytes(usedBytes)} of ${showBytes(totalBytes)} are used`;
+    return h(
+        "div",
+        { title },
+        text,
+        meter(usedBytes, totalBytes, usedBytes > FULL_SHARE * totalBytes ? "warning" : ""),
+    );
+}
+
+/** Splits and moves. Their progress counts from the most work that this page has seen. @param {Cluster} view */
+function tasks(view) {
+    const before = workPeaks;
+    workPeaks = new Map();
+    const task = (/** @type {string} */ title, /** @type {string} */ text, /** @type {number} */ left) => {
+        const peak = Math.max(left, before.get(title) ?? 0);
+        workPeaks.set(title, peak);
+        return h("div", { class: "task" }, h("strong", {}, title), " ", ...prose(text), meter(peak - left, peak));
+    };
+    const paused = view.is_balancing ? "" : "; paused until `dkc cluster set --balance on`";
+    const splits =
+        view.splits_pending > 0 &&
+        task("Shards:", `${counted(view.splits_pending, "split")} left${paused}`, view.splits_pending);
+    const moving = view.nodes.flatMap(({ number, pending }) =>
+        pending ? [{ number, replicas: pending[0], bytes: pending[1] }] : [],
+    );
+    const moves = moving
+        .sort((a, b) => b.bytes - a.bytes)
+        .map(({ number, replicas, bytes }) =>
+            task(`Node ${number}:`, `${counted(replicas, "replica")} to move, ${showBytes(bytes)} left`, bytes),
+        );
+    const more = moves.length - MOVES_LISTED_MAX;
+    return [
+        splits,
+        ...moves.slice(0, MOVES_LISTED_MAX),
+        more > 0 && h("p", { class: "task muted" }, `Replicas also move on ${counted(more, "other node")}.`),
+    ];
+}
+
+// Shards
+
+const SHARD_MARKS = {
+    leaderless: "without a leader",
+    "under-replicated": "under-replicated",
+    electing: "electing a leader",
+    moving: "with a new replica",
+};
+
+/** @param {Shard} shard @param {Cluster} view */
+function markOf([id, leader, , , learners, missing], view) {
+    if (leader === null) return view.electing.includes(id) ? "electing" : "leaderless";
+    if (missing.length > 0) return "under-replicated";
+    return learners.length > 0 ? "moving" : "";
+}
+
+/** @param {Shard} shard */
+function describeShard([id, leader, keyCount, voters, learners, missing]) {
+    const list = (/** @type {string} */ role, /** @type {number[]} */ nodes) =>
+        nodes.length ? `\n${role}: node ${nodes.join(", ")}` : "";
+    if (leader === null) return `Shard ${id} has no leader`;
+    const content = id === 0 ? "the cluster map and the sessions" : counted(keyCount, "key");
+    const others = list("Followers", voters) + list("Catching up", learners) + list("Missing", missing);
+    return `Shard ${id}: ${content}${list("Leader", [leader])}${others}`;
+}
+
+/** @param {Cluster} view */
+function drawShards(view) {
+    const { shards } = view;
+    const isDense = shards.length > LABELLED_SHARDS_MAX;
+    const side = isDense ? Math.max(9, Math.min(20, Math.floor(340 / Math.sqrt(shards.length)))) : 36;
+    const square = (/** @type {Shard} */ shard) => {
+        const attributes = { class: `square ${markOf(shard, view)}`, title: describeShard(shard) };
+        return h(
+            "div",
+            shard[1] === null ? attributes : { ...attributes, "--color": colorOf(shard[1]) },
+            !isDense && String(shard[0]),
+        );
+    };
+    const marks = Object.entries(SHARD_MARKS).map(([mark, text]) => {
+        const count = shards.filter((shard) => markOf(shard, view) === mark).length;
+        return count > 0 && h("span", { class: `mark ${mark}` }, `${WHOLE.format(count)} ${text}`);
+    });
+    const keyCount = shards.reduce((sum, shard) => sum + shard[2], 0);
+    const isComplete = shards.every(([, leader]) => leader !== null);
+    draw(
+        part("shards"),
+        heading("h2", "Shards", isComplete ? counted(keyCount, "key") : ""),
+        h("div", { class: `squares ${isDense ? "dense" : ""}`, "--side": `${side}px` }, ...shards.map(square)),
+        h("p", { class: "legend muted" }, ...marks, h("span", {}, "A shard has the color of the node that leads it.")),
+    );
+}
+
+function onCluster() {
+    const view = cluster.value;
+    if (view && !cluster.failure && view.uptime_micros !== sampledUptime) {
+        sampledUptime = view.uptime_micros;
+        samples = samples.filter(({ at }) => cluster.at - at <= CHART_MILLIS.max);
+        // The first view of a node has no rates yet.
+        if (view.load || samples.length > 0) samples.push({ at: cluster.at, load: view.load, tone: toneOf(view) });
+    }
+    drawLogin();
+    drawCluster();
+}
+
+function drawCluster() {
+    const view = cluster.value;
+    draw(part("health"), health());
+    draw(part("origin"), view ? `Cluster ${view.cluster_id.slice(0, 8)}, as node ${view.node} sees it` : "");
+    part("cluster").hidden = !view;
+    part("cluster").classList.toggle("stale", cluster.failure !== null);
+    if (!view) return;
+    draw(part("load"), ...MEASURES.map((measure) => tile(measure, view.load)));
+    drawNodes(view);
+    drawShards(view);
+}
+
+// Keys
+
+const namespaceSelect = find("namespace", HTMLSelectElement);
+const windowSelect = find("window", HTMLSelectElement);
+
+/** The address of the page names the namespace, so a link or a reload keeps it. @param {Namespace} namespace */
+const hashOf = ({ name }) => (name ? `#${encodeURIComponent(name)}` : "");
+
+function onNamespaces() {
+    const all = namespaces.value ?? [];
+    draw(namespaceSelect, ...all.map((one) => h("option", { value: hashOf(one) }, one.name || "(default)")));
+    const wanted = all.find((namespace) => hashOf(namespace) === location.hash) ?? all[0];
+    if (wanted) namespaceSelect.value = hashOf(wanted);
+    if (wanted?.id !== chosen?.id) {
+        chosen = wanted;
+        restartKeys();
+    }
+    drawKeys();
+}
+
+function restartKeys() {
+    if (chosen) void keys.start(`keys?namespace=${chosen.id}&last=${windowSelect.value}`);
+    else keys.stop();
+}
+
+/** @param {KeyList} list @param {string} sign */
+function bars({ rows }, sign) {
+    const highest = Number(rows[0]?.count);
+    const row = (/** @type {KeyRow} */ { key, count, error }) => {
+        const bound = `${sign}${WHOLE.format(BigInt(count) + BigInt(error))}`;
+        return h(
+            "li",
+            { "--share": percent(Number(count), Math.max(highest, 0)) },
+            h("bdi", { class: "key", dir: "ltr", title: key }, key),
+            h("span", { class: "count" }, `${sign}${WHOLE.format(BigInt(count))}`),
+            error !== "0" && h("small", { title: "The increase is between these two numbers." }, `to ${bound}`),
+        );
+    };
+    return h("ol", { class: "rows" }, ...rows.map(row));
+}
+
+/** @param {KeyList} list */
+function highestKeys(list) {
+    const totals =
+        list.keys === null || list.sum === null
+            ? ""
+            : `${counted(list.keys, "key")}, sum ${WHOLE.format(BigInt(list.sum))}`;
+    const period = list.since === null ? "" : `since ${showTime(list.since * 1000)}`;
+    const name = chosen?.name ?? "";
+    const scope = name && ` -n ${/^\w[\w.:-]*$/.test(name) ? name : "NAMESPACE"}`;
+    const rows = list.rows.length > 0 ? bars(list, "") : empty(`No keys yet. Count one: \`dkc${scope} incr hello\``);
+    return [heading("h3", "Highest counts", [totals, period].filter(Boolean).join(" ")), rows];
+}
+
+/** @param {Keys["trending"]} list */
+function trendingKeys(list) {
+    if (!list) return [heading("h3", "Trending", ""), empty("This namespace resets, so it tracks no trends.")];
+    if ("error" in list) return [heading("h3", "Trending", ""), empty(capitalized(list.error))];
+    const rows = list.rows.length > 0 ? bars(list, "+") : empty("No count has increased in this time.");
+    return [heading("h3", "Trending", `increase since ${showTime((list.since ?? 0) * 1000)}`), rows];
+}
+
+function drawKeys() {
+    drawLogin();
+    const { value, failure } = keys;
+    part("keys").hidden = !namespaces.value;
+    part("keys").classList.toggle("stale", failure?.code === 0);
+    if (!chosen) return draw(part("lists"), empty("This user may read no namespace that exists."));
+    if (!value) return draw(part("lists"), empty(failure ? `No keys: ${failure.text}` : "Reading the keys…"));
+    const age = value.highest.age_micros;
+    const isOld = age > FRESH_MICROS;
+    const note = failure
+        ? `These keys are from ${showTime(keys.at)}: ${failure.text}`
+        : "A replica has no contact with its leader, so these counts may be out of date.";
+    draw(
+        part("lists"),
+        h("div", { id: "highest" }, ...highestKeys(value.highest)),
+        h("div", { id: "trending" }, ...trendingKeys(value.trending)),
+        (failure !== null || isOld) && h("p", { class: "state warning" }, note),
+    );
+}
+
+// Login
+
+/** Whether a token would cross no network in plain text. */
+const isPrivate = window.isSecureContext;
+
+function drawLogin() {
+    const rejection = [cluster, namespaces, keys].find((poller) => poller.failure?.code === 401)?.failure;
+    if (rejection && sessionStorage.getItem(TOKEN_ITEM))
+        return setToken("", "The token is wrong, or its user was dropped.");
+    const isSignedIn = sessionStorage.getItem(TOKEN_ITEM) !== null;
+    const needs =
+        cluster.failure?.code === 401
+            ? "The status needs a token with the right `monitor`, and keys need `read`."
+            : "Keys need a token with the right `read`.";
+    const secure = `https://${location.host}${location.pathname}`;
+    part("sign-out").hidden = !isSignedIn;
+    part("login").hidden = !namespaces.isRefused;
+    part("login-form").hidden = !isPrivate;
+    draw(
+        part("login-text"),
+        h("p", {}, ...prose(isSignedIn ? "This user lacks the right `read`, so no keys are shown." : needs)),
+        h(
+            "p",
+            {},
+            ...prose("An admin gets one with `dkc user create NAME --may monitor --may read`. It stays in this tab."),
+        ),
+        !isPrivate &&
+            h("p", {}, "This connection is not encrypted. Sign in at ", h("a", { href: secure }, secure), "."),
+        loginError !== "" && h("p", { class: "critical", role: "alert" }, loginError),
+    );
+}
+
+/** Starts again as another user. @param {string} token Empty to sign out. @param {string} [error] */
+function setToken(token, error = "") {
+    if (token) sessionStorage.setItem(TOKEN_ITEM, token);
+    else sessionStorage.removeItem(TOKEN_ITEM);
+    loginError = error;
+    start();
+}
+
+function start() {
+    chosen = undefined;
+    keys.stop();
+    void cluster.start("cluster");
+    void namespaces.start("namespaces");
+    drawCluster();
+    onNamespaces();
+}
+
+part("login-form").addEventListener("submit", (event) => {
+    event.preventDefault();
+    const input = find("token", HTMLInputElement);
+    // People may paste a whole credentials file.
+    const token = /dkc_\d+_[0-9a-f]{32}|^[0-9a-f]{32}$/.exec(input.value.trim())?.[0];
+    input.value = "";
+    setToken(token ?? "", token ? "" : "That is no token. A token begins with dkc_.");
+});
+part("sign-out").addEventListener("click", () => setToken(""));
+namespaceSelect.addEventListener("change", () => {
+    history.replaceState(null, "", location.pathname + namespaceSelect.value);
+    onNamespaces();
+});
+windowSelect.addEventListener("change", restartKeys);
+window.addEventListener("hashchange", onNamespaces);
+start();
