@@ -84,10 +84,11 @@ fn the_top_ten_are_compared_and_drawn_and_their_set_is_dropped() {
 fn the_memory_benchmark_verifies_the_total_after_a_kill_and_leaves_no_data() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("keys"), "a\nb\n\na\n").unwrap();
-    let args = "memory --file keys --layouts dkc --restart --save memory.json -- --stores 1 --wal-segment 16MiB";
+    let args =
+        "memory --file keys --layouts uncompressed --restart --save memory.json -- --stores 1 --wal-segment 16MiB";
     let table = bench_in(folder.path(), args);
     assert!(table.contains("keys: 2 keys of 1.0 bytes; the total of 3 is verified"), "{table}");
-    assert!(table.contains("dkc after kill -9: ready in"), "{table}");
+    assert!(table.contains("dkc after kill -9") && table.contains("dkc, uncompressed after kill -9"), "{table}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
     bench_in(folder.path(), "report memory.json");
     assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("keys: 2 keys of 1.0 bytes"));
