@@ -156,6 +156,13 @@ impl EntryLayout {
         self.deadline != self.key
     }
 
+    #[inline(always)]
+    fn state(&self, block: &[u8; BLOCK_BYTES]) -> KeyState {
+        let deadline = if self.has_deadline() { block.get(self.deadline..).and_then(read_deadline) } else { None };
+        KeyState { count: read_count(&block[self.count..self.deadline]), deadline }
+    }
+
+    #[inline]
     fn end(&self) -> usize {
         self.key + self.key_bytes
     }
@@ -314,6 +321,11 @@ impl Arena {
         self.symbols = Some(copy);
     }
 
+    /// Takes over the plain layout of an arena whose entries were all copied into this one, so its gaps still count.
+    pub(super) fn keep_plain_layout(&mut self, original: &Arena) {
+        self.plain = original.plain;
+    }
+
     /// Bytes allocated, without the arena's own fields and the symbol table.
     #[inline]
     pub(super) fn heap_bytes(&self) -> usize {
@@ -323,6 +335,7 @@ impl Arena {
     }
 
     /// Bytes that the table entries would take with plain keys.
+    #[inline]
     pub(super) fn plain_bytes(&self) -> usize {
         self.plain.bytes()
     }
@@ -358,8 +371,7 @@ impl Arena {
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
         let key = self.key_at(block, &layout);
-        let count = read_count(&block[layout.count..layout.deadline]);
-        let deadline = if layout.has_deadline() { block.get(layout.deadline..).and_then(read_deadline) } else { None };
+        let KeyState { count, deadline } = layout.state(block);
         TableEntry { count, member: block[position] & MEMBER != 0, key, deadline }
     }
 
@@ -371,10 +383,10 @@ impl Arena {
     }
 
     /// The rest of the table entry at an offset.
-    #[inline]
+    #[inline(always)]
     fn head(&self, offset: u16) -> Head {
         let (block, position) = self.at(offset);
-        Head { flags: block[position] & !LENGTH_MASK, state: self.entry(offset).state() }
+        Head { flags: block[position] & !LENGTH_MASK, state: EntryLayout::at(block, position).state(block) }
     }
 
     /// Whether the key of the table entry at an offset is in the candidate set.
@@ -476,7 +488,7 @@ impl Arena {
     }
 
     /// Appends a table entry with the narrowest count. `key` is its plain key. `None` if the arena is full.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, pool: &Pool, entry: TableEntry<'_>, key: &[u8]) -> Option<u16> {
         self.store(pool, Head::new(entry.state(), entry.member), entry.key, key)
     }
@@ -563,7 +575,7 @@ impl Arena {
         block[position..position + 2].copy_from_slice(&[0, bytes as u8]);
     }
 
-    #[inline]
+    #[inline(always)]
     fn append(&mut self, pool: &Pool, key: &StoredKey<'_>, Head { flags, state }: Head) -> Option<u16> {
         let KeyState { count, deadline } = state;
         let mut head = [flags, 0];
@@ -603,10 +615,10 @@ impl Arena {
         Some((number << POSITION_BITS | position) as u16)
     }
 
-    /// Copies a table entry from another arena, with the width of its count. `key` is its plain key. `None` if the arena is
-    /// full.
-    #[inline]
-    pub(super) fn copy(&mut self, pool: &Pool, from: &Arena, offset: u16, key: &[u8]) -> Option<u16> {
+    /// Copies a table entry from another arena, with the width of its count. `key` is its plain key. Returns its offset
+    /// and its state; `None` if the arena is full.
+    #[inline(always)]
+    pub(super) fn copy(&mut self, pool: &Pool, from: &Arena, offset: u16, key: &[u8]) -> Option<(u16, KeyState)> {
         let (source, start) = from.at(offset);
         let (layout, head) = (EntryLayout::at(source, start), from.head(offset));
         let has_same_symbols = self.symbols().map(Rc::as_ptr) == from.symbols().map(Rc::as_ptr);
@@ -614,7 +626,7 @@ impl Arena {
             || !fits_inline(key.len())
             || !(has_same_symbols || mutant!("codes-copied-to-new-symbols"))
         {
-            return self.store(pool, head, from.key(offset), key);
+            return Some((self.store(pool, head, from.key_at(source, &layout), key)?, head.state));
         }
         let (plain, bytes) = (self.plain.with_entry(head.plain_bytes(key.len()))?, layout.end() - start);
         if self.blocks.is_empty() || usize::from(self.fill) + bytes > BLOCK_BYTES {
@@ -630,7 +642,7 @@ impl Arena {
             _ => block[position..position + bytes].copy_from_slice(&source[start..start + bytes]),
         }
         (self.fill, self.plain) = (self.fill + bytes as u16, plain);
-        Some((number << POSITION_BITS | position) as u16)
+        Some(((number << POSITION_BITS | position) as u16, head.state))
     }
 
     fn begin_block(&mut self, pool: &Pool) -> Option<()> {
@@ -681,10 +693,7 @@ impl Arena {
         let plain_blocks = usize::from(self.plain.blocks);
         assert!(plain.is_some_and(|plain| plain.blocks <= self.plain.blocks), "the plain layout has every entry");
         assert!(plain_blocks <= PAGE_BLOCKS_MAX, "the entries fit into a page without compression");
-        assert!(
-            self.symbols.is_some() || plain_blocks == self.blocks.len(),
-            "without symbols the layout is the plain one"
-        );
+        assert!(self.symbols.is_some() || self.blocks.len() <= plain_blocks, "plain keys fit into the plain layout");
     }
 }
 

@@ -4,7 +4,8 @@
 //! by the size that it would have with plain keys ([`super::arena`]). So replicas may have different symbols, or none.
 //!
 //! **Pages.** All keys of a page are encoded with one symbol table, which the page keeps alive. A page changes to the newest
-//! table only when it is split or repacked, and only if that suits its keys. So no step encodes more than one page again.
+//! table when it is split or repacked, if that suits its keys. A growing page also tries the newest table twice per doubling,
+//! and changes if that is much better. So no step encodes more than one page again.
 //!
 //! **Reviews.** Whenever an eighth of the keys is new, a sample is taken from a few pages. Half of it is their newest keys,
 //! because the next keys will resemble them. If the newest table does as well on the sample as it did when it was chosen, the
@@ -31,7 +32,9 @@ const NEW_KEYS_DIVISOR: usize = 8;
 /// A symbol table must save this fraction of the bytes of the keys.
 const SAVING_DIVISOR: u64 = 6;
 /// A review trains if the codes are longer than expected by this fraction.
-const DRIFT_DIVISOR: u64 = 8;
+const DRIFT_DIVISOR: u64 = 6;
+/// A page is encoded again without a split if its codes are longer by this fraction than those of the newest symbol table.
+const OUTDATED_DIVISOR: u64 = 3;
 /// A new symbol table replaces the newest one if its codes are shorter by this fraction.
 const IMPROVEMENT_DIVISOR: u64 = 16;
 /// A table trains at the latest after this many new keys, or as many as it has.
@@ -41,7 +44,7 @@ const SAMPLE_PAGES_MIN: usize = 4;
 /// A sample comes from at most this many pages. Deletes can leave any number of empty ones.
 const SAMPLE_PAGES_MAX: usize = 256;
 /// How many of its keys a page encodes to find out whether the newest symbol table suits it.
-const TRIAL_KEYS: usize = 64;
+const TRIAL_KEYS: usize = 32;
 
 /// The thresholds of key compression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,20 +216,35 @@ impl Compressor {
     }
 
     /// The symbol table for a page that is about to be split or repacked. It is the newest one, unless the page's own is
-    /// better for its keys.
+    /// clearly better for its keys.
     pub(super) fn choose_for(&self, page: &Page) -> Option<Rc<Symbols>> {
-        let is_restless = self.thresholds.is_some_and(|thresholds| thresholds.is_restless);
-        if is_restless || page.symbols().map(Rc::as_ptr) == self.newest.as_ref().map(Rc::as_ptr) {
-            return self.newest();
+        let keeps_own = self.trial(page).is_some_and(|(own, newest)| own + own / IMPROVEMENT_DIVISOR < newest);
+        if keeps_own && !self.is_restless() { page.symbols().cloned() } else { self.newest() }
+    }
+
+    /// Whether the newest symbol table is so much better for a page that its keys should be encoded again now.
+    pub(super) fn is_outdated(&self, page: &Page) -> bool {
+        let is_much_better = |(own, newest)| newest + newest / OUTDATED_DIVISOR < own || self.is_restless();
+        self.newest.is_some() && self.trial(page).is_some_and(is_much_better)
+    }
+
+    /// The size of some keys of a page as they are stored, and with the newest symbol table. `None` if the page has that table.
+    fn trial(&self, page: &Page) -> Option<(u64, u64)> {
+        if page.symbols().map(Rc::as_ptr) == self.newest.as_ref().map(Rc::as_ptr) {
+            return None;
         }
         let (mut buffer, mut codes) = (KEY_BUFFER, KEY_BUFFER);
         let (mut own, mut newest) = (0, 0);
         for stored in page.offsets().step_by(1 + page.len() / TRIAL_KEYS).map(|offset| page.key(offset)) {
             let key = stored.decode(&mut buffer);
-            own += stored.stored_len();
-            newest += self.newest.as_ref().map_or(key.len(), |symbols| symbols.encode(key, &mut codes).len());
+            own += stored.stored_len() as u64;
+            newest += self.newest.as_ref().map_or(key.len(), |symbols| symbols.encode(key, &mut codes).len()) as u64;
         }
-        if own + own / (IMPROVEMENT_DIVISOR as usize) < newest { page.symbols().cloned() } else { self.newest() }
+        Some((own, newest))
+    }
+
+    fn is_restless(&self) -> bool {
+        self.thresholds.is_some_and(|thresholds| thresholds.is_restless)
     }
 
     /// The same state with copies of the symbol tables, for the second child of a split. So each table has one owner, which

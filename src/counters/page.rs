@@ -150,11 +150,13 @@ impl Page {
     }
 
     /// Bytes allocated by the page, without its header.
+    #[inline]
     pub(super) fn heap_bytes(&self) -> usize {
         self.index.allocation_size() + self.arena.heap_bytes()
     }
 
     /// Bytes that the table entries would take with plain keys.
+    #[inline]
     pub(super) fn plain_bytes(&self) -> usize {
         self.arena.plain_bytes()
     }
@@ -221,7 +223,8 @@ impl Page {
     /// The first offset that a search for a hash would compare.
     #[inline]
     pub(super) fn first_candidate(&self, index_hash: u64) -> Option<u16> {
-        self.index.iter_hash(index_hash).next().copied()
+        // Not `iter_hash`, which is a function call.
+        self.index.find(index_hash, |_| true).copied()
     }
 
     /// Prefetches the address of the block with the candidate's key, or with the end of the arena, where an insert
@@ -250,8 +253,10 @@ impl Page {
 
     /// Whether more keys collide in the index than chance would explain. The result does not depend on the memory
     /// layout.
+    #[inline]
     pub(super) fn has_many_collisions(&self, shared: &TableContext, index_hash: u64) -> bool {
-        self.index.iter_hash(index_hash).nth(COLLISIONS_MAX).is_some()
+        self.first_candidate(index_hash).is_some()
+            && self.index.iter_hash(index_hash).nth(COLLISIONS_MAX).is_some()
             && self.colliding(shared, index_hash).nth(COLLISIONS_MAX).is_some()
     }
 
@@ -269,6 +274,7 @@ impl Page {
     }
 
     /// Adds a key that is not in the page and returns its offset. `None` if the page is full.
+    #[inline(always)]
     pub(super) fn insert(
         &mut self,
         shared: &TableContext,
@@ -364,6 +370,25 @@ impl Page {
         self.repack(shared, (Some(subtable), 0, 0), shared.compressor.choose_for(self));
     }
 
+    /// Encodes the keys with the newest symbol table. All offsets change, but not when the page is full or fragmented.
+    pub(super) fn encode_again(&mut self, shared: &TableContext) {
+        let symbols = shared.compressor.newest();
+        let [mut page] = self.rebuild(shared, [self.place()], self.len(), symbols, |[page], offset, key| {
+            page.copy(shared, self, offset, key, shared.hashing.bits(self.subtable.is_some(), key))
+        });
+        page.arena.keep_plain_layout(&self.arena);
+        self.replace(shared, page);
+    }
+
+    /// Copies the table entry at an offset of another page, which has this plain key. `None` if the page is full.
+    #[inline(always)]
+    fn copy(&mut self, shared: &TableContext, from: &Page, offset: u16, key: &[u8], bits: Bits) -> Option<()> {
+        let (copied, state) = self.arena.copy(&shared.pool, &from.arena, offset, key)?;
+        self.add_to_index(shared, bits.index, copied);
+        self.add_to_sums(state);
+        Some(())
+    }
+
     fn place(&self) -> Place {
         (self.subtable, self.prefix, self.depth)
     }
@@ -406,11 +431,7 @@ impl Page {
         let symbols = shared.compressor.choose_for(self);
         let [lower, upper] = self.rebuild(shared, places, keys, symbols, |halves, offset, key| {
             let bits = shared.hashing.bits(self.subtable.is_some(), key);
-            let half = &mut halves[usize::from(is_upper(bits, key))];
-            let copied = half.arena.copy(&shared.pool, &self.arena, offset, key)?;
-            half.add_to_index(shared, bits.index, copied);
-            half.add_to_sums(self.entry(offset).state());
-            Some(())
+            halves[usize::from(is_upper(bits, key))].copy(shared, self, offset, key, bits)
         });
         self.replace(shared, lower);
         upper

@@ -220,7 +220,13 @@ impl Recent {
     /// Whether a change of a count may have to be noted. This is the check on the hot path before [`Recent::changed`].
     #[inline]
     pub(super) fn concerns(&self, old: i64, new: i64) -> bool {
-        new < old || (old ^ new) >> self.step_bits != 0
+        new < old || (old ^ new) >> self.step_bits != 0 && !self.is_within_boundary(new)
+    }
+
+    /// Whether a key with this count cannot have risen by more than the boundary. That holds for most keys while counts are low.
+    #[inline]
+    fn is_within_boundary(&self, count: i64) -> bool {
+        self.open.as_ref().is_some_and(|open| rise(count, self.lowest) <= open.boundary)
     }
 
     /// An entry of this time begins. May close the open slice.

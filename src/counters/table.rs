@@ -47,6 +47,7 @@ use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
 use super::page::{Page, TableContext, end};
 use super::pool::Pool;
+use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
@@ -156,7 +157,7 @@ impl Lookups {
     /// The lookup that reaches a stage in this step.
     #[inline]
     fn at(&self, step: usize, stage: usize) -> Option<usize> {
-        step.checked_sub(stage * self.distance).filter(|&number| number < self.count)
+        Some(step.wrapping_sub(stage * self.distance)).filter(|&number| number < self.count)
     }
 
     /// A lookup that is complete.
@@ -226,7 +227,7 @@ pub(super) struct Table {
     page_bytes: usize,
     /// Total of [`Page::saved_bytes`] over all pages.
     saved_bytes: usize,
-    /// Counts how often keys have changed their page, or pages were packed.
+    /// Counts how often keys have changed their page, or pages were packed or encoded again.
     layout_version: u64,
     /// The log index of the entry that is being applied.
     applying: Index,
@@ -473,11 +474,17 @@ impl Table {
                 self.split_or_convert(number);
                 continue;
             }
+            let plain_bytes = page.plain_bytes();
             if let Some(offset) = self.change_page(number, |page, shared| page.insert(shared, index_hash, key, state)) {
                 self.pages[number as usize].set_changed(self.applying);
                 self.totals.keys += 1;
                 self.totals.sum += i128::from(state.count);
                 self.keys_max = self.keys_max.max(self.totals.keys);
+                if has_grown_a_step(plain_bytes, self.pages[number as usize].plain_bytes())
+                    && self.update_symbols(number)
+                {
+                    return self.find(hash, key).expect("encoding loses no key");
+                }
                 return EntryRef { page: number, offset };
             }
             self.make_room(number);
@@ -487,6 +494,18 @@ impl Table {
     /// Lets the compressor replace its newest symbol table. No page changes.
     fn review_symbols(&mut self) {
         self.shared.compressor.review(&self.pages, self.totals.keys, self.page_bytes + self.saved_bytes);
+    }
+
+    /// Encodes the keys of a page again if its symbol table is outdated. Returns whether it did; then all offsets have changed.
+    #[cold]
+    fn update_symbols(&mut self, number: u32) -> bool {
+        let is_outdated = self.shared.compressor.is_outdated(&self.pages[number as usize]);
+        if is_outdated {
+            self.layout_version += u64::from(!mutant!("lookups-outlive-new-symbols"));
+            self.change_page(number, Page::encode_again);
+            self.shared.compressor.free_unused();
+        }
+        is_outdated
     }
 
     /// Changes a page, and keeps the table's sums of bytes and deadlines up to date.
@@ -715,6 +734,12 @@ impl Drop for Table {
             page.release(&self.shared.pool);
         }
     }
+}
+
+/// Whether a size has passed one of two steps per doubling: whether its two highest bits have changed.
+#[inline]
+fn has_grown_a_step(before: usize, after: usize) -> bool {
+    before != after && (before ^ after).leading_zeros() < after.leading_zeros() + 2
 }
 
 /// The `count` top bits of a position, as a number.

@@ -105,7 +105,7 @@ fn a_copy_holds_what_the_original_does() {
     let offsets: Vec<u16> = arena.offsets().skip(3).collect();
     let copies: Vec<u16> = offsets
         .iter()
-        .map(|&offset| copy.copy(&pool, &arena, offset, &arena.key(offset).to_vec()).expect("there is room"))
+        .map(|&offset| copy.copy(&pool, &arena, offset, &arena.key(offset).to_vec()).expect("there is room").0)
         .collect();
     assert_eq!(copy.offsets().collect::<Vec<_>>(), copies);
     assert!(offsets.iter().zip(&copies).all(|(&offset, &twin)| arena.entry(offset) == copy.entry(twin)));

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use super::symbols::{KEY_BUFFER, KeyBuffer, Symbols, WORD_BYTES};
+use crate::mutant::mutant;
 
 /// Most keys fit into a buffer of this size, which is much faster to clear than a [`KeyBuffer`].
 const SHORT_KEY_BYTES: usize = 64 + WORD_BYTES;
@@ -86,10 +87,11 @@ impl<'a> From<&'a [u8]> for KeyRef<'a> {
 impl Ord for KeyRef<'_> {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        if self.symbols.is_none() && other.symbols.is_none() || crate::mutant::mutant!("ties-ordered-by-codes") {
+        if self.symbols.is_none() && other.symbols.is_none() || mutant!("ties-ordered-by-codes") {
             return self.stored.cmp(other.stored);
         }
-        compare_decoded(*self, *other)
+        let by_symbols = self.symbols.and_then(|symbols| symbols.compare(self.stored, other.codes_of(symbols)?));
+        by_symbols.unwrap_or_else(|| compare_decoded(*self, *other))
     }
 }
 

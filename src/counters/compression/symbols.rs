@@ -12,6 +12,8 @@
 //! The reference implementation encodes with lookup tables of 150 KB. Here they take 6 KB, because each page encodes new keys
 //! with its own symbol table, and a store has many.
 
+use std::cmp::Ordering;
+
 use crate::mutant::mutant;
 use crate::types::limits::KEY_BYTES_MAX;
 
@@ -187,7 +189,6 @@ impl Symbols {
     }
 
     /// Encodes a key of at most [`KEY_BYTES_MAX`] bytes. The codes are at most one byte longer than the key.
-    #[inline]
     pub fn encode<'a>(&self, key: &[u8], codes: &'a mut [u8]) -> &'a [u8] {
         let (words, mut at, mut length) = (Words::of(key), 0, 0);
         while at < key.len() && length < key.len() {
@@ -228,6 +229,16 @@ impl Symbols {
             }
         }
         buffer.get(..length)
+    }
+
+    /// The order of two keys, if their first different symbols decide it. Nothing is decoded.
+    #[inline]
+    pub(super) fn compare(&self, one: &[u8], other: &[u8]) -> Option<Ordering> {
+        let (&one, &other) = one.iter().zip(other).find(|(one, other)| one != other || **one >= LITERALS)?;
+        // A code that is no symbol has length 0, and decides nothing.
+        let common = MASKS[self.length(one).min(self.length(other)) % MASKS.len()];
+        let bytes = |code: u8| (self.words[usize::from(code)] & common).swap_bytes();
+        Some(bytes(one).cmp(&bytes(other))).filter(|order| order.is_ne())
     }
 
     /// The length of the key that these codes stand for.

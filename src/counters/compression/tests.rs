@@ -34,6 +34,24 @@ fn any_key_decodes_to_itself_with_any_table() {
 }
 
 #[test]
+fn encoded_keys_have_the_order_of_plain_keys() {
+    for seed in 0..32 {
+        let mut prng = Prng::new(seed);
+        // Short keys with a common beginning, some with bytes that the table lacks.
+        let mut key =
+            |alphabet| b"aab".iter().copied().chain(key(&mut prng, alphabet)).take(3 + seed as usize).collect();
+        let keys: Vec<Vec<u8>> = [2, 3, 2, 7].into_iter().cycle().take(40).map(&mut key).collect();
+        let symbols = Symbols::train(&keys.iter().step_by(2).map(Vec::as_slice).collect::<Vec<_>>());
+        let codes: Vec<Vec<u8>> = keys.iter().map(|key| symbols.encode(key, &mut [0; 64]).to_vec()).collect();
+        let stored = || keys.iter().zip(codes.iter().map(|codes| KeyRef::new(codes, Some(&symbols))));
+        for ((one_key, one), (other_key, other)) in stored().flat_map(|one| stored().map(move |other| (one, other))) {
+            let expected = one_key.cmp(other_key);
+            assert_eq!([one.cmp(&other), one.cmp(&other_key[..].into())], [expected; 2], "seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn a_symbol_that_reaches_past_the_key_is_noticed() {
     mutant::assert_caught("symbols-match-past-the-key", any_key_decodes_to_itself_with_any_table);
 }

@@ -201,10 +201,25 @@ fn equal_counts_are_ordered_by_plain_keys() {
     assert!(counters.top(100).keys.iter().eq(&keys[..100]));
 }
 
+/// Each batch has old keys between new ones, so some lookups are under way when a page is encoded again.
+#[test]
+fn lookups_of_a_batch_survive_new_symbols() {
+    let mut counters = Counters::new(config(Some(Compression::restless(20))));
+    let keys: Vec<Vec<u8>> = (0..3_000).map(|number| ADDRESSES(number, 0)).collect();
+    let batch: Vec<Increment<'_>> = (0..keys.len())
+        .flat_map(|number| [&keys[number], &keys[number / 2]])
+        .map(|key| Increment { hash: KeyHash::of(0, key), key, delta: 1 })
+        .collect();
+    counters.apply_batch(&batch, &mut Vec::new());
+    counters.invariants();
+    assert_eq!(counters.totals(), Totals { keys: 3_000, sum: 6_000 });
+}
+
 #[test]
 fn bugs_of_compression_are_noticed() {
     mutant::assert_caught("pages-fill-by-codes", a_full_page_of_codes_fits_without_compression);
     mutant::assert_caught("codes-copied-to-new-symbols", equal_counts_are_ordered_by_plain_keys);
+    mutant::assert_caught("lookups-outlive-new-symbols", lookups_of_a_batch_survive_new_symbols);
     mutant::assert_caught("ties-ordered-by-codes", equal_counts_are_ordered_by_plain_keys);
 }
 
