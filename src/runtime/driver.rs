@@ -646,6 +646,7 @@ impl Driver {
         let (status, namespaces) = (self.store.status(), self.store.namespace_sizes());
         let mut metrics = state.metrics.clone();
         (metrics.expiring_keys, metrics.swept_keys) = (self.store.expiring_keys(), self.store.swept_keys());
+        metrics.compression_saved_bytes = self.store.compression_saved_bytes();
         let mut report = StoreReport {
             status,
             metrics,

@@ -144,6 +144,9 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         |report| report.metrics.snapshot_transfers as f64,
     ),
     ("dkc_replica_splits_total", "Replicas here that were split.", |report| report.metrics.replica_splits as f64),
+    ("dkc_compression_saved_bytes", "Memory saved by key compression, in bytes.", |report| {
+        report.metrics.compression_saved_bytes as f64
+    }),
     ("dkc_expiring_keys", "Keys with a deadline in the shards that the store leads.", |report| {
         report.metrics.expiring_keys as f64
     }),

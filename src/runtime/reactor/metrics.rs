@@ -159,6 +159,8 @@ pub struct Metrics {
     pub expiring_keys: u64,
     /// Due keys that leaders here have put into sweeps.
     pub swept_keys: u64,
+    /// How many more bytes of memory the counters would use without compression.
+    pub compression_saved_bytes: u64,
     /// How many stores are reached only through a relay now.
     pub detours: u64,
 }
