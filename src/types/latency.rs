@@ -28,7 +28,7 @@ impl LatencyHistogram {
             ..16 => 0,
             below => {
                 let shift = below.ilog2() - 2;
-                (4 * (shift as usize - 3) + (below >> shift) as usize + 1).min(Self::BUCKETS_MAX - 1)
+                (4 * (shift as usize - 2) + (below >> shift) as usize - 3).min(Self::BUCKETS_MAX - 1)
             }
         };
         self.add_to(bucket, count);
