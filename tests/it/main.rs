@@ -3,6 +3,7 @@
 
 mod admin;
 mod clients;
+mod console;
 mod disasters;
 mod faults;
 mod freed_memory;

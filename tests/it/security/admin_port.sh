@@ -27,6 +27,12 @@ for path in metrics status 'readyz?verbose'; do
     expect 401 'dkc user create' "https://$admin/$path"
     expect 200 store --oauth2-bearer "$token" "https://$admin/$path"
 done
+grep -q "console  *https://$admin/console" server.log
+expect 403 https:// "http://$admin/console"
+expect 200 '</html>' "https://$admin/console"
+expect 401 'may monitor' "https://$admin/console/cluster"
+expect 202 'no data yet' --oauth2-bearer "$token" "https://$admin/console/cluster"
+expect 403 'may read' --oauth2-bearer "$token" "https://$admin/console/keys?namespace=0&last=300"
 expect 403 https:// --oauth2-bearer "$token" "http://$admin/metrics"
 timeout 120 bash -c 'until grep -qs "has leaked" server.log; do sleep 0.1; done'
 "$dkc" user drop prometheus

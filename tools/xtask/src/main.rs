@@ -9,6 +9,7 @@
 //! - [`clients`]: tests the clients for C, Python and Go.
 //! - [`codegen`]: generates the committed Rust code from the schema.
 //! - [`compare_redis`]: drives this server, Redis and Valkey with redis-benchmark, in turns.
+//! - [`console`]: tests the console in a browser, and makes its screenshot.
 //! - [`freed_memory`]: measures the end of a large period, the drop of a large namespace, and many deletes.
 //! - [`fuzz`]: runs the fuzzers.
 //! - [`instructions`]: counts the instructions of an increment.
@@ -34,6 +35,7 @@ mod check;
 mod clients;
 mod codegen;
 mod compare_redis;
+mod console;
 mod freed_memory;
 mod fuzz;
 mod guards;
@@ -73,6 +75,7 @@ enum Command {
     Clients(clients::Flags),
     Codegen(codegen::Flags),
     CompareRedis(compare_redis::Flags),
+    Console(console::Flags),
     Failover(chaos::Failover),
     CatchUp(chaos::CatchUp),
     FreedMemory(freed_memory::Flags),
@@ -112,6 +115,7 @@ fn run(command: Command) -> Result<()> {
         Command::Clients(flags) => clients::run(&flags),
         Command::Codegen(flags) => codegen::run(&flags),
         Command::CompareRedis(flags) => compare_redis::run(&flags),
+        Command::Console(flags) => console::run(&flags),
         Command::Failover(flags) => chaos::failover(&flags),
         Command::CatchUp(flags) => chaos::catch_up(&flags),
         Command::FreedMemory(flags) => freed_memory::run(&flags),

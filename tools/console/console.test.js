@@ -1,0 +1,217 @@
+// Tests of the console in headless Chromium, against real clusters. Screenshots go to the folder `screenshots`.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { after, test } from "node:test";
+import { Cluster, launchChromium, PATIENCE_MILLIS, variable } from "./harness.js";
+
+/** @typedef {import("playwright-core").Page} Page */
+/** @typedef {import("node:test").TestContext} TestContext */
+
+const browser = await launchChromium();
+after(() => browser.close());
+
+/** @param {TestContext} t @param {string[]} flags */
+async function startCluster(t, ...flags) {
+    const cluster = new Cluster(flags);
+    t.after(() => cluster.stop());
+    await cluster.ready();
+    return cluster;
+}
+
+/**
+ * A new tab, and its faults so far: errors of the script, violations of the content security policy, and requests that
+ * are no reads from this origin.
+ * @param {TestContext} t @param {string} url
+ */
+async function newTab(t, url) {
+    const page = await browser.newPage({ ignoreHTTPSErrors: true });
+    t.after(() => page.close());
+    page.setDefaultTimeout(PATIENCE_MILLIS);
+    /** @type {string[]} */
+    const faults = [];
+    page.on("pageerror", (error) => faults.push(String(error)));
+    page.on("console", (message) => {
+        if (!message.text().startsWith("Failed to load resource")) faults.push(message.text());
+    });
+    page.on("request", (request) => {
+        const isOwn = new URL(request.url()).origin === new URL(url).origin;
+        if (!isOwn || request.method() !== "GET") faults.push(`${request.method()} ${request.url()}`);
+    });
+    return { page, faults };
+}
+
+/**
+ * Waits until an element with this text is visible.
+ * @param {Page} page @param {string} selector @param {string | RegExp} hasText
+ */
+const shows = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+
+/**
+ * Checks that the page fits a phone and a large screen, and saves how it looks.
+ * @param {Page} page @param {string} name
+ */
+async function checkLayout(page, name) {
+    /** @type {[number, "dark" | "light"][]} */
+    const looks = [
+        [400, "dark"],
+        [1600, "light"],
+    ];
+    for (const [width, colorScheme] of looks) {
+        await page.setViewportSize({ width, height: 900 });
+        await page.emulateMedia({ colorScheme });
+        const isWider = (/** @type {Element} */ element) => element.scrollWidth > element.clientWidth;
+        for (const element of await page.locator("html, .card:visible, .scroll:visible").all()) {
+            assert.ok(!(await element.evaluate(isWider)), `${name}: too wide for ${width} pixels: ${element}`);
+        }
+        await page.screenshot({ path: `screenshots/${name}-${width}-${colorScheme}.png`, fullPage: true });
+    }
+}
+
+test("a cluster of three nodes", async (t) => {
+    const cluster = await startCluster(t, "--nodes", "3", "--shards", "5");
+    const { page, faults } = await newTab(t, cluster.url);
+    await page.goto(cluster.url);
+
+    await t.test("is healthy and empty at first", async () => {
+        await shows(page, ".banner.good", "All 6 shards have a leader; 3 of 3 nodes are reachable.");
+        await shows(page, "#highest", "No keys yet. Count one: dkc incr hello");
+        await shows(page, "#increments p", /^0 \/s$/);
+        assert.equal(await page.locator("#nodes tbody tr").count(), 3);
+        assert.equal(await page.locator(".square").count(), 6);
+        await checkLayout(page, "empty");
+    });
+
+    await t.test("shows keys as text, and counts exactly", async () => {
+        const rows = [
+            ["<img src=x onerror=alert(1)>", "9,223,372,036,854,775,807"],
+            ["</script><b>`bold`</b>&amp;", "9,007,199,254,740,993"],
+            ["invalid \\xff\\xc3", "5"],
+            ["control \\x1b[2J\\x0a\\x00", "4"],
+            ["bidirectional \\xe2\\x80\\xaetxt.exe", "3"],
+            ["long".repeat(256), "2"],
+            ["Größe \\\\ שלום", "-7"],
+        ];
+        for (const [key = "", count = ""] of rows)
+            await cluster.dkc("incr", "--escaped", "--", key, count.replaceAll(",", ""));
+        await shows(page, "#highest", "7 keys, sum 9,232,379,236,109,516,807");
+        assert.deepEqual(await page.locator("#highest :is(.key, .count)").allTextContents(), rows.flat());
+        await shows(page, "#trending li", "invalid \\xff\\xc3+5");
+        assert.equal(await page.locator("#lists :is(img, b, script)").count(), 0);
+        await checkLayout(page, "keys");
+    });
+
+    await t.test("shows rates and latencies while clients count", async () => {
+        let isShown = false;
+        const count = async () => {
+            while (!isShown) await cluster.dkc("incr", "busy").then(() => cluster.dkc("get", "busy"));
+        };
+        const counting = count();
+        try {
+            for (const tile of ["#increments", "#reads", "#increment_p99", "#log_p99"])
+                await shows(page, `${tile} footer`, /peak [1-9]/);
+        } finally {
+            isShown = true;
+            await counting;
+        }
+    });
+
+    await t.test("shows the namespace that is chosen", async () => {
+        await cluster.dkc("namespace", "create", "<i>daily</i> #1", "--every", "366d");
+        await cluster.dkc("-n", "<i>daily</i> #1", "incr", "today");
+        await page.selectOption("#namespace", { label: "<i>daily</i> #1" });
+        await shows(page, "#highest .key", "today");
+        await page.reload();
+        await shows(page, "#trending", "This namespace resets");
+        await page.selectOption("#namespace", { label: "(default)" });
+    });
+
+    await t.test("says what to do when one node is killed", async () => {
+        cluster.kill(3);
+        await shows(
+            page,
+            ".banner.warning",
+            /All 6 shards have a leader; 2 of 3 nodes are reachable.*6 of 6 shards are under-replicated/,
+        );
+        await shows(page, ".findings li", /Node 3 is unreachable.*dkc-server invite --replaces 3/);
+        await shows(page, "#nodes tbody tr:last-child", "Unreachable");
+        await shows(page, ".legend", "6 under-replicated");
+        await cluster.dkc("incr", "after the failover", "1000000");
+        await shows(page, "#highest li", "after the failover1,000,000");
+        await checkLayout(page, "one-killed");
+    });
+
+    await t.test("still loads and shows keys when two nodes are killed", async () => {
+        cluster.kill(2);
+        await shows(page, ".banner.critical", "6 of 6 shards have no leader; 1 of 3 nodes is reachable.");
+        await page.reload();
+        await shows(page, ".findings li", "Start the unreachable nodes");
+        await shows(page, "#lists", /after the failover.*may be out of date/);
+        assert.equal(await page.locator(".square.leaderless").count(), 6);
+        await checkLayout(page, "two-killed");
+    });
+
+    await t.test("does not pretend to be live when its own node is killed", async () => {
+        cluster.kill(1);
+        await shows(page, ".banner", "This node does not reply. What you see is from");
+        await page.locator("#cluster.stale").waitFor();
+    });
+    assert.deepEqual(faults, []);
+});
+
+test("a secure node", async (t) => {
+    const cluster = await startCluster(t, "--nodes", "1", "--shards", "1", "--tls", "always");
+    await cluster.logIn();
+    for (const name of ["views", "salaries"]) {
+        await cluster.dkc("namespace", "create", name);
+        await cluster.dkc("-n", name, "incr", `key of ${name}`);
+    }
+    const monitor = await cluster.dkc("user", "create", "prometheus", "--may", "monitor");
+    const reader = await cluster.dkc("user", "create", "web", "--may", "read", "--namespace", "views");
+    const url = cluster.url.replace("http:", "https:");
+    const { page, faults } = await newTab(t, url);
+    const signIn = async (/** @type {string} */ credentials) => {
+        await page.fill("#token", credentials);
+        await page.click("#login button");
+    };
+    const has = async (/** @type {RegExp} */ text) => text.test((await page.locator("main").textContent()) ?? "");
+
+    await t.test("shows no keys without the right to read", async () => {
+        await page.goto(url);
+        await shows(page, "#login", "Keys need a token");
+        await shows(page, ".banner.good", "the node is reachable");
+        await checkLayout(page, "sign-in");
+        await signIn(monitor);
+        await shows(page, "#login", "This user lacks the right read");
+        assert.ok(!(await has(/views|salaries/)));
+    });
+
+    await t.test("shows a reader only its namespaces, until it is dropped", async () => {
+        await signIn(reader);
+        await shows(page, "#highest", "key of views");
+        assert.ok(!(await has(/salaries|\(default\)/)));
+        await cluster.dkc("user", "drop", "web");
+        await shows(page, "#login", "The token is wrong, or its user was dropped.");
+        assert.ok(!(await has(/views/)));
+    });
+
+    await t.test("with the status of 100 nodes and 1,000 shards stays readable", async () => {
+        const body = readFileSync(variable("DKC_CONSOLE_LARGE_VIEW"));
+        await page.route("**/console/cluster", (route) => route.fulfill({ contentType: "application/json", body }));
+        await shows(page, "#nodes tbody tr:first-child", /^42.*Unreachable/);
+        await shows(page, "#shards", /10 without a leader.*20 under-replicated/);
+        await shows(page, ".tasks", /24 splits left.*Node 100: 20 replicas to move, 80 GiB left/);
+        assert.equal(await page.locator("#nodes tbody tr").count(), 100);
+        assert.equal(await page.locator(".square").count(), 1001);
+        await checkLayout(page, "large");
+        const [square, all] = [
+            await page.locator(".square").last().boundingBox(),
+            await page.locator("#cluster").boundingBox(),
+        ];
+        assert.ok(
+            square && square.width >= 9 && all && all.height <= 900,
+            "squares can be seen, and all fits one screen",
+        );
+    });
+    assert.deepEqual(faults, []);
+});
