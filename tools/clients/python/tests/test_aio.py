@@ -38,9 +38,9 @@ def test_each_method_works(key: str) -> None:
             assert (await names.delete("a"), await names.get_many(["a", "b"])) == (5, {"a": None, "b": 7})
             assert await names.delete_many(["b"]) == {"b": 7}
             with PLAIN.paused(), pytest.raises(dkc.Unknown) as unknown:
-                await names.increment("c", timeout=0.3)
+                await names.increment("b", timeout=0.3)
             fate, _ = await client.resolve(unknown.value.request_id or "")
-            assert await names.get("c") == {dkc.Fate.APPLIED: 1, dkc.Fate.NOT_APPLIED: None}[fate]
+            assert await names.get("b") == {dkc.Fate.APPLIED: 1, dkc.Fate.NOT_APPLIED: None}[fate]
 
     asyncio.run(main())
 

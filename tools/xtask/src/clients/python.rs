@@ -22,11 +22,11 @@ const REDIS_PY: [&str; 2] = ["redis==8.2.1", "hiredis==3.5.0"];
 pub(super) fn run(fixture: &Fixture) -> Result<()> {
     let folder = std::env::temp_dir().join(format!("dkc-python-{}", std::process::id()));
     fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let result = check(fixture, &folder);
+    let result = check_in(fixture, &folder);
     result.and(fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display())))
 }
 
-fn check(fixture: &Fixture, folder: &Path) -> Result<()> {
+fn check_in(fixture: &Fixture, folder: &Path) -> Result<()> {
     let python = install(folder, &fixture.library)?;
     let python = python.to_string_lossy();
     pip(&python, "install", &[&["--no-compile"], &TOOLS[..]].concat(), &[])?;
@@ -40,7 +40,8 @@ fn check(fixture: &Fixture, folder: &Path) -> Result<()> {
         println!("$ python -m {}", check.join(" "));
         let mut command = fixture.command(&python);
         // The wheel must work with the library that it contains.
-        command.args(["-B", "-m"]).args(check).current_dir(PACKAGE).env_remove("LD_LIBRARY_PATH");
+        command.env_remove("LD_LIBRARY_PATH").env("PYTHONDONTWRITEBYTECODE", "1");
+        command.arg("-m").args(check).current_dir(PACKAGE);
         let status = command.status().with_context(|| format!("cannot run {python}"))?;
         ensure!(status.success(), "{} failed in {PACKAGE}: {status}", check[0]);
     }
