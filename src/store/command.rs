@@ -92,6 +92,7 @@
 
 mod checks;
 mod divide;
+mod increments;
 mod meta;
 mod operations;
 mod periods;
@@ -100,6 +101,7 @@ mod tests;
 
 pub use checks::{CheckEntry, CheckedRange};
 pub use divide::IncrementPart;
+pub use increments::{part_bytes_usual, push_increments};
 pub use meta::{
     MetaBatch, MetaPart, close_part, cluster_part, evict_part, expire_part, forget_part, leave_part, level_part,
     open_part,
@@ -321,14 +323,7 @@ pub fn begin_part(part: &mut Vec<u8>, update: Update, count: u32, stamped: Optio
             push_stamp(part, stamp);
             part.extend_from_slice(&original.digest.to_le_bytes());
             part.push(u8::from(original.want_values));
-            let mut positions = Vec::with_capacity(original.positions.map_or(0, <[u32]>::len));
-            let mut next = 0;
-            for &position in original.positions.unwrap_or_default() {
-                push_varint(&mut positions, u64::from(position - next));
-                next = position + 1;
-            }
-            push_varint(part, positions.len() as u64);
-            part.extend_from_slice(&positions);
+            increments::push_positions(part, original.positions.unwrap_or_default());
         }
     }
     push_varint(part, u64::from(count));
@@ -668,6 +663,13 @@ impl<'a> Batch<'a> {
 
     #[inline(always)]
     fn next_pair(&mut self) -> Result<(&'a [u8], i64), CommandError> {
+        // The usual increment has one byte for its length, and one for its delta.
+        if let [len @ 1..0x80, rest @ ..] = self.rest.0
+            && let Some((key, [zigzag @ 0..0x80, rest @ ..])) = rest.split_at_checked(usize::from(*len))
+        {
+            self.rest.0 = rest;
+            return Ok((key, i64::from(zigzag >> 1) ^ -i64::from(zigzag & 1)));
+        }
         let len = self.rest.varint()? as usize;
         if len == 0 || len > KEY_BYTES_MAX {
             return Err(CommandError("a key is empty or too long"));
@@ -798,7 +800,12 @@ fn push_stamp(out: &mut Vec<u8>, stamp: &RequestSeq) {
 }
 
 fn push_signed(out: &mut Vec<u8>, value: i64) {
-    push_varint(out, ((value << 1) ^ (value >> 63)) as u64);
+    push_varint(out, zigzag(value));
+}
+
+#[inline]
+fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)) as u64
 }
 
 #[inline]

@@ -598,9 +598,9 @@ fn answer(
     all: &[crate::counters::IncrementOutcome],
 ) -> PartAnswer {
     match part_outcome {
-        PartOutcome::Applied { outcomes, first_position, limit } => {
+        PartOutcome::Applied { outcomes, first_position, limit, has_no_refusals } => {
             let outcomes = &all[outcomes];
-            let overflowed = overflowed(outcomes);
+            let overflowed = if has_no_refusals { Vec::new() } else { overflowed(outcomes) };
             let limit = limit.filter(|_| !overflowed.is_empty());
             let values = if want_values { values(outcomes, limit) } else { Vec::new() };
             PartAnswer::Incremented { index, first_position, overflowed, values, limit }

@@ -10,7 +10,14 @@ pub struct PackedKeys {
 }
 
 impl PackedKeys {
+    /// An empty list with room for this many keys, of this many bytes together.
+    #[must_use]
+    pub fn with_capacity(keys: usize, bytes: usize) -> PackedKeys {
+        PackedKeys { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(keys) }
+    }
+
     /// Adds a key.
+    #[inline]
     pub fn push(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
         self.ends.push(self.bytes.len() as u32);
@@ -38,6 +45,7 @@ impl PackedKeys {
     ///
     /// # Panics
     /// If there are not as many keys.
+    #[inline]
     #[must_use]
     pub fn key(&self, place: usize) -> &[u8] {
         let start = place.checked_sub(1).map_or(0, |before| self.ends[before] as usize);

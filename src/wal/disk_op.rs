@@ -103,6 +103,14 @@ impl AlignedBuffer {
         AlignedBuffer { bytes, start, len }
     }
 
+    /// Sets the length for a caller that overwrites every byte. Until then the content is arbitrary.
+    pub fn resize_to_overwrite(&mut self, len: usize) {
+        if self.start + len > self.bytes.len() {
+            *self = AlignedBuffer::zeroed(len.next_power_of_two());
+        }
+        self.len = len;
+    }
+
     /// Sets the length; bytes beyond the former length are zero. Reallocates only to grow past the capacity.
     pub fn resize_zeroed(&mut self, len: usize) {
         if self.start + len > self.bytes.len() {

@@ -59,16 +59,20 @@ pub fn stream_capacity(disk_bytes: usize) -> usize {
     disk_bytes / WAL_SECTOR_BYTES * SECTOR_DATA_BYTES
 }
 
-/// Distributes `stream` over the sectors of `disk`, for a write at byte `offset` of the segment. `disk` must be zeroed,
-/// and as long as [`disk_bytes`] says.
+/// Distributes `stream` over the sectors of `disk`, for a write at byte `offset` of the segment. It overwrites all of
+/// `disk`, which must be as long as [`disk_bytes`] says.
 pub fn spread(stream: &[u8], disk: &mut [u8], store: StoreId, epoch: SegmentEpoch, offset: u64) {
     debug_assert_eq!(disk.len(), disk_bytes(stream.len()), "a write is as long as its stream needs");
     let first = offset / WAL_SECTOR_BYTES as u64;
     let mut pieces = stream.chunks(SECTOR_DATA_BYTES);
     for (number, sector) in disk.chunks_exact_mut(WAL_SECTOR_BYTES).enumerate() {
         sector[..STAMP_BYTES].copy_from_slice(&stamp(store, epoch, first + number as u64, number == 0).to_le_bytes());
-        if let Some(piece) = pieces.next() {
-            sector[STAMP_BYTES..STAMP_BYTES + piece.len()].copy_from_slice(piece);
+        let (data, piece) = (&mut sector[STAMP_BYTES..], pieces.next().unwrap_or_default());
+        if piece.len() == SECTOR_DATA_BYTES {
+            data.copy_from_slice(piece);
+        } else {
+            data[..piece.len()].copy_from_slice(piece);
+            data[piece.len()..].fill(0);
         }
     }
 }
@@ -120,7 +124,7 @@ mod tests {
         let (store, epoch) = (StoreId(1), SegmentEpoch(2));
         for len in [1, 507, 508, 509, 4_063, 4_064, 4_065, 20_000] {
             let stream: Vec<u8> = (0..len).map(|i| i as u8 | 1).collect();
-            let mut disk = vec![0; disk_bytes(len)];
+            let mut disk = vec![0xee; disk_bytes(len)];
             spread(&stream, &mut disk, store, epoch, 8_192);
             assert!(disk.len().is_multiple_of(WAL_BLOCK_BYTES) && stream_capacity(disk.len()) >= len);
             for (i, sector) in disk.chunks(WAL_SECTOR_BYTES).enumerate() {

@@ -610,8 +610,7 @@ impl Wal {
         let current = self.current.as_mut().expect("a write goes to the current segment");
         let (epoch, offset) = (current.epoch, current.offset);
         let mut buffer = self.spare_buffer.take().unwrap_or_else(|| AlignedBuffer::zeroed(0));
-        buffer.resize_zeroed(0);
-        buffer.resize_zeroed(disk_bytes(self.stream.len()));
+        buffer.resize_to_overwrite(disk_bytes(self.stream.len()));
         spread(&self.stream, &mut buffer, self.identity.store, epoch, offset);
         current.offset += buffer.len() as u64;
         let op = self.push_op(DiskAction::Write { epoch, offset, buffer });

@@ -142,8 +142,16 @@ impl<'a> Keys<'a> {
     #[inline]
     #[must_use]
     pub fn key(&self, position: usize) -> &'a [u8] {
+        let (onwards, length) = self.key_onwards(position);
+        &onwards[..length]
+    }
+
+    /// All bytes from the start of the key at a position on, and the length of that key.
+    #[inline]
+    pub(crate) fn key_onwards(&self, position: usize) -> (&'a [u8], usize) {
+        let end = u32::from_le_bytes(self.ends[position]);
         let start = if position == 0 { 0 } else { u32::from_le_bytes(self.ends[position - 1]) };
-        &self.bytes[start as usize..u32::from_le_bytes(self.ends[position]) as usize]
+        (&self.bytes[start as usize..], (end - start) as usize)
     }
 
     /// The keys, in order.

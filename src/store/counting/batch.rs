@@ -122,8 +122,8 @@ impl CountingShard {
                                 self.flush(&mut chunk, &mut results.outcomes);
                             }
                             deferred.extend(stamped.map(|stamped| DeferredAnswer::Remember(nth, stamped)));
-                            let limit = self.limit(scope, update, bounds_from);
-                            PartOutcome::Applied { outcomes: first..chunk.taken, first_position, limit }
+                            let (outcomes, limit) = (first..chunk.taken, self.limit(scope, update, bounds_from));
+                            PartOutcome::Applied { outcomes, first_position, limit, has_no_refusals: false }
                         }
                         Decision::Repeat => {
                             batch.skip_increments(count)?;
@@ -255,9 +255,13 @@ impl CountingShard {
     ) -> Result<(), ApplyError> {
         match *deferred {
             DeferredAnswer::Remember(nth, ref stamped) => {
-                let PartOutcome::Applied { outcomes, limit, .. } = &results.part_outcomes[nth] else { return Ok(()) };
+                let PartOutcome::Applied { outcomes, limit, has_no_refusals, .. } = &mut results.part_outcomes[nth]
+                else {
+                    return Ok(());
+                };
                 let outcomes = &results.outcomes[outcomes.clone()];
                 let mut overflowed = overflowed(outcomes);
+                *has_no_refusals = overflowed.is_empty();
                 if mutant!("refusals-decided-again") {
                     overflowed.retain(|position| outcomes[*position as usize] == IncrementOutcome::Overflow);
                 }
@@ -294,6 +298,10 @@ impl CountingShard {
 
 /// Positions of the increments that were refused.
 pub(crate) fn overflowed(outcomes: &[IncrementOutcome]) -> Vec<u32> {
+    // Without a branch, because there usually are none.
+    if !outcomes.iter().fold(false, |any, outcome| any | outcome.is_refused()) {
+        return Vec::new();
+    }
     let refused = outcomes.iter().enumerate().filter(|(_, outcome)| outcome.is_refused());
     refused.map(|(nth, _)| nth as u32).collect()
 }

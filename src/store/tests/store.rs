@@ -507,7 +507,10 @@ fn an_entry_of_another_epoch_uses_no_sequence_number() {
         effects.part_outcomes.pop()
     };
     assert_eq!(apply(2, 1), Some(PartOutcome::Refused(ErrorCode::WrongShard)));
-    assert_eq!(apply(1, 2), Some(PartOutcome::Applied { outcomes: 0..1, first_position: 0, limit: None }));
+    assert_eq!(
+        apply(1, 2),
+        Some(PartOutcome::Applied { outcomes: 0..1, first_position: 0, limit: None, has_no_refusals: true })
+    );
 }
 
 /// Long reads are continued once per loop iteration, so that nothing waits behind several of them.
