@@ -98,6 +98,7 @@ pub const NODE: &[Mutant] = &[
         name: "second-round-left-out",
         what: "a shard that may have more of the highest counts is not asked in a second round",
     },
+    Mutant { name: "top-joins-a-running-round", what: "a TopK is answered by reads that began before it came (T5)" },
     Mutant {
         name: "accepted-log-not-made-durable",
         what: "recovery builds on a log that may never have reached the disk (W1)",
@@ -741,19 +742,13 @@ pub(crate) fn assert_caught(name: &str, test: fn()) {
     assert!(noticed || !cfg!(feature = "mutants"), "{mutant:?}");
 }
 
-/// The bug with this name, of those that a test finds.
+/// The bug with this name.
 ///
 /// # Panics
 /// If there is no such bug.
 #[cfg(test)]
 pub(crate) fn caught_here(name: &str) -> &'static Mutant {
-    CAUGHT_BY_TESTS
-        .iter()
-        .chain(CORE_CAUGHT_BY_TESTS)
-        .chain(SPLITS)
-        .chain(COMPRESSION)
-        .find(|mutant| mutant.name == name)
-        .expect("the bug is listed")
+    all().find(|mutant| mutant.name == name).expect("the bug is listed")
 }
 
 /// Whether a named bug is active; constantly false without the feature `mutants`.

@@ -6,7 +6,8 @@ use super::calls::PendingCall;
 use super::operators::{self, ClusterRequest};
 use super::refusals::Refusals;
 use super::reply_builder::ReplyBuilder;
-use super::top_k::TopKMerge;
+use super::split::SplitPart;
+use super::top_rounds::RoundKind;
 use crate::mutant::mutant;
 use crate::store::command::{self, Original};
 use crate::store::part::{PartBody, PartRequest, Ticket};
@@ -41,10 +42,10 @@ impl Gateway {
             Request::Increment(increment) => self.split_increments(ticket, &increment, scope, bounds),
             Request::Operate(operate) => self.split_operations(ticket, &operate, scope),
             Request::Get(get) => self.split_gets(ticket, &get, scope),
-            Request::TopK { k, reading, .. } => self.split_top(ticket, scope, PartBody::TopK { k, reading }),
+            Request::TopK { k, reading, .. } => self.join_round(ticket, RoundKind::new(scope, None, reading, k), k),
             Request::TopRecent { k, last_seconds, reading, .. } => {
                 let from = window_start(self.unix_time(), last_seconds);
-                self.split_top(ticket, scope, PartBody::TopRecent { k, from, reading })
+                self.join_round(ticket, RoundKind::new(scope, Some(from), reading, k), k)
             }
             Request::Namespaces(request) => {
                 let (asked, parts) = self.ask_about_namespaces(ticket, &request);
@@ -114,21 +115,17 @@ impl Gateway {
         let (want_values, (order, ends)) = (request.want_values, self.split.order());
         let stamp = request.stamp.as_ref().map(part_stamp);
         let digest = if stamp.is_some() { request.digest() } else { 0 };
-        let key_bytes = keys.bytes().len().div_ceil(keys.len());
         let mut rest = &order[..];
         for part in 0..parts {
-            let count = self.split.parts[part].1;
+            let SplitPart { keys: count, key_bytes, .. } = self.split.parts[part];
             // There is no order if the part is the whole request.
             let positions = rest.split_off(..count as usize);
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
-            let mut encoded = Vec::with_capacity(count as usize * (key_bytes + 4) + 64);
+            let mut encoded = Vec::with_capacity(command::part_bytes_usual(count as usize, key_bytes as usize));
             command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
             command::begin_part(&mut encoded, update, count, stamped);
-            for nth in 0..count as usize {
-                let position = positions.map_or(nth, |positions| positions[nth] as usize);
-                command::push_increment(&mut encoded, keys.key(position), request.delta(position));
-            }
+            push_increments(&mut encoded, request, positions);
             self.send_part(ticket, part, PartBody::Increment { count, encoded, want_values, stamp });
         }
         let reply = IncrementReply {
@@ -150,7 +147,8 @@ impl Gateway {
         let (keys, reading) = (&request.keys, request.reading);
         self.split.keys(self.routes.map(), scope.namespace, keys);
         let parts = self.split.parts.len();
-        let mut packed: Vec<PackedKeys> = vec![PackedKeys::default(); parts];
+        let empty = |part: &SplitPart| PackedKeys::with_capacity(part.keys as usize, part.key_bytes as usize);
+        let mut packed: Vec<PackedKeys> = self.split.parts.iter().map(empty).collect();
         for (position, key) in keys.iter().enumerate() {
             packed[self.split.part(position)].push(key);
         }
@@ -170,18 +168,6 @@ impl Gateway {
             millis_left: Vec::new(),
         };
         (ReplyBuilder::Get { reply, ends, refused: Refusals::default() }, parts)
-    }
-
-    /// Asks all shards for their part of a TopK. `question` asks for the whole `k`.
-    fn split_top(&mut self, ticket: Ticket, scope: PartScope, question: PartBody) -> (ReplyBuilder, usize) {
-        let mut first = question.clone();
-        let (PartBody::TopK { k, .. } | PartBody::TopRecent { k, .. }) = &mut first else {
-            unreachable!("only these ask for a TopK");
-        };
-        let tops = TopKMerge::new(*k as usize, self.routes.map().shards().len(), self.config.top_margin);
-        *k = tops.asked() as u32;
-        let parts = self.ask_all(ticket, &first.within(scope));
-        (ReplyBuilder::TopK { tops, question: question.within(scope), refused: Refusals::default() }, parts)
     }
 
     /// Asks a shard for the whole `k` of a TopK (second round). Returns the number of parts.
@@ -284,7 +270,7 @@ impl Gateway {
     }
 
     pub(super) fn send_part(&mut self, ticket: Ticket, part: usize, body: PartBody) {
-        let shard = self.routes.map().shards()[self.split.parts[part].0].shard;
+        let shard = self.routes.map().shards()[self.split.parts[part].position].shard;
         let ticket = Ticket { part: part as u16, ..ticket };
         self.route(PartRequest { ticket, shard, body });
     }
@@ -303,13 +289,25 @@ impl Gateway {
     }
 
     pub(super) fn reply_parts(&self) -> Vec<Part> {
-        let part = |&(position, keys): &(usize, u32)| Part {
+        let part = |&SplitPart { position, keys, .. }: &SplitPart| Part {
             shard: self.routes.map().shards()[position].shard,
             keys,
             applied_index: Index(0),
             first_position: 0,
         };
         self.split.parts.iter().map(part).collect()
+    }
+}
+
+/// Encodes the increments at these positions of a request, or all.
+fn push_increments(encoded: &mut Vec<u8>, request: &IncrementRequest<'_>, positions: Option<&[u32]>) {
+    let increment = |position: usize| {
+        let (onwards, key_bytes) = request.keys.key_onwards(position);
+        (onwards, key_bytes, request.delta(position))
+    };
+    match positions {
+        Some(positions) => command::push_increments(encoded, positions.iter().map(|&at| increment(at as usize))),
+        None => command::push_increments(encoded, (0..request.keys.len()).map(increment)),
     }
 }
 

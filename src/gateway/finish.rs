@@ -1,15 +1,16 @@
 //! Makes the reply to a request whose parts are all answered.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::operators;
 use super::reply_builder::{ReplyBuilder, registry_refusal_text};
-use super::{ConnectionId, Gateway, Pending, ReplyFrame, RequestInfo};
+use super::{ConnectionId, Gateway, Pending, ReplyFrame, RequestInfo, Unencoded};
 use crate::sessions::registry::Registered;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NameVersion};
 use crate::types::session::{Credentials, InputProgress, Opened};
-use crate::wire::client::{Encoder, ScanReply, Status, TopKReply};
+use crate::wire::client::{Encoder, Reply, ScanReply, Status};
 
 impl Gateway {
     /// The session registry has done what was asked.
@@ -44,7 +45,7 @@ impl Gateway {
     pub(super) fn finish(&mut self, slot: u32) {
         let Some(pending) = self.close_slot(slot) else { return };
         let Pending { connection, request_id, bytes, asked, answer, is_framed, audit, .. } = pending;
-        self.send_reply(connection, request_id, answer, is_framed);
+        self.send_reply(connection, request_id, answer, (is_framed, asked));
         self.release(bytes, asked);
         if let Some(event) = audit {
             self.audit_outcome(*event, self.output.frames.last().and_then(|frame| frame.refused));
@@ -52,7 +53,13 @@ impl Gateway {
     }
 
     #[inline]
-    fn send_reply(&mut self, connection: ConnectionId, id: u64, answer: ReplyBuilder, is_framed: bool) {
+    fn send_reply(
+        &mut self,
+        connection: ConnectionId,
+        id: u64,
+        answer: ReplyBuilder,
+        (is_framed, asked): (bool, RequestInfo),
+    ) {
         let refusal = answer.refusal();
         if let Some(code) = refusal {
             let text = match &answer {
@@ -65,30 +72,30 @@ impl Gateway {
         match answer {
             ReplyBuilder::Increment { mut reply, ends, .. } if !is_framed => {
                 ends.sort(&mut reply.parts);
-                let unencoded = Some(self.output.unencoded.len() as u32);
-                self.output.unencoded.push((id, reply));
-                self.output.frames.push(ReplyFrame { unencoded, ..frame(connection, 0..0, true, false) });
+                self.reply_unencoded(connection, id, Unencoded::Increment(reply));
             }
             ReplyBuilder::Increment { mut reply, ends, .. } => {
                 ends.sort(&mut reply.parts);
                 self.reply(connection, false, |encoder, out| encoder.increment_reply(out, id, &reply));
             }
+            ReplyBuilder::Get { mut reply, ends, .. } if !is_framed => {
+                ends.sort(&mut reply.parts);
+                self.reply_unencoded(connection, id, Unencoded::Read(Arc::new(Reply::Get(reply))));
+            }
             ReplyBuilder::Get { mut reply, ends, .. } => {
                 ends.sort(&mut reply.parts);
                 self.reply(connection, false, |encoder, out| encoder.get_reply(out, id, &reply));
             }
-            ReplyBuilder::TopK { tops, question, .. } => {
-                let (scope, _) = question.scope_and_read();
-                let reply = TopKReply { period: scope.period_start(), ..tops.merge() };
-                self.reply(connection, false, |encoder, out| encoder.top_k_reply(out, id, &reply));
-            }
+            ReplyBuilder::TopK(round) => self.finish_round(connection, id, (is_framed, asked), round),
             ReplyBuilder::Register { closes, registered: Some(registered), .. } => {
                 if let Some(state) = self.connections.get_mut(&connection) {
                     state.registered(closes, registered);
                 }
                 self.registered(connection, id, registered);
             }
-            ReplyBuilder::Register { registered: None, .. } => unreachable!("without a refusal there is an answer"),
+            ReplyBuilder::Register { registered: None, .. } | ReplyBuilder::AwaitsRound => {
+                unreachable!("without a refusal there is an answer")
+            }
             ReplyBuilder::Sessions { list, .. } => {
                 let list = list.unwrap_or_default();
                 self.reply(connection, false, |encoder, out| encoder.list_sessions_reply(out, id, &list));
@@ -139,6 +146,13 @@ impl Gateway {
         if let Some(frame) = self.output.frames.last_mut() {
             (frame.released, frame.asked) = (bytes, asked);
         }
+    }
+
+    #[inline]
+    pub(super) fn reply_unencoded(&mut self, connection: ConnectionId, id: u64, reply: Unencoded) {
+        let unencoded = Some(self.output.unencoded.len() as u32);
+        self.output.unencoded.push((id, reply));
+        self.output.frames.push(ReplyFrame { unencoded, ..frame(connection, 0..0, true, false) });
     }
 
     pub(super) fn reply_error(&mut self, connection: ConnectionId, id: u64, code: ErrorCode, text: &str, close: bool) {

@@ -11,7 +11,7 @@
 //! Each part goes to one replica of its shard (`routes`). If that replica cannot do it because another one leads, the
 //! part comes back as a redirect and the gateway sends it there. While a shard has no leader, its parts wait here and
 //! are retried. After [`LEADER_WAIT_MICROS_MAX`](crate::types::limits::LEADER_WAIT_MICROS_MAX) they are refused: nothing of them was applied (`redirects`). A part whose shard
-//! was split goes to the children (`children`).
+//! was split goes to the children (`children`). TopK requests that wait together share their parts (`top_rounds`).
 
 mod access;
 mod admission;
@@ -38,6 +38,7 @@ mod split;
 #[cfg(test)]
 mod tests;
 mod top_k;
+mod top_rounds;
 mod unframed;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -70,12 +71,13 @@ use connection_state::ConnectionState;
 use finalize::Finalization;
 use lookups::Lookups;
 use namespaces::KnownNamespaces;
-pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Wait};
+pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded, Wait};
 use refusals::Refusals;
 use reply_builder::{LEVEL_TOO_LOW, ReplyBuilder};
 use routes::Routes;
 use scans::ScanTracker;
 use split::Split;
+use top_rounds::{TopRound, TopRounds};
 
 /// Configuration of a gateway.
 #[derive(Clone, Debug)]
@@ -142,6 +144,7 @@ pub struct Gateway {
     routes: Routes,
     lookups: Lookups,
     scans: ScanTracker,
+    top_rounds: TopRounds,
     /// Parts to retry because the leader of their shard is not known, by the time of the retry. The second number makes
     /// the keys unique.
     retries: BTreeMap<(Micros, u64), PartRequest>,
@@ -178,7 +181,7 @@ struct Arrival {
 struct Pending {
     connection: ConnectionId,
     request_id: u64,
-    /// Whether the request came in a frame, and so gets one.
+    /// Whether the request came in a frame of the client, and so gets one.
     is_framed: bool,
     is_read: bool,
     /// What goes into the audit log when it ends.
@@ -225,6 +228,7 @@ impl Gateway {
             routes: Routes::new(&config.founding_map, all_stores, here),
             lookups: Lookups::default(),
             scans: ScanTracker::default(),
+            top_rounds: TopRounds::default(),
             retries: BTreeMap::new(),
             last_retry: 0,
             postponed_questions: VecDeque::new(),
@@ -477,9 +481,9 @@ impl Gateway {
             ReplyBuilder::Namespaces(asked) => {
                 asked.advance().map(|body| self.continue_change_of_namespaces(ticket, body))
             }
-            ReplyBuilder::TopK { tops, question, refused } if !refused.is_any() => {
+            ReplyBuilder::TopK(TopRound { kind, tops, refused, .. }) if !refused.is_any() => {
                 // One shard after another, because each may send as many bytes as were reserved for the whole request.
-                let again = tops.next_shard(self.routes.map()).map(|shard| (shard, question.clone()));
+                let again = tops.next_shard(self.routes.map()).map(|shard| (shard, kind.part(tops.k())));
                 again.map(|(shard, question)| self.ask_second_round(ticket, shard, question))
             }
             ReplyBuilder::Sessions { .. } => self.continue_listing(ticket),
@@ -592,6 +596,10 @@ impl Gateway {
 
     /// Everything to be done since the last call.
     pub fn take_output(&mut self) -> GatewayOutput {
+        // Every open round has a deadline.
+        if self.top_rounds.deadline().is_some() {
+            self.begin_rounds();
+        }
         // Deadlines of requests that are answered are removed here, not when the answer comes.
         while let Some(&(_, slot, generation)) = self.deadlines.front()
             && self.slots[slot as usize].generation != generation
@@ -601,6 +609,7 @@ impl Gateway {
         let retries = self.retries.first_key_value().map(|((at, _), _)| *at);
         let retries = retries.into_iter().chain(self.postponed_questions.front().map(|(at, _)| *at));
         let retries = retries.chain(self.confirmation_rounds.first().map(|(at, _)| *at)).chain(self.lookups.deadline());
+        let retries = retries.chain(self.top_rounds.deadline());
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
         self.output.deadline = oldest.into_iter().chain(retries).chain(self.clock_deadline()).min();
         std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))
@@ -681,6 +690,9 @@ impl Gateway {
             && let Some(state) = self.connections.get_mut(&pending.connection)
         {
             state.opening -= 1;
+        }
+        if let ReplyBuilder::TopK(round) = &pending.answer {
+            self.top_rounds.ended(round.kind);
         }
         Some(pending)
     }

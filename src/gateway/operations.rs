@@ -30,7 +30,7 @@ impl Gateway {
         let digest = if stamp.is_some() { request.digest() } else { 0 };
         let mut rest = &order[..];
         for part in 0..parts {
-            let count = self.split.parts[part].1;
+            let count = self.split.parts[part].keys;
             // There is no order if the part is the whole request.
             let positions = rest.split_off(..count as usize);
             let (mut lists, mut pairs, mut encoded) = (CaseListsWriter::default(), Vec::new(), Vec::new());

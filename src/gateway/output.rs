@@ -1,6 +1,7 @@
 //! What a gateway tells the runtime.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::ConnectionId;
 use super::access::audit::AuditEvent;
@@ -8,7 +9,7 @@ use crate::store::part::PartRequest;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;
-use crate::wire::client::IncrementReply;
+use crate::wire::client::{IncrementReply, Reply};
 
 /// What a request was, for the metrics and the slow log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,6 +69,15 @@ pub struct ReplyFrame {
     pub close: bool,
 }
 
+/// A reply that stays in this process, and so needs no frame.
+#[derive(Debug)]
+pub enum Unencoded {
+    /// To [`Gateway::increment`](super::Gateway::increment).
+    Increment(IncrementReply),
+    /// To a read of [`Gateway::translated`](super::Gateway::translated). The requests of a TopK round share theirs.
+    Read(Arc<Reply>),
+}
+
 /// What the gateway did with a frame of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Admission {
@@ -88,8 +98,8 @@ pub struct GatewayOutput {
     pub parts: Vec<(StoreLocation, PartRequest)>,
     /// Reply frames, one after another.
     pub bytes: Vec<u8>,
-    /// Replies to [`Gateway::increment`](super::Gateway::increment), with the ids of their requests.
-    pub unencoded: Vec<(u64, IncrementReply)>,
+    /// Replies without a frame, with the ids of their requests.
+    pub unencoded: Vec<(u64, Unencoded)>,
     /// Which frame is for which connection.
     pub frames: Vec<ReplyFrame>,
     /// Lines for the audit log.

@@ -9,10 +9,11 @@ use super::key_order::PartEnds;
 use super::namespaces::AskedNamespaces;
 use super::operators::ClusterRequest;
 use super::refusals::Refusals;
-use super::top_k::{ShardTop, TopKMerge};
+use super::top_k::ShardTop;
+use super::top_rounds::TopRound;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::PartAnswer;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{SessionId, ShardId};
 use crate::types::location::StoreLocation;
@@ -41,12 +42,9 @@ pub(super) enum ReplyBuilder {
         ends: PartEnds,
         refused: Refusals,
     },
-    TopK {
-        tops: TopKMerge,
-        /// What each shard was asked first.
-        question: PartBody,
-        refused: Refusals,
-    },
+    TopK(TopRound),
+    /// A TopK without parts of its own: its round has not begun, or another request carries it.
+    AwaitsRound,
     Status {
         stores: Vec<StoreStatus>,
         refused: Refusals,
@@ -127,9 +125,8 @@ impl ReplyBuilder {
             (ReplyBuilder::Get { reply, .. }, PartAnswer::Counts { counts, .. }) => {
                 counts.len() == reply.parts[part].keys as usize
             }
-            (ReplyBuilder::TopK { question, .. }, PartAnswer::Top { keys, counts, window, .. }) => {
-                let is_recent = matches!(question.question(), PartBody::TopRecent { .. });
-                keys.len() == counts.len() && window.is_some() == is_recent
+            (ReplyBuilder::TopK(round), PartAnswer::Top { keys, counts, window, .. }) => {
+                keys.len() == counts.len() && window.is_some() == round.kind.has_window()
             }
             (ReplyBuilder::Scan { .. }, PartAnswer::Scanned(ScanReply { keys, counts, .. })) => {
                 keys.len() == counts.len()
@@ -217,7 +214,7 @@ impl ReplyBuilder {
                 }
             }
             (
-                ReplyBuilder::TopK { tops, .. },
+                ReplyBuilder::TopK(TopRound { tops, .. }),
                 PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window },
             ) => {
                 tops.take(ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window }, age_micros);
@@ -248,7 +245,7 @@ impl ReplyBuilder {
             (
                 ReplyBuilder::Get { refused, .. }
                 | ReplyBuilder::Scan { refused, .. }
-                | ReplyBuilder::TopK { refused, .. }
+                | ReplyBuilder::TopK(TopRound { refused, .. })
                 | ReplyBuilder::Status { refused, .. }
                 | ReplyBuilder::Register { refused, .. }
                 | ReplyBuilder::Sessions { refused, .. }
@@ -258,6 +255,7 @@ impl ReplyBuilder {
                 PartAnswer::Refused { code },
             ) => refused.note(code),
             (ReplyBuilder::Cluster { answer, .. }, said) => *answer = Some(said),
+            (ReplyBuilder::AwaitsRound, _) => {}
             (_, _) => unreachable!("an answer fits its question"),
         }
     }
@@ -269,7 +267,6 @@ impl ReplyBuilder {
             ReplyBuilder::Increment { reply, refused, .. } if refused.parts == reply.parts.len() => refused.code,
             ReplyBuilder::Get { refused, .. }
             | ReplyBuilder::Scan { refused, .. }
-            | ReplyBuilder::TopK { refused, .. }
             | ReplyBuilder::Status { refused, .. }
             | ReplyBuilder::Sessions { refused, .. }
             | ReplyBuilder::Attach { refused, .. }
@@ -282,7 +279,10 @@ impl ReplyBuilder {
                 Some(Registered::InputTracked) => Some(ErrorCode::Unsupported),
                 Some(_) | None => refused.code,
             },
+            // It ends by itself only if another node has answered a part that was never sent.
+            ReplyBuilder::AwaitsRound => Some(ErrorCode::Unavailable),
             ReplyBuilder::Increment { .. }
+            | ReplyBuilder::TopK(_)
             | ReplyBuilder::Finalize(_)
             | ReplyBuilder::Call(_)
             | ReplyBuilder::Users(_) => None,

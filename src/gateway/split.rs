@@ -14,8 +14,17 @@ pub(super) struct Split {
     part_of: Vec<u16>,
     /// The part of each shard, by its position in the map; `NO_PART` if the request has no keys there.
     part_of_shard: Vec<u16>,
-    /// For each part, its shard's position in the map, and the number of keys.
-    pub(super) parts: Vec<(usize, u32)>,
+    pub(super) parts: Vec<SplitPart>,
+}
+
+/// The keys that a request has in one shard.
+#[derive(Clone, Copy)]
+pub(super) struct SplitPart {
+    /// The shard's position in the map.
+    pub(super) position: usize,
+    pub(super) keys: u32,
+    /// Bytes of these keys together.
+    pub(super) key_bytes: u32,
 }
 
 const NO_PART: u16 = u16::MAX;
@@ -25,28 +34,31 @@ impl Split {
     /// Assigns each key of a namespace to a part.
     pub(super) fn keys(&mut self, map: &PresentMap, namespace: NamespaceId, keys: &Keys<'_>) {
         self.part_of_shard.resize(map.shards().len(), NO_PART);
-        for (position, _) in self.parts.drain(..) {
+        for SplitPart { position, .. } in self.parts.drain(..) {
             self.part_of_shard[position] = NO_PART;
         }
         self.part_of.clear();
         if map.shards().len() == 1 {
             self.part_of_shard[0] = 0;
-            self.parts.push((0, keys.len() as u32));
+            self.parts.push(SplitPart { position: 0, keys: keys.len() as u32, key_bytes: keys.bytes().len() as u32 });
             return;
         }
         let namespace = if mutant!("namespaces-share-a-seed") { NamespaceId::DEFAULT } else { namespace };
         let seed = namespace.routing_seed(map.founding().routing_seed);
-        // In a loop of their own the hashes of several keys are computed at the same time.
-        self.part_of.extend(keys.iter().map(|key| map.position_of(KeyHash::of(seed, key)) as u16));
-        for shard_then_part in &mut self.part_of {
-            let position = usize::from(*shard_then_part);
-            let part = &mut self.part_of_shard[position];
-            if *part == NO_PART {
-                *part = self.parts.len() as u16;
-                self.parts.push((position, 0));
+        self.part_of.resize(keys.len(), 0);
+        let part_of_shard = &mut self.part_of_shard[..];
+        for (key, part_of_key) in keys.iter().zip(&mut self.part_of) {
+            let position = map.position_of(KeyHash::of(seed, key));
+            *part_of_key = part_of_shard[position];
+            let bytes = key.len() as u32;
+            match self.parts.get_mut(usize::from(*part_of_key)) {
+                Some(part) => (part.keys, part.key_bytes) = (part.keys + 1, part.key_bytes + bytes),
+                None => {
+                    *part_of_key = self.parts.len() as u16;
+                    part_of_shard[position] = *part_of_key;
+                    self.parts.push(SplitPart { position, keys: 1, key_bytes: bytes });
+                }
             }
-            self.parts[*part as usize].1 += 1;
-            *shard_then_part = *part;
         }
     }
 
@@ -57,14 +69,14 @@ impl Split {
         }
         let mut next = Vec::with_capacity(self.parts.len());
         let mut start = 0;
-        for &(_, keys) in &self.parts {
+        for part in &self.parts {
             next.push(start);
-            start += keys;
+            start += part.keys;
         }
         let mut order = vec![0; self.part_of.len()];
-        for (position, &part) in self.part_of.iter().enumerate() {
+        for (position, &part) in (0..).zip(&self.part_of) {
             let slot = &mut next[part as usize];
-            order[*slot as usize] = position as u32;
+            order[*slot as usize] = position;
             *slot += 1;
         }
         (order, PartEnds(next))

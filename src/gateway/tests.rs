@@ -9,6 +9,7 @@ mod periods;
 mod rights;
 mod settings;
 mod splits;
+mod top_rounds;
 mod unframed;
 mod users;
 mod waits;
@@ -16,7 +17,7 @@ mod waits;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{ConnectionId, Gateway, GatewayConfig, ReplyFrame};
+use super::{ConnectionId, Gateway, GatewayConfig, ReplyFrame, Unencoded};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};

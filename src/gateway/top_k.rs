@@ -94,6 +94,11 @@ impl TopKMerge {
         TopKMerge { k, asked, lists: Vec::with_capacity(shards), in_second_round: false, age_micros: 0 }
     }
 
+    /// How many keys the merged answer can have.
+    pub(super) fn k(&self) -> u32 {
+        self.k as u32
+    }
+
     /// How many keys to ask each shard for in the first round.
     pub(super) fn asked(&self) -> usize {
         self.asked
@@ -187,20 +192,29 @@ impl TopKMerge {
     }
 
     /// The merged answer.
-    pub(super) fn merge(mut self) -> TopKReply {
+    #[cfg(test)]
+    fn merge(mut self) -> TopKReply {
+        self.merge_first(self.k)
+    }
+
+    /// The merged answer with only the first `k` keys, which must not be more than were asked for.
+    pub(super) fn merge_first(&mut self, k: usize) -> TopKReply {
+        debug_assert!(k <= self.k, "the lists have the first `k` keys");
         self.lists.sort_by_key(|(list, _)| list.shard);
         let mut ranked = self.ranked();
-        if ranked.len() > self.k {
-            if self.k > 0 {
-                ranked.select_nth_unstable_by(self.k - 1, order);
+        if ranked.len() > k {
+            if k > 0 {
+                ranked.select_nth_unstable_by(k - 1, order);
             }
-            ranked.truncate(self.k);
+            ranked.truncate(k);
         }
         ranked.sort_unstable_by(order);
         let mut own = vec![0u32; self.lists.len()];
         ranked.iter().for_each(|&(_, _, position)| own[position] += 1);
         let window = self.window(&own);
         let mut reply = TopKReply { age_micros: self.age_micros, window, ..TopKReply::default() };
+        reply.keys = PackedKeys::with_capacity(ranked.len(), ranked.iter().map(|(_, key, _)| key.len()).sum());
+        reply.counts.reserve_exact(ranked.len());
         own.fill(0);
         for (count, key, position) in ranked {
             reply.keys.push(key);

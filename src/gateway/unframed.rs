@@ -1,9 +1,9 @@
-//! Requests that the server makes itself, for clients of the Redis protocol. They need no frames.
+//! Requests that the server makes itself, for clients of the Redis protocol. Most need no frames.
 
 use super::{Admission, Arrival, ConnectionId, Gateway};
 use crate::types::ids::{FormatLevel, Micros};
-use crate::wire::client::{NamespacesRequest, Request};
-use crate::wire::frame::FrameKind;
+use crate::wire::client::{NamespacesRequest, Request, decode_request};
+use crate::wire::frame::{Frame, FrameKind};
 
 impl ConnectionId {
     /// Stands for the store itself, when it checks whether it reaches any shard.
@@ -15,6 +15,16 @@ impl Gateway {
     #[must_use]
     pub fn level(&self) -> FormatLevel {
         self.config.level.max(self.cluster.level())
+    }
+
+    /// Handles a frame that was translated from another protocol. The reply to a read of counts or a TopK is not encoded,
+    /// unless it is an error.
+    pub fn translated(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
+        let Frame { request_id: id, kind, payload } = frame;
+        let request = decode_request(kind, payload);
+        let is_framed = !matches!(request, Ok(Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. }));
+        let arrival = Arrival { connection, id, kind, bytes: payload.len(), is_framed, is_read: false };
+        self.admit(now, (arrival, payload), request)
     }
 
     /// Handles a request about namespaces. Its reply lists none, which would be slow with many: the caller finds them

@@ -321,7 +321,12 @@ impl Batch {
                 continue;
             }
             let next = self.unsent.len();
-            let at = if call.is_shared() { *shared.entry(call.clone()).or_insert(next) } else { next };
+            // The first request is not in the map, because most rounds have no other.
+            let at = match self.unsent.front() {
+                Some(first) if call.is_shared() && first.call == call => 0,
+                Some(_) if call.is_shared() => *shared.entry(call.clone()).or_insert(next),
+                _ => next,
+            };
             match self.unsent.get_mut(at) {
                 Some(request) => request.commands.push(position),
                 None => self.unsent.push_back(Request { call, commands: vec![position] }),

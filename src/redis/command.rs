@@ -105,6 +105,13 @@ impl<'a> Command<'a> {
     }
 }
 
+/// The key of a `GET`, if it is one that can exist.
+#[inline]
+pub(super) fn plain_get(mut words: WordsOf<'_>) -> Option<&[u8]> {
+    let is_get = words.len() == 2 && is(words.next()?, "GET");
+    if is_get { words.next().filter(|key| is_valid_key(key)) } else { None }
+}
+
 /// Whether a line is part of an HTTP request. A browser sends a request line first, and `Host:` before the body.
 pub(super) fn is_http(line: &[u8], mut words: WordsOf<'_>, is_first: bool) -> bool {
     // The line itself is checked, because its quotes need not match.

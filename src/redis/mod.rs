@@ -21,7 +21,7 @@
 //! | `local`, `facts` | the state of the connection, and what the server says about itself |
 //!
 //! **One batch at a time.** The commands that have arrived become a batch, and the next ones wait until it is answered.
-//! If all of them are plain increments, they become one request at once, without any state for each command.
+//! If all of them are plain increments, or all are `GET`, they become one request at once, without any state for each command.
 //!
 //! **No reply may make a library repeat what was counted.** Many libraries send a whole pipeline again after an error
 //! that they know, such as `LOADING`, after some seconds without a reply, or when the connection closes. So plain commands
@@ -56,6 +56,7 @@ use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId};
 use crate::types::namespace::Namespace;
+use crate::types::operation::Operations;
 use crate::types::user::{LoginError, Right, Token};
 use crate::wire::client::{IncrementReply, IncrementRequest, NamespacesRequest, Reply, decode_reply};
 use crate::wire::frame::Frame;
@@ -68,7 +69,7 @@ use local::{ConnectionState, Local};
 use login::LoginFailure;
 use prepare::{LargeTransactions, Preparer, Transaction};
 use reply::{Effect, Failure};
-use request::RequestScratch;
+use request::{Call, RequestScratch};
 pub use script::Scripts;
 
 /// How long a client waits for its next reply. Then the unfinished commands get errors, because after a longer silence
@@ -181,8 +182,9 @@ pub struct Session {
 #[derive(Debug)]
 enum Running {
     Nothing,
-    /// Plain increments, all in the last request.
-    Increments {
+    /// Plain increments or `GET` commands, all in the last request.
+    Plain {
+        effect: Effect,
         count: usize,
         since: Micros,
     },
@@ -240,11 +242,18 @@ impl Session {
         }
         let mut taken = 0;
         if matches!(self.running, Running::Nothing) && self.can_read(bytes) {
-            if let Some((taken, count)) = self.gather_increments(bytes, node, words, request) {
+            if let Some((taken, effect)) = self.gather_plain(bytes, node, words, request) {
+                let count = request.len();
                 progress.commands += count as u64;
                 self.last_request += 1;
-                self.running = Running::Increments { count, since: now };
-                return (taken, request.increments(self.last_request, NamespaceId::DEFAULT));
+                self.running = Running::Plain { effect, count, since: now };
+                let next = match effect {
+                    Effect::Reads => {
+                        request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT), &Operations::default())
+                    }
+                    _ => request.increments(self.last_request, NamespaceId::DEFAULT),
+                };
+                return (taken, next);
             }
             taken = self.read_batch(now, bytes, node, (words, &*scripts, &*large_transactions), progress);
         }
@@ -270,20 +279,20 @@ impl Session {
         bytes.len() >= self.wanted && self.farewell.is_none()
     }
 
-    /// The fast path: if all whole commands are plain increments, gathers them for one request. Returns their size in
-    /// bytes, and their number.
-    fn gather_increments(
+    /// The fast path: if all whole commands are plain increments, or all are `GET`, gathers them for one request. Returns
+    /// their size in bytes, and what they do.
+    fn gather_plain(
         &mut self,
         bytes: &[u8],
         node: &impl Node,
         words: &mut Words,
         request: &mut RequestScratch,
-    ) -> Option<(usize, usize)> {
+    ) -> Option<(usize, Effect)> {
         if !self.has_commands || self.skipping.is_some() || !self.connection.may_count() || node.is_cut_off() {
             return None;
         }
         request.clear();
-        let mut taken = 0;
+        let (mut taken, mut shared) = (0, None);
         let wanted = loop {
             let rest = &bytes[taken..];
             let length = match resp::parse(rest, words) {
@@ -291,18 +300,23 @@ impl Session {
                 Ok(Parsed::Incomplete(wanted)) => break wanted,
                 _ => return None,
             };
-            let Command::Add { key, delta } = Command::of(words.of(rest)) else { return None };
+            let (effect, key, delta) = match command::plain_get(words.of(rest)) {
+                Some(key) => (Effect::Reads, key, 0),
+                None if let Command::Add { key, delta } = Command::of(words.of(rest)) => (Effect::Counts, key, delta),
+                None => return None,
+            };
+            if *shared.get_or_insert(effect) != effect {
+                return None;
+            }
             if !request.has_room_for(key) {
                 break 1;
             }
             request.push(key, delta);
             taken += length;
         };
-        if taken == 0 {
-            return None;
-        }
+        let effect = shared?;
         (self.wanted, self.is_refusing) = (wanted, false);
-        Some((taken, request.len()))
+        Some((taken, effect))
     }
 
     /// Reads commands until none is left or the batch is full. Returns their size in bytes.
@@ -526,6 +540,11 @@ impl Session {
         self.take_answer(now, request_id, Ok(batch::Answer::Written(reply)), out);
     }
 
+    /// The same for the answer to a read, if it comes without a frame.
+    pub fn read_answered(&mut self, now: Micros, request_id: u64, reply: &Reply, out: &mut Vec<u8>) {
+        self.take_answer(now, request_id, Ok(batch::Answer::Other(reply)), out);
+    }
+
     /// Answers to requests that have timed out are ignored.
     fn take_answer(
         &mut self,
@@ -535,13 +554,15 @@ impl Session {
         out: &mut Vec<u8>,
     ) {
         match &mut self.running {
-            Running::Increments { count, .. } if request_id == self.last_request => {
+            Running::Plain { effect, count, .. } if request_id == self.last_request => {
                 let mut replies = Replies { out, version: self.connection.version };
-                if let Ok(batch::Answer::Written(reply)) = answer {
-                    reply::counts(reply, &mut replies);
-                } else {
-                    let text = answer.err().unwrap_or(Failure::Code(ErrorCode::Unknown)).text(Effect::Counts);
-                    (0..*count).for_each(|_| replies.error(&text));
+                match (*effect, answer) {
+                    (Effect::Counts, Ok(batch::Answer::Written(reply))) => reply::counts(reply, &mut replies),
+                    (Effect::Reads, Ok(batch::Answer::Other(Reply::Get(reply)))) => reply::gets(reply, &mut replies),
+                    (effect, answer) => {
+                        let text = answer.err().unwrap_or(Failure::Code(ErrorCode::Unknown)).text(effect);
+                        (0..*count).for_each(|_| replies.error(&text));
+                    }
                 }
                 self.running = Running::Nothing;
             }
@@ -549,7 +570,7 @@ impl Session {
                 batch.answered(now, request_id, &answer, out);
                 self.end_batch();
             }
-            Running::Increments { .. } | Running::Nothing => {}
+            Running::Plain { .. } | Running::Nothing => {}
         }
     }
 
@@ -570,7 +591,7 @@ impl Session {
     pub fn deadline(&self) -> Option<Micros> {
         match &self.running {
             Running::Nothing => None,
-            Running::Increments { since, .. } => Some(since.plus(ANSWER_MICROS_MAX)),
+            Running::Plain { since, .. } => Some(since.plus(ANSWER_MICROS_MAX)),
             Running::Batch(batch) => batch.deadline(),
         }
     }
@@ -598,7 +619,7 @@ impl Session {
     pub fn is_ready(&self) -> bool {
         match &self.running {
             Running::Nothing => self.farewell.is_some(),
-            Running::Increments { .. } => false,
+            Running::Plain { .. } => false,
             Running::Batch(batch) => batch.is_ready(),
         }
     }

@@ -6,7 +6,7 @@ use super::task::KeyResult;
 use crate::types::error::ErrorCode;
 use crate::types::update::Update;
 use crate::types::user::Right;
-use crate::wire::client::{IncrementReply, Resolution, ResolveReply, TopKReply};
+use crate::wire::client::{GetReply, IncrementReply, Resolution, ResolveReply, TopKReply};
 use crate::wire::resp::{Replies, RespVersion};
 
 pub(super) const NO_TOTALS: &str = "ERR some node has an older program, which does not know the number of keys";
@@ -146,6 +146,16 @@ pub(super) fn counts(reply: &IncrementReply, replies: &mut Replies<'_>) {
         match reply.outcome(position) {
             ErrorCode::Ok => replies.integer(*value),
             code => replies.error(&Failure::Code(code).text(Effect::Counts)),
+        }
+    }
+}
+
+/// Writes the reply to each `GET` of a request.
+pub(super) fn gets(reply: &GetReply, replies: &mut Replies<'_>) {
+    for (found, count) in reply.found.iter().zip(&reply.counts) {
+        match found {
+            0 => replies.nil(),
+            _ => replies.string(itoa::Buffer::new().format(*count).as_bytes()),
         }
     }
 }

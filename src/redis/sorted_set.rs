@@ -67,14 +67,17 @@ impl RankRange {
             }
             (false, _) => return Ranked::Wider(RankRange { asked: TOP_KEYS_MAX as u32, ..self }),
         }
-        let mut ranked: Vec<(&[u8], i64)> = top.keys.iter().zip(top.counts.iter().copied()).collect();
+        let end = stop + top.counts[stop..].partition_point(|count| *count == top.counts[stop]);
+        let mut ranked: Vec<(&[u8], i64)> = top.keys.iter().zip(top.counts[..end].iter().copied()).collect();
         let unfinished = top.counts.last().copied().filter(|_| !is_complete);
         for ties in ranked.chunk_by_mut(|(_, one), (_, other)| one == other) {
             if unfinished != Some(ties[0].1) {
                 ties.reverse();
             }
         }
-        Ranked::Members(ranked.drain(start..=stop).collect())
+        ranked.truncate(stop + 1);
+        ranked.drain(..start);
+        Ranked::Members(ranked)
     }
 }
 

@@ -205,7 +205,19 @@ fn word_header(bytes: &[u8], at: usize) -> Result<Option<(u64, usize)>, RespErro
 }
 
 /// A number up to the end of its line, and where the next line begins. `None` if the line is not whole.
+#[inline]
 fn length(bytes: &[u8], start: usize, error: RespError) -> Result<Option<(i64, usize)>, RespError> {
+    match bytes[start..] {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((i64::from(ones - b'0'), start + 3))),
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Ok(Some((i64::from(10 * (tens - b'0') + (ones - b'0')), start + 4)))
+        }
+        _ => any_length(bytes, start, error),
+    }
+}
+
+/// The same for any number of digits.
+fn any_length(bytes: &[u8], start: usize, error: RespError) -> Result<Option<(i64, usize)>, RespError> {
     let rest = &bytes[start..];
     let line = &rest[..rest.len().min(LENGTH_DIGITS_MAX + 2)];
     match line.iter().position(|byte| *byte == b'\r') {
@@ -330,9 +342,17 @@ impl Replies<'_> {
     }
 
     fn number_line(&mut self, first: u8, number: i64) {
-        self.out.push(first);
-        self.out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-        self.out.extend_from_slice(b"\r\n");
+        let digit = |digit: i64| b'0' + digit as u8;
+        // Most lengths have one or two digits.
+        match number {
+            0..10 => self.out.extend_from_slice(&[first, digit(number), b'\r', b'\n']),
+            10..100 => self.out.extend_from_slice(&[first, digit(number / 10), digit(number % 10), b'\r', b'\n']),
+            _ => {
+                self.out.push(first);
+                self.out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+                self.out.extend_from_slice(b"\r\n");
+            }
+        }
     }
 
     /// A status, such as `OK`.

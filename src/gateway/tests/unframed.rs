@@ -25,7 +25,7 @@ fn the_reply_has_no_frame_either_and_releases_what_the_request_held() {
         panic!("one reply: {output:?}")
     };
     assert!(released == admission.in_flight_bytes && released > 0 && output.bytes.is_empty());
-    assert!(matches!(&output.unencoded[..], [(9, reply)] if reply.values == [4, 7]));
+    assert!(matches!(&output.unencoded[..], [(9, Unencoded::Increment(reply))] if reply.values == [4, 7]));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Subject, array};
 use crate::redis::{REPLY_BYTES_AHEAD_MAX, command_table};
+use crate::types::error::ErrorCode;
 use crate::types::limits::BATCH_KEYS_MAX;
 use crate::types::prng::Prng;
 use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX};
@@ -138,6 +139,20 @@ fn plain_increments_become_requests_of_the_largest_size() {
     assert!(subject.ask(mget(BATCH_KEYS_MAX + 1)).starts_with("-ERR too many keys"));
     subject.ask(mget(BATCH_KEYS_MAX) + &mget(1));
     assert_eq!(subject.batches[2..], [BATCH_KEYS_MAX, 1]);
+}
+
+#[test]
+fn a_pipeline_of_gets_is_one_request_and_each_gets_its_reply() {
+    let mut subject = Subject::new();
+    assert_eq!(subject.say("INCRBY a -5\r\nINCRBY zero 0\r\n"), ":-5 :0 ");
+    let gets = "GET a\r\nget missing\r\nGET zero\r\n";
+    assert_eq!(subject.say(gets), "$2 -5 $-1 $1 0 ");
+    assert_eq!(subject.batches, [2, 3]);
+    assert_eq!(subject.say("GET a\r\nINCR a\r\nGET a\r\n"), "$2 -5 :-4 $2 -4 ");
+    assert_eq!(subject.say("GET a\r\nGET \"\"\r\n"), "$2 -4 $-1 ");
+    subject.send(gets);
+    subject.answer(Some(ErrorCode::Overloaded));
+    assert_eq!(subject.take(), "-UNAVAILABLE the server is overloaded; try again\r\n".repeat(3));
 }
 
 #[test]

@@ -678,7 +678,7 @@ fn take_commands(
         connection.note_progress(now);
     }
     let taken = match next {
-        redis::Next::Request(frame) => gateway.request(now, id, frame),
+        redis::Next::Request(frame) => gateway.translated(now, id, frame),
         redis::Next::Increments(request_id, request) => gateway.increment(now, id, request_id, request),
         redis::Next::Namespaces(request_id, request) => gateway.namespaces(now, id, request_id, request),
         redis::Next::Again | redis::Next::Bytes => {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::buffered_socket::{BufferedSocket, Received};
 use super::partial_frames::PartialFrame;
-use crate::gateway::{ClientOrigin, ConnectionId};
+use crate::gateway::{ClientOrigin, ConnectionId, Unencoded};
 use crate::redis;
 use crate::runtime::config::ClientLimits;
 use crate::tls::Acceptor;
@@ -14,7 +14,7 @@ use crate::types::limits::{
     BEFORE_LOGIN_BYTES_MAX, CONNECTION_REPLY_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX, CONNECTION_REQUESTS_MAX,
     CONNECTION_SEND_BYTES_MAX,
 };
-use crate::wire::client::{Encoder, IncrementReply};
+use crate::wire::client::Encoder;
 use crate::wire::frame::Decoder;
 
 /// Maximum size of the replies that a Redis client has not read.
@@ -309,9 +309,12 @@ impl Connection {
         }
     }
 
-    /// Queues the answer to increments that came without a frame.
-    pub(super) fn reply_unencoded(&mut self, now: Micros, request_id: u64, reply: &IncrementReply) {
-        self.tell_session(|session, out| session.incremented(now, request_id, reply, out));
+    /// Queues an answer of the gateway that has no frame.
+    pub(super) fn reply_unencoded(&mut self, now: Micros, request_id: u64, reply: &Unencoded) {
+        self.tell_session(|session, out| match reply {
+            Unencoded::Increment(reply) => session.incremented(now, request_id, reply, out),
+            Unencoded::Read(reply) => session.read_answered(now, request_id, reply, out),
+        });
     }
 
     /// The queue for replies.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::cluster::ClusterMap;
 use crate::counters::Pool;
-use crate::gateway::GatewayConfig;
+use crate::gateway::{GatewayConfig, Unencoded};
 use crate::sessions::token::SessionSecret;
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
@@ -100,7 +100,8 @@ impl Server {
         let output = self.gateway.take_output();
         for frame in output.frames.iter().filter(|frame| frame.connection == self.connection) {
             match frame.unencoded.map(|position| &output.unencoded[position as usize]) {
-                Some((id, reply)) => self.session.incremented(now, *id, reply, out),
+                Some((id, Unencoded::Increment(reply))) => self.session.incremented(now, *id, reply, out),
+                Some((id, Unencoded::Read(reply))) => self.session.read_answered(now, *id, reply, out),
                 None => self.session.answered(now, &output.bytes[frame.range.clone()], out),
             }
             self.is_closed |= frame.close;
@@ -126,7 +127,7 @@ impl Server {
             let (taken, next) = self.front.next(now, (id, &mut self.session), unread, &mut self.gateway, &mut out);
             unread = &unread[taken..];
             match next {
-                Next::Request(frame) => _ = self.gateway.request(now, id, frame),
+                Next::Request(frame) => _ = self.gateway.translated(now, id, frame),
                 Next::Increments(request_id, request) => _ = self.gateway.increment(now, id, request_id, request),
                 Next::Namespaces(request_id, request) => _ = self.gateway.namespaces(now, id, request_id, request),
                 Next::Close => self.is_closed = true,
