@@ -13,6 +13,8 @@ use crate::wire::resp::{WordsOf, number};
 
 /// Extra rows to fetch, for ties.
 const TIES_EXPECTED: usize = 32;
+/// If there are more ties, the next request fetches this many times as many rows.
+const WIDENING_FACTOR: u32 = 8;
 
 /// The members from one position to another, the highest score first. Positions below 0 count from the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +67,10 @@ impl RankRange {
             (false, TOP_KEYS_MAX) => {
                 return Ranked::Refused("ERR only the 10,000 highest scores can be read by position");
             }
-            (false, _) => return Ranked::Wider(RankRange { asked: TOP_KEYS_MAX as u32, ..self }),
+            (false, _) => {
+                let asked = (WIDENING_FACTOR * self.asked).min(TOP_KEYS_MAX as u32);
+                return Ranked::Wider(RankRange { asked, ..self });
+            }
         }
         let end = stop + top.counts[stop..].partition_point(|count| *count == top.counts[stop]);
         let mut ranked: Vec<(&[u8], i64)> = top.keys.iter().zip(top.counts[..end].iter().copied()).collect();
