@@ -98,7 +98,6 @@ pub const NODE: &[Mutant] = &[
         name: "second-round-left-out",
         what: "a shard that may have more of the highest counts is not asked in a second round",
     },
-    Mutant { name: "top-joins-a-running-round", what: "a TopK is answered by reads that began before it came (T5)" },
     Mutant {
         name: "accepted-log-not-made-durable",
         what: "recovery builds on a log that may never have reached the disk (W1)",
@@ -391,6 +390,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "periods-unchecked-without-a-time", what: "an entry without a time counts in any period" },
     Mutant { name: "expiry-by-an-older-retention", what: "periods are deleted although the retention was raised" },
     Mutant { name: "rounds-share-a-ticket", what: "a late answer of the first round of a TopK passes for the second" },
+    Mutant { name: "top-joins-a-running-round", what: "a TopK is answered by reads that began before it came (T5)" },
     Mutant { name: "steps-towards-bounds-refused", what: "a count that is outside its namespace's bounds is stuck" },
     Mutant { name: "limits-not-recorded", what: "a retry is answered by the bounds that the namespace has now" },
     Mutant { name: "bounds-by-the-gateway", what: "a node that has not heard of new bounds counts without them" },
