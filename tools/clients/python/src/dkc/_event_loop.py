@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import time
 
 from dkc._native import CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
 from dkc._operations import Operation
@@ -25,10 +24,9 @@ class Multiplexer:
     async def call(self, request: Request) -> Reply:
         """Sends a request, and waits for its reply. If the task is cancelled, a request that was submitted goes on."""
         future: asyncio.Future[Reply] = self.loop.create_future()
-        if self._queue.locked() or not self._submit(request, future, request.timeout):
-            queued = self._submit_when_room(request, future, time.monotonic() + request.timeout)
+        if self._queue.locked() or not self._submit(request, future):
             try:
-                await asyncio.wait_for(queued, request.timeout)
+                await asyncio.wait_for(self._submit_when_room(request, future), request.timeout)
             except asyncio.TimeoutError:
                 if not future.done() and future not in self._futures.values():
                     return QUEUE_TIMEOUT
@@ -46,21 +44,21 @@ class Multiplexer:
             self._room.set()
         self._descriptor = -1
 
-    async def _submit_when_room(self, request: Request, future: asyncio.Future[Reply], deadline: float) -> None:
+    async def _submit_when_room(self, request: Request, future: asyncio.Future[Reply]) -> None:
         async with self._queue:
-            while not self._submit(request, future, deadline - time.monotonic()):
+            while not self._submit(request, future):
                 self._room.clear()
                 await self._room.wait()
 
-    def _submit(self, request: Request, future: asyncio.Future[Reply], timeout: float) -> bool:
+    def _submit(self, request: Request, future: asyncio.Future[Reply]) -> bool:
         """Returns False if there is no room. Otherwise the future has its reply, or will get it."""
-        if self._descriptor < 0 or timeout <= 0:
-            future.set_result(CLOSED if self._descriptor < 0 else QUEUE_TIMEOUT)
+        if self._descriptor < 0:
+            future.set_result(CLOSED)
             return True
         if self._handle.interrupted:
             self._drain()
         tag = next(tags)
-        rejection = self._handle.submit(request, tag, timeout)
+        rejection = self._handle.submit(request, tag)
         if rejection is None:
             self._futures[tag] = future
         elif rejection.status == lib.DKC_FULL:

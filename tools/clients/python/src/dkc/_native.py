@@ -185,9 +185,9 @@ class Handle:
             raise Error(read_string(lib.dkc_error(self._client).text))
         return descriptor
 
-    def submit(self, request: Request, tag: int, timeout: float) -> Reply | None:
+    def submit(self, request: Request, tag: int) -> Reply | None:
         """Submits a request. Returns a reply only if it was not accepted."""
-        request.options.timeout_us = math.ceil(timeout * 1e6)
+        request.options.timeout_us = math.ceil(request.timeout * 1e6)
         if request.function(self._client, *request.arguments, request.options, tag):
             return copy_result(lib.dkc_error(self._client))
         return None

@@ -101,7 +101,7 @@ class Multiplexer:
         """Submits the request unless that is done, and makes its thread the poller if one is needed."""
         now = time.monotonic()
         if call.reply is None and not call.is_submitted:
-            self._submit(call, call.deadline - now)
+            self._submit(call, now)
         if call.reply is not None:
             self._leave(call)
         elif self._poller is None or self._poller is call or now > self._lease_end:
@@ -112,18 +112,20 @@ class Multiplexer:
             self._handle.drain(self._deliver)
         self._advance(call)
 
-    def _submit(self, call: Call, timeout: float) -> None:
-        if self._handle.closed or timeout <= 0:
-            call.reply = CLOSED if self._handle.closed else QUEUE_TIMEOUT
+    def _submit(self, call: Call, now: float) -> None:
+        if self._handle.closed:
+            call.reply = CLOSED
             return
         if self._descriptor < 0:
             self._descriptor = self._handle.fileno()
         self._calls[call.tag] = call
-        rejection = self._handle.submit(call.request, call.tag, timeout)
+        rejection = self._handle.submit(call.request, call.tag)
         if rejection is None:
             call.is_submitted = True
         elif rejection.status != lib.DKC_FULL:
             call.reply = rejection
+        elif now >= call.deadline:
+            call.reply = QUEUE_TIMEOUT
 
     def _deliver(self, tag: int, reply: Reply) -> None:
         if call := self._calls.get(tag):
