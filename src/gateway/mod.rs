@@ -32,6 +32,7 @@ mod output;
 mod redirects;
 mod refusals;
 mod reply_builder;
+mod round;
 mod routes;
 mod scans;
 mod split;
@@ -74,10 +75,11 @@ use namespaces::KnownNamespaces;
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded, Wait};
 use refusals::Refusals;
 use reply_builder::{LEVEL_TOO_LOW, ReplyBuilder};
+use round::TopRound;
 use routes::Routes;
 use scans::ScanTracker;
 use split::Split;
-use top_rounds::{TopRound, TopRounds};
+use top_rounds::TopRounds;
 
 /// Configuration of a gateway.
 #[derive(Clone, Debug)]

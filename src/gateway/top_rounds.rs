@@ -22,14 +22,13 @@ use std::sync::Arc;
 
 use super::refusals::Refusals;
 use super::reply_builder::ReplyBuilder;
+use super::round::{Member, RoundKind, TopRound};
 use super::top_k::TopKMerge;
 use super::{ConnectionId, Gateway, RequestInfo, Unencoded, Wait};
 use crate::mutant::mutant;
-use crate::store::part::{PartBody, Ticket};
-use crate::types::consistency::ReadConsistency;
+use crate::store::part::Ticket;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, UnixSeconds};
-use crate::types::namespace::PartScope;
+use crate::types::ids::Micros;
 use crate::wire::client::{Reply, TopKReply};
 
 /// With this many running rounds of one kind, the next one waits. With fewer, a few clients would wait for each other.
@@ -40,53 +39,6 @@ pub(super) const OPEN_MICROS_MAX: u64 = 10_000;
 pub(super) const ROUND_REQUESTS_MAX: usize = 1_024;
 /// So does a round whose replies may have this many keys together.
 pub(super) const ROUND_KEYS_MAX: usize = 32_768;
-
-/// What the requests of a round have in common.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RoundKind {
-    scope: PartScope,
-    /// Where the window begins, for trending keys.
-    from: Option<UnixSeconds>,
-    is_local: bool,
-    /// `k`, rounded up to a power of two. A round reads the highest `k` of its requests, and a much higher one would
-    /// delay the others.
-    k_max: u32,
-}
-
-impl RoundKind {
-    pub(super) fn new(scope: PartScope, from: Option<UnixSeconds>, reading: ReadConsistency, k: u32) -> RoundKind {
-        RoundKind { scope, from, is_local: reading == ReadConsistency::Local, k_max: k.next_power_of_two() }
-    }
-
-    pub(super) fn has_window(&self) -> bool {
-        self.from.is_some()
-    }
-
-    /// The part that asks a shard for `k` keys.
-    pub(super) fn part(&self, k: u32) -> PartBody {
-        let reading = ReadConsistency::of(self.is_local);
-        let body = self.from.map_or(PartBody::TopK { k, reading }, |from| PartBody::TopRecent { k, from, reading });
-        body.within(self.scope)
-    }
-}
-
-/// A request of a round.
-#[derive(Clone, Copy)]
-struct Member {
-    ticket: Ticket,
-    k: u32,
-}
-
-/// A running round. It is the unfinished reply of its newest request.
-pub(super) struct TopRound {
-    pub(super) kind: RoundKind,
-    pub(super) tops: TopKMerge,
-    pub(super) refused: Refusals,
-    /// The `k` of the newest request.
-    own_k: u32,
-    /// The other requests, the oldest first.
-    others: Vec<Member>,
-}
 
 /// The rounds of one kind.
 #[derive(Default)]
