@@ -6,6 +6,7 @@
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
+#include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -137,6 +138,20 @@ static void a_signal_ends_a_wait_and_the_request_goes_on(void) {
     dkc_close(client);
 }
 
+/* The library relies on its timer, so to replace that is a way to make it panic. */
+static void an_internal_error_ends_the_client_and_not_the_process(void) {
+    dkc_client *client = open_client();
+    CHECK(dkc_fd(client) >= 0);
+    for (int file = 0; file < 256; file++) {
+        struct itimerspec time;
+        if (timerfd_gettime(file, &time) == 0) CHECK(dup2(STDIN_FILENO, file) == file);
+    }
+    CHECK(dkc_increment(client, keys("a", NULL), NULL, 3) == DKC_OK);
+    CHECK(EXPECT(DKC_UNKNOWN, dkc_next(client, -1))->tag == 3 && dkc_pending(client) == 0);
+    CALL(DKC_FAILED, dkc_increment(client, keys("a", NULL), NULL, 4));
+    dkc_close(client);
+}
+
 static int open_files(void) {
     int count = 0;
     DIR *folder = opendir("/proc/self/fd");
@@ -161,5 +176,6 @@ void test_hosts(void) {
     RUN(the_largest_batches_pass_through_an_event_loop);
     RUN(a_result_that_is_ready_is_announced_despite_other_calls);
     RUN(a_signal_ends_a_wait_and_the_request_goes_on);
+    RUN(an_internal_error_ends_the_client_and_not_the_process);
     RUN(a_closed_client_leaves_no_descriptor);
 }

@@ -71,7 +71,8 @@ fn build(profile: Profile) -> Result<PathBuf> {
 fn make_static(built: &Path, archive: &Path) -> Result<()> {
     let object = text(&built.join("dkc.o"));
     let roots: Vec<String> = functions()?.iter().map(|name| format!("--require-defined={name}")).collect();
-    let link = ["-r", "--gc-sections", "--force-group-allocation", "--strip-debug", "-o", &object];
+    let script = format!("--script={SOURCES}/static.ld");
+    let link = ["-r", "--gc-sections", "--force-group-allocation", "--strip-debug", &script, "-o", &object];
     let input = text(&built.join("libdkc_c.a"));
     output("ld", &[&link[..], &roots.iter().map(String::as_str).collect::<Vec<_>>(), &[&input]].concat())?;
     let hide = ["--wildcard", "--keep-global-symbol=dkc_*", "--remove-section=.llvm*", "--remove-section=.comment"];

@@ -98,17 +98,20 @@ impl Client {
     }
 
     /// Runs the body of an exported function. Before it, notices a fork; after it, updates the descriptor. A panic breaks
-    /// the client, and the result is `None`.
+    /// the client. The result is `None` if the body did not end.
     pub(crate) fn enter<T>(&mut self, body: impl FnOnce(&mut Client) -> T) -> Option<T> {
+        let mut value = None;
         let result = catch_unwind(AssertUnwindSafe(|| {
             if self.polled.resume() {
                 self.end_all(FORKED, Status::Unreachable);
             }
-            let value = body(self);
+            value = Some(body(self));
             self.polled.suspend(self.wake);
-            value
         }));
-        result.map_err(|panic| self.break_down(&describe_panic(panic.as_ref()))).ok()
+        if let Err(panic) = result {
+            self.break_down(&describe_panic(panic.as_ref()));
+        }
+        value
     }
 
     #[cold]
@@ -117,7 +120,8 @@ impl Client {
         // If this panics too, there is nothing left to try.
         let _ = catch_unwind(AssertUnwindSafe(|| {
             self.end_all(text, Status::Failed);
-            let outcome = self.awaited.take().unwrap_or_else(|| Failure::new(Status::Failed, text).into());
+            // The call may have sent its request before it panicked.
+            let outcome = self.awaited.take().unwrap_or_else(|| Failure::new(Status::Unknown, text).into());
             self.report(outcome);
             self.polled.reset();
             self.polled.suspend(self.wake);
@@ -318,7 +322,7 @@ mod tests {
         assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 1), Status::Ok);
         assert_eq!(submit(&mut client, Parameters::default().get(&KEY), 2), Status::Ok);
         assert_eq!(client.enter(|_| panic!("a bug")), None::<()>);
-        assert_eq!(client.error().status, Status::Failed);
+        assert_eq!(client.error().status, Status::Unknown);
         let results = [(); 3].map(|()| next(&mut client));
         assert_eq!(results, [Some((1, Status::Unknown)), Some((2, Status::Failed)), None]);
         assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 3), Status::Failed);
