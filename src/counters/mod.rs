@@ -28,9 +28,10 @@
 //! **Deterministic.** The same increments in the same order give the same outcomes, the same answers and the same scan
 //! order on every machine. Nothing here reads a clock, draws a random number or depends on the iteration order of a
 //! hash index. Only one thing depends on the secret of the process: the scan order of keys that were chosen so that
-//! their hashes collide.
+//! their hashes collide. Compression changes no answer, and the scan order only if a page's codes need more room than its keys.
 //!
 //! **Bounded work.** An increment touches one page. It may have to split or repack that page, which takes about 0.1 ms.
+//! It takes longer if the keys are encoded again, and a few new keys per doubling of the table train a symbol table.
 //! Compacting the candidate set looks up twice as many keys as the set keeps. The exception is [`Counters::top`] after
 //! counts were lowered, or for a k larger than the set: it may scan the whole table. [`Counters::try_top`] leaves
 //! that scan to [`Counters::run_maintenance_slice`], which does one page at a time.
