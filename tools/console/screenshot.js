@@ -1,6 +1,7 @@
 // Makes the screenshot for the README: a real cluster counts the page views of an imaginary shop.
-// Usage: screenshot.js FILE
+// Usage: screenshot.js FILE. On a slow machine, lower the load with DKC_VIEWS_PER_SECOND.
 
+import { execFileSync } from "node:child_process";
 import { statSync } from "node:fs";
 import { connect } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -60,6 +61,8 @@ try {
     await browser.close();
     await cluster.stop();
 }
+// With 256 colors the file is less than half as large.
+execFileSync("pngquant", ["--force", "--nofs", "--strip", "--output", path, path]);
 const { size } = statSync(path);
 if (size > FILE_BYTES_MAX) throw new Error(`${path} has ${size} bytes; at most ${FILE_BYTES_MAX} are allowed`);
 console.log(`${path}: ${size} bytes`);

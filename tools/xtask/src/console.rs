@@ -41,6 +41,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     // With all of the workspace, the dependencies have the features with which `cargo test` has compiled them.
     let build = ["build", "--locked", "--workspace", "--bin", "dkc-server", "--bin", "dkc"];
     if flags.screenshot {
+        install_packages(&[("pngquant", "pngquant")])?;
         cargo(&[&build[..], &["--release"]].concat())?;
         let (programs, file) = (target.join("release"), root.join(SCREENSHOT));
         return npm(&["run", "screenshot", &file.to_string_lossy()], &[("DKC_PROGRAMS", &programs.to_string_lossy())]);

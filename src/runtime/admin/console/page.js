@@ -653,7 +653,7 @@ function drawLogin() {
         h(
             "p",
             {},
-            ...prose("An admin gets one with `dkc user create NAME --may monitor --may read`. It stays in this tab."),
+            ...prose("The token stays in this tab. To make one: `dkc user create NAME --may monitor --may read`"),
         ),
         !isPrivate &&
             h("p", {}, "This connection is not encrypted. Sign in at ", h("a", { href: secure }, secure), "."),
