@@ -12,8 +12,13 @@ const PAGE: &str = "src/runtime/admin/console";
 const TESTS: &str = "tools/console";
 const FOLDER: &str = "target/console";
 const SCREENSHOT: &str = "tools/console/screenshot.png";
-/// Programs that have to be there, and the Debian packages that have them.
-const DEBIAN: [(&str, &str); 3] = [("chromium", "chromium"), ("node", "nodejs"), ("npm", "npm")];
+/// Programs and files that have to be there, and the Debian packages that have them.
+const DEBIAN: [(&str, &str); 4] = [
+    ("chromium", "chromium"),
+    ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
+    ("node", "nodejs"),
+    ("npm", "npm"),
+];
 /// The unit test that writes the view of a large cluster.
 const LARGE_VIEW_TEST: &str = "the_view_of_100_nodes_and_1000_shards";
 

@@ -54,7 +54,7 @@ pub(crate) fn install_packages(needed: &[(&str, &str)]) -> Result<()> {
     let apt_get =
         |args: &[&str]| run(as_root, &[&["DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet"], args].concat(), &[]);
     apt_get(&["update"])?;
-    apt_get(&[&["install", "--yes"], &missing[..]].concat())
+    apt_get(&[&["install", "--yes", "--no-install-recommends"], &missing[..]].concat())
 }
 
 /// The command line as it could be typed. Only the values of variables may contain spaces here.

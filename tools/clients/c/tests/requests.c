@@ -57,7 +57,8 @@ static void keys_get_a_ttl_and_lose_it(void) {
     CHECK(HAS(result->counts, int64_t, 9, 0) && HAS(result->codes, uint8_t, 0, NO_KEY));
     result = CALL(DKC_OK, dkc_get(client, keys("ab", NULL), NULL, 0));
     CHECK(HAS(result->counts, int64_t, 7, 9) && result->ttls_ms[0] == 0);
-    CHECK(result->ttls_ms[1] > 0 && result->ttls_ms[1] <= HOUR_MS);
+    /* The replica that replies may be behind the clock of the leader. */
+    CHECK(result->ttls_ms[1] > 0 && result->ttls_ms[1] <= HOUR_MS + 60000);
 }
 
 static void a_namespace_has_its_own_counts_bounds_and_top(void) {

@@ -75,10 +75,10 @@ def test_keys_expire(client: dkc.Client, key: str) -> None:
     assert client.increment(key, maximum=1, ttl=timedelta(hours=1)) == 1
     with pytest.raises(dkc.OutOfBounds) as refused:
         client.increment(key, maximum=1, ttl=5)
-    assert 3000 < (refused.value.ttl or 0) <= 3600
+    assert 3000 < (refused.value.ttl or 0) <= 3660
     assert (client.expire(key, None), client.ttl(key)) == (True, math.inf)
     assert client.set(key, 0, ttl=7200) == 1
-    assert 6600 < (client.ttl(key) or 0) <= 7200
+    assert 6600 < (client.ttl(key) or 0) <= 7260
 
 
 def test_a_namespace_has_periods_and_bounds(client: dkc.Client, key: str) -> None:

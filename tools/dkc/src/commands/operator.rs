@@ -175,11 +175,12 @@ pub(crate) fn plan(client: &mut Client, out: &mut impl Write, format: Format, ar
 pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -> anyhow::Result<u8> {
     let clears = format == Format::Text && io::stdout().is_terminal();
     let (started, mut progress, mut is_first) = (Instant::now(), Progress::default(), true);
-    let meter = RateMeter::start(client.options())?;
+    // CSV has no columns for rates.
+    let meter = (format != Format::Csv).then(|| RateMeter::start(client.options())).transpose()?;
     repeat(client, LOOK_INTERVAL, |client| {
         let status = client.cluster_status()?;
         progress.note(started.elapsed(), &status);
-        progress.rates = Some(meter.rates());
+        progress.rates = meter.as_ref().map(RateMeter::rates);
         match format {
             Format::Text if clears => write!(out, "{CLEAR}")?,
             Format::Text if !is_first => writeln!(out)?,
