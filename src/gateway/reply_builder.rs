@@ -216,9 +216,7 @@ impl ReplyBuilder {
             (
                 ReplyBuilder::TopK(TopRound { tops, .. }),
                 PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window },
-            ) => {
-                tops.take(ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window }, age_micros);
-            }
+            ) => tops.take(ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window }, age_micros),
             (ReplyBuilder::Call(call), answer) => call.take(answer),
             (ReplyBuilder::Users(change), answer) => change.call.take(answer),
             (ReplyBuilder::Finalize(finalizing), answer) => finalizing.take(part, &answer),
