@@ -1,7 +1,5 @@
 //! Tables with compressed keys: their memory, and that nothing else differs from tables with plain keys.
 
-use std::net::Ipv4Addr;
-
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::*;
 use crate::mutant;
@@ -14,7 +12,10 @@ const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 type Keys = fn(u64, u64) -> Vec<u8>;
 
 const NUMBERS: Keys = |number, _| format!("key:{number:012}").into_bytes();
-const ADDRESSES: Keys = |number, _| format!("rate:login:{}", Ipv4Addr::from(mix(number) as u32)).into_bytes();
+const ADDRESSES: Keys = |number, _| {
+    let [a, b, c, d] = (mix(number) as u32).to_be_bytes();
+    format!("rate:login:{a}.{b}.{c}.{d}").into_bytes()
+};
 const ARTICLES: Keys = |number, count| {
     let (article, metric) = (10_000_000 + mix(number) % 90_000_000, ["views", "likes", "shares"][number as usize % 3]);
     format!("article:{article}:{metric}:2026-12-{:02}", 1 + number * 28 / count).into_bytes()
