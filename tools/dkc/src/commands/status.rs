@@ -369,7 +369,7 @@ mod tests {
         let cluster = Survey { nodes: vec![report(0, vec![shard; 2])], shards: vec![ShardId(0)], status: None };
         assert_eq!(printed(Format::Csv, &cluster), "0,0,0,leader,0,0,0,0,12345,0,0\n".repeat(2));
         let text = printed(Format::Text, &cluster);
-        assert_eq!(text.matches("leader").count(), 2);
+        assert_eq!(text.lines().filter(|line| line.contains("leader") && line.contains("12,345")).count(), 2);
         assert!(text.contains("12,345") && text.contains("DISK FULL") && !text.contains('\x1b'), "{text}");
         let parsed: Value = serde_json::from_str(&printed(Format::Json, &cluster)).expect("JSON");
         assert_eq!(parsed["nodes"][0]["status"]["stores"][0]["shards"][1]["keys"], json!(12_345));

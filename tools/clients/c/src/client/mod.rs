@@ -302,6 +302,7 @@ mod tests {
     use super::*;
     use crate::request::{Columns, Parameters};
     use dkc::sim::host::Server;
+    use dkc::wire::frame::FrameKind;
 
     const KEY: Columns<'_> = Columns { keys: b"a", ends: &[1], deltas: None };
 
@@ -336,7 +337,7 @@ mod tests {
         assert_eq!(submit(&mut client, within("a", None).create_namespace(0, 0), 0), Status::Ok);
         assert_eq!(next(&mut client), Some((0, Status::Ok)));
 
-        server.hold_answers(true);
+        server.hold_answers_after(FrameKind::Namespaces, 0);
         let requests =
             [within("a", None), within("a", Some(Duration::from_millis(5))), within("b", None), within("a", None)];
         for (tag, parameters) in (1..).zip(requests) {
