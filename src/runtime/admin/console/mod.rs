@@ -3,14 +3,14 @@
 //! | route | reply | needs |
 //! |---|---|---|
 //! | `/console` | the page, without any data | nothing; on a secure port, TLS |
-//! | `/console/cluster` | health, load, nodes and shards ([`cluster`]) | on a secure port, the right `monitor` |
+//! | `/console/cluster` | health, load, nodes and shards (`cluster`) | on a secure port, the right `monitor` |
 //! | `/console/namespaces` | the namespaces that the user may read | the right `read` |
-//! | `/console/keys?namespace=ID&last=SECONDS` | highest and trending keys ([`keys`]) | `read` in that namespace |
+//! | `/console/keys?namespace=ID&last=SECONDS` | highest and trending keys (`keys`) | `read` in that namespace |
 //!
 //! The last two need no token only if the admin port is on loopback and the client port is open. Then every program
-//! that reaches them could read the keys anyway. All routes check the header `Host` ([`host`]).
+//! that reaches them could read the keys anyway. All routes check the header `Host` (`host`).
 //!
-//! The node gets the data as a client of its own cluster, on other threads ([`feed`]). A request only copies the latest
+//! The node gets the data as a client of its own cluster, on other threads (`feed`). A request only copies the latest
 //! result, so it never waits for the cluster. Until there is a result, the status code is 202.
 
 mod cluster;
