@@ -506,19 +506,17 @@ pub fn die_with_parent() {
 mod tests {
     use crate::runtime::commands::local::*;
 
+    fn stopped_nodes(folder: PathBuf, events: Sender<NodeEvent>) -> Nodes {
+        let (pids, consoles) = (BTreeMap::new(), BTreeMap::new());
+        Nodes { folder, memory_bytes: None, flags: Vec::new(), events, pids, consoles }
+    }
+
     #[test]
     fn a_node_that_cannot_be_restarted_is_tried_again_later() {
         let (events, _events) = mpsc::channel();
         // The log of a node cannot be opened in a folder that does not exist.
         let folder = tempfile::tempdir().expect("a temporary directory").path().join("missing");
-        let mut nodes = Nodes {
-            folder,
-            memory_bytes: None,
-            flags: Vec::new(),
-            events,
-            pids: BTreeMap::new(),
-            consoles: BTreeMap::new(),
-        };
+        let mut nodes = stopped_nodes(folder, events);
         let mut dead = vec![(Micros(5), 2), (Micros(9), 1)];
         nodes.restart_due(Micros(7), &mut dead);
         assert_eq!(dead, [(Micros(9), 1), (Micros(7 + LOCAL_RESTART_MICROS), 2)]);
@@ -531,14 +529,7 @@ mod tests {
         assert!(!is_lost(&folder, 2), "it was never started");
         fs::write(node_log(&folder, 2), "").expect("written");
         let (events, _events) = mpsc::channel();
-        let mut nodes = Nodes {
-            folder,
-            memory_bytes: None,
-            flags: Vec::new(),
-            events,
-            pids: BTreeMap::new(),
-            consoles: BTreeMap::new(),
-        };
+        let mut nodes = stopped_nodes(folder, events);
         let mut dead = vec![(Micros(5), 2)];
         nodes.restart_due(Micros(7), &mut dead);
         assert!(dead.is_empty() && nodes.pids.is_empty());
