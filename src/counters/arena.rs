@@ -68,7 +68,7 @@ const COPY_BYTES: usize = 32;
 const NUMBER_BYTES: usize = 2;
 /// Bit of that index if the key is not encoded. Codes can be a byte longer than the longest key, and would fit into no slab.
 const PLAIN_KEY: u16 = 1 << 15;
-/// The codes of long keys may be stored inline in so many blocks, even if compression has not saved any yet.
+/// Until an arena has this number of blocks, compressed long keys may be stored inline even without saved space.
 const INLINE_CREDIT_BLOCKS: usize = 4;
 
 const POSITION_BITS: u32 = BLOCK_BYTES.ilog2();
@@ -321,7 +321,7 @@ impl Arena {
         self.symbols = Some(copy);
     }
 
-    /// Takes over the plain layout of an arena whose entries were all copied into this one, so its gaps still count.
+    /// Copies the plain layout, with its gaps, from `original`. Call it after copying all entries of `original`.
     pub(super) fn keep_plain_layout(&mut self, original: &Arena) {
         self.plain = original.plain;
     }

@@ -222,7 +222,7 @@ impl Compressor {
         if keeps_own && !self.is_restless() { page.symbols().cloned() } else { self.newest() }
     }
 
-    /// Whether the newest symbol table is so much better for a page that its keys should be encoded again now.
+    /// Whether to recompress a page now, because the newest symbol table compresses its keys much better.
     pub(super) fn is_outdated(&self, page: &Page) -> bool {
         let is_much_better = |(own, newest)| newest + newest / OUTDATED_DIVISOR < own || self.is_restless();
         self.newest.is_some() && self.trial(page).is_some_and(is_much_better)

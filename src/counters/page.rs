@@ -437,7 +437,7 @@ impl Page {
         upper
     }
 
-    /// Builds the pages that replace this one, each with index capacity for `keys` keys. `add` adds the table entry at an
+    /// Builds the replacements for this page, each with index capacity for `keys` keys. `add` adds the table entry at an
     /// offset, with its plain key, to one of them. It returns `None` if that page is full.
     ///
     /// Codes may be longer than keys. If they do not fit, the pages become plain. Then there is always room: blocks are filled in

@@ -44,7 +44,7 @@ pub(super) const ROUND_KEYS_MAX: usize = 32_768;
 #[derive(Default)]
 struct Rounds {
     running: usize,
-    /// The requests of the open round, the oldest first. Empty if there is none.
+    /// The requests of the open round, the oldest first. Empty if no round is open.
     open: Vec<Member>,
 }
 

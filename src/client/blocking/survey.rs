@@ -65,7 +65,7 @@ impl Surveyor {
         Surveyor { options, connections: BTreeMap::new() }
     }
 
-    /// Like [`survey`]. A node whose connection has broken since the last survey counts as unreachable in this one.
+    /// Like [`survey`]. Reports a node as unreachable if its connection has broken since the last call.
     ///
     /// # Errors
     /// None of the endpoints replied.

@@ -19,7 +19,7 @@ pub struct KeyRef<'a> {
 }
 
 impl<'a> KeyRef<'a> {
-    /// `stored` is what `symbols` made of a key, or the key itself if there are none.
+    /// `stored` is the key compressed with `symbols`, or the plain key if `symbols` is `None`.
     #[inline(always)]
     pub(in crate::counters) fn new(stored: &'a [u8], symbols: Option<&'a Symbols>) -> KeyRef<'a> {
         KeyRef { stored, symbols }

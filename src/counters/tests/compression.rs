@@ -8,7 +8,7 @@ use crate::types::prng::Prng;
 
 const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 
-/// The key with a number, among so many.
+/// Generates a key from its number and the total number of keys.
 type Keys = fn(u64, u64) -> Vec<u8>;
 
 const NUMBERS: Keys = |number, _| format!("key:{number:012}").into_bytes();

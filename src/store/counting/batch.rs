@@ -298,7 +298,7 @@ impl CountingShard {
 
 /// Positions of the increments that were refused.
 pub(crate) fn overflowed(outcomes: &[IncrementOutcome]) -> Vec<u32> {
-    // Without a branch, because there usually are none.
+    // Refusals are rare, so this first pass is branchless.
     if !outcomes.iter().fold(false, |any, outcome| any | outcome.is_refused()) {
         return Vec::new();
     }

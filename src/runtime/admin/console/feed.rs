@@ -21,7 +21,7 @@ const IDLE_MICROS_MAX: u64 = 5_000_000;
 /// An older update is not served.
 const AGE_MICROS_MAX: u64 = 15_000_000;
 
-/// What a source returns: JSON, or why there is none.
+/// What a source returns: JSON, or an error message.
 pub(super) type Update = Result<String, String>;
 
 struct Feed {
