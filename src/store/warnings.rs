@@ -29,7 +29,7 @@ impl Store {
     }
 
     /// Whether the planner should send this store no replicas.
-    pub(super) fn lacks_disk_for_replicas(&self) -> bool {
+    pub(crate) fn lacks_disk_for_replicas(&self) -> bool {
         self.is_disk_full() || self.checkpoints.transfers.lacks_disk_space(self.now)
     }
 

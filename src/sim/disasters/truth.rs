@@ -124,7 +124,10 @@ impl TrueStore {
         let SalvagedReplica { shard, freshness, checkpoint, .. } = *replica;
         let (from, to) = checkpoint.map_or_else(Default::default, |one| (one.from.index, one.to.index));
         let removed = TrueLog::default();
-        let log = self.logs.get(&shard).unwrap_or(&removed);
+        // The checkpoint of a child may have begun before the record of the split was durable. Salvage then finds children.
+        let parent = map.parent_of(shard).and_then(|parent| self.logs.get(&parent));
+        let parent = parent.filter(|log| log.entries.last().is_some_and(is_split_entry));
+        let log = self.logs.get(&shard).or(parent).unwrap_or(&removed);
         // If the record of a split is destroyed, salvage finds the parent. The logs of its children begin with its entries.
         let child = self.logs.iter().find(|(child, _)| map.ancestors_of(**child).any(|parent| parent == shard));
         let committed = committed.unwrap_or(&child.map_or(log, |(_, log)| log).entries);
@@ -148,6 +151,13 @@ impl TrueStore {
         }
         let ends_there = |entries: &&[Record]| entries.get(last.index.0 as usize - 1).map(term_of) == Some(last.term);
         let entries = [&log.entries[..], committed].into_iter().find(ends_there);
+        // If the split entry is destroyed, nothing shows that the no-op of a later leader is behind the end of the log.
+        let mut earlier =
+            [&log.entries[..], committed].into_iter().flat_map(|all| all.iter().take(last.index.0 as usize));
+        let has_split = earlier.any(|entry| entry.shard() == shard && is_split_entry(entry));
+        if entries.is_none() && has_split && freshness.entries_lost > 0 {
+            return Ok(false);
+        }
         let entries =
             &entries.ok_or_else(|| format!("shard {shard}: no log has entry {last:?}"))?[..last.index.0 as usize];
         let lost = if freshness.entries_lost == 0 { BTreeSet::new() } else { missing };

@@ -31,7 +31,7 @@ impl World {
     }
 
     /// The running stores of nodes that were not removed, with their sites.
-    fn present_stores(&self) -> impl Iterator<Item = (usize, &Store)> {
+    pub(super) fn present_stores(&self) -> impl Iterator<Item = (usize, &Store)> {
         let present = (0..self.sites()).filter(|site| !self.was_removed(site / self.stores));
         present.filter_map(|site| {
             Some((site, &self.nodes[site / self.stores].process.as_ref()?.stores[site % self.stores].store))

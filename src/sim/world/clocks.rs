@@ -51,7 +51,14 @@ pub(super) struct ProcessClocks {
     origin: u64,
     /// How far the wall clock is ahead of the true time.
     error_micros: i64,
-    /// The time of the world at which the process started, or its wall clock last stepped by more than the largest skew.
+    /// What each store has seen of the wall clock. A store misses a step that is undone before it reads the clock.
+    seen: Vec<SeenClock>,
+}
+
+#[derive(Clone, Copy)]
+struct SeenClock {
+    error_micros: i64,
+    /// The time of the world at which the process started, or the store last saw a step of more than the largest skew.
     stepped_at: Micros,
 }
 
@@ -88,12 +95,26 @@ impl ProcessClocks {
     pub(super) fn monotonic(&self, now: Micros) -> Micros {
         Micros(now.0 + self.origin)
     }
+
+    /// A store has read the wall clock. Returns when it last saw a step.
+    fn note_reading(&mut self, store: usize, now: Micros) -> Micros {
+        let seen = &mut self.seen[store];
+        if std::mem::replace(&mut seen.error_micros, self.error_micros).abs_diff(self.error_micros) > ERROR_MICROS_MAX {
+            seen.stepped_at = now;
+        }
+        seen.stepped_at
+    }
 }
 
 impl World {
     /// The clocks with which a node starts.
     pub(super) fn boot_clocks(&mut self, node: usize) -> ProcessClocks {
-        ProcessClocks { origin: 1 << self.prng.below(40), error_micros: self.clock_error(node), stepped_at: self.now }
+        let (origin, error_micros) = (1 << self.prng.below(40), self.clock_error(node));
+        ProcessClocks {
+            origin,
+            error_micros,
+            seen: vec![SeenClock { error_micros, stepped_at: self.now }; self.stores],
+        }
     }
 
     fn clock_error(&mut self, node: usize) -> i64 {
@@ -118,11 +139,9 @@ impl World {
 
     /// The wall clock of a machine steps to another time.
     fn step_wall_clock(&mut self, node: usize) {
-        let (error_micros, now) = (self.clock_error(node), self.now);
+        let error_micros = self.clock_error(node);
         let Some(process) = &mut self.nodes[node].process else { return };
-        if std::mem::replace(&mut process.clocks.error_micros, error_micros).abs_diff(error_micros) > ERROR_MICROS_MAX {
-            process.clocks.stepped_at = now;
-        }
+        process.clocks.error_micros = error_micros;
         self.note(&format!("the wall clock of node {node} is {error_micros} us ahead"));
     }
 
@@ -141,7 +160,7 @@ impl World {
         if let Some(process) = &mut self.nodes[node].process {
             // For all that the process can tell, this time has passed.
             process.clocks.origin += micros;
-            process.clocks.stepped_at = Micros(0);
+            process.clocks.seen.iter_mut().for_each(|seen| seen.stepped_at = Micros(0));
             self.report.clock_jumps += 1;
             self.note(&format!("the monotonic clock of node {node} jumps by {micros} us"));
         }
@@ -195,11 +214,12 @@ impl World {
     /// Checks the time of a store that has just read its wall clock.
     pub(super) fn check_time(&mut self, site: usize) -> Result<(), String> {
         self.note_clock_majority();
-        let (node, is_cluster) = (&self.nodes[site / self.stores], self.is_cluster());
-        let Some(process) = &node.process else { return Ok(()) };
+        let is_cluster = self.is_cluster();
+        let Some(process) = &mut self.nodes[site / self.stores].process else { return Ok(()) };
+        let stepped_at = process.clocks.note_reading(site % self.stores, self.now);
         let store = &process.stores[site % self.stores].store;
-        if !is_cluster && self.now < process.clocks.stepped_at.plus(self.clocks.hold_micros) {
-            let is_trusted = process.clocks.stepped_at > Micros(0) && store.retention_time(DAILY).is_some();
+        if !is_cluster && self.now < stepped_at.plus(self.clocks.hold_micros) {
+            let is_trusted = stepped_at > Micros(0) && store.retention_time(DAILY).is_some();
             return if is_trusted {
                 Err(format!("store {site} would delete by a time that has not held"))
             } else {

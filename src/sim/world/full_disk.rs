@@ -19,7 +19,8 @@ const EVENTS_MAX: u64 = 100_000;
 impl World {
     /// Whether this run has such a phase. It takes as long as everything before it.
     pub(super) fn has_disk_to_fill(&self) -> bool {
-        self.is_cluster() && self.seed % 16 == 5
+        // Worlds that end with a forgery do not get here.
+        self.is_cluster() && matches!(self.seed % 32, 5 | 13 | 21)
     }
 
     /// Fills one disk and checks that the cluster keeps serving, as described above. In the end the disk has room

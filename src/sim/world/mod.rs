@@ -430,11 +430,17 @@ impl World {
     /// Runs the healed world until everything is answered and all replicas agree. When all nodes run, every shard must
     /// also get to where it was placed.
     fn settle(&mut self) -> Result<(), String> {
+        let is_settled =
+            |world: &World| world.is_answered() && (world.is_placed() || !world.away.is_empty()) && world.agree();
         for _ in 0..HEAL_EVENTS_MAX {
-            if self.is_answered() && (self.is_placed() || !self.away.is_empty()) && self.agree() {
+            if is_settled(self) {
                 return Ok(());
             }
             self.event()?;
+        }
+        // After a snapshot has not fitted, a disk counts as full for two minutes. Splits and moves wait for it.
+        if self.present_stores().any(|(_, store)| store.lacks_disk_for_replicas()) {
+            return self.fast_forward("a disk with free space keeps the cluster from settling", is_settled);
         }
         Err(match (self.agree(), self.is_answered()) {
             (false, _) => self.describe_lagging_replicas(),

@@ -101,6 +101,8 @@ impl World {
             self.ask_and_wait(Some(ClusterChange::Configure(settings)))?;
             self.fast_forward("a move does not end", |world| world.is_placed() && world.agree())?;
         }
+        // A replica that is waiting for a snapshot sends no checksums.
+        self.fast_forward("", World::agree).map_err(|what| what + &self.describe_lagging_replicas())?;
         let shard = self.random_counting_shard();
         let Some((store, group)) = self.leader_of(shard) else { return Ok(()) };
         let (leader, members) = (store.location(), group.configuration().1.members().to_vec());

@@ -121,7 +121,7 @@ impl World {
                 Step::RequestAdmission if self.request_admission(old, successor, timeout_micros)? => {}
                 Step::RequestAdmission => return Ok(false),
                 Step::MoveOldFiles => {
-                    self.nodes[old].disks = self.empty_disks();
+                    (self.nodes[old].disks, self.nodes[old].opened) = (self.empty_disks(), false);
                     self.nodes[old].starts.own = StartFiles::new(self.stores).own;
                 }
                 Step::TakeIdentity => {

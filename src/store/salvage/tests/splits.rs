@@ -3,6 +3,7 @@
 use super::{Log, SHARD, Salvaged, batch, increment};
 use crate::mutant::assert_caught;
 use crate::raft::configuration::SPLIT;
+use crate::store::command::no_op;
 use crate::types::ids::{EntryId, Index, KeyHash, ReplicaId, ShardId, Term};
 use crate::wal::Record;
 
@@ -66,6 +67,14 @@ fn children_continue_from_their_parent_even_if_the_record_is_lost() {
         let may_lack_more = salvaged.report.replicas.iter().map(|one| one.freshness.may_lack_more);
         assert!(may_lack_more.eq([loses_record, false]), "the gap may have had entries of the lower child");
     }
+}
+
+#[test]
+fn a_parent_that_has_lost_its_split_entry_has_the_counts_of_both_children() {
+    let mut log = split(false);
+    log.damage();
+    let salvaged = log.entry(SHARD, (2, 5), 3, no_op()).salvage();
+    assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([2, 1], vec![(1, 5, 1)]));
 }
 
 #[test]
