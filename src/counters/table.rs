@@ -137,8 +137,8 @@ pub(super) struct Lookups {
     distance: usize,
 }
 
-/// How many lookups of a batch can be under way.
-const LOOKUPS_MAX: usize = 64;
+/// How many lookups of a batch can be under way. Twice as many make a batch of 200 keys 5 to 9 % slower.
+const LOOKUPS_MAX: usize = 32;
 const LOOKUP_STAGES: usize = 4;
 
 impl Lookups {
