@@ -15,6 +15,9 @@ use crate::wire::resp::{WordsOf, number};
 const TIES_EXPECTED: usize = 32;
 /// If there are more ties, the next request fetches this many times as many rows.
 const WIDENING_FACTOR: u32 = 8;
+/// Rows to fetch first if only the size of the set limits a range, as in `0 -1`. The gateway reserves memory for a key of
+/// the maximum size in each row.
+const OPEN_RANGE_ROWS: u32 = 256;
 
 /// The members from one position to another, the highest score first. Positions below 0 count from the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +42,8 @@ pub(super) enum Ranked<'a> {
 
 impl RankRange {
     pub(super) fn new(start: i64, stop: i64, with_scores: bool) -> RankRange {
-        let last = usize::try_from(start).and_then(|_| usize::try_from(stop)).unwrap_or(TOP_KEYS_MAX);
-        let asked = last.saturating_add(1 + TIES_EXPECTED).min(TOP_KEYS_MAX) as u32;
+        let last = usize::try_from(stop).ok().filter(|last| start >= 0 && *last < TOP_KEYS_MAX);
+        let asked = last.map_or(OPEN_RANGE_ROWS, rows_up_to);
         RankRange { start, stop, with_scores, asked }
     }
 
@@ -68,7 +71,7 @@ impl RankRange {
                 return Ranked::Refused("ERR only the 10,000 highest scores can be read by position");
             }
             (false, _) => {
-                let asked = (WIDENING_FACTOR * self.asked).min(TOP_KEYS_MAX as u32);
+                let asked = (WIDENING_FACTOR * self.asked).max(rows_up_to(stop)).min(TOP_KEYS_MAX as u32);
                 return Ranked::Wider(RankRange { asked, ..self });
             }
         }
@@ -84,6 +87,11 @@ impl RankRange {
         ranked.drain(..start);
         Ranked::Members(ranked)
     }
+}
+
+/// How many rows to fetch for a range that ends at this position.
+fn rows_up_to(last: usize) -> u32 {
+    last.saturating_add(1 + TIES_EXPECTED).min(TOP_KEYS_MAX) as u32
 }
 
 /// Parses a sorted-set command. Its name is in capitals. `None` for other commands, and for a wrong number of arguments.
@@ -150,5 +158,41 @@ fn score(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
             Some(_) => Err("ERR scores are whole numbers from -2^63 to 2^63 - 1".into()),
             None => Err("ERR value is not a valid float".into()),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RankRange, Ranked, TOP_KEYS_MAX, TopKReply};
+    use crate::types::totals::Totals;
+
+    /// Reads a range of a set without ties. Returns the `k` of each request, and the number of members unless it is refused.
+    fn read(members: u32, start: i64, stop: i64) -> (Vec<u32>, Option<usize>) {
+        let (mut range, mut requests) = (RankRange::new(start, stop, false), Vec::new());
+        loop {
+            requests.push(range.asked);
+            let totals = Some(Totals { keys: members.into(), sum: 0 });
+            let mut top = TopKReply { totals, ..TopKReply::default() };
+            for rank in 0..members.min(range.asked) {
+                top.keys.push(&rank.to_be_bytes());
+                top.counts.push(-i64::from(rank));
+            }
+            match range.of(&top) {
+                Ranked::Wider(wider) => range = wider,
+                Ranked::Members(found) => return (requests, Some(found.len())),
+                Ranked::Refused(_) => return (requests, None),
+            }
+        }
+    }
+
+    #[test]
+    fn an_open_range_fetches_few_rows_of_a_small_set() {
+        assert_eq!(read(3, 0, -1), (vec![256], Some(3)));
+        assert_eq!(read(3, -2, 5), (vec![256], Some(2)));
+        assert_eq!(read(3, 0, i64::MAX), (vec![256], Some(3)));
+        assert_eq!(read(300, 0, -1), (vec![256, 2_048], Some(300)));
+        assert_eq!(read(3_000, -5, -1), (vec![256, 3_032], Some(5)));
+        assert_eq!(read(20_000, 0, -1), (vec![256, TOP_KEYS_MAX as u32], None));
+        assert_eq!(read(20_000, 0, 9), (vec![42], Some(10)));
     }
 }
