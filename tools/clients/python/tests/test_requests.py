@@ -13,6 +13,7 @@ import pytest
 from cluster import PATIENCE, PLAIN, TLS
 
 import dkc
+import dkc.aio
 from dkc._native import lib
 
 
@@ -128,6 +129,24 @@ def test_a_port_without_a_server_is_unreachable(key: str) -> None:
         address = f"127.0.0.1:{reserved.getsockname()[1]}"
         with dkc.Client([address], timeout=0.1) as client, pytest.raises(dkc.Unreachable):
             client.increment(key)
+
+
+@pytest.mark.parametrize(("text", "expected"), [("", 15), ("0.5", 0.5), ("250ms", 0.25), ("5s", 5), ("1.5m", 90)])
+def test_the_default_timeout_is_that_of_the_environment(
+    monkeypatch: pytest.MonkeyPatch, text: str, expected: float
+) -> None:
+    monkeypatch.setenv("DKC_TIMEOUT", text)
+    assert [dkc.Client()._scope.timeout, dkc.aio.Client()._scope.timeout] == [expected, expected]
+
+
+@pytest.mark.parametrize("text", ["soon", "5x", "0", "-1s"])
+def test_an_invalid_timeout_variable_is_an_error_unless_there_is_an_argument(
+    monkeypatch: pytest.MonkeyPatch, text: str
+) -> None:
+    monkeypatch.setenv("DKC_TIMEOUT", text)
+    with pytest.raises(ValueError, match="DKC_TIMEOUT"):
+        dkc.Client()
+    assert dkc.Client(timeout=7)._scope.timeout == 7
 
 
 def test_credentials_and_tokens_are_used(key: str) -> None:

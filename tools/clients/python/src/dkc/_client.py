@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import date, datetime
 
 from dkc import _operations as operations
-from dkc._native import Handle, Options, lib, seconds
+from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
 from dkc._threads import Driver
 from dkc._types import Capped, Duration, K, Key, Resolved, Trend
@@ -150,7 +150,7 @@ class Client(Namespace):
         credentials_text: The content of such a file, or a CA's certificate in PEM, instead of the path.
         token: A user's token. It replaces that of the credentials. Without credentials it is sent in plain text.
         name: The name that servers show for this client.
-        timeout: How long each call retries, unless it has its own timeout.
+        timeout: How long each call retries, unless it has its own timeout. The default is $DKC_TIMEOUT, or 15 s.
         requests_max: The limit of requests in flight. A further call waits for room, for its timeout at most. It then
             has its whole timeout again, so that a long queue does not turn outcomes into `Unknown`.
 
@@ -167,11 +167,11 @@ class Client(Namespace):
         credentials_text: str | None = None,
         token: str | None = None,
         name: str | None = None,
-        timeout: Duration = 15,
+        timeout: Duration | None = None,
         requests_max: int = 1024,
     ) -> None:
-        handle = Handle(Options(endpoints, credentials, credentials_text, token, name, requests_max))
-        super().__init__(Driver(handle), Scope(seconds("timeout", timeout)))
+        options = Options(endpoints, credentials, credentials_text, token, name, client_timeout(timeout), requests_max)
+        super().__init__(Driver(Handle(options)), Scope(options.timeout))
 
     def __enter__(self) -> "Client":
         return self

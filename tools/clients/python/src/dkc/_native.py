@@ -3,6 +3,7 @@
 import itertools
 import math
 import os
+import string
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -19,6 +20,8 @@ lib = ffi.dlopen(str(Path(__file__).with_name("libdkc.so")))
 
 # Longer durations are cut to this, so that infinity is allowed and the result fits into 64 bits.
 SECONDS_MAX = 2**32 - 1
+# The units of $DKC_TIMEOUT, as in `dkc` and libdkc.
+UNIT_SECONDS = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 
 tags = itertools.count(1)
 """Tags are unique in the process, and a child goes on after its parent's."""
@@ -30,6 +33,18 @@ def seconds(name: str, duration: Duration) -> float:
     if not value > 0:
         raise ValueError(f"{name} must be positive, not {duration!r}")
     return min(value, SECONDS_MAX)
+
+
+def client_timeout(timeout: Duration | None) -> float:
+    """The seconds of a client's timeout: the argument, $DKC_TIMEOUT, or 15. The drivers need it to wait for room."""
+    if timeout is not None:
+        return seconds("timeout", timeout)
+    text = os.environ.get("DKC_TIMEOUT") or "15"
+    number = text.rstrip(string.ascii_letters)
+    try:
+        return seconds("DKC_TIMEOUT", float(number) * UNIT_SECONDS[text.removeprefix(number)])
+    except (KeyError, ValueError):
+        raise ValueError(f"DKC_TIMEOUT is {text!r}; expected a time such as 0.5, 500ms or 5s") from None
 
 
 def c_string(name: str, text: str | None) -> CData:
@@ -57,6 +72,7 @@ class Options:
     credentials_text: str | None = field(repr=False)
     token: str | None = field(repr=False)
     name: str | None
+    timeout: float
     requests_max: int
 
 
@@ -147,6 +163,7 @@ class Handle:
             raise ValueError(f"requests_max must be positive, not {options.requests_max}")
         fields = {name: c_string(name, text) for name, text in texts.items()}
         fields |= {"size": ffi.sizeof("dkc_options"), "requests_max": options.requests_max}
+        fields["timeout_us"] = math.ceil(options.timeout * 1e6)
         opened = ffi.new("dkc_client **")
         status = lib.dkc_open(ffi.new("dkc_options *", fields), opened)
         self._client = opened[0]

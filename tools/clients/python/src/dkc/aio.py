@@ -10,7 +10,7 @@ from datetime import date, datetime
 
 from dkc import _operations as operations
 from dkc._event_loop import Driver
-from dkc._native import Handle, Options, lib, seconds
+from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
 from dkc._types import Capped, Duration, K, Key, Resolved, Trend
 
@@ -144,11 +144,11 @@ class Client(Namespace):
         credentials_text: str | None = None,
         token: str | None = None,
         name: str | None = None,
-        timeout: Duration = 15,
+        timeout: Duration | None = None,
         requests_max: int = 1024,
     ) -> None:
-        handle = Handle(Options(endpoints, credentials, credentials_text, token, name, requests_max))
-        super().__init__(Driver(handle), Scope(seconds("timeout", timeout)))
+        options = Options(endpoints, credentials, credentials_text, token, name, client_timeout(timeout), requests_max)
+        super().__init__(Driver(Handle(options)), Scope(options.timeout))
 
     async def __aenter__(self) -> "Client":
         return self
