@@ -3,9 +3,10 @@
 import asyncio
 import inspect
 import math
+from contextlib import closing
 
 import pytest
-from cluster import PLAIN
+from cluster import PATIENCE, PLAIN
 
 import dkc
 import dkc.aio
@@ -75,6 +76,22 @@ def test_cancelled_tasks_leave_the_client_usable(key: str) -> None:
             assert await client.increment(key) in (5, 6)
 
     asyncio.run(main())
+
+
+def test_ctrl_c_during_a_delivery_loses_no_result(key: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(_: asyncio.Event) -> None:
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    client = PLAIN.aio_client()
+    with closing(asyncio.new_event_loop()) as loop:
+        task = loop.create_task(client.increment(key))
+        # A delivery sets an event before it sets the result.
+        monkeypatch.setattr(asyncio.Event, "set", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            loop.run_until_complete(task)
+        assert loop.run_until_complete(asyncio.wait_for(task, PATIENCE)) == 1
+        loop.run_until_complete(client.aclose())
 
 
 def test_aclose_ends_the_calls_that_wait(key: str) -> None:

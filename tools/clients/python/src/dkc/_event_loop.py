@@ -68,14 +68,24 @@ class Multiplexer:
         return True
 
     def _drain(self) -> None:
-        self._handle.drain(self._deliver)
+        if self._descriptor < 0:
+            return
+        try:
+            self._handle.drain(self._deliver)
+        except (KeyboardInterrupt, SystemExit):
+            # The loop may run again, and the descriptor does not announce the remaining results.
+            if not self.loop.is_closed():
+                self.loop.call_soon(self._drain)
+            raise
 
     def _deliver(self, tag: int, reply: Reply) -> None:
-        future = self._futures.pop(tag, None)
+        future = self._futures.get(tag)
         if not self.loop.is_closed():
             self._room.set()
             if future is not None and not future.done():
                 future.set_result(reply)
+        # This comes last, so that an interrupted delivery can be repeated.
+        self._futures.pop(tag, None)
 
 
 class Driver:
