@@ -215,7 +215,13 @@ fn write_total_rate(out: &mut impl Write, progress: &Progress) -> io::Result<()>
 /// Prints how many shards are under-replicated or have no leader.
 fn write_shards(out: &mut impl Write, status: &ClusterStatus) -> io::Result<()> {
     let (shards, factor) = (status.shards, status.settings.copies);
+    // The controller counts a replica as live until its node has been unreachable for the time of `--dead-after`.
+    let is_unreachable =
+        |node: &&NodeStatus| node.state != NodeState::Removed && node.silent_micros > UNREACHABLE_MICROS;
+    let unreachable: u64 = status.nodes.iter().filter(is_unreachable).map(|node| u64::from(node.replicas)).sum();
     match (status.shards_lacking_copies, status.shards_without_leader) {
+        (0, 0) if unreachable == 1 => writeln!(out, "{shards} shards: 1 replica UNREACHABLE"),
+        (0, 0) if unreachable > 1 => writeln!(out, "{shards} shards: {unreachable} replicas UNREACHABLE"),
         (0, 0) if factor == 1 => writeln!(out, "{shards} shards, each with 1 replica"),
         (0, 0) => writeln!(out, "{shards} shards, each with {factor} replicas"),
         (lacking, 0) => writeln!(out, "{shards} shards: {lacking} UNDER-REPLICATED"),
@@ -426,6 +432,21 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
         let lengths: Vec<usize> = text.lines().take(5).map(str::len).collect();
         assert!(lengths.iter().all(|length| *length == lengths[0]), "{text}");
         assert!(printed(|out| super::write(out, Format::Text, &status(), &progress(), true)).contains("removed"));
+    }
+
+    #[test]
+    fn replicas_on_an_unreachable_node_are_not_reported_as_present() {
+        let line = |state, silent_micros, replicas| {
+            let nodes = vec![node(1, NodeState::Active), NodeStatus { silent_micros, replicas, ..node(2, state) }];
+            let status = ClusterStatus { nodes, shards_lacking_copies: 0, ..status() };
+            printed(|out| write_shards(out, &status))
+        };
+        assert_eq!(line(NodeState::Active, MINUTE, 20), "24 shards: 20 replicas UNREACHABLE\n");
+        assert_eq!(line(NodeState::Leaving, MINUTE, 1), "24 shards: 1 replica UNREACHABLE\n");
+        let complete = "24 shards, each with 3 replicas\n";
+        assert_eq!(line(NodeState::Active, UNREACHABLE_MICROS, 20), complete);
+        assert_eq!(line(NodeState::Active, MINUTE, 0), complete, "its replicas were replaced");
+        assert_eq!(line(NodeState::Removed, MINUTE, 1), complete);
     }
 
     #[test]
