@@ -65,11 +65,12 @@ fn ten_tabs_share_one_view_and_foreign_hosts_get_none() {
     // However slow the machine is, the console reads at most once a second.
     let (_, metrics) = get(admin, "/metrics");
     let rounds_max = metric(admin, "dkc_uptime_seconds").ceil();
-    for kind in ["status", "top"] {
+    // Each round reads the highest and the trending keys.
+    for (kind, per_round) in [("status", 1.0), ("top", 2.0)] {
         let label = format!("kind=\"{kind}\"");
         let lines = metrics.lines().filter(|line| line.starts_with("dkc_requests_total") && line.contains(&label));
         let requests: f64 = lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum();
-        assert!((1.0..=rounds_max).contains(&requests), "{requests} of {kind} in {rounds_max} s");
+        assert!((1.0..=per_round * rounds_max).contains(&requests), "{requests} of {kind} in {rounds_max} s");
     }
 }
 

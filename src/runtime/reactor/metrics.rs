@@ -171,8 +171,13 @@ impl Metrics {
         let mut oldest = now;
         for frame in frames.iter().filter(|frame| frame.answers && frame.connection != ConnectionId::PROBE) {
             oldest = oldest.min(frame.asked.since);
-            let is_change = frame.asked.kind == FrameKind::Operate as u8 || frame.asked.kind == FrameKind::Update as u8;
-            let kind = usize::from(if is_change { FrameKind::Increment as u8 } else { frame.asked.kind });
+            let kind = usize::from(match frame.asked.kind {
+                kind if kind == FrameKind::Operate as u8 || kind == FrameKind::Update as u8 => {
+                    FrameKind::Increment as u8
+                }
+                kind if kind == FrameKind::TopRecent as u8 => FrameKind::TopK as u8,
+                kind => kind,
+            });
             let kind = if kind <= KINDS.len() { kind } else { 0 };
             let code = frame.refused.unwrap_or(ErrorCode::Ok);
             self.answers[kind][code as usize % CODES] += 1;
@@ -280,6 +285,7 @@ mod tests {
             frame(increment, Some(ErrorCode::Overloaded), true),
             frame(FrameKind::Update as u8, None, true),
             frame(increment, None, false),
+            frame(FrameKind::TopRecent as u8, None, true),
             frame(200, Some(ErrorCode::Unsupported), true),
         ];
         assert_eq!(metrics.answered(Micros(3_000), &frames), Micros(1_000));
@@ -288,11 +294,13 @@ mod tests {
             ("other", ErrorCode::Unsupported, 1),
             ("increment", ErrorCode::Ok, 2),
             ("increment", ErrorCode::Overloaded, 1),
+            ("top", ErrorCode::Ok, 1),
         ];
         assert_eq!(answers, expected);
         assert_eq!(metrics.keys()[0], ("increment", 14));
         let (_, durations) = metrics.requests().next().expect("increments come first");
         assert_eq!(durations.total(), (3, 6_000));
         assert_eq!(durations.cumulative_counts(&[1_000, 2_048, 4_096]), [0, 3, 3]);
+        assert_eq!(metrics.requests().last().map(|(kind, times)| (kind, times.total())), Some(("top", (1, 2_000))));
     }
 }
