@@ -1,0 +1,174 @@
+//! A server's settings as typed values, and the defaults that depend on the machine.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+
+use super::commands::shards_for;
+use super::monitoring::MonitoringSettings;
+use super::security::SecuritySettings;
+use super::values::{Advertise, Listen};
+use crate::node_file::Shape;
+use crate::runtime::os::{executors, memory};
+use crate::store::checkpoint::CheckpointConfig;
+use crate::types::limits::{STORES_MAX, WAL_SEGMENT_BYTES_DEFAULT};
+
+/// A server's configuration, checked for consistency.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Directory of everything durable.
+    pub data_dir: PathBuf,
+    /// Address of store 0, if configured. The other stores listen on the ports that follow; with port 0 each gets a
+    /// free one.
+    pub listen: Option<Listen>,
+    /// The same for connections from stores of other nodes.
+    pub peer_listen: Option<Listen>,
+    /// Address of `/metrics` and the like, if configured.
+    pub admin_listen: Option<Listen>,
+    /// How long a starting server waits for its name to resolve, and for its address to be assigned.
+    pub network_wait_micros: u64,
+    /// Whether this is a node of a cluster, whatever the other settings say.
+    pub member: bool,
+    /// Which ports are secure, and their certificate.
+    pub security: SecuritySettings,
+    /// What clients are told to connect to. `None`: the addresses listened on.
+    pub advertise: Option<Advertise>,
+    /// Failure domain of the node: replicas of a shard are placed in different zones if possible. Empty: none.
+    pub zone: String,
+    /// How the node joins a cluster, if it was started with `join`.
+    pub join: Option<JoinSettings>,
+    /// The requested shape of the node. It must match that of a formatted data directory.
+    pub shape: RequestedShape,
+    /// Maximum memory for counters, over all stores, if configured.
+    pub memory_bytes_max: Option<u64>,
+    /// Whether to ask the kernel for huge pages for the counters.
+    pub huge_pages: bool,
+    /// Whether keys are compressed in memory.
+    pub compress_keys: bool,
+    /// When to make checkpoints, and at which rate.
+    pub checkpoints: CheckpointConfig,
+    /// Whether to keep the parts of the log that nothing needs any more.
+    pub keep_log: bool,
+    /// Interval of scrubbing and of replica checks; 0 if they are off.
+    pub scrub_every_micros: u64,
+    /// Whether a start that finds damaged files rebuilds the node from its peers.
+    pub auto_rebuild: bool,
+    /// How long a client's session lives, at least.
+    pub session_age_micros: u64,
+    /// Limits for the clients of each store.
+    pub clients: ClientLimits,
+    /// Format of the log.
+    pub log_format: LogFormat,
+    /// What to log, as a filter for `tracing`'s `EnvFilter`.
+    pub log_level: String,
+    /// The metrics and the slow log.
+    pub monitoring: MonitoringSettings,
+}
+
+impl Config {
+    /// Whether a setting is given that only a node of a larger cluster needs. Such a node is never formatted at its
+    /// start, except by `join`.
+    #[must_use]
+    pub fn is_for_member(&self) -> bool {
+        self.member || self.peer_listen.is_some() || (self.security.insecure && self.listen.is_none())
+    }
+
+    /// The address listened on, if it means all addresses of this machine and clients are told no other. A node of a
+    /// larger cluster may do that, because `cluster.toml` has its address for clients.
+    #[must_use]
+    pub fn unknown_address(&self) -> Option<SocketAddr> {
+        self.listen.as_ref()?.address().filter(|listen| listen.ip().is_unspecified() && self.advertise.is_none())
+    }
+
+    /// Maximum memory for the counters of a node with this many stores.
+    #[must_use]
+    pub fn memory_bytes_for(&self, stores: u16) -> u64 {
+        self.memory_bytes_max.unwrap_or_else(|| memory::default_for_counters(memory::process_limit(), stores))
+    }
+}
+
+/// How a node joins a cluster. Later starts need only the addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinSettings {
+    /// The invitation.
+    pub file: PathBuf,
+    /// `host:port` of store 0 for clients.
+    pub at: String,
+    /// The same for other nodes, if configured.
+    pub peers: Option<String>,
+    /// Whether to end once the data directory is formatted.
+    pub format_only: bool,
+}
+
+/// Limits for the clients of a store that can be configured. The others are in [`crate::types::limits`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientLimits {
+    /// Maximum number of connections of a store.
+    pub connections: usize,
+    /// Whether clients may speak the Redis protocol.
+    pub redis_protocol: bool,
+    /// Timeout from the first byte of a connection until its hello.
+    pub hello_micros: u64,
+    /// Timeout from a frame's first byte until its last.
+    pub frame_micros: u64,
+    /// Timeout for replies that wait while the client reads none of them.
+    pub reply_micros: u64,
+    /// Timeout of a connection without requests; `None` is for ever.
+    pub idle_micros: Option<u64>,
+}
+
+/// The shape of a node as it was requested. What is `None` comes from the data directory, or from defaults when that is
+/// formatted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestedShape {
+    /// Number of stores.
+    pub stores: Option<u16>,
+    /// Number of shards, without the meta shard.
+    pub shards: Option<u32>,
+    /// Size of a log segment.
+    pub segment_bytes: Option<u64>,
+}
+
+impl RequestedShape {
+    /// The shape of a new node: by default as many stores as suit the cores that this process may use, and two shards
+    /// for each store. A container may see all cores, but have a quota for the time of a few.
+    #[must_use]
+    pub fn or_default(self) -> Shape {
+        let cores = || {
+            let time = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
+            stores_for(executors::allowed_cores().len().min(time))
+        };
+        let stores = self.stores.unwrap_or_else(cores);
+        Shape {
+            stores,
+            shards: self.shards.unwrap_or_else(|| shards_for(1, stores)),
+            segment_bytes: self.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT),
+        }
+    }
+}
+
+/// Default number of stores of a single server: one per core. But two stores on two cores are slower than one for single
+/// increments, because the kernel and the clients need a core, too, and because fewer increments share a log write.
+fn stores_for(cores: usize) -> u16 {
+    if cores <= 2 { 1 } else { cores.min(STORES_MAX) as u16 }
+}
+
+/// Format of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    /// Lines for people.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::config::settings::*;
+
+    #[test]
+    fn small_machines_get_one_store() {
+        assert_eq!([1, 2, 3, 8, 100_000].map(stores_for), [1, 1, 3, 8, STORES_MAX as u16]);
+    }
+}
