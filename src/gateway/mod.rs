@@ -11,7 +11,8 @@
 //! Each part goes to one replica of its shard (`routes`). If that replica cannot do it because another one leads, the
 //! part comes back as a redirect and the gateway sends it there. While a shard has no leader, its parts wait here and
 //! are retried. After [`LEADER_WAIT_MICROS_MAX`](crate::types::limits::LEADER_WAIT_MICROS_MAX) they are refused: nothing of them was applied (`redirects`). A part whose shard
-//! was split goes to the children (`children`). TopK requests that wait together share their parts (`top_rounds`).
+//! was split goes to the children (`children`). TopK requests that wait together share their parts (`top_rounds`). Large ones wait for
+//! memory (`top_queue`).
 
 mod access;
 mod admission;
@@ -39,6 +40,7 @@ mod split;
 #[cfg(test)]
 mod tests;
 mod top_k;
+mod top_queue;
 mod top_rounds;
 mod unframed;
 
@@ -79,6 +81,7 @@ use round::TopRound;
 use routes::Routes;
 use scans::ScanTracker;
 use split::Split;
+use top_queue::TopQueue;
 use top_rounds::TopRounds;
 
 /// Configuration of a gateway.
@@ -146,6 +149,7 @@ pub struct Gateway {
     routes: Routes,
     lookups: Lookups,
     scans: ScanTracker,
+    top_queue: TopQueue,
     top_rounds: TopRounds,
     /// Parts to retry because the leader of their shard is not known, by the time of the retry. The second number makes
     /// the keys unique.
@@ -217,6 +221,8 @@ fn credentials<'a>(request: &'a Request<'_>) -> Option<&'a Credentials> {
     }
 }
 
+const OVERLOADED: &str = "too many requests are in flight at this store; try again later";
+
 /// How many deadlines of answered requests may pile up before they are removed.
 const DEADLINES_SLACK: usize = 1_024;
 
@@ -230,6 +236,7 @@ impl Gateway {
             routes: Routes::new(&config.founding_map, all_stores, here),
             lookups: Lookups::default(),
             scans: ScanTracker::default(),
+            top_queue: TopQueue::default(),
             top_rounds: TopRounds::default(),
             retries: BTreeMap::new(),
             last_retry: 0,
@@ -321,11 +328,16 @@ impl Gateway {
         let shard_bytes = spec.shard_bytes * self.routes.map().shards().len();
         let bytes = arrival.bytes + spec.reply_bytes + shard_bytes;
         let (this_turn, is_long) = (shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes }, spec.is_long);
-        if !self.admits(now, arrival, (&request, &spec), bytes) {
+        let must_queue = self.must_queue(&request, bytes);
+        if !self.admits(now, arrival, (&request, &spec), if must_queue { arrival.bytes } else { bytes }) {
             return (0, is_long);
         }
         let arrival = Arrival { is_read: spec.is_read, ..arrival };
         let asked = RequestInfo::new(kind, keys_of(&request), now);
+        if must_queue {
+            self.queue_top((arrival, payload), asked, bytes);
+            return (0, is_long);
+        }
         if self.must_await_clock(&request) {
             self.await_clock((arrival, payload), &request, asked, bytes);
             return (0, is_long);
@@ -368,8 +380,8 @@ impl Gateway {
                 && !mutant!("updates-below-their-level")
             {
                 (ErrorCode::Unsupported, LEVEL_TOO_LOW)
-            } else if self.in_flight >= STORE_REQUESTS_MAX || self.in_flight_bytes + bytes > STORE_REQUEST_BYTES_MAX {
-                (ErrorCode::Overloaded, "too many requests are in flight at this store; try again later")
+            } else if self.in_flight >= STORE_REQUESTS_MAX || self.reserved_bytes() + bytes > STORE_REQUEST_BYTES_MAX {
+                (ErrorCode::Overloaded, OVERLOADED)
             } else if matches!(request, Request::OpenSession { .. })
                 && self.connections.get_mut(&connection).is_some_and(|state| !state.begin_opening(now))
             {
@@ -598,6 +610,9 @@ impl Gateway {
 
     /// Everything to be done since the last call.
     pub fn take_output(&mut self) -> GatewayOutput {
+        if self.top_queue.deadline().is_some() {
+            self.resume_tops();
+        }
         // Every open round has a deadline.
         if self.top_rounds.deadline().is_some() {
             self.begin_rounds();
@@ -611,7 +626,7 @@ impl Gateway {
         let retries = self.retries.first_key_value().map(|((at, _), _)| *at);
         let retries = retries.into_iter().chain(self.postponed_questions.front().map(|(at, _)| *at));
         let retries = retries.chain(self.confirmation_rounds.first().map(|(at, _)| *at)).chain(self.lookups.deadline());
-        let retries = retries.chain(self.top_rounds.deadline());
+        let retries = retries.chain(self.top_rounds.deadline()).chain(self.top_queue.deadline());
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
         self.output.deadline = oldest.into_iter().chain(retries).chain(self.clock_deadline()).min();
         std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))

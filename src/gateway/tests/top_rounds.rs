@@ -2,6 +2,7 @@
 
 use super::rights;
 use crate::gateway::tests::*;
+use crate::gateway::top_queue::{TOP_BYTES_MAX, TOP_QUEUE_MICROS_MAX};
 use crate::gateway::top_rounds::{OPEN_MICROS_MAX, ROUND_KEYS_MAX, ROUND_REQUESTS_MAX, RUNNING_ROUNDS_MAX};
 use crate::types::consistency::ReadConsistency::{Linearizable, Local};
 use crate::types::limits::TOP_KEYS_MAX;
@@ -210,6 +211,47 @@ fn a_refusal_reaches_every_request_and_releases_what_it_held() {
     let frames = subject.gateway.take_output().frames;
     let outcomes: Vec<_> = frames.iter().map(|frame| (frame.refused, frame.released)).collect();
     assert_eq!(outcomes, [(Some(ErrorCode::NoNamespace), held / 2); 2]);
+    subject.assert_holds_nothing();
+}
+
+#[test]
+fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
+    const REQUESTS: u64 = 60;
+    let mut subject = Subject::greeted(1);
+    (0..REQUESTS).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
+    assert!(subject.gateway.in_flight_bytes > 2 * TOP_BYTES_MAX, "without waiting, most would be refused");
+    subject.increment(100, &keys(1_000));
+    let (replies, mut parts) = subject.output();
+    let increment = parts.iter().position(|part| matches!(part.body, PartBody::Increment { .. }));
+    subject.gateway.answer(applied(&parts.remove(increment.expect("it is admitted")), 3, Vec::new()));
+    assert!(replies.is_empty() && matches!(subject.output().0[..], [(100, Reply::Increment(_))]));
+    let mut answered = Vec::new();
+    while !parts.is_empty() {
+        assert!(subject.gateway.reserved_bytes() <= TOP_BYTES_MAX);
+        subject.answer_tops(&parts, 9);
+        let (replies, next) = subject.tops();
+        answered.extend(replies.into_iter().map(|(id, _)| id));
+        parts = next;
+    }
+    assert!(answered.into_iter().eq(0..REQUESTS));
+    subject.assert_holds_nothing();
+}
+
+#[test]
+fn a_request_that_gets_no_memory_is_refused_in_time() {
+    let mut subject = Subject::greeted(1);
+    subject.top(0, TOP_KEYS_MAX as u32);
+    let bytes = subject.gateway.in_flight_bytes;
+    let queued = (TOP_BYTES_MAX / bytes) as u64;
+    (1..=queued).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
+    subject.pass(TOP_QUEUE_MICROS_MAX - 1);
+    assert_eq!(subject.gateway.take_output().deadline, Some(subject.now.plus(1)));
+    subject.pass(1);
+    let frames = subject.gateway.take_output().frames;
+    let outcomes: Vec<_> = frames.iter().map(|frame| (frame.refused, frame.released)).collect();
+    assert_eq!(outcomes, [(Some(ErrorCode::Overloaded), bytes)]);
+    subject.pass(REQUEST_WAIT_MICROS_MAX);
+    assert_eq!(subject.errors().len() as u64, queued);
     subject.assert_holds_nothing();
 }
 
