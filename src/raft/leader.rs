@@ -275,8 +275,9 @@ impl Group {
         index
     }
 
-    /// Transfers leadership to a voter, which campaigns as soon as it has the whole log. Until then no proposals are
-    /// accepted. If the voter does not take over within an election timeout, this replica continues to lead.
+    /// Transfers leadership to a voter, which campaigns as soon as it has the whole log, and that is committed. Until then
+    /// no proposals are accepted. If the voter does not take over within an election timeout, this replica continues to
+    /// lead.
     ///
     /// # Errors
     /// Why the transfer was refused.
@@ -385,7 +386,8 @@ impl Group {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         let has_all = leader.peers.iter().any(|peer| peer.replica == transfer.to && peer.matched() == last.index);
-        if has_all && !transfer.told {
+        // A leader that steps down does not learn the outcome of its uncommitted entries, so their clients would get `Unknown`.
+        if has_all && self.commit == last.index && !transfer.told {
             transfer.told = true;
             let to = transfer.to;
             let round = leader.reads.round();
