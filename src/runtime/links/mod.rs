@@ -38,6 +38,7 @@
 
 mod detour;
 mod dialler;
+mod former_leaders;
 mod handshake;
 mod incoming;
 mod outgoing;
@@ -70,15 +71,16 @@ use crate::runtime::net::{BufferedSocket, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
-use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{Lsn, Micros, ShardId, StoreId};
+use crate::types::ids::{Lsn, Micros, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
+use former_leaders::Superseded;
 use handshake::LinkError;
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
@@ -90,19 +92,8 @@ use transport::set_options;
 const LINK_HANDSHAKES_MAX: usize = 64;
 /// Maximum number of incoming connections from one store: one for each [`Lane`].
 const LINKS_OF_STORE_MAX: usize = 3;
-/// After a leader change, how long to wait for answers to parts that were sent to the old leader. It is longer than a
-/// round trip on a network for which the election timeout fits.
-const FORMER_LEADER_WAIT_MICROS_MAX: u64 = 20_000;
 /// A node that has sent something within this time is known to run.
 const LAST_SEEN_MICROS_MAX: u64 = 1_000_000;
-
-/// Parts that were sent to the former leader of a shard.
-struct Superseded {
-    /// Until when to wait for their answers.
-    until: Micros,
-    parts: Vec<(Ticket, StoreLocation)>,
-    new_leader: StoreLocation,
-}
 
 /// The link that a timer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -293,17 +284,6 @@ impl Links {
     fn incoming_from(&self, stores: RangeInclusive<StoreLocation>) -> impl Iterator<Item = (LinkId, &Incoming)> {
         let ids = self.incoming_by_store.range((*stores.start(), LinkId(0))..=(*stores.end(), LinkId(u64::MAX)));
         ids.filter_map(|(_, id)| Some((*id, self.incoming.get(id)?)))
-    }
-
-    /// A shard has a new leader. The former one still answers what it can, if it can be reached at all, so parts that
-    /// it has are waited for only briefly.
-    pub fn led_by(&mut self, now: Micros, shard: ShardId, leader: StoreLocation) {
-        let parts = self.forwarded.sent_to_others(shard, leader);
-        if !parts.is_empty() {
-            let until = now.plus(FORMER_LEADER_WAIT_MICROS_MAX);
-            self.superseded.push_back(Superseded { until, parts, new_leader: leader });
-            self.schedule_tick(until);
-        }
     }
 
     /// Sends the answer to a part to the store that has sent it. If the link is broken, that store knows.

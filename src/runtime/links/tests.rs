@@ -2,6 +2,7 @@
 
 mod detours;
 mod encryption;
+mod former_leaders;
 mod idle;
 
 use std::io::Write;
@@ -14,12 +15,12 @@ use crate::mutant;
 use crate::runtime::links::*;
 use crate::runtime::net::{Listener, Security};
 use crate::runtime::os::clock::Clock;
-use crate::store::part::PartAnswer;
+use crate::store::part::{PartAnswer, Ticket};
 use crate::store::peer::admission::{Handshake, PortSecurity};
 use crate::store::peer::starts::{KnownStarts, StartHistory};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, StoreId};
+use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN};
 
 /// A node with one store.

@@ -4,7 +4,7 @@
 //! link only gets a new one.
 
 use super::relay::RelayedLink;
-use super::{LinkEvent, Links, Superseded, Timer};
+use super::{Links, Timer};
 use crate::mutant::mutant;
 use crate::runtime::net::TurnBudget;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
@@ -53,14 +53,12 @@ impl Links {
 
     /// Ends the waits for former leaders and for hellos that have timed out.
     fn end_waits(&mut self, now: Micros) {
-        while let Some(Superseded { parts, new_leader, .. }) = self.superseded.pop_front_if(|one| one.until <= now) {
-            self.arrived.extend(self.forwarded.give_up(&parts, new_leader).into_iter().map(LinkEvent::Reply));
-        }
+        self.check_former_leaders(now);
         let deadline_of = |id: &LinkId| self.incoming.get(id)?.deadline();
         let late = self.strangers.iter().filter(|id| deadline_of(id).is_none_or(|at| at <= now));
         late.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.end(id));
         let hello = self.strangers.first().and_then(|id| self.incoming.get(id)?.deadline());
-        let superseded = self.superseded.front().map(|one| one.until);
+        let superseded = self.superseded.front().map(|one| one.check_at);
         self.wait_deadline = hello.into_iter().chain(superseded).chain(self.draining.values().copied()).min();
     }
 

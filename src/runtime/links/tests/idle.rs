@@ -3,10 +3,10 @@
 use super::*;
 use crate::types::limits::LINK_IDLE_MICROS_MAX;
 
-const BEGIN: Micros = Micros(1);
+pub(super) const BEGIN: Micros = Micros(1);
 
 /// Two nodes. The first one knows a cluster state that is newer by this number of changes.
-fn pair(newer_by: u64) -> (Peer, Peer) {
+pub(super) fn pair(newer_by: u64) -> (Peer, Peer) {
     let (first, second) = (listener(), listener());
     let mut nodes = ClusterState::default();
     nodes.apply(&ClusterCommand::Found(vec![describe(1, &first), describe(2, &second)], 1)).expect("the first nodes");
@@ -36,7 +36,7 @@ fn part(from: &Peer) -> PartRequest {
 }
 
 /// Sends a part over a link that is not open yet, and waits until it has arrived.
-fn send_first_part(now: Micros, from: &mut Peer, to: &mut Peer) {
+pub(super) fn send_first_part(now: Micros, from: &mut Peer, to: &mut Peer) {
     let returned = from.links.request(now, to.at, part(from));
     assert_eq!(returned, Err(deferred(part(from), to.at)), "it waits for this link, and tries no other replica");
     run_until(now, from, to, is_open);
