@@ -3,7 +3,7 @@
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -43,6 +43,21 @@ def test_threads_wait_for_room(key: str) -> None:
             with pytest.raises(dkc.Unreachable, match="not sent"):
                 client.increment(key, timeout=0.05)
         assert sorted(counts) == list(range(1, 201))
+
+
+def test_threads_get_room_in_order(key: str) -> None:
+    threads = 8
+    with PLAIN.client(requests_max=1) as client, ThreadPoolExecutor(threads) as pool:
+        calls = client._driver._multiplexer._calls
+
+        def begin(number: int) -> Future[int]:
+            future = pool.submit(client.increment, key)
+            wait_until(lambda: len(calls) > number)
+            return future
+
+        with PLAIN.paused():
+            futures = [begin(number) for number in range(threads)]
+        assert [future.result() for future in futures] == list(range(1, threads + 1))
 
 
 @pytest.mark.parametrize("others", [0, 2])

@@ -151,8 +151,8 @@ class Client(Namespace):
         token: A user's token. It replaces that of the credentials. Without credentials it is sent in plain text.
         name: The name that servers show for this client.
         timeout: How long each call retries, unless it has its own timeout. The default is $DKC_TIMEOUT, or 15 s.
-        requests_max: The limit of requests in flight. A further call waits for room, for its timeout at most. It then
-            has its whole timeout again, so that a long queue does not turn outcomes into `Unknown`.
+        requests_max: The limit of requests in flight. Further calls wait in order, for their timeout at most. Each
+            then has its whole timeout again, so that a long queue does not turn outcomes into `Unknown`.
 
     Raises:
         ValueError: An argument is invalid.

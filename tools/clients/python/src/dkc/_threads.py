@@ -51,6 +51,8 @@ class Multiplexer:
         self._lock = threading.RLock()
         self._descriptor = -1
         self._calls: dict[int, Call] = {}
+        # The calls that wait for room, the oldest first.
+        self._queue: dict[int, Call] = {}
         self._poller: Call | None = None
         self._lease_end = 0.0
         self._children: dict[int, Multiplexer] = {}
@@ -76,7 +78,7 @@ class Multiplexer:
                         self._locked(self._advance, call)
             return call.reply
         finally:
-            if call.tag in self._calls or self._poller is call:
+            if call.tag in self._calls or call.tag in self._queue or self._poller is call:
                 self._locked(self._leave, call)
 
     def close(self) -> None:
@@ -119,22 +121,38 @@ class Multiplexer:
         if self._descriptor < 0:
             self._descriptor = self._handle.fileno()
         self._calls[call.tag] = call
-        rejection = self._handle.submit(call.request, call.tag)
-        if rejection is None:
-            call.is_submitted = True
-        elif rejection.status != lib.DKC_FULL:
-            call.reply = rejection
-        elif now >= call.deadline:
+        if next(iter(self._queue), call.tag) == call.tag:
+            rejection = self._handle.submit(call.request, call.tag)
+            if rejection is None:
+                call.is_submitted = True
+                self._dequeue(call)
+                return
+            if rejection.status != lib.DKC_FULL:
+                call.reply = rejection
+                return
+        self._queue[call.tag] = call
+        if now >= call.deadline:
             call.reply = QUEUE_TIMEOUT
+
+    def _dequeue(self, call: Call) -> None:
+        if self._queue.pop(call.tag, None):
+            self._wake_queue()
+
+    def _wake_queue(self) -> None:
+        """Lets the oldest call that waits for room try again."""
+        if self._queue:
+            next(iter(self._queue.values())).notify()
 
     def _deliver(self, tag: int, reply: Reply) -> None:
         if call := self._calls.get(tag):
             call.reply = reply
             call.notify()
             del self._calls[tag]
+        self._wake_queue()
 
     def _leave(self, call: Call) -> None:
         """Removes a call, and wakes the next poller."""
+        self._dequeue(call)
         if self._calls.pop(call.tag, None) and call.reply is None and not self._handle.closed:
             # It was interrupted. Left in flight, it would be sent with the client's next call, however late that is.
             self._handle.cancel(call.tag)
