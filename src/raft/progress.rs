@@ -85,7 +85,7 @@ pub(super) struct Progress {
     /// An append is to be sent even without entries, to find out whether its log still matches.
     pub(super) nudge: bool,
     /// For how many checkpoints it has said that they always arrive damaged. After the first one a new one is made. If
-    /// that is damaged too, the checkpoint is not the cause.
+    /// that is damaged too, the follower is the likely cause, and must not make the leader give up all its checkpoints.
     pub(super) damaged_checkpoints: u32,
     /// It is receiving a checkpoint, or the entries after one.
     pub(super) is_catching_up: bool,

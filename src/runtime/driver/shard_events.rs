@@ -80,7 +80,7 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
             store,
             shard = shard.0,
             replica = replica.0,
-            "replica cannot catch up: snapshots arrive damaged; check the memory and disk of its node"
+            "replica cannot catch up: snapshots arrive damaged; check the memory and disk of its node, and this node's disk"
         ),
     }
 }

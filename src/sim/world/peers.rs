@@ -567,6 +567,8 @@ impl World {
             }
             StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } => self.note_check_event(event)?,
             StoreEvent::CaughtUpByCheckpoint { shard, .. } => self.note_snapshot(shard),
+            // Bits may have flipped in two checkpoints of the leader. The replica must still catch up in the end.
+            StoreEvent::DamagedCheckpoints { .. } if self.is_scrubbed() => {}
             StoreEvent::DamagedCheckpoints { shard, replica } => {
                 return Err(format!("replica {replica} of shard {shard} finds each checkpoint damaged"));
             }
