@@ -4,9 +4,8 @@
 //! a silent store is waited for only briefly, and a store that keeps sending for longer: it is just busy.
 
 use super::outgoing::Outgoing;
-use super::{LinkEvent, Links};
+use super::{LinkEvent, Links, Superseded};
 use crate::runtime::reactor::source::{Lane, Route};
-use crate::store::part::Ticket;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::location::StoreLocation;
 
@@ -17,14 +16,6 @@ pub(super) const FORMER_LEADER_CHECK_MICROS: u64 = 20_000;
 pub(super) const FORMER_LEADER_SILENCE_MICROS_MAX: u64 = 125_000;
 /// The longest wait. A link may be cut in one direction only.
 pub(super) const FORMER_LEADER_WAIT_MICROS_MAX: u64 = 500_000;
-
-/// Parts that were sent to other stores than the new leader of their shard.
-pub(super) struct Superseded {
-    since: Micros,
-    pub(super) check_at: Micros,
-    parts: Vec<(Ticket, StoreLocation)>,
-    new_leader: StoreLocation,
-}
 
 impl Links {
     /// A shard has a new leader. Limits the wait for the parts that other stores have.

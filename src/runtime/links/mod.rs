@@ -71,7 +71,7 @@ use crate::runtime::net::{BufferedSocket, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
-use crate::store::part::{PartBody, PartReply, PartRequest};
+use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
@@ -80,7 +80,6 @@ use crate::types::ids::{Lsn, Micros, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
-use former_leaders::Superseded;
 use handshake::LinkError;
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
@@ -94,6 +93,14 @@ const LINK_HANDSHAKES_MAX: usize = 64;
 const LINKS_OF_STORE_MAX: usize = 3;
 /// A node that has sent something within this time is known to run.
 const LAST_SEEN_MICROS_MAX: u64 = 1_000_000;
+
+/// Parts that were sent to other stores than the new leader of their shard.
+struct Superseded {
+    since: Micros,
+    check_at: Micros,
+    parts: Vec<(Ticket, StoreLocation)>,
+    new_leader: StoreLocation,
+}
 
 /// The link that a timer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -246,7 +246,7 @@ impl Operator {
     fn decommission(&mut self, node: usize, report: &mut Report) -> bool {
         match self.client.change_cluster(self.key, ClusterChange::Decommission(number_of(node))) {
             Ok(_) => report.decommissioned += 1,
-            Err(ClientError::Refused { text, .. }) if text.contains("nodes that answer") => return false,
+            Err(ClientError::Refused { text, .. }) if text.contains("reachable nodes would be left") => return false,
             Err(error) if error.may_be_done() => return self.status().nodes[node].state != NodeState::Active,
             Err(error) => panic!("there are enough nodes: {error}"),
         }
