@@ -213,6 +213,10 @@ fn find_replicas(map: &ClusterMap, log: &TolerantLog, dir: &mut dyn StoreDir) ->
     let mut replicas = BTreeMap::<ShardId, FoundReplica>::new();
     let damage = log.read(dir.log(), &mut |lsn, found| match found {
         Found::Record(record) => {
+            // If the record of a split is lost, only the children tell a freed parent from a removed replica.
+            if matches!(record, Record::ReplicaRemoved { .. }) {
+                link_children(map, &mut replicas);
+            }
             let replica = replicas.entry(record.shard()).or_default();
             replica.has_ended = matches!(record, Record::ReplicaRemoved { .. }) && !replica.is_split;
             replica.was_added |= matches!(record, Record::ReplicaAdded { .. });

@@ -91,6 +91,14 @@ fn the_log_of_a_freed_parent_serves_children_that_have_lost_their_checkpoints() 
 }
 
 #[test]
+fn a_freed_parent_serves_its_children_even_if_the_record_of_the_split_is_lost() {
+    let mut log = split(false);
+    log.write(record()).damage().entry(CHILDREN[1], (2, 5), 4, batch(5, &increment(0, &keys()[1])));
+    let salvaged = log.write(Record::ReplicaRemoved { shard: SHARD, replica: ReplicaId(1) }).salvage();
+    assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([2, 2], vec![(2, 4, 0), (3, 5, 0)]));
+}
+
+#[test]
 fn a_child_that_was_added_again_takes_nothing_from_its_parent() {
     let added = Record::ReplicaAdded { shard: CHILDREN[0], replica: ReplicaId(7) };
     assert_eq!(split(false).write(record()).write(added).salvage().replicas(), [(3, 4, 0)]);
