@@ -154,7 +154,8 @@ impl TrueStore {
         // If the split entry is destroyed, nothing shows that the no-op of a later leader is behind the end of the log.
         let mut earlier =
             [&log.entries[..], committed].into_iter().flat_map(|all| all.iter().take(last.index.0 as usize));
-        let has_split = earlier.any(|entry| entry.shard() == shard && is_split_entry(entry));
+        let logged = map.parent_of(shard).filter(|_| !self.logs.contains_key(&shard)).unwrap_or(shard);
+        let has_split = earlier.any(|entry| [shard, logged].contains(&entry.shard()) && is_split_entry(entry));
         if entries.is_none() && has_split && freshness.entries_lost > 0 {
             return Ok(false);
         }
@@ -191,7 +192,9 @@ fn compare_counts(
     }
     let found =
         counts.iter().map(|((table, key), count)| (((table.scope.namespace, table.scope.period), &key[..]), *count));
-    let (found, expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(map, &replay));
+    let (found, mut expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(map, &replay));
+    // A checkpoint of a child may have begun before the split entry was durable.
+    expected.retain(|(table, key), _| owns(map, shard, table.0, key));
     if found == expected { Ok(true) } else { Err(format!("the counts are {found:?}, and not {expected:?}")) }
 }
 

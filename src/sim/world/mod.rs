@@ -106,6 +106,9 @@ use users::Admins;
 const CLUSTER: ClusterId = ClusterId(0x5eed);
 /// The number of events within which a healed world must have answered every client.
 const HEAL_EVENTS_MAX: u64 = 400_000;
+/// With more packets under way, time stands still in a healed world. The simulated network delivers only about 4,000 packets a
+/// second. The elections of a dozen groups can saturate it, and would then time out for ever.
+const HEALED_BACKLOG_MAX: usize = 256;
 /// Faults go on for so many more events at most, so that an upgrade can end during them.
 const UPGRADE_EVENTS_MAX: u64 = 12_000;
 /// More memory than any simulated store needs.
@@ -636,6 +639,7 @@ impl World {
                     self.scrub_event(site);
                 }
             }
+            82..=87 if self.is_healed && self.peers.under_way() > HEALED_BACKLOG_MAX => self.deliver_packet()?,
             82..=87 => self.time_passes()?,
             88..=99 => self.application_step()?,
             100..=101 if self.levels.is_upgrading() => self.continue_upgrade()?,

@@ -89,20 +89,18 @@ impl World {
     /// A node is lost with its disks. Its replicas must be rebuilt elsewhere, if there are enough nodes. Then it is
     /// decommissioned.
     fn lose_node(&mut self) -> Result<(), String> {
-        let active = |state: &ClusterState| -> Vec<usize> {
-            let is_active = |node: &usize| {
-                let record = state.find(self.nodes[*node].id);
-                record.is_some_and(|(_, record)| record.state == NodeState::Active)
-            };
-            (0..self.nodes.len()).filter(is_active).collect()
-        };
-        let nodes = self.cluster_state().map(active).unwrap_or_default();
-        if nodes.len() < 4 {
+        if self.active_nodes().len() < 4 {
             return Ok(());
         }
         let settings = ClusterSettings { copies: 3, dead_after_micros: DEAD_AFTER_MICROS_MIN, ..Default::default() };
         self.ask_and_wait(Some(ClusterChange::Configure(settings)))?;
         self.settle()?;
+        // An earlier request to decommission a node may have arrived late.
+        let active = self.active_nodes();
+        let nodes: Vec<usize> = (0..self.nodes.len()).filter(|node| active.contains(&self.nodes[*node].id)).collect();
+        if nodes.len() < 4 {
+            return Ok(());
+        }
         let lost = nodes[self.prng.below(nodes.len() as u64) as usize];
         self.crash(lost, true)?;
         self.nodes[lost].is_removed = true;

@@ -138,6 +138,7 @@ impl World {
         for node in [None, Some(site / self.stores), Some(self.prng.below(self.nodes.len() as u64) as usize)] {
             let power = self.prng.chance(1, 2);
             node.into_iter().try_for_each(|node| self.crash(node, power))?;
+            self.open_all()?;
             let is_led = |world: &World| world.leader_of(shard).is_some_and(|(store, _)| store.location() != forged);
             self.fast_forward("a forged replica keeps leading", is_led)?;
             self.fast_forward("", World::agree).map_err(|what| what + &self.describe_lagging_replicas())?;
