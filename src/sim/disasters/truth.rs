@@ -154,6 +154,7 @@ impl TrueStore {
         // If the split entry is destroyed, nothing shows that the no-op of a later leader is behind the end of the log.
         let mut earlier =
             [&log.entries[..], committed].into_iter().flat_map(|all| all.iter().take(last.index.0 as usize));
+        // A child without a log of its own ends with the log of its parent.
         let logged = map.parent_of(shard).filter(|_| !self.logs.contains_key(&shard)).unwrap_or(shard);
         let has_split = earlier.any(|entry| [shard, logged].contains(&entry.shard()) && is_split_entry(entry));
         if entries.is_none() && has_split && freshness.entries_lost > 0 {

@@ -106,8 +106,8 @@ use users::Admins;
 const CLUSTER: ClusterId = ClusterId(0x5eed);
 /// The number of events within which a healed world must have answered every client.
 const HEAL_EVENTS_MAX: u64 = 400_000;
-/// With more packets under way, time stands still in a healed world. The simulated network delivers only about 4,000 packets a
-/// second. The elections of a dozen groups can saturate it, and would then time out for ever.
+/// After the faults have ended, the simulated clock does not advance while more packets than this are in flight. The simulated
+/// network delivers only about 4,000 packets a second, so an election storm could congest it until every election times out.
 const HEALED_BACKLOG_MAX: usize = 256;
 /// Faults go on for so many more events at most, so that an upgrade can end during them.
 const UPGRADE_EVENTS_MAX: u64 = 12_000;

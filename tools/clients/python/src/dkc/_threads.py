@@ -121,9 +121,10 @@ class Multiplexer:
         if self._descriptor < 0:
             self._descriptor = self._handle.fileno()
         self._calls[call.tag] = call
+        # Backpressure is first in, first out: only the oldest waiting call is submitted.
         if next(iter(self._queue), call.tag) == call.tag:
             rejection = self._handle.submit(call.request, call.tag)
-            if rejection is None:
+            if rejection is None:  # The library has accepted the request.
                 call.is_submitted = True
                 self._dequeue(call)
                 return
