@@ -2,7 +2,7 @@
 //! counts exactly once.
 //!
 //! ```text
-//!  runtime, sim ──► redis, gateway, peer_wire ──► store ──► raft ──► wal ──► types ◄── wire ◄── client
+//!  runtime, sim ──► turn, redis, gateway, peer_wire ──► store ──► raft ──► wal ──► types ◄── wire ◄── client
 //! ```
 //!
 //! | module | content |
@@ -20,6 +20,7 @@
 //! | [`backup`] | the backup file, and the choice among several of them |
 //! | [`store`] | the replicas of one CPU core: requests, state machines, checkpoints |
 //! | [`gateway`] | splits client requests by shard, and merges the answers |
+//! | [`turn`] | one iteration of a core's event loop: connects gateway and store |
 //! | [`redis`] | translates the Redis protocol into requests of the client protocol |
 //! | [`peer_wire`] | the protocol between nodes |
 //! | `node_file` (feature `node-file`) | the format of `node.toml`: the identity and the secrets of a node |
@@ -55,6 +56,8 @@ pub mod sessions;
 pub mod store;
 #[cfg(feature = "tls")]
 pub mod tls;
+#[cfg(feature = "engine")]
+pub mod turn;
 pub mod types;
 #[cfg(feature = "engine")]
 pub mod wal;

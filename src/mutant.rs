@@ -7,9 +7,11 @@
 
 mod compression;
 mod splits;
+mod turn;
 
 pub use compression::COMPRESSION;
 pub use splits::SPLITS;
+pub use turn::TURN;
 
 /// An injected bug, and what it breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -698,7 +700,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// All bugs.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS].into_iter().flatten()
+    [NODE, CLUSTER, TURN, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.

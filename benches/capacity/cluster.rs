@@ -12,13 +12,14 @@ use dkc::counters::Pool;
 use dkc::gateway::{ConnectionId, Gateway, GatewayConfig};
 use dkc::peer_wire::{self, PeerFrame};
 use dkc::sessions::token::SessionSecret;
-use dkc::sim::host::{MemoryDir, store_config};
+use dkc::sim::host::{MemoryDir, Outbox, store_config};
 use dkc::store::checkpoint::FileDone;
 use dkc::store::input::Input;
-use dkc::store::output::{Broadcast, Output, ReplicaEvent};
+use dkc::store::output::{Broadcast, Output};
 use dkc::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use dkc::store::peer::{PeerMessage, unsent};
 use dkc::store::{Store, StoreConfig};
+use dkc::turn::Core;
 use dkc::types::clock::WallClock;
 use dkc::types::cluster::NodeDescription;
 use dkc::types::ids::{FormatLevel, Micros, NodeId, ShardId, StoreId};
@@ -37,21 +38,19 @@ pub(crate) const STEP_MICROS: u64 = 1_000;
 enum Event {
     Request(Vec<u8>),
     Input(Input),
+    Part(PartRequest),
+    PeerDown(NodeId),
     Reply(PartReply),
     Broadcast(Broadcast),
     /// A frame from a store of another node.
     Link(StoreLocation, Vec<u8>),
 }
 
-/// A store and its gateway.
-struct Core {
-    store: Store,
-    gateway: Gateway,
+/// A core with its disk and its input.
+struct Site {
+    core: Core,
     checkpoints: MemoryDir,
     inbox: Vec<Event>,
-    store_deadline: Option<Micros>,
-    gateway_deadline: Option<Micros>,
-    has_background_work: bool,
     is_scheduled: bool,
 }
 
@@ -59,7 +58,7 @@ struct Core {
 /// are called sites.
 pub(crate) struct Cluster {
     /// `None` for the stores of dead nodes.
-    cores: Vec<Option<Core>>,
+    cores: Vec<Option<Site>>,
     stores_per_node: u16,
     founders: Arc<[NodeDescription]>,
     founding_map: Arc<ClusterMap>,
@@ -133,14 +132,10 @@ impl Cluster {
             let opened = Store::open(config, Pool::borrowed(), &mut checkpoints, false, self.now, &mut |_| {});
             let mut store = opened.expect("an empty disk opens").0;
             store.set_wall_clock(WallClock::showing(Micros(1), 1_800_000_000_000_000));
-            self.cores.push(Some(Core {
-                store,
-                gateway: self.new_gateway(location, state),
+            self.cores.push(Some(Site {
+                core: Core::new(store, self.new_gateway(location, state), self.now),
                 checkpoints,
                 inbox: Vec::new(),
-                store_deadline: Some(self.now),
-                gateway_deadline: None,
-                has_background_work: false,
                 is_scheduled: false,
             }));
         }
@@ -172,23 +167,22 @@ impl Cluster {
 
     /// Replaces a gateway by one that knows only what its node has saved.
     pub(crate) fn restart_gateway(&mut self, site: usize) {
-        let state = Arc::new(self.cores[site].as_ref().expect("its node runs").store.known_cluster().clone());
+        let state = Arc::new(self.cores[site].as_ref().expect("its node runs").core.store.known_cluster().clone());
         let gateway = self.new_gateway(self.location(site), &state);
-        self.cores[site].as_mut().expect("its node runs").gateway = gateway;
+        self.cores[site].as_mut().expect("its node runs").core.gateway = gateway;
     }
 
     /// Ends the process of a node for ever. The other nodes notice it at once.
     pub(crate) fn kill(&mut self, node: NodeId) {
         self.sites_of(node).for_each(|site| self.cores[site] = None);
         for site in 0..self.cores.len() {
-            self.cores[site].iter_mut().for_each(|core| core.gateway.peer_down(node));
-            self.post(site, Event::Input(Input::PeerDown(node)));
+            self.post(site, Event::PeerDown(node));
         }
     }
 
     /// The stores that run, with their sites.
     pub(crate) fn stores(&self) -> impl Iterator<Item = (usize, &Store)> {
-        self.cores.iter().enumerate().filter_map(|(site, core)| Some((site, &core.as_ref()?.store)))
+        self.cores.iter().enumerate().filter_map(|(site, core)| Some((site, &core.as_ref()?.core.store)))
     }
 
     pub(crate) fn site(&self, location: StoreLocation) -> usize {
@@ -214,8 +208,8 @@ impl Cluster {
     pub(crate) fn send_to_controller(&mut self, body: PartBody) {
         self.controller_reply = None;
         let Some((site, _)) = self.stores().find(|(_, store)| store.controlled_state().is_some()) else { return };
-        let ticket = Ticket { origin: self.location(site), slot: OPERATOR_SLOT, generation: 0, part: 0 };
-        self.post(site, Event::Input(Input::Part(PartRequest { ticket, shard: ShardId::META, body })));
+        let ticket = Ticket { origin: StoreLocation::default(), slot: OPERATOR_SLOT, generation: 0, part: 0 };
+        self.post(site, Event::Part(PartRequest { ticket, shard: ShardId::META, body }));
     }
 
     /// Lets time pass, and does all the work that is due.
@@ -225,8 +219,7 @@ impl Cluster {
         while self.now < until {
             self.now = self.now.plus(STEP_MICROS);
             for site in 0..self.cores.len() {
-                let Some(core) = &self.cores[site] else { continue };
-                if is_due(core.store_deadline, self.now) || is_due(core.gateway_deadline, self.now) {
+                if self.cores[site].as_ref().is_some_and(|one| one.core.has_work(self.now)) {
                     self.schedule(site);
                 }
             }
@@ -274,23 +267,18 @@ impl Cluster {
     /// One iteration of a store's event loop.
     fn turn(&mut self, site: usize) {
         let (now, here) = (self.now, self.location(site));
-        let Some(core) = &mut self.cores[site] else { return };
-        core.take_input(now, here);
-        let mut front = core.gateway.take_output();
-        core.gateway_deadline = front.deadline;
-        let replies = front.frames.iter().filter(|frame| frame.answers);
-        self.replies.extend(replies.map(|frame| front.bytes[frame.range.clone()].to_vec()));
-        for (_, part) in front.parts.extract_if(.., |(to, _)| *to == here) {
-            core.store.step(now, Input::Part(part));
-        }
-        let parts = std::mem::take(&mut front.parts);
-        core.gateway.recycle(front);
-        let output = core.run_store(now);
-        let has_work = core.has_background_work || core.store.has_reads_waiting() || !core.inbox.is_empty();
+        let Some(one) = &mut self.cores[site] else { return };
+        let mut outbox = Outbox::new(FormatLevel::NEWEST);
+        one.take_input(now, &mut outbox);
+        outbox.finish_turn(now, &mut one.core);
+        let Outbox { mut output, parts, frames, .. } = outbox;
+        one.perform_disk_ops(&mut output);
+        self.replies.extend(frames.into_iter().filter(|(frame, _)| frame.answers).map(|(_, bytes)| bytes));
+        let has_work = one.core.has_background_work() || one.core.store.has_reads_waiting() || !one.inbox.is_empty();
         for (to, part) in parts {
             match self.site(to) {
                 other if !self.runs(other) => self.post(site, Event::Reply(unsent(part))),
-                other if to.node == here.node => self.post(other, Event::Input(Input::Part(part))),
+                other if to.node == here.node => self.post(other, Event::Part(part)),
                 _ => self.send(here, to, |encoder, frame| encoder.part(frame, &part)),
             }
         }
@@ -309,9 +297,10 @@ impl Cluster {
             let input = Input::Peer(here, PeerMessage::Control(message));
             self.post(self.site(StoreLocation { store, ..here }), Event::Input(input));
         }
-        let leaders = output.events.into_iter().filter_map(ReplicaEvent::broadcast);
-        for broadcast in output.broadcasts.into_iter().chain(leaders) {
-            self.sites_of(here.node).for_each(|site| self.post(site, Event::Broadcast(broadcast.clone())));
+        let sender = self.site(here);
+        for broadcast in output.broadcasts {
+            let others = self.sites_of(here.node).filter(|site| *site != sender);
+            others.for_each(|site| self.post(site, Event::Broadcast(broadcast.clone())));
         }
         for reply in output.replies {
             match reply.ticket.origin {
@@ -323,62 +312,48 @@ impl Cluster {
     }
 }
 
-fn is_due(deadline: Option<Micros>, now: Micros) -> bool {
-    deadline.is_some_and(|deadline| deadline <= now)
-}
-
 fn parse(bytes: &[u8], bytes_max: usize) -> Frame<'_> {
     Frame::parse(bytes, bytes_max).expect("our own encoding").expect("a whole frame")
 }
 
-impl Core {
-    fn take_input(&mut self, now: Micros, here: StoreLocation) {
+impl Site {
+    fn take_input(&mut self, now: Micros, outbox: &mut Outbox) {
         self.is_scheduled = false;
-        self.gateway.set_clock(self.store.clock());
-        if is_due(self.gateway_deadline, now) {
-            self.gateway.tick(now);
-        }
+        self.core.begin_turn(now, None);
         let mut inbox = std::mem::take(&mut self.inbox);
         for event in inbox.drain(..) {
             match event {
                 Event::Request(bytes) => {
-                    self.gateway.request(now, ConnectionId(1), parse(&bytes, REQUEST_BYTES_MAX));
+                    self.core.gateway.request(now, ConnectionId(1), parse(&bytes, REQUEST_BYTES_MAX));
                 }
-                Event::Input(input) => self.store.step(now, input),
-                Event::Reply(reply) => self.gateway.answer(reply),
-                Event::Broadcast(broadcast) => self.gateway.deliver(now, &mut self.store, broadcast),
-                Event::Link(from, bytes) => self.receive(now, (from, here), parse(&bytes, PEER_FRAME_BYTES_MAX)),
+                Event::Input(input) => self.core.store.step(now, input),
+                Event::Reply(reply) => self.core.gateway.answer(reply),
+                Event::Broadcast(broadcast) => self.core.take_broadcast(now, broadcast),
+                Event::Part(part) => self.core.take_part(now, part, outbox),
+                Event::PeerDown(node) => self.core.peer_down(now, node),
+                Event::Link(from, bytes) => self.receive(now, from, parse(&bytes, PEER_FRAME_BYTES_MAX), outbox),
             }
         }
         self.inbox = inbox;
     }
 
-    fn receive(&mut self, now: Micros, (from, here): (StoreLocation, StoreLocation), frame: Frame<'_>) {
+    fn receive(&mut self, now: Micros, from: StoreLocation, frame: Frame<'_>, outbox: &mut Outbox) {
         match peer_wire::decode(frame.kind, frame.payload, from).expect("our own encoding") {
             PeerFrame::Message(message) | PeerFrame::Beats(message, _) => {
-                self.store.step(now, Input::Peer(from, message));
+                self.core.store.step(now, Input::Peer(from, message));
             }
-            PeerFrame::Part(part) => self.store.step(now, Input::Part(part)),
+            PeerFrame::Part(part) => self.core.take_part(now, part, outbox),
             PeerFrame::Reply(mut reply) => {
-                reply.ticket.origin = here;
-                self.gateway.answer(reply);
+                reply.ticket.origin = self.core.store.location();
+                self.core.gateway.answer(reply);
             }
             other => panic!("no store sends {other:?}"),
         }
     }
 
-    /// Takes the output of the store, and performs its disk operations. The store learns of them in its next turn.
-    fn run_store(&mut self, now: Micros) -> Output {
-        if is_due(self.store_deadline, now) {
-            self.store.step(now, Input::Tick);
-        }
-        if self.store.has_reads_waiting() {
-            self.store.step(now, Input::RunLongReads);
-        }
-        self.store.step(now, Input::Idle);
-        let mut output = self.store.take_output();
+    /// The store learns of the results in its next turn.
+    fn perform_disk_ops(&mut self, output: &mut Output) {
         assert_eq!(output.poisoned, None, "a healthy disk never stops a store");
-        (self.store_deadline, self.has_background_work) = (output.deadline, output.has_background_work);
         for op in output.disk.drain(..) {
             let buffer = if let DiskAction::Write { buffer, .. } = op.action { Some(buffer) } else { None };
             self.inbox.push(Event::Input(Input::Disk(DiskDone { id: op.id, result: Ok(()), buffer })));
@@ -387,6 +362,5 @@ impl Core {
             let (result, buffer) = self.checkpoints.perform_file(op.action);
             self.inbox.push(Event::Input(Input::Checkpoint(FileDone { id: op.id, result, buffer })));
         }
-        output
     }
 }

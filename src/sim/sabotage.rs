@@ -24,7 +24,7 @@ pub enum Sabotage {
     RequestTwice,
     /// A store does not tell the other stores of its node about changes of the nodes.
     NodesNotShared,
-    /// No store is told which sessions have expired.
+    /// A store does not tell the other stores of its node which sessions have expired.
     ExpiryNotShared,
     /// Every message is lost that tells a replica of its removal.
     RemovalsLost,

@@ -413,7 +413,7 @@ impl Store {
         let lacked_map = replica.machine.lacks_map();
         let has_led = replica.group.has_applied_own_term();
         #[cfg(any(test, feature = "sim"))]
-        let mut watch = |shard, entry: &crate::raft::Entry| self.applied_entries[1].push((shard, entry.clone()));
+        let mut watch = |shard, entry: &crate::raft::Entry| self.applied_entries.push((shard, entry.clone()));
         #[cfg(not(any(test, feature = "sim")))]
         let mut watch = |_, _: &crate::raft::Entry| {};
         let seed = self.cluster.map().routing_seed;

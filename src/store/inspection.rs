@@ -6,7 +6,6 @@ use crate::sessions::ended::SessionRange;
 use crate::store::Store;
 use crate::types::cluster::ClusterStatus;
 use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId, UnixMillis};
-use crate::types::location::StoreLocation;
 use crate::types::update::Update;
 
 impl Store {
@@ -41,12 +40,6 @@ impl Store {
     pub fn may_have_due_keys(&self, shard: ShardId, time: UnixMillis) -> bool {
         let state = self.replicas.iter().find(|replica| replica.shard == shard).and_then(|one| one.machine.counting());
         state.is_some_and(|state| state.tables.iter().any(|(_, table)| table.counters.may_have_due(time)))
-    }
-
-    /// The location of this store.
-    #[must_use]
-    pub fn location(&self) -> StoreLocation {
-        self.here
     }
 
     /// What `dkc node list` would show, if this store is the controller.

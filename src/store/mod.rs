@@ -251,10 +251,11 @@ pub struct Store {
     output: Output,
     effects: Effects,
     poison_reported: bool,
-    /// Entries applied before the last output, and since. Older ones are dropped, because a server that is built with
-    /// this feature never asks for them.
+    /// Applied entries, for the simulator. Each output drops them, unless they are to be kept.
     #[cfg(any(test, feature = "sim"))]
-    applied_entries: [Vec<(ShardId, Entry)>; 2],
+    applied_entries: Vec<(ShardId, Entry)>,
+    #[cfg(any(test, feature = "sim"))]
+    keeps_applied_entries: bool,
 }
 
 impl Store {
@@ -322,7 +323,9 @@ impl Store {
             effects: Effects::default(),
             poison_reported: false,
             #[cfg(any(test, feature = "sim"))]
-            applied_entries: Default::default(),
+            applied_entries: Vec::new(),
+            #[cfg(any(test, feature = "sim"))]
+            keeps_applied_entries: false,
         };
         store.divide_cache();
         for position in 0..store.replicas.len() {
@@ -386,8 +389,8 @@ impl Store {
             self.flush_groups();
         }
         #[cfg(any(test, feature = "sim"))]
-        {
-            self.applied_entries = [std::mem::take(&mut self.applied_entries[1]), Vec::new()];
+        if !self.keeps_applied_entries {
+            self.applied_entries.clear();
         }
         let mut output = std::mem::take(&mut self.output);
         self.wal.take_ops(self.now, &mut output.disk);
@@ -424,6 +427,12 @@ impl Store {
     #[must_use]
     pub fn is_gathering(&self) -> bool {
         self.wal.is_writing() && !self.proposing.is_empty()
+    }
+
+    /// The location of this store.
+    #[must_use]
+    pub fn location(&self) -> StoreLocation {
+        self.here
     }
 
     /// Whether long reads wait for [`Input::RunLongReads`].
@@ -590,10 +599,16 @@ impl Store {
         self.checkpoints.free_obsolete(&mut self.wal);
     }
 
-    /// The entries applied since this was last called, in order, if it is called after each output.
+    /// From now on, applied entries are kept for [`Store::take_applied_entries`].
+    #[cfg(any(test, feature = "sim"))]
+    pub fn keep_applied_entries(&mut self) {
+        self.keeps_applied_entries = true;
+    }
+
+    /// The entries applied since this was last called, in order.
     #[cfg(any(test, feature = "sim"))]
     pub fn take_applied_entries(&mut self) -> Vec<(ShardId, Entry)> {
-        std::mem::take(&mut self.applied_entries).concat()
+        std::mem::take(&mut self.applied_entries)
     }
 
     /// The segment that the log is written to.

@@ -135,7 +135,7 @@ impl Store {
             if self.replicas[position].split_entry.is_none() {
                 let payload = crate::raft::configuration::SPLIT.to_vec().into();
                 let entry = crate::raft::Entry { term: entry.term, index: entry.index, payload };
-                self.applied_entries[1].push((shard, entry));
+                self.applied_entries.push((shard, entry));
             }
             self.split_replica(position, entry);
         } else if may_end {

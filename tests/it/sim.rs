@@ -63,7 +63,7 @@ fn every_mutant_is_caught() {
     let only = std::env::var("DKC_MUTANT").ok();
     let mutants: Vec<_> = match only {
         Some(only) => mutant::all().filter(|mutant| mutant.name == only).take(1).collect(),
-        None => mutant::NODE.iter().chain(mutant::CLUSTER).collect(),
+        None => mutant::NODE.iter().chain(mutant::CLUSTER).chain(mutant::TURN).collect(),
     };
     let next = AtomicUsize::new(0);
     let work = || {

@@ -19,6 +19,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     ("backup", &["cluster", "mutant", "sessions", "types", "wire"]),
     ("store", &["archive", "backup", "cluster", "counters", "mutant", "raft", "sessions", "types", "wal", "wire"]),
     ("gateway", &["cluster", "mutant", "sessions", "store", "types", "wire"]),
+    ("turn", &["gateway", "mutant", "store", "types", "wal"]),
     ("redis", &["mutant", "types", "wire"]),
     ("peer_wire", &["cluster", "raft", "sessions", "store", "types", "wire"]),
     ("node_file", &["cluster", "sessions", "types"]),
@@ -38,6 +39,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
             "sessions",
             "store",
             "tls",
+            "turn",
             "types",
             "wal",
             "wire",
@@ -46,8 +48,8 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     (
         "sim",
         &[
-            "backup", "client", "cluster", "counters", "gateway", "mutant", "raft", "sessions", "store", "types",
-            "wal", "wire",
+            "backup", "client", "cluster", "counters", "gateway", "mutant", "raft", "sessions", "store", "turn",
+            "types", "wal", "wire",
         ],
     ),
 ];

@@ -85,6 +85,7 @@ const NAMES: &[NameRule] = &[
             "src/sessions/",
             "src/sim/",
             "src/store/",
+            "src/turn.rs",
             "src/types/",
             "src/wal/",
             "src/wire/",

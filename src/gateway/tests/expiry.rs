@@ -114,7 +114,7 @@ impl Rig {
         self.last_id += 1;
         encode(Encoder::new().within(self.scope), &mut bytes, self.last_id);
         let frame = Frame::parse(&bytes, REPLY_BYTES_MAX).expect("valid").expect("whole");
-        self.cluster.nodes[self.node].gateway.request(self.cluster.now, CLIENT, frame);
+        self.cluster.nodes[self.node].core.gateway.request(self.cluster.now, CLIENT, frame);
         self.cluster.settle();
         self.last_id
     }
@@ -210,16 +210,16 @@ impl Rig {
 
     /// The keys that the first node stores, including those that are due.
     fn stored_keys(&self) -> u64 {
-        self.cluster.nodes[0].host.store.status().shards.iter().map(|shard| shard.keys).sum()
+        self.cluster.nodes[0].core.store.status().shards.iter().map(|shard| shard.keys).sum()
     }
 
     fn last_index(&self, shard: ShardId) -> Index {
-        self.cluster.nodes[0].host.store.group(shard).expect("the first node has all shards").last()
+        self.cluster.nodes[0].core.store.group(shard).expect("the first node has all shards").last()
     }
 
     fn leader(&self) -> usize {
         let leads =
-            |node: &usize| self.cluster.nodes[*node].host.store.group(SHARD).is_some_and(|group| group.is_leader());
+            |node: &usize| self.cluster.nodes[*node].core.store.group(SHARD).is_some_and(|group| group.is_leader());
         (0..self.cluster.nodes.len()).find(leads).expect("a leader")
     }
 }

@@ -13,7 +13,7 @@ use crate::runtime::disk::Disk;
 use crate::runtime::disk::advice;
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
 use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
-use crate::runtime::driver::Driver;
+use crate::runtime::driver::{Driver, LoopState};
 use crate::runtime::links::starts_file;
 use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
 use crate::runtime::net::{Clients, RedisShared, Security};
@@ -28,6 +28,7 @@ use crate::sessions::secrets::Secrets;
 use crate::store::peer::admission::{Handshake, PeerHello, PortSecurity};
 use crate::store::peer::starts::StartHistory;
 use crate::store::{Store, StoreConfig};
+use crate::turn::Core;
 use crate::types::limits::TOP_FIRST_MARGIN;
 use crate::types::location::{StoreAddress, StoreLocation};
 
@@ -123,6 +124,7 @@ impl StoreSetup {
         let links = Links::new(greeter, self.store.description.clone(), self.peer_addresses, inbox.clone());
         let mut gateway = Gateway::new(gateway, self.clock.now());
         gateway.cluster_changed(&self.store.cluster_state);
+        let mut core = Core::new(store, gateway, self.clock.now());
         let driver = Driver {
             id,
             here,
@@ -131,8 +133,6 @@ impl StoreSetup {
             events: self.events,
             log_format: self.log_format,
             slow_request_micros: self.slow_request_micros,
-            store,
-            gateway,
             disk,
             disk_watch: self.disk_watch,
             mailbox: self.mailboxes[usize::from(id.0)].clone(),
@@ -144,7 +144,8 @@ impl StoreSetup {
             adopted: self.adopted,
             listener: Some(self.listener),
             peer_listener: self.peer_listener,
+            state: LoopState::default(),
         };
-        driver.run().map_err(no_epoll)
+        driver.run(&mut core).map_err(no_epoll)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{MemoryDir, StoreHost, store_config};
+use super::{MemoryDir, Outbox, StoreHost, store_config};
 use crate::cluster::control::ControlMessage;
 use crate::cluster::{ClusterMap, PresentMap};
 use crate::counters::Pool;
@@ -10,17 +10,19 @@ use crate::gateway::ReplyFrame;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::sessions::token::SessionSecret;
 use crate::store::StoreConfig;
+use crate::store::checkpoint::FileDone;
 use crate::store::input::Input;
-use crate::store::output::{Broadcast, ReplicaEvent};
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use crate::store::output::Broadcast;
+use crate::store::part::PartRequest;
 use crate::store::peer::PeerMessage;
+use crate::turn::Core;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::{TOP_FIRST_MARGIN, WAL_SEGMENT_BYTES_MIN};
 use crate::types::location::{StoreAddress, StoreLocation};
-use crate::wal::WalConfig;
+use crate::wal::{DiskDone, DiskOp, WalConfig};
 
 /// The secret of every hosted cluster.
 pub(crate) const SECRET: SessionSecret = SessionSecret([7; 16]);
@@ -33,8 +35,13 @@ const SPLIT_STEPS_MAX: u32 = 500;
 
 /// A node with one store.
 pub(crate) struct HostedNode {
-    pub(crate) gateway: Gateway,
-    pub(crate) host: StoreHost,
+    pub(crate) core: Core,
+    pub(crate) dir: MemoryDir,
+    /// Whether operations on its log wait.
+    pub(crate) is_log_stalled: bool,
+    log_ops: Vec<DiskOp>,
+    /// Parts from other nodes, for its next turn.
+    parts: Vec<PartRequest>,
     /// Its clock, if that differs from the others.
     pub(crate) own_clock: Option<WallClock>,
     /// Whether messages between its store and other stores are lost.
@@ -90,13 +97,6 @@ impl ClusterHost {
         let until = self.now.plus(micros);
         loop {
             self.now = self.now.plus(STEP_MICROS_MAX).min(until);
-            for node in &mut self.nodes {
-                node.host.now = self.now;
-                node.host.store.set_wall_clock(node.own_clock.unwrap_or(self.wall_clock));
-                node.host.step(Input::Tick);
-                node.gateway.set_clock(node.host.store.clock());
-                node.gateway.tick(self.now);
-            }
             self.settle();
             if self.now == until {
                 return;
@@ -109,13 +109,13 @@ impl ClusterHost {
         let parents: Vec<ShardId> = self.map.ids().collect();
         self.map.add_splits(parents.iter().copied());
         for _ in 0..SPLIT_STEPS_MAX {
-            let leads = |node: &HostedNode, shard| node.host.store.group(shard).is_some_and(|group| group.is_leader());
+            let leads = |node: &HostedNode, shard| node.core.store.group(shard).is_some_and(|group| group.is_leader());
             if self.map.ids().all(|shard| self.nodes.iter().any(|node| leads(node, shard))) {
                 return;
             }
             for (node, parent) in (0..self.nodes.len()).flat_map(|node| parents.iter().map(move |id| (node, *id))) {
                 let order = PeerMessage::Control(ControlMessage::Split(parent));
-                self.nodes[node].host.step(Input::Peer(StoreLocation::default(), order));
+                self.nodes[node].core.store.step(self.now, Input::Peer(StoreLocation::default(), order));
             }
             self.advance(STEP_MICROS_MAX);
         }
@@ -124,69 +124,59 @@ impl ClusterHost {
 
     /// Does all the work that needs no time to pass.
     pub(crate) fn settle(&mut self) {
-        while (0..self.nodes.len()).fold(false, |busy, node| self.run_gateway(node) | self.run_store(node) | busy) {}
+        while (0..self.nodes.len()).fold(false, |busy, node| self.turn(node) | busy) {}
     }
 
     fn node(&mut self, location: StoreLocation) -> &mut HostedNode {
         &mut self.nodes[location.node.0 as usize - 1]
     }
 
-    /// Performs the output of a gateway. Returns whether it has sent parts.
-    fn run_gateway(&mut self, position: usize) -> bool {
-        let node = &mut self.nodes[position];
-        let output = node.gateway.take_output();
-        node.replies
-            .extend(output.frames.iter().map(|frame| (frame.clone(), output.bytes[frame.range.clone()].to_vec())));
-        let has_parts = !output.parts.is_empty();
-        for (to, part) in output.parts {
-            let PartRequest { ticket, shard, .. } = part;
-            let body = match (&part.body, self.refusing) {
-                // A server answers these itself.
-                (PartBody::AskLevel(_) | PartBody::AdoptLevel(_), _) => PartAnswer::Level(FormatLevel::NEWEST),
-                (PartBody::Increment { .. }, Some((refusing, code))) if refusing == shard => {
-                    PartAnswer::Refused { code }
-                }
-                _ => {
-                    self.node(to).host.step(Input::Part(part));
-                    continue;
-                }
-            };
-            self.nodes[position].gateway.answer(PartReply { ticket, shard, body });
+    /// Runs a turn of a node, and delivers its effects. Returns whether it had any, or has work left.
+    fn turn(&mut self, position: usize) -> bool {
+        let (now, node) = (self.now, &mut self.nodes[position]);
+        let from = node.core.store.location();
+        let mut outbox = Outbox::new(FormatLevel::NEWEST);
+        outbox.refusing = self.refusing;
+        node.core.begin_turn(now, Some(node.own_clock.unwrap_or(self.wall_clock)));
+        node.complete_log_ops(now);
+        node.parts.drain(..).for_each(|part| node.core.take_part(now, part, &mut outbox));
+        outbox.finish_turn(now, &mut node.core);
+        let is_busy = !outbox.is_empty() || node.core.store.has_reads_waiting();
+        let Outbox { output, parts, frames, .. } = outbox;
+        assert_eq!(output.poisoned, None, "a healthy disk never stops a store");
+        node.replies.extend(frames);
+        node.log_ops.extend(output.disk);
+        for op in output.checkpoint {
+            let (result, buffer) = node.dir.perform_file(op.action);
+            node.core.store.step(now, Input::Checkpoint(FileDone { id: op.id, result, buffer }));
         }
-        has_parts
-    }
-
-    /// Performs the output of a store. Returns whether there was any.
-    fn run_store(&mut self, position: usize) -> bool {
-        let from = StoreLocation { node: NodeId(position as u64 + 1), store: StoreId(0) };
-        let HostedNode { gateway, host, .. } = &mut self.nodes[position];
-        host.step(Input::RunLongReads);
-        host.step(Input::Idle);
-        let turn = host.turn();
-        assert_eq!(turn.output.poisoned, None, "a healthy disk never stops a store");
-        let messages = std::mem::take(&mut host.said);
-        let has_work = turn.had_work || turn.had_files || host.store.has_reads_waiting();
-        let is_busy = has_work || !messages.is_empty() || !turn.output.is_empty();
-        let leaders = turn.output.events.into_iter().filter_map(ReplicaEvent::broadcast);
-        for broadcast in turn.output.broadcasts.into_iter().chain(leaders) {
-            if let Broadcast::Cluster(state) = &broadcast {
-                host.step(Input::UsersSaved(state.users().revision()));
+        for broadcast in output.broadcasts {
+            if let Broadcast::Cluster(state) = broadcast {
+                node.core.take_broadcast(now, Broadcast::UsersSaved(state.users().revision()));
             }
-            gateway.deliver(host.now, &mut host.store, broadcast);
         }
-        for (to, message) in messages {
+        for (to, message) in output.peers {
             if to == from || !(self.node(from).is_cut_off || self.node(to).is_cut_off) {
-                self.node(to).host.step(Input::Peer(from, message));
+                self.node(to).core.store.step(now, Input::Peer(from, message));
             }
         }
-        for reply in turn.output.replies {
-            self.node(reply.ticket.origin).gateway.answer(reply);
-        }
+        parts.into_iter().for_each(|(to, part)| self.node(to).parts.push(part));
+        output.replies.into_iter().for_each(|reply| self.node(reply.ticket.origin).core.gateway.answer(reply));
         is_busy
     }
 }
 
 impl HostedNode {
+    fn complete_log_ops(&mut self, now: Micros) {
+        if self.is_log_stalled {
+            return;
+        }
+        for op in self.log_ops.drain(..) {
+            let (result, buffer) = self.dir.perform(op.action);
+            self.core.store.step(now, Input::Disk(DiskDone { id: op.id, result, buffer }));
+        }
+    }
+
     fn start(
         own: &NodeDescription,
         founders: &Arc<[NodeDescription]>,
@@ -223,11 +213,14 @@ impl HostedNode {
             adopted_level: level,
             ..store_config(Arc::clone(map), StoreLocation { node, store })
         };
-        let host =
+        let StoreHost { store, dir, .. } =
             StoreHost::start(Pool::borrowed(), tune(config), MemoryDir::default(), now).expect("an empty log opens");
         HostedNode {
-            gateway: Gateway::new(gateway, now),
-            host,
+            core: Core::new(store, Gateway::new(gateway, now), now),
+            dir,
+            is_log_stalled: false,
+            log_ops: Vec::new(),
+            parts: Vec::new(),
             own_clock: None,
             is_cut_off: false,
             replies: Vec::new(),

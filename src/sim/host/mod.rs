@@ -3,6 +3,7 @@
 
 mod cluster;
 mod memory_dir;
+mod outbox;
 mod ports;
 mod server;
 mod store;
@@ -10,6 +11,7 @@ mod store;
 #[cfg(test)]
 pub(crate) use cluster::{ClusterHost, SECRET};
 pub use memory_dir::{LogWrite, MemoryDir};
+pub use outbox::Outbox;
 pub use ports::{ClosedPort, start_http_server};
 pub use server::Server;
 pub use store::{StoreHost, Turn, store_config};

@@ -304,7 +304,7 @@ impl EventLoop {
             }
             let treatment = self.faults.treat(frame);
             if let Treatment::Serve | Treatment::Break { is_applied: true } = treatment {
-                self.cluster.nodes[connection.node].gateway.request(self.cluster.now, id, frame);
+                self.cluster.nodes[connection.node].core.gateway.request(self.cluster.now, id, frame);
             }
             match treatment {
                 Treatment::Serve => {}
@@ -341,7 +341,7 @@ impl EventLoop {
                 Err(error) => error.kind() == ErrorKind::WouldBlock,
             };
             if !is_open {
-                self.cluster.nodes[connection.node].gateway.disconnect(*id);
+                self.cluster.nodes[connection.node].core.gateway.disconnect(*id);
             }
             is_open
         });

@@ -15,7 +15,6 @@ use crate::cluster::state::ClusterCommand;
 use crate::gateway::ConnectionId;
 use crate::raft::{Entry, Message};
 use crate::store::command::{self, Command, CommandError, CommandPart, MetaPart};
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::store::peer::PeerMessage;
 use crate::types::ids::FormatLevel;
 use crate::types::namespace::NamespaceList;
@@ -60,7 +59,7 @@ pub(super) struct NodeLevels {
     /// It has saved that no older program may start.
     pub(super) adopted: FormatLevel,
     /// What its process is about to save.
-    adopting: FormatLevel,
+    pub(super) adopting: FormatLevel,
 }
 
 impl NodeLevels {
@@ -114,16 +113,6 @@ impl World {
         let Some(core) = self.core(site) else { return };
         core.inbox.extend(frames.map(|frame| Event::Frame(connection, OwnedFrame::of_bytes(&frame))));
         self.note(&format!("an operator asks store {site} to finalize"));
-    }
-
-    /// A gateway asks a node about its level. On a server the runtime answers that, with what is saved durably.
-    pub(super) fn answer_about_level(&mut self, site: usize, part: &PartRequest) {
-        let levels = &mut self.nodes[site / self.stores].levels;
-        if let PartBody::AdoptLevel(level) = part.body {
-            levels.adopting = levels.adopting.max(level);
-        }
-        let body = PartAnswer::Level(levels.adopted);
-        self.answer_part(site, PartReply { ticket: part.ticket, shard: part.shard, body });
     }
 
     /// A gateway answers the operator.

@@ -95,7 +95,7 @@ use damage::forgery::Forgery;
 use handshakes::StartFiles;
 use levels::{Levels, NodeLevels};
 use network::Network;
-use node::{Core, Process, SimNode};
+use node::{Process, SimCore, SimNode};
 use old_disks::OldDisks;
 use peers::Peers;
 use raw_clients::RawClient;
@@ -605,7 +605,7 @@ impl World {
         self.nodes.get_mut(site / self.stores)?.process.as_mut()
     }
 
-    fn core(&mut self, site: usize) -> Option<&mut Core> {
+    fn core(&mut self, site: usize) -> Option<&mut SimCore> {
         let store = site % self.stores;
         self.process_of(site).map(|process| &mut process.stores[store])
     }

@@ -1,6 +1,7 @@
 //! Server processes: the loop iterations of their stores, crashes, and restarts from the disks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use super::clocks::ProcessClocks;
@@ -13,19 +14,22 @@ use crate::cluster::state::ClusterState;
 use crate::counters::{Compression, HashSecret, Pool};
 use crate::gateway::{ConnectionId, Gateway, GatewayConfig};
 use crate::sim::disk::SimDisk;
+use crate::sim::host::Outbox;
 use crate::sim::lineage::check_cover;
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
-use crate::store::part::{PartBody, PartReply, PartRequest};
+use crate::store::part::{PartAnswer, PartReply, PartRequest};
 use crate::store::peer::{ForwardedParts, PeerMessage};
 use crate::store::scrub::ScrubTarget;
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
+use crate::turn::Core;
+use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::prng::mix;
@@ -60,7 +64,7 @@ pub(super) struct SimNode {
 
 /// A server process. Everything in it is lost in a crash.
 pub(super) struct Process {
-    pub(super) stores: Vec<Core>,
+    pub(super) stores: Vec<SimCore>,
     /// Frames that raw clients have sent, with the store that they go to; and answers to raw clients.
     pub(super) to_server: VecDeque<(usize, ConnectionId, OwnedFrame)>,
     pub(super) to_client: VecDeque<(ConnectionId, Vec<u8>)>,
@@ -83,9 +87,11 @@ pub(super) struct Process {
     pub(super) peers: PeerMemory,
 }
 
-pub(super) struct Core {
-    pub(super) store: Store,
-    pub(super) gateway: Gateway,
+/// A core, and the input that waits for it.
+pub(super) struct SimCore {
+    engine: Core,
+    /// When its last turn began, by the clock of its process.
+    last_turn: Micros,
     pub(super) inbox: VecDeque<Event>,
     /// The files that its scrubber has listed and not read yet.
     pub(super) to_scrub: Vec<ScrubTarget>,
@@ -93,7 +99,29 @@ pub(super) struct Core {
     has_segment: bool,
 }
 
+impl SimCore {
+    /// Whether a server would run a turn.
+    fn is_awake(&self, now: Micros) -> bool {
+        !self.inbox.is_empty() || self.has_work(now) || self.last_turn.plus(DRIVER_SLEEP_MICROS_MAX) <= now
+    }
+}
+
+impl Deref for SimCore {
+    type Target = Core;
+
+    fn deref(&self) -> &Core {
+        &self.engine
+    }
+}
+
+impl DerefMut for SimCore {
+    fn deref_mut(&mut self) -> &mut Core {
+        &mut self.engine
+    }
+}
+
 pub(super) enum Event {
+    PeerDown(NodeId),
     Frame(ConnectionId, OwnedFrame),
     /// The client has closed the connection.
     Gone(ConnectionId),
@@ -203,15 +231,21 @@ impl World {
             return Ok(());
         };
         let pass_micros = self.pass_micros();
+        let mut outbox = Outbox::new(self.nodes[site / self.stores].levels.adopted);
+        outbox.traffic.get_or_insert_default();
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
         let now = process.clocks.monotonic(now);
         let core = &mut process.stores[store];
-        core.store.set_wall_clock(wall_clock);
+        if !core.is_awake(now) {
+            return Ok(());
+        }
+        core.last_turn = now;
+        let SimCore { engine: core, inbox, .. } = core;
+        let segment = core.store.segment();
         core.store.set_scrub_every(pass_micros);
-        core.gateway.set_clock(core.store.clock());
+        core.begin_turn(now, Some(wall_clock));
         self.model.clocks.note(core.store.clock(), now);
-        let mut about_levels = Vec::new();
-        for event in core.inbox.drain(..take.min(core.inbox.len())) {
+        for event in inbox.drain(..take.min(inbox.len())) {
             match event {
                 Event::Frame(connection, frame) => {
                     if let Some(stamp) = frame.stamp() {
@@ -223,49 +257,22 @@ impl World {
                 }
                 Event::Gone(connection) => core.gateway.disconnect(connection),
                 Event::Input(input) => core.store.step(now, input),
-                Event::Broadcast(broadcast) => core.gateway.deliver(now, &mut core.store, broadcast),
-                Event::Part(request) if matches!(request.body, PartBody::AskLevel(_) | PartBody::AdoptLevel(_)) => {
-                    about_levels.push(request);
-                }
-                Event::Part(request) => core.store.step(now, Input::Part(request)),
+                Event::PeerDown(node) => core.peer_down(now, node),
+                Event::Broadcast(broadcast) => core.take_broadcast(now, broadcast),
+                Event::Part(part) => core.take_part(now, part, &mut outbox),
                 Event::Reply(reply) => core.gateway.answer(reply),
             }
             self.model.clocks.note(core.store.clock(), now);
         }
-        core.store.step(now, Input::Tick);
-        core.store.step(now, Input::RunLongReads);
+        core.tick(now);
         self.model.clocks.note(core.store.clock(), now);
-        core.gateway.tick(now);
-        let front = core.gateway.take_output();
-        self.check_time(site)?;
-        about_levels.iter().for_each(|request| self.answer_about_level(site, request));
-        for (place, request) in front.parts {
-            self.send_part(site, place, request);
-        }
-        for frame in front.frames {
-            self.send_reply(site, frame.connection, &front.bytes[frame.range], frame.close)?;
-        }
-        self.perform(site)?;
-        for _ in 0..idle_steps {
-            // A single node may have been restarted, with another clock.
-            let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
-            process.stores[store].store.step(process.clocks.monotonic(self.now), Input::Idle);
-            self.perform(site)?;
-        }
-        Ok(())
-    }
-
-    /// Performs the output of a store.
-    fn perform(&mut self, site: usize) -> Result<(), String> {
-        let Some(core) = self.core(site) else { return Ok(()) };
-        let segment = core.store.segment();
-        // As the driver does, so that the log is written before committed entries are applied.
-        let early = core.store.take_log_ops();
-        let output = core.store.take_output();
+        core.run(now, true, &mut outbox);
+        (0..idle_steps).for_each(|_| core.run_background_work(now, &mut outbox));
+        let has_rotated = core.store.segment() > segment;
         self.note_store_clock(site);
+        self.check_time(site)?;
         self.check_applied(site)?;
-        let Some(core) = self.core(site) else { return Ok(()) };
-        if core.store.segment() > segment {
+        if let Some(core) = self.core(site).filter(|_| has_rotated) {
             // The segments that this segment's header frees still exist, so this is the time to read the log. Not
             // before the first segment of a life: the log has just been read then, and ends there, although more of a
             // dead process's last write may have reached the file since.
@@ -275,8 +282,28 @@ impl World {
                 self.record_log(site)?;
             }
         }
+        let traffic = outbox.traffic.take().unwrap_or_default();
+        traffic.parts.iter().for_each(|part| self.note_window_asked(part));
+        traffic.replies.iter().for_each(|reply| self.note_reply(site, reply));
+        self.perform(site, outbox)
+    }
+
+    /// A store has answered a part.
+    fn note_reply(&mut self, site: usize, reply: &PartReply) {
+        if reply.ticket.slot == OPERATOR_SLOT {
+            return self.answer_operator(site, reply);
+        }
+        self.note_window_answered(reply);
+        self.report.parts_split += u64::from(matches!(reply.body, PartAnswer::Split { .. }));
+        self.report.memory_full += u64::from(matches!(reply.body, PartAnswer::Refused { code: ErrorCode::MemoryFull }));
+    }
+
+    /// Carries out the effects of a turn.
+    fn perform(&mut self, site: usize, outbox: Outbox) -> Result<(), String> {
+        let Outbox { output, parts, frames, adopting, .. } = outbox;
         let (node, store) = (site / self.stores, site % self.stores);
-        for op in early.into_iter().chain(output.disk) {
+        self.nodes[node].levels.adopting = self.nodes[node].levels.adopting.max(adopting);
+        for op in output.disk {
             self.report.recycled +=
                 u64::from(matches!(op.action, DiskAction::Zero { recycle: Some(_), .. } | DiskAction::Remove { .. }));
             self.nodes[node].disks[store].submit(op);
@@ -300,7 +327,6 @@ impl World {
         output.scrub.iter().try_for_each(|notice| self.check_scrub_notice(site, notice))?;
         for event in output.events {
             self.handle_store_event(site, event)?;
-            event.broadcast().into_iter().for_each(|broadcast| self.broadcast(site, &broadcast));
         }
         for (to, message) in output.peers {
             self.send_to_peer(site, to, message);
@@ -316,12 +342,10 @@ impl World {
         }
         let has_logs = process.stores.iter().all(|core| core.store.has_durable_log());
         self.nodes[node].opened |= has_logs;
-        for reply in output.replies {
-            if reply.ticket.slot == OPERATOR_SLOT {
-                self.answer_operator(site, &reply);
-            } else {
-                self.answer_part(site, reply);
-            }
+        parts.into_iter().for_each(|(to, part)| self.send_part(site, to, part));
+        output.replies.into_iter().for_each(|reply| self.answer_part(site, reply));
+        for (frame, bytes) in frames {
+            self.send_reply(site, frame.connection, &bytes, frame.close)?;
         }
         if let Some(why) = output.poisoned {
             self.report.logs_poisoned += 1;
@@ -345,9 +369,9 @@ impl World {
         Ok(())
     }
 
-    /// Delivers a broadcast as the driver does: at once on the sender's core, and to the others by their inboxes.
+    /// Delivers a broadcast to the other cores of a node.
     fn broadcast(&mut self, site: usize, broadcast: &Broadcast) {
-        let (now, sender, sabotage) = (self.now, site % self.stores, self.sabotage);
+        let (sender, sabotage) = (site % self.stores, self.sabotage);
         let Some(process) = self.process_of(site) else { return };
         let mut is_shared = true;
         match broadcast {
@@ -359,9 +383,7 @@ impl World {
             _ => {}
         }
         for (number, core) in process.stores.iter_mut().enumerate() {
-            if number == sender {
-                core.gateway.deliver(process.clocks.monotonic(now), &mut core.store, broadcast.clone());
-            } else if is_shared {
+            if number != sender && is_shared {
                 core.inbox.push_back(Event::Broadcast(broadcast.clone()));
             }
         }
@@ -436,7 +458,7 @@ impl World {
             self.check_applied(node * self.stores + store)?;
         }
         if let Some(mut process) = self.nodes[node].process.take() {
-            let unfinished = |core: &&Core| core.store.status().checkpoints.running.is_some();
+            let unfinished = |core: &&SimCore| core.store.status().checkpoints.running.is_some();
             self.report.checkpoints_unfinished += process.stores.iter().filter(unfinished).count() as u64;
             // What had left the process may still arrive.
             while !power && self.prng.chance(1, 2) {
@@ -624,7 +646,14 @@ impl World {
             self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);
             let mut gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
             gateway.cluster_changed(&saved_cluster);
-            stores.push(Core { store, gateway, inbox: VecDeque::new(), to_scrub: Vec::new(), has_segment: false });
+            store.keep_applied_entries();
+            stores.push(SimCore {
+                engine: Core::new(store, gateway, now),
+                last_turn: now,
+                inbox: VecDeque::new(),
+                to_scrub: Vec::new(),
+                has_segment: false,
+            });
         }
         // The log of a single voter is the reference. Of other replicas only what they apply is known to be committed.
         if is_alone {

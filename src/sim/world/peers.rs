@@ -12,12 +12,11 @@ use crate::cluster::control::ControlMessage;
 use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
-use crate::store::part::{PartAnswer, PartReply, PartRequest};
+use crate::store::part::{PartReply, PartRequest};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::starts::Start;
 use crate::store::peer::{PeerMessage, unknown_there, unsent};
 use crate::types::cluster::Placement;
-use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, NodeId, ReplicaId, Revision, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::types::prng::Prng;
@@ -264,7 +263,6 @@ impl World {
 
     /// A gateway sends a part of a request to a store.
     pub(super) fn send_part(&mut self, site: usize, to: StoreLocation, part: PartRequest) {
-        self.note_window_asked(&part);
         let from = self.location(site);
         let to_site = self.site(to);
         if from.node == to.node {
@@ -291,9 +289,6 @@ impl World {
 
     /// A store answers a part.
     pub(super) fn answer_part(&mut self, site: usize, reply: PartReply) {
-        self.note_window_answered(&reply);
-        self.report.parts_split += u64::from(matches!(reply.body, PartAnswer::Split { .. }));
-        self.report.memory_full += u64::from(matches!(reply.body, PartAnswer::Refused { code: ErrorCode::MemoryFull }));
         let (from, to) = (self.location(site), reply.ticket.origin);
         if from.node != to.node {
             return self.peers.send(from, to, Content::Reply(reply));
@@ -411,8 +406,7 @@ impl World {
             }
             let node = self.nodes.iter_mut().find(|node| node.id == other).expect("a node of this world");
             for core in node.process.iter_mut().flat_map(|process| &mut process.stores) {
-                core.gateway.peer_down(dead);
-                core.inbox.push_back(Event::Input(Input::PeerDown(dead)));
+                core.inbox.push_back(Event::PeerDown(dead));
             }
         }
     }

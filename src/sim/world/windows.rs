@@ -12,7 +12,7 @@ use crate::wire::client::{Part, TopKReply};
 const USUAL_EXACT_KEYS: usize = 24;
 
 impl World {
-    /// A gateway sends a part. Notes it if it is about a window.
+    /// A store gets a part. Notes it if it is about a window.
     pub(super) fn note_window_asked(&mut self, part: &PartRequest) {
         let (table, body) = match &part.body {
             PartBody::Scoped(scope, body) => ((scope.namespace, scope.period), &**body),

@@ -29,7 +29,8 @@ fn main() -> ExitCode {
     if args.mutants {
         let only = args.only.as_deref().unwrap_or_default();
         let (first, runs_max) = (args.seed.unwrap_or(0), args.runs.unwrap_or(1_000));
-        let wanted = mutant::NODE.iter().chain(mutant::CLUSTER).filter(|mutant| mutant.name.contains(only));
+        let wanted =
+            mutant::NODE.iter().chain(mutant::CLUSTER).chain(mutant::TURN).filter(|mutant| mutant.name.contains(only));
         // A bug that other tests have to find is searched for only by its whole name.
         let of_tests = [mutant::CAUGHT_BY_TESTS, mutant::SPLITS, mutant::COMPRESSION].into_iter().flatten();
         let wanted = wanted.chain(of_tests.filter(|mutant| mutant.name == only));

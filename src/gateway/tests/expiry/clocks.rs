@@ -33,7 +33,7 @@ fn a_jump_of_the_clock_neither_starts_a_sweep_nor_postpones_later_deadlines() {
 #[test]
 fn the_sweep_goes_on_when_the_new_time_has_held() {
     let mut rig = Rig::new(1, 1);
-    rig.cluster.nodes[0].host.store.set_clock_hold(3 * SECOND);
+    rig.cluster.nodes[0].core.store.set_clock_hold(3 * SECOND);
     rig.set("quota", 100, HOUR_MILLIS);
     rig.cluster.wall_clock = clock_ahead(FIVE_YEARS);
     rig.pass(2 * SECOND);
@@ -53,7 +53,7 @@ fn the_leader_has_only_a_wrong_clock() {
     rig.cluster.nodes[leader].own_clock = Some(clock_ahead(FIVE_YEARS));
     rig.cluster.nodes[follower].own_clock = Some(clock_ahead(SECOND / 2));
     rig.pass(SECOND);
-    assert_eq!(rig.cluster.nodes[leader].host.store.clock(), None);
+    assert_eq!(rig.cluster.nodes[leader].core.store.clock(), None);
     assert_eq!((rig.increment("quota"), rig.get("quota")), (Err(ErrorCode::Unavailable), Err(ErrorCode::Unavailable)));
     assert_eq!(rig.apply("new", &always(CountEffect::Set(1), DeadlineEffect::In(1))), Err(ErrorCode::Unavailable));
     assert_eq!(rig.get_local("quota"), Some(100));

@@ -35,7 +35,7 @@ impl Rig {
 fn a_follower_is_read_locally() {
     let mut rig = Rig::with_due_key();
     assert_eq!((rig.get_local("due"), rig.get_local("lasting")), (None, Some(1)));
-    let digests: Vec<Vec<_>> = rig.cluster.nodes.iter().map(|node| node.host.store.digests().collect()).collect();
+    let digests: Vec<Vec<_>> = rig.cluster.nodes.iter().map(|node| node.core.store.digests().collect()).collect();
     assert!(digests.iter().all(|of_node| *of_node == digests[0]), "{digests:?}");
 }
 
@@ -50,17 +50,15 @@ fn a_key_is_renewed_at_the_last_moment() {
     let mut rig = Rig::new(1, 1);
     rig.set("a", 5, 20);
     rig.pass(19 * MILLI);
-    rig.cluster.nodes[0].host.held = Some(Vec::new());
+    rig.cluster.nodes[0].is_log_stalled = true;
     let renewal = one("a", &always(CountEffect::Keep, DeadlineEffect::In(HOUR_MILLIS)));
     rig.send(|encoder, out, id| encoder.operate(out, id, &renewal, OperateOptions::default()));
     rig.pass(2 * MILLI);
     let read = rig.send(|encoder, out, id| encoder.get(out, id, &packed("a"), ReadConsistency::Linearizable));
     rig.pass(MILLI);
-    let host = &mut rig.cluster.nodes[0].host;
-    let writes = host.held.take().expect("held");
-    host.perform(writes);
+    rig.cluster.nodes[0].is_log_stalled = false;
     assert!(matches!(rig.reply(read), Reply::Get(reply) if reply.to_vec() == [Some(5)]));
-    assert_eq!((rig.cluster.nodes[0].host.store.swept_keys(), rig.get("a")), (1, Ok(Some(5))));
+    assert_eq!((rig.cluster.nodes[0].core.store.swept_keys(), rig.get("a")), (1, Ok(Some(5))));
 }
 
 #[test]
@@ -126,7 +124,7 @@ fn a_read_goes_on_with_the_next_leader_if_its_sweep_is_lost() {
     let read = rig.send(|encoder, out, id| encoder.top_k(out, id, 10, ReadConsistency::Linearizable));
     rig.cluster.nodes[leader].is_cut_off = true;
     assert!(matches!(rig.reply(read), Reply::TopK(top) if top.keys == packed("lasting")));
-    assert_eq!(rig.cluster.nodes[leader].host.store.swept_keys(), 1, "the old leader has tried");
+    assert_eq!(rig.cluster.nodes[leader].core.store.swept_keys(), 1, "the old leader has tried");
 }
 
 #[test]
@@ -135,7 +133,7 @@ fn with_a_full_disk_only_a_linearizable_read_of_a_due_key_is_refused() {
     let mut rig = Rig::with(1, 1, &|config| StoreConfig { wal, ..config });
     rig.set("lasting", 1, HOUR_MILLIS);
     rig.set("due", 1, 400);
-    rig.cluster.nodes[0].host.dir.full = true;
+    rig.cluster.nodes[0].dir.full = true;
     // Entries of the sweep are smaller than those of clients, so it goes on for longer.
     rig.fill(0..80, |number| DeadlineEffect::In(1 + number)).expect("set");
     let refusal = (0..1_000).find_map(|_| rig.increment("lasting").err());

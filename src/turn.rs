@@ -1,0 +1,269 @@
+//! The turn: one iteration of the event loop of a CPU core. Server, simulator and benchmarks all run this code.
+//!
+//! | step | the caller |
+//! |---|---|
+//! | 1 | calls [`Core::begin_turn`] |
+//! | 2 | gives the input that has arrived to store, gateway, [`Core::take_part`] or [`Core::take_broadcast`] |
+//! | 3 | calls [`Core::tick`] and [`Core::run`] |
+//! | 4 | calls [`Core::run_background_work`], when everything urgent is on its way |
+//! | 5 | sleeps until more input arrives, or until [`Core::deadline`]; not while [`Core::has_work`] |
+//!
+//! Effects leave through a [`Host`], in the order of [`Core::run`]. It is a trait, and no returned struct, so that the
+//! disk can write while the store applies entries.
+
+use crate::gateway::{Gateway, GatewayOutput};
+use crate::mutant::mutant;
+use crate::store::Store;
+use crate::store::input::Input;
+use crate::store::output::{Broadcast, Output};
+use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use crate::types::clock::WallClock;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, Micros, NodeId};
+use crate::types::limits::SUSPENDED_MICROS_MIN;
+use crate::types::location::StoreLocation;
+use crate::wal::DiskOp;
+
+/// The surroundings of a [`Core`]: disk, other stores and clients. No method waits.
+pub trait Host {
+    /// The current time, in a turn that `began` earlier. The process may have been suspended since.
+    fn current_time(&self, began: Micros) -> Micros;
+
+    /// The format level that the node has saved durably.
+    fn adopted_level(&self) -> FormatLevel;
+
+    /// Begins to save a higher format level.
+    fn adopt_level(&mut self, level: FormatLevel);
+
+    /// Sees each part for this core's store before the store does. Returns an error code to refuse it.
+    fn inspect_part(&mut self, now: Micros, part: &PartRequest) -> Option<ErrorCode>;
+
+    /// Sees each reply of this core's store before it is delivered, and may add to it.
+    fn inspect_reply(&mut self, reply: &mut PartReply);
+
+    /// Starts an operation on the log.
+    fn submit(&mut self, op: DiskOp);
+
+    /// Starts the disk operations of an output, sends its messages, and reports its events. It leaves events, broadcasts
+    /// and replies in place: the core delivers them.
+    fn perform(&mut self, now: Micros, store: &Store, output: &mut Output);
+
+    /// Sends a broadcast to the other cores of the node.
+    fn broadcast(&mut self, now: Micros, broadcast: &Broadcast);
+
+    /// Sends a part to another store. Returns the reply if it cannot be sent.
+    fn send_part(&mut self, now: Micros, to: StoreLocation, part: PartRequest) -> Option<PartReply>;
+
+    /// Sends a reply to the gateway of another core.
+    fn send_reply(&mut self, reply: PartReply);
+
+    /// Queues the gateway's frames for clients, and logs its audit events.
+    fn reply_to_clients(&mut self, now: Micros, core: &Core, output: &GatewayOutput);
+}
+
+/// The engine of one CPU core: a store, its gateway, and their deadlines.
+pub struct Core {
+    /// The shards and their log.
+    pub store: Store,
+    /// The requests of clients.
+    pub gateway: Gateway,
+    store_deadline: Option<Micros>,
+    gateway_deadline: Option<Micros>,
+    has_background_work: bool,
+    /// When the last turn began.
+    last_turn: Micros,
+    timeouts_extended_until: Micros,
+}
+
+impl Core {
+    /// A core whose first turn is due.
+    #[must_use]
+    pub fn new(store: Store, gateway: Gateway, now: Micros) -> Core {
+        Core {
+            store,
+            gateway,
+            store_deadline: None,
+            gateway_deadline: Some(now),
+            has_background_work: false,
+            last_turn: now,
+            timeouts_extended_until: Micros(0),
+        }
+    }
+
+    /// Begins a turn. `wall_clock` is the machine's clock, if it was read again.
+    pub fn begin_turn(&mut self, now: Micros, wall_clock: Option<WallClock>) {
+        let before = std::mem::replace(&mut self.last_turn, now);
+        // After a suspension, replies may be waiting in sockets, so requests get more time. Not twice in a row: if the
+        // process is paused repeatedly, requests must time out.
+        if before.plus(SUSPENDED_MICROS_MIN) < now && self.timeouts_extended_until <= before {
+            self.timeouts_extended_until = now.plus(SUSPENDED_MICROS_MIN);
+            self.gateway.extend_timeouts(self.timeouts_extended_until);
+        }
+        if let Some(wall_clock) = wall_clock {
+            self.store.set_wall_clock(wall_clock);
+        }
+        self.gateway.set_clock(self.store.clock());
+    }
+
+    /// Handles a part of a request from any gateway.
+    pub fn take_part(&mut self, now: Micros, part: PartRequest, host: &mut impl Host) {
+        let body = match (host.inspect_part(now, &part), &part.body) {
+            (Some(code), _) => PartAnswer::Refused { code },
+            (None, PartBody::AskLevel(_)) => PartAnswer::Level(host.adopted_level()),
+            (None, &PartBody::AdoptLevel(level)) => {
+                // The gateway asks again until the saved level is high enough.
+                let adopted = host.adopted_level();
+                if adopted < level {
+                    host.adopt_level(level);
+                }
+                PartAnswer::Level(adopted)
+            }
+            (None, body) => {
+                // A local read reports the age of its state, so it needs the current time.
+                let now = if body.is_local() { host.current_time(now) } else { now };
+                return self.store.step(now, Input::Part(part));
+            }
+        };
+        self.deliver_reply(PartReply { ticket: part.ticket, shard: part.shard, body }, host);
+    }
+
+    /// Handles a broadcast of any core of the node.
+    pub fn take_broadcast(&mut self, now: Micros, broadcast: Broadcast) {
+        self.gateway.deliver(now, &mut self.store, broadcast);
+    }
+
+    /// Handles the news that the process of another node has ended.
+    pub fn peer_down(&mut self, now: Micros, node: NodeId) {
+        self.store.step(now, Input::PeerDown(node));
+        self.gateway.peer_down(node);
+    }
+
+    /// Runs the timers of store and gateway, if their deadlines have come.
+    pub fn tick(&mut self, now: Micros) {
+        if self.store_deadline.is_some_and(|deadline| deadline <= now) {
+            self.store.step(now, Input::Tick);
+        }
+        // The store may have learned the time in this turn, and requests may be waiting for it.
+        self.gateway.set_clock(self.store.clock());
+        if self.gateway_deadline.is_some_and(|deadline| deadline <= now) {
+            self.gateway.tick(now);
+        }
+    }
+
+    /// Carries out what the gateway and the store want done, until neither wants anything more.
+    ///
+    /// The order within a round: log writes first, because acknowledgements wait for them and the disk works on them
+    /// while committed entries are applied; then messages; then parts for other stores, whose cores may be idle; then
+    /// replies. The gateway turns replies into frames and further parts in the next round. Each round finishes parts of
+    /// requests under way, so there are few rounds.
+    ///
+    /// If `may_read`, long reads continue once, after new parts have reached the store. Returns whether there were any.
+    pub fn run(&mut self, now: Micros, mut may_read: bool, host: &mut impl Host) -> bool {
+        let (here, mut has_read) = (self.store.location(), false);
+        loop {
+            let mut front = self.gateway.take_output();
+            self.gateway_deadline = front.deadline.filter(|_| !mutant!("gateway-never-woken"));
+            let is_idle = front.parts.is_empty() && front.frames.is_empty() && front.audit.is_empty();
+            let mut remote_parts = Vec::new();
+            for (to, part) in front.parts.drain(..) {
+                if to == here {
+                    self.take_part(now, part, host);
+                } else {
+                    remote_parts.push((to, part));
+                }
+            }
+            if std::mem::take(&mut may_read) {
+                has_read = self.store.has_reads_waiting();
+                self.store.step(if has_read { host.current_time(now) } else { now }, Input::RunLongReads);
+            }
+            self.store.take_log_ops().into_iter().for_each(|op| host.submit(op));
+            let mut output = self.store.take_output();
+            if is_idle && output.is_empty() {
+                self.note_deadline(&output);
+                self.gateway.recycle(front);
+                return has_read;
+            }
+            self.perform(now, &mut output, remote_parts, host);
+            host.reply_to_clients(now, self, &front);
+            self.gateway.recycle(front);
+        }
+    }
+
+    /// Does a bounded piece of background work.
+    pub fn run_background_work(&mut self, now: Micros, host: &mut impl Host) {
+        self.store.step(now, Input::Idle);
+        let mut output = self.store.take_output();
+        self.note_deadline(&output);
+        if output.is_empty() {
+            return;
+        }
+        // These are input for gateway or store, whose output only the next turn takes.
+        if !(output.replies.is_empty() && output.broadcasts.is_empty() && output.events.is_empty()) {
+            self.gateway_deadline = Some(now);
+        }
+        self.perform(now, &mut output, Vec::new(), host);
+    }
+
+    /// Skips the background work of this turn. Only that work finds out whether a rate limit allows more, so its
+    /// deadline would make the core spin.
+    pub fn postpone_background_work(&mut self, until: Micros) {
+        self.store_deadline = self.store_deadline.map(|deadline| deadline.max(until));
+    }
+
+    /// When the next turn must begin, if no input arrives.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Micros> {
+        self.store_deadline.into_iter().chain(self.gateway_deadline).min()
+    }
+
+    /// Whether [`Core::run_background_work`] has more to do.
+    #[must_use]
+    pub fn has_background_work(&self) -> bool {
+        self.has_background_work
+    }
+
+    /// Whether a turn is due without any input: for a deadline, long reads or background work.
+    #[must_use]
+    pub fn has_work(&self, now: Micros) -> bool {
+        self.has_background_work || self.store.has_reads_waiting() || self.deadline().is_some_and(|at| at <= now)
+    }
+
+    fn note_deadline(&mut self, output: &Output) {
+        (self.store_deadline, self.has_background_work) = (output.deadline, output.has_background_work);
+    }
+
+    fn perform(
+        &mut self,
+        now: Micros,
+        output: &mut Output,
+        remote_parts: Vec<(StoreLocation, PartRequest)>,
+        host: &mut impl Host,
+    ) {
+        host.perform(now, &self.store, output);
+        for broadcast in output.broadcasts.drain(..) {
+            host.broadcast(now, &broadcast);
+            self.take_broadcast(now, broadcast);
+        }
+        for (to, part) in remote_parts {
+            if let Some(refusal) = host.send_part(now, to, part) {
+                self.gateway.answer(refusal);
+            }
+        }
+        for reply in output.replies.drain(..) {
+            self.deliver_reply(reply, host);
+        }
+        for broadcast in output.events.iter().filter_map(|event| event.broadcast()) {
+            host.broadcast(now, &broadcast);
+            self.take_broadcast(now, broadcast);
+        }
+    }
+
+    fn deliver_reply(&mut self, mut reply: PartReply, host: &mut impl Host) {
+        host.inspect_reply(&mut reply);
+        if reply.ticket.origin == self.store.location() {
+            self.gateway.answer(reply);
+        } else {
+            host.send_reply(reply);
+        }
+    }
+}
