@@ -6,10 +6,12 @@
 //! simulated world are too weak.
 
 mod compression;
+mod network;
 mod splits;
 mod turn;
 
 pub use compression::COMPRESSION;
+pub use network::NETWORK;
 pub use splits::SPLITS;
 pub use turn::TURN;
 
@@ -700,7 +702,9 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// All bugs.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS].into_iter().flatten()
+    [NODE, CLUSTER, TURN, NETWORK, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS]
+        .into_iter()
+        .flatten()
 }
 
 /// The result of a search for an injected bug.

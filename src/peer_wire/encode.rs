@@ -187,8 +187,9 @@ impl Encoder {
                 let fields = fb::RaftMessageArgs { chunk: Some(self.chunk(chunk)), ..kind(fb::RaftKind::Chunk) };
                 (with_checkpoint(fields, chunk.checkpoint, chunk.offset), None)
             }
-            Message::ChunkReply { checkpoint, wanted, is_bad } => {
-                let fields = fb::RaftMessageArgs { granted: *is_bad, ..kind(fb::RaftKind::ChunkReply) };
+            Message::ChunkReply { checkpoint, wanted, is_bad, window_bytes } => {
+                let fields =
+                    fb::RaftMessageArgs { granted: *is_bad, number: *window_bytes, ..kind(fb::RaftKind::ChunkReply) };
                 (with_checkpoint(fields, *checkpoint, *wanted), None)
             }
             Message::TimeoutNow { last, round } => {

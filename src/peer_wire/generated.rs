@@ -3286,7 +3286,7 @@ impl<'a> RaftMessage<'a> {
     unsafe { self._tab.get::<bool>(RaftMessage::VT_TRANSFER, Some(false)).unwrap()}
   }
   /// Append and Rejected: the number of the append. Reads: the number of the question. TimeoutNow: the leader's newest
-  /// round.
+  /// round. ChunkReply: how many bytes from `offset` on may be in flight; 0 means one chunk.
   #[inline]
   pub fn number(&self) -> u64 {
     // Safety:

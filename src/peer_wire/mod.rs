@@ -229,9 +229,12 @@ fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
             let chunk = table.chunk().ok_or_else(|| missing("the piece of a checkpoint"))?;
             Message::Chunk(Box::new(piece(chunk, checkpoint, number(table.offset())?)?))
         }
-        fb::RaftKind::ChunkReply => {
-            Message::ChunkReply { checkpoint, wanted: number(table.offset())?, is_bad: granted }
-        }
+        fb::RaftKind::ChunkReply => Message::ChunkReply {
+            checkpoint,
+            wanted: number(table.offset())?,
+            is_bad: granted,
+            window_bytes: table.number(),
+        },
         fb::RaftKind::TimeoutNow => Message::TimeoutNow { last: entry, round: Round(number(table.number())?) },
         // Read numbers start at any value and are only compared.
         fb::RaftKind::ReadRequest => Message::ReadRequest { number: ReadNumber(table.number()) },

@@ -147,7 +147,10 @@ impl Group {
         }
         record_vote(votes, from, granted);
         match self.tally() {
-            VoteCount::Won => self.campaign(now, false, effects),
+            VoteCount::Won => {
+                effects.notices.push(Notice::Campaigns);
+                self.campaign(now, false, effects);
+            }
             VoteCount::Lost => self.become_follower(now, None, effects),
             VoteCount::Open => {}
         }
@@ -181,6 +184,10 @@ impl Group {
         match self.tally() {
             VoteCount::Won => self.become_leader(now, effects),
             VoteCount::Lost => self.become_follower(now, None, effects),
+            // The vote requests leave only now, and the voters need time for their own fsync.
+            VoteCount::Open if from == self.me => {
+                self.election_at = self.election_at.max(now.plus(self.timing.campaign_micros()));
+            }
             VoteCount::Open => {}
         }
     }

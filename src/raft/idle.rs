@@ -23,7 +23,7 @@ use super::progress::{Flow, Progress};
 use super::{Effects, Group, Role, Timing};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, Micros, ReplicaId, Term};
-use crate::types::limits::{RAFT_IDLE_AFTER_MICROS, RAFT_IDLE_FACTOR};
+use crate::types::limits::RAFT_IDLE_AFTER_MICROS;
 
 /// For how many heartbeat intervals an idle one counts at a member that does not reply. So a new replica that has missed
 /// its first append gets another one within seconds.
@@ -56,7 +56,7 @@ impl Activity {
 
     /// How long a member may be silent before it counts as unreachable.
     pub(super) fn timeout_micros(&self, now: Micros, timing: Timing) -> u64 {
-        timing.election_micros * if self.has_slow_replies(now) { RAFT_IDLE_FACTOR } else { 1 }
+        timing.quorum_micros() + if self.has_slow_replies(now) { timing.idle_heartbeat_micros() } else { 0 }
     }
 
     /// The present heartbeat interval.
@@ -64,7 +64,7 @@ impl Activity {
         let is_slow = self.idle_since.is_some_and(|since| {
             since.plus(timing.election_micros) <= now || mutant!("heartbeats-slow-down-unannounced")
         });
-        timing.heartbeat_micros * if is_slow { RAFT_IDLE_FACTOR } else { 1 }
+        if is_slow { timing.idle_heartbeat_micros() } else { timing.heartbeat_micros }
     }
 }
 
@@ -73,7 +73,7 @@ impl Leader {
     pub(super) fn note_work(&mut self, now: Micros, timing: Timing) {
         self.activity.busy_at = now;
         if self.activity.idle_since.take().is_some() {
-            self.activity.waking_until = now.plus(timing.election_micros);
+            self.activity.waking_until = now.plus(timing.quorum_micros());
             self.heartbeat_at = self.heartbeat_at.min(now.next_tick(timing.heartbeat_micros));
         }
     }
@@ -102,7 +102,7 @@ impl Leader {
         for peer in &mut self.peers {
             let is_silent = peer.last_contact.plus(timeout) < now;
             let intervals = if is_silent && self.activity.is_idle() { IDLE_SILENT_INTERVALS } else { 1 };
-            (0..intervals).for_each(|_| peer.on_interval(is_silent));
+            (0..intervals).for_each(|_| peer.on_interval(is_silent, timing));
         }
     }
 }
@@ -121,7 +121,7 @@ impl Group {
     #[must_use]
     pub fn idle_slack_micros(&self, now: Micros) -> u64 {
         let is_slow = matches!(&self.role, Role::Leader(leader) if leader.activity.has_slow_replies(now));
-        if is_slow { self.timing.heartbeat_micros * (RAFT_IDLE_FACTOR - 1) } else { 0 }
+        if is_slow { self.timing.idle_heartbeat_micros() - self.timing.heartbeat_micros } else { 0 }
     }
 
     /// Makes the group active, with the next [`Group::flush`]. A follower requests a read index for that.
@@ -132,9 +132,9 @@ impl Group {
         }
     }
 
-    /// As a follower: by how much the election timeout is longer because the group is idle.
+    /// As a follower: by how much the election timeout is longer because the group is idle. One heartbeat may be lost.
     pub(super) fn idle_extension_micros(&self) -> u64 {
-        if self.is_leader_idle { self.timing.election_micros * (RAFT_IDLE_FACTOR - 1) } else { 0 }
+        if self.is_leader_idle { 2 * self.timing.idle_heartbeat_micros() } else { 0 }
     }
 
     /// As a follower: notes whether the group is idle.

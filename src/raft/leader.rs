@@ -1,8 +1,8 @@
 //! Leading: proposals, replication, the commit rule, and when a leader steps down.
 //!
 //! A leader sends its appends while its own log write is in progress, and counts its own copy only when that is durable
-//! (Ongaro 10.2.1). It steps down when a quorum has not answered for an election timeout, when its own disk stalls, and
-//! when a configuration without it is committed.
+//! (Ongaro 10.2.1). It steps down when a quorum has not answered for [`Timing::quorum_micros`](super::Timing::quorum_micros),
+//! and when a configuration without it is committed. If its own disk stalls, it hands over only to a better successor.
 
 use super::configuration::{Change, Configuration, ConfigurationError};
 use super::idle::Activity;
@@ -10,11 +10,11 @@ use super::progress::{Flow, Progress};
 use super::reads::ReadRounds;
 use super::snapshot_transfer::{CheckpointSender, Offer};
 use super::split::Split;
-use super::{Conditions, Effects, Entry, Group, Message, Notice, Refusal, Role, log, quorum};
+use super::{Conditions, Effects, Entry, Group, LinkWindows, Message, Notice, Refusal, Role, log, quorum};
 use crate::mutant::mutant;
 use crate::raft::configuration::NO_OP;
 use crate::types::ids::{AppendNumber, EntryId, Index, Micros, ReadNumber, ReplicaId, Round};
-use crate::types::limits::{APPEND_ENTRIES_MAX, GROUP_UNCOMMITTED_BYTES_MAX};
+use crate::types::limits::GROUP_UNCOMMITTED_BYTES_MAX;
 use std::rc::Rc;
 
 /// The state that only a leader has.
@@ -36,6 +36,8 @@ pub(super) struct Leader {
     released: Index,
     pub(super) reads: ReadRounds,
     transfer: Option<Transfer>,
+    /// While its own log is stalled: the no-op that shows whether the other voters can commit without it.
+    stall_probe: Option<Index>,
     pub(super) split: Option<Split>,
     /// The checkpoint for followers that are too far behind for the log.
     pub(super) offer: Option<Rc<Offer>>,
@@ -68,25 +70,34 @@ impl Leader {
             released: group.commit,
             reads: ReadRounds::default(),
             transfer: None,
+            stall_probe: None,
             split: group.inherited_split(),
             offer: None,
             offer_wanted: false,
         };
         for (at, configuration) in group.history.since(group.commit) {
-            leader.update_peers(at, configuration, group.me, last, now);
+            leader.update_peers(at, configuration, group.me, last, &group.links, now);
         }
         leader
     }
 
     /// Makes the peers those of a configuration.
-    fn update_peers(&mut self, at: Index, configuration: &Configuration, me: ReplicaId, last: Index, now: Micros) {
+    fn update_peers(
+        &mut self,
+        at: Index,
+        configuration: &Configuration,
+        me: ReplicaId,
+        last: Index,
+        links: &LinkWindows,
+        now: Micros,
+    ) {
         // A configuration is only appended when the one before it is committed, so the present peers are committed
         // members.
         self.peers.iter_mut().for_each(|peer| peer.added_at = Index(0));
         self.peers.retain(|peer| configuration.member(peer.replica).is_some());
         for member in configuration.members().iter().filter(|member| member.replica != me) {
             if self.peer(member.replica).is_none() {
-                self.peers.push(Progress::new(member.replica, at, last, now));
+                self.peers.push(Progress::new(member.replica, at, last, links.open(member.location), now));
             }
         }
         self.peers.sort_unstable_by_key(|peer| peer.replica);
@@ -126,9 +137,13 @@ impl Leader {
         reached
     }
 
-    /// When the next heartbeat is due; `None` if there are no peers.
-    pub(super) fn heartbeat_at(&self) -> Option<Micros> {
-        (!self.peers.is_empty()).then_some(self.heartbeat_at)
+    /// When the next heartbeat or read round is due; `None` if there are no peers.
+    pub(super) fn deadline(&self) -> Option<Micros> {
+        if self.peers.is_empty() {
+            return None;
+        }
+        let round_at = self.reads.deadline().filter(|_| !self.is_transferring());
+        Some(round_at.map_or(self.heartbeat_at, |at| at.min(self.heartbeat_at)))
     }
 
     pub(super) fn released(&self) -> Index {
@@ -250,10 +265,9 @@ impl Group {
         }
         if let Change::Voters(voters) = change {
             let last = self.log.last().index;
-            // A new voter may be one message behind at most. Otherwise commits would have to wait for it after the
-            // change.
-            let near = Index(last.0.saturating_sub(APPEND_ENTRIES_MAX as u64));
-            let mut lagging = leader.peers.iter().filter(|peer| peer.matched() < near.max(Index(1)));
+            // Commits would have to wait for a new voter that lags.
+            let lags = |peer: &&Progress| peer.matched() == Index(0) || !peer.keeps_up(last, self.timing);
+            let mut lagging = leader.peers.iter().filter(lags);
             if lagging.any(|peer| voters.contains(&peer.replica) && !configuration.votes(peer.replica)) {
                 return Err(Refusal::NotCaughtUp);
             }
@@ -268,7 +282,7 @@ impl Group {
         let last = self.log.last().index;
         let index = self.append_own(to.encode(), effects);
         if let Role::Leader(leader) = &mut self.role {
-            leader.update_peers(index, to, self.me, last, now);
+            leader.update_peers(index, to, self.me, last, &self.links, now);
             // Without peers no heartbeats were sent, and the time of the next one is long past.
             leader.heartbeat_at = leader.heartbeat_at.max(now);
         }
@@ -276,8 +290,7 @@ impl Group {
     }
 
     /// Transfers leadership to a voter, which campaigns as soon as it has the whole log, and that is committed. Until then
-    /// no proposals are accepted. If the voter does not take over within an election timeout, this replica continues to
-    /// lead.
+    /// no proposals are accepted. If the voter does not take over in time, this replica continues to lead.
     ///
     /// # Errors
     /// Why the transfer was refused.
@@ -296,7 +309,7 @@ impl Group {
         if !votes || to == self.me {
             return Err(Refusal::Impossible(ConfigurationError::NotAMember));
         }
-        leader.transfer = Some(Transfer { to, until: now.plus(self.timing.election_micros), told: false });
+        leader.transfer = Some(Transfer { to, until: now.plus(self.timing.campaign_micros()), told: false });
         Ok(())
     }
 
@@ -311,7 +324,7 @@ impl Group {
         let sole = configuration.is_sole_voter(me);
         let heard = leader.reached_by(me, now, |peer| peer.last_contact);
         let cut_off = quorum::reached(configuration, heard).plus(timeout) < now && !mutant!("leads-without-a-quorum");
-        if !sole && (cut_off || (conditions.log_stalled && !mutant!("leads-with-a-stalled-log"))) {
+        if !sole && (cut_off || (conditions.log_stalled && mutant!("stalled-leaders-step-down"))) {
             return self.become_follower(now, None, effects);
         }
         if leader.transfer.as_ref().is_some_and(|transfer| transfer.until <= now) && !mutant!("transfers-never-end") {
@@ -327,10 +340,35 @@ impl Group {
         // All groups of a store send heartbeats at the same moments, so that the heartbeats can share frames.
         leader.heartbeat_at = now.next_tick(leader.activity.interval_micros(now, self.timing));
         leader.offer_wanted = false;
+        leader.stall_probe = leader.stall_probe.filter(|_| conditions.log_stalled);
         if leader.needs_leadership_check(self.commit) {
             self.next_round(now);
         }
         self.send_heartbeats(effects);
+        if conditions.log_stalled && !sole && !mutant!("leads-with-a-stalled-log") {
+            self.seek_successor(now, effects);
+        }
+    }
+
+    /// The leader's log is stalled. It appends a no-op, and hands over when the other voters have committed that by
+    /// themselves. Until then no successor could do better: all disks may have stalled, or the quorum needs this voter.
+    #[cold]
+    fn seek_successor(&mut self, now: Micros, effects: &mut Effects) {
+        if self.check_may_propose().is_err() {
+            return;
+        }
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.stall_probe.take_if(|probe| *probe <= self.commit).is_some() {
+            let configuration = self.history.latest().1;
+            let voters = leader.peers.iter().filter(|peer| configuration.incoming().any(|voter| voter == peer.replica));
+            if let Some(to) = voters.max_by_key(|peer| peer.matched()).map(|peer| peer.replica) {
+                // If the transfer fails, another no-op finds the next successor.
+                let _ = self.transfer(now, to);
+            }
+        } else if leader.stall_probe.is_none() {
+            leader.stall_probe = Some(self.log.last().index.next());
+            self.append_own(NO_OP.to_vec(), effects);
+        }
     }
 
     /// Sends a heartbeat with the current round to all peers.
@@ -386,7 +424,7 @@ impl Group {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         let has_all = leader.peers.iter().any(|peer| peer.replica == transfer.to && peer.matched() == last.index);
-        // A leader that steps down does not learn the outcome of its uncommitted entries, so their clients would get `Unknown`.
+        // The clients of uncommitted entries would have to wait for the election, and this process may be about to end.
         if has_all && self.commit == last.index && !transfer.told {
             transfer.told = true;
             let to = transfer.to;
@@ -422,11 +460,11 @@ impl Group {
             // A probe is sent even without entries. Commit index and nudge are sent even if the flow-control window is
             // full.
             let is_learner = || !self.history.latest().1.votes(peer.replica);
-            let bytes_target = (more || probes).then(|| peer.append_bytes_target(is_learner())).flatten();
+            let bytes_target = (more || probes).then(|| peer.append_bytes_target(is_learner(), self.timing)).flatten();
             let (entries, bytes) = match bytes_target {
                 Some(bytes_target) => self.log.batch(peer.next(), self.batch_entries_max, bytes_target),
-                None if probes || !(peer.nudge || peer.commit_sent < self.commit) => return,
-                None => (Vec::new(), 0),
+                None if peer.nudge || (peer.commit_sent < self.commit && !probes) => (Vec::new(), 0),
+                None => return,
             };
             let last = entries.last().map(|entry| entry.index);
             let number = peer.sends(last, bytes, self.commit);
@@ -452,7 +490,7 @@ impl Group {
                 return;
             }
             peer.last_contact = now;
-            peer.acknowledged(matched, first);
+            peer.acknowledged(now, self.timing, matched, first);
         }
         self.advance_commit(now, effects);
     }
@@ -566,11 +604,11 @@ impl Group {
         peer.round = peer.round.max(round);
         peer.questions.last = question;
         let behind = peer.matched() < last || verified < peer.matched();
-        match &mut peer.flow {
-            Flow::Probe { sent } if !mutant!("probe-never-repeated") => *sent = None,
+        match peer.flow {
+            Flow::Probe { .. } => peer.repeat_probe(),
             // It lacks entries that may have been lost in transit, or it has restarted and must compare its log again.
             Flow::Replicate if behind => peer.nudge = !mutant!("lost-appends-not-noticed"),
-            Flow::Probe { .. } | Flow::Replicate | Flow::Checkpoint(_) | Flow::Lost => {}
+            Flow::Replicate | Flow::Checkpoint(_) | Flow::Lost => {}
         }
         self.confirm_reads(now);
     }

@@ -142,6 +142,8 @@ pub enum Message {
         wanted: u64,
         /// The received data was damaged. If that happens again, the leader has to send another checkpoint.
         is_bad: bool,
+        /// How many bytes from `wanted` on the receiver can buffer. Older versions say 0, and take one chunk at a time.
+        window_bytes: u64,
     },
     /// Leadership transfer: asks the receiver to campaign at once, if its log ends like the leader's.
     TimeoutNow {
@@ -187,6 +189,8 @@ pub struct Chunk {
 /// An event that the owner may have to act on, or to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
+    /// This replica has begun a term because a quorum had no leader. Transfers and splits do not count.
+    Campaigns,
     /// This replica has become the leader.
     Leads,
     /// It is the leader no more. What it has proposed may still be committed.

@@ -31,7 +31,7 @@
 //!  │           election timeout               a quorum would vote          quorum     │
 //!  │  follower ────────────────► pre-candidate ───────────────► candidate ──► leader  │
 //!  │      ▲                                                                     │     │
-//!  │      └──────── higher term, no answers from a quorum, stalled disk ────────┘     │
+//!  │      └──────── higher term, or no answers from a quorum ───────────────────┘     │
 //!  └────┬───────────────────────┬───────────────────────────────────────────────┬─────┘
 //!       │ next_committed        │ flush, once per loop iteration                │
 //!       ▼                       ▼                                               ▼
@@ -102,16 +102,16 @@ pub mod snapshot_transfer;
 mod split;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod view;
+mod window;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use crate::mutant::mutant;
 use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Round, ShardId, Term};
-use crate::types::limits::{
-    RAFT_CACHE_BYTES_MAX, RAFT_CACHE_PINNED_BYTES_MAX, RAFT_ELECTION_MICROS, RAFT_HEARTBEAT_MICROS,
-};
+use crate::types::limits::{RAFT_CACHE_BYTES_MAX, RAFT_CACHE_PINNED_BYTES_MAX};
 use crate::types::prng::Prng;
 use crate::wal::Record;
 use age::Age;
@@ -121,33 +121,21 @@ use leader::Leader;
 use log::Log;
 pub use message::{Chunk, Effects, Entry, Envelope, Message, Notice};
 use reads::OwnerReads;
-use snapshot_transfer::CheckpointReceiver;
+use snapshot_transfer::{CheckpointReceiver, ChunkAck};
+pub use timing::Timing;
 pub use view::PeerView;
+pub use window::LinkWindows;
 
-/// A replica that should lead last waits this number of election timeouts longer than others before it campaigns. That is time for
-/// two elections of the others, even if the first one is a split vote.
-const ELECTIONS_DEFERRED: u64 = 4;
+/// A replica that should lead last waits this number of election timeouts longer than others before it campaigns. By then the
+/// timeouts of all other replicas have ended.
+const ELECTIONS_DEFERRED: u64 = 2;
+/// The longest delay of a campaign after the leader's process has ended.
+const FAILOVER_JITTER_MICROS_MAX: u64 = 18_750;
 /// How often the election timeout doubles after failed elections. A vote takes two writes, one at each side, and a slow
 /// disk may need a second for each.
-const ELECTION_DOUBLINGS_MAX: u32 = 4;
+const ELECTION_DOUBLINGS_MAX: u32 = 3;
 /// How many bytes of old entries an idle replica removes from memory at a time.
 const RAFT_TRIM_BYTES: usize = 4 << 20;
-
-/// Heartbeat interval and election timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Time from one heartbeat to the next.
-    pub heartbeat_micros: u64,
-    /// The election timeout. A follower without contact to a leader campaigns after a random time between this and
-    /// twice this; after failed elections it waits longer.
-    pub election_micros: u64,
-}
-
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing { heartbeat_micros: RAFT_HEARTBEAT_MICROS, election_micros: RAFT_ELECTION_MICROS }
-    }
-}
 
 /// The settings of one replica.
 #[derive(Clone, Copy, Debug)]
@@ -191,7 +179,7 @@ pub struct RecoveredReplica {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     /// The write-ahead log has made no progress for too long although writes are waiting. Then no replica of the store
-    /// leads or campaigns, except sole voters.
+    /// campaigns, except sole voters, and leaders look for a successor.
     pub log_stalled: bool,
     /// The store's limit of concurrent campaigns is reached. This replica has to wait; if it campaigns itself, it stops
     /// and lets another replica try.
@@ -256,6 +244,7 @@ pub struct Group {
     shard: ShardId,
     me: ReplicaId,
     timing: Timing,
+    links: LinkWindows,
     batch_entries_max: usize,
     prng: Prng,
     role: Role,
@@ -326,6 +315,7 @@ impl Group {
             shard: setup.shard,
             me: setup.replica,
             timing: setup.timing,
+            links: LinkWindows::default(),
             batch_entries_max: setup.batch_entries_max,
             prng,
             role: Role::Follower,
@@ -354,6 +344,16 @@ impl Group {
         group.reset_election_timer(now);
         group.assert_invariants();
         group
+    }
+
+    /// Lets the group share the flow control of each link with the other groups of its store. Call it before the replica leads.
+    pub fn share_links(&mut self, links: &LinkWindows) {
+        self.links = links.clone();
+    }
+
+    /// Sets the timing for the timeouts that begin from now on.
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.timing = timing;
     }
 
     /// Handles the passing of time: sends heartbeats that are due, and starts elections.
@@ -464,8 +464,8 @@ impl Group {
             Message::HeartbeatReply { round, verified, question } => {
                 self.on_heartbeat_reply(now, from, (round, verified, question));
             }
-            Message::ChunkReply { checkpoint, wanted, is_bad } => {
-                self.on_chunk_reply(now, from, checkpoint, (wanted, is_bad), effects);
+            Message::ChunkReply { checkpoint, wanted, is_bad, window_bytes } => {
+                self.on_chunk_reply(now, from, ChunkAck { checkpoint, wanted, is_bad, window_bytes }, effects);
             }
             Message::ReadRequest { number } => self.on_read_request(from, number, effects),
             Message::ReadReply { number, index } => self.on_read_reply(now, number, index, effects),
@@ -493,7 +493,7 @@ impl Group {
             return None;
         }
         let own = match &self.role {
-            Role::Leader(leader) => leader.heartbeat_at(),
+            Role::Leader(leader) => leader.deadline(),
             _ if self.is_promotable() => Some(self.election_at),
             _ => None,
         };
@@ -565,7 +565,7 @@ impl Group {
         if self.faulty.is_none() && matches!(self.role, Role::Follower) && self.leader.is_some() {
             self.become_follower(now, None, effects);
             // A random delay: if all followers campaigned at once, they would split the votes.
-            self.election_at = now.plus(self.prng.below(self.timing.election_micros / 8 + 1));
+            self.election_at = now.plus(self.prng.below(FAILOVER_JITTER_MICROS_MAX + 1));
         }
     }
 
@@ -605,7 +605,9 @@ impl Group {
         let doublings =
             if mutant!("elections-never-slow-down") { 0 } else { self.failed_elections.min(ELECTION_DOUBLINGS_MAX) };
         let election = self.timing.election_micros << doublings;
-        self.election_at = now.plus(self.idle_extension_micros() + election + self.prng.below(election));
+        // Heartbeats wait for no disk. But without a leader an election may be in progress, and votes do.
+        let fixed = if self.leader.is_some() { election } else { election.max(self.timing.campaign_micros()) };
+        self.election_at = now.plus(self.idle_extension_micros() + fixed + self.prng.below(election));
     }
 
     /// Skips one election, so that a fitter replica can lead. It skips only one, because no other replica may be

@@ -9,30 +9,32 @@
 //!   any state ──► lost: it has lost entries that it had acknowledged
 //! ```
 //!
+//! Entries are sent again only after a known loss. Without a reply the leader sends empty appends. They never overtake the
+//! entries, so the follower's reply shows whether the entries have arrived.
+//!
 //! A follower that has been away for long is only probed: a checkpoint would be out of date when it returns.
 //!
 //! A learner catches up at a limited pace. Nothing waits for it, but the clients of its store wait while it applies
-//! entries. It gets one small append at a time, and besides that twice the bytes that the log gains. So it catches up
-//! under any load.
+//! entries. It gets one small append at a time, or a few if the round trip is long. Besides that it gets twice the bytes
+//! that the log gains. So it catches up under any load.
 //!
 //! `matched` never goes down, and `next` is always above it. Appends are numbered. An answer to one that was sent
 //! before the present state began changes nothing.
 
-use std::collections::VecDeque;
-
+use super::Timing;
 use super::age::Questions;
 use super::snapshot_transfer::CheckpointSender;
+use super::window::AppendWindow;
 use crate::mutant::mutant;
 use crate::types::ids::{AppendNumber, Index, Micros, ReplicaId, Round};
-use crate::types::limits::{
-    APPEND_BYTES_TARGET, APPEND_WINDOW_BYTES_MAX, APPEND_WINDOW_MESSAGES_MAX, RAFT_HEARTBEAT_MICROS,
-    TRANSFER_IDLE_MICROS_MAX,
-};
+use crate::types::limits::{APPEND_ENTRIES_MAX, APPEND_WINDOW_BYTES_MAX, APPEND_WINDOW_MESSAGES_MAX};
 
 /// Heartbeat intervals from one attempt to the next at a follower that does not answer.
 const SILENT_INTERVALS: u32 = 16;
-/// Heartbeat intervals without an answer after which a follower counts as absent.
-const ABSENT_INTERVALS: u32 = (TRANSFER_IDLE_MICROS_MAX / RAFT_HEARTBEAT_MICROS) as u32;
+/// Heartbeat intervals after which a follower that does not answer counts as absent.
+const ABSENT_INTERVALS: u32 = 40;
+/// One more append may be in flight to a learner for each such part of the round-trip time.
+const LEARNER_MICROS_PER_APPEND: u64 = 8_000;
 /// The size of an append to a learner without credit. It is applied in about a millisecond.
 const LEARNER_APPEND_BYTES_TARGET: usize = 64 << 10;
 /// A learner's credit for each byte that the log gains.
@@ -41,7 +43,7 @@ const LEARNER_CREDIT_FACTOR: usize = 2;
 /// How a follower is brought up to date. In etcd these states are called probe, replicate and snapshot.
 #[derive(Debug)]
 pub(super) enum Flow {
-    /// It is not known up to where its log matches. At most one append is in flight.
+    /// It is not known up to where its log matches. At most one append with entries is in flight.
     Probe {
         /// The append in flight.
         sent: Option<AppendNumber>,
@@ -70,9 +72,9 @@ pub(super) struct Progress {
     flow_since: AppendNumber,
     /// The first append that was sent when `matched` was known.
     matched_since: AppendNumber,
-    /// The flow-control window: appends with entries that are not acknowledged yet, with their last index and size.
-    window: VecDeque<(Index, usize)>,
-    window_bytes: usize,
+    window: AppendWindow,
+    /// For how many heartbeat intervals it has acknowledged none of the appends in flight.
+    stalled_intervals: u32,
     /// As a learner it may be sent this many bytes without waiting for an answer.
     credit_bytes: usize,
     /// When it last answered, in this term.
@@ -95,7 +97,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// A follower of which nothing is known in this term.
-    pub(super) fn new(replica: ReplicaId, added_at: Index, last: Index, now: Micros) -> Progress {
+    pub(super) fn new(replica: ReplicaId, added_at: Index, last: Index, window: AppendWindow, now: Micros) -> Progress {
         Progress {
             replica,
             added_at,
@@ -105,8 +107,8 @@ impl Progress {
             number: AppendNumber(0),
             flow_since: AppendNumber(1),
             matched_since: AppendNumber(1),
-            window: VecDeque::new(),
-            window_bytes: 0,
+            window,
+            stalled_intervals: 0,
             credit_bytes: 0,
             last_contact: now,
             round: Round(0),
@@ -128,16 +130,10 @@ impl Progress {
         self.next
     }
 
-    /// Whether its state and the window allow an append with entries.
-    fn may_send(&self) -> bool {
-        match self.flow {
-            Flow::Probe { sent } => sent.is_none(),
-            Flow::Replicate => {
-                mutant!("window-ignored")
-                    || (self.window.len() < APPEND_WINDOW_MESSAGES_MAX && self.window_bytes < APPEND_WINDOW_BYTES_MAX)
-            }
-            Flow::Checkpoint(_) | Flow::Lost => false,
-        }
+    /// Whether it makes progress, and at most one append is left to send. A long round trip alone is no lag.
+    pub(super) fn keeps_up(&self, last: Index, timing: Timing) -> bool {
+        let sent = if matches!(self.flow, Flow::Replicate) { self.next.0 - 1 } else { self.matched().0 };
+        sent + APPEND_ENTRIES_MAX as u64 >= last.0 && self.stalled_intervals <= timing.intervals(timing.quorum_micros())
     }
 
     /// The log has gained an entry of this size.
@@ -146,12 +142,17 @@ impl Progress {
     }
 
     /// The size of the next append with entries. `None` if none may be sent now.
-    pub(super) fn append_bytes_target(&self, is_learner: bool) -> Option<usize> {
+    pub(super) fn append_bytes_target(&self, is_learner: bool, timing: Timing) -> Option<usize> {
+        let room = match self.flow {
+            Flow::Probe { sent: None } | Flow::Replicate => self.window.room(timing)?,
+            Flow::Probe { .. } | Flow::Checkpoint(_) | Flow::Lost => return None,
+        };
         if !is_learner {
-            return self.may_send().then_some(APPEND_BYTES_TARGET);
+            return Some(room);
         }
-        let free = if self.window.is_empty() { LEARNER_APPEND_BYTES_TARGET } else { 0 };
-        Some((free + self.credit_bytes).min(APPEND_BYTES_TARGET)).filter(|bytes| *bytes > 0 && self.may_send())
+        let is_due = self.window.len() as u64 <= timing.round_trip_micros / LEARNER_MICROS_PER_APPEND;
+        let free = if is_due { LEARNER_APPEND_BYTES_TARGET } else { 0 };
+        Some((free + self.credit_bytes).min(room)).filter(|bytes| *bytes > 0)
     }
 
     /// Notes that an append is sent, with entries up to `last` or without any. Returns its number.
@@ -159,34 +160,32 @@ impl Progress {
         self.number = self.number.next();
         self.commit_sent = commit;
         self.nudge = false;
-        match &mut self.flow {
-            Flow::Probe { sent } => *sent = Some(self.number),
-            Flow::Replicate => {
-                if let Some(last) = last {
-                    self.credit_bytes = self.credit_bytes.saturating_sub(bytes);
-                    self.window.push_back((last, bytes));
-                    self.window_bytes += bytes;
-                    self.next = last.next();
-                }
+        if let Some(last) = last {
+            self.window.push(last, bytes);
+        }
+        match (&mut self.flow, last) {
+            (Flow::Probe { sent }, _) => *sent = Some(self.number),
+            (Flow::Replicate, Some(last)) => {
+                self.credit_bytes = self.credit_bytes.saturating_sub(bytes);
+                self.next = last.next();
             }
-            Flow::Checkpoint(_) | Flow::Lost => {}
+            (Flow::Replicate | Flow::Checkpoint(_) | Flow::Lost, _) => {}
         }
         self.number
     }
 
     /// Its log is durable and matches up to `matched`. `first` is the index of the first entry that can still be sent
     /// to it.
-    pub(super) fn acknowledged(&mut self, matched: Index, first: Index) {
+    pub(super) fn acknowledged(&mut self, now: Micros, timing: Timing, matched: Index, first: Index) {
         if mutant!("match-goes-back") {
             self.matched = matched;
         }
         if matched > self.matched {
             self.matched = matched;
             self.matched_since = self.number.next();
+            self.stalled_intervals = 0;
         }
-        while self.window.front().is_some_and(|(last, _)| *last <= self.matched) {
-            self.window_bytes -= self.window.pop_front().map_or(0, |(_, bytes)| bytes);
-        }
+        self.window.acknowledge(now, timing, self.matched);
         match self.flow {
             // Acknowledgements may arrive in any order. Only the highest counts.
             Flow::Probe { .. } => self.set_flow(Flow::Replicate, self.matched.next()),
@@ -219,6 +218,15 @@ impl Progress {
         self.set_flow(Flow::Probe { sent: None }, next.max(self.matched.next()));
     }
 
+    /// The probe may be lost, or only slow. It is repeated without its entries.
+    pub(super) fn repeat_probe(&mut self) {
+        self.nudge = !mutant!("probe-never-repeated");
+        if mutant!("probes-repeat-their-entries") {
+            self.window.clear();
+            self.flow = Flow::Probe { sent: None };
+        }
+    }
+
     /// It needs entries that are no longer in memory.
     pub(super) fn needs_checkpoint(&mut self) {
         self.is_catching_up = true;
@@ -236,7 +244,7 @@ impl Progress {
         self.next = next;
         self.flow_since = self.number.next();
         self.window.clear();
-        (self.window_bytes, self.credit_bytes) = (0, 0);
+        self.credit_bytes = 0;
     }
 
     /// Whether it has been away for longer than a short interruption. Then no entries are kept and no checkpoint is
@@ -245,18 +253,19 @@ impl Progress {
         self.silent_intervals > if mutant!("hiccups-taken-for-absence") { 0 } else { ABSENT_INTERVALS }
     }
 
-    /// A heartbeat interval has passed: what may be lost can be sent again. A follower that does not even answer
+    /// A heartbeat interval has passed: what may be lost is asked about. A follower that does not even answer
     /// heartbeats gets something only from time to time. A replica that was just added needs that to begin, and for one
     /// that is down it costs little.
-    pub(super) fn on_interval(&mut self, is_silent: bool) {
+    pub(super) fn on_interval(&mut self, is_silent: bool, timing: Timing) {
+        self.stalled_intervals = if self.window.len() > 0 { self.stalled_intervals.saturating_add(1) } else { 0 };
         self.silent_intervals = if is_silent { self.silent_intervals + 1 } else { 0 };
         if is_silent && !self.silent_intervals.is_multiple_of(SILENT_INTERVALS) {
             return;
         }
         match &mut self.flow {
-            Flow::Probe { sent } if !mutant!("probe-never-repeated") => *sent = None,
-            Flow::Checkpoint(sending) => sending.on_interval(),
-            Flow::Probe { .. } | Flow::Replicate | Flow::Lost => {}
+            Flow::Probe { .. } => self.repeat_probe(),
+            Flow::Checkpoint(sending) => sending.on_interval(timing),
+            Flow::Replicate | Flow::Lost => {}
         }
     }
 
@@ -273,10 +282,40 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use crate::raft::LinkWindows;
     use crate::raft::progress::*;
+    use crate::types::limits::{APPEND_BYTES_TARGET, APPEND_WINDOW_MESSAGES_MIN};
+    use crate::types::location::StoreLocation;
 
     fn progress() -> Progress {
-        Progress::new(ReplicaId(2), Index(0), Index(10), Micros(0))
+        Progress::new(
+            ReplicaId(2),
+            Index(0),
+            Index(10),
+            LinkWindows::default().open(StoreLocation::default()),
+            Micros(0),
+        )
+    }
+
+    impl Progress {
+        fn ack(&mut self, matched: Index, first: Index) {
+            self.acknowledged(Micros(0), Timing::default(), matched, first);
+        }
+
+        fn may_send(&self) -> bool {
+            self.append_bytes_target(false, Timing::default()).is_some()
+        }
+    }
+
+    #[test]
+    fn a_far_follower_keeps_up_and_a_stalled_one_does_not() {
+        let (mut peer, timing, last) = (progress(), Timing::default(), Index(5_000));
+        peer.ack(Index(10), Index(1));
+        assert!(!peer.keeps_up(last, timing));
+        peer.sends(Some(last), 100, Index(0));
+        assert!(peer.keeps_up(last, timing), "everything is in flight");
+        (0..=timing.intervals(timing.quorum_micros())).for_each(|_| peer.on_interval(false, timing));
+        assert!(!peer.keeps_up(last, timing), "it answers only heartbeats");
     }
 
     #[test]
@@ -285,9 +324,9 @@ mod tests {
         assert!(peer.may_send());
         peer.sends(Some(Index(11)), 100, Index(0));
         assert!(!peer.may_send(), "one at a time");
-        peer.on_interval(false);
-        assert!(peer.may_send(), "it may have been lost");
-        peer.acknowledged(Index(11), Index(1));
+        peer.on_interval(false, Timing::default());
+        assert!(peer.nudge && !peer.may_send(), "it is repeated without entries");
+        peer.ack(Index(11), Index(1));
         assert!(matches!(peer.flow, Flow::Replicate) && peer.next() == Index(12));
     }
 
@@ -298,23 +337,23 @@ mod tests {
         let mut peer = progress();
         peer.needs_checkpoint();
         peer.damaged_checkpoints = 1;
-        peer.acknowledged(Index(4), Index(9));
+        peer.ack(Index(4), Index(9));
         assert_eq!(peer.damaged_checkpoints, 1, "it still needs one");
-        peer.acknowledged(Index(8), Index(9));
+        peer.ack(Index(8), Index(9));
         assert!(peer.damaged_checkpoints == 0 && peer.may_send());
     }
 
     #[test]
     fn the_window_bounds_what_is_under_way() {
         let mut peer = progress();
-        peer.acknowledged(Index(10), Index(1));
+        peer.ack(Index(10), Index(1));
         let mut sent = 0;
         while peer.may_send() {
             sent += 1;
             peer.sends(Some(Index(10 + sent)), 10, Index(0));
         }
-        assert_eq!(sent, APPEND_WINDOW_MESSAGES_MAX as u64);
-        peer.acknowledged(Index(12), Index(1));
+        assert_eq!(sent, APPEND_WINDOW_MESSAGES_MIN as u64);
+        peer.ack(Index(12), Index(1));
         assert!(peer.may_send());
         peer.sends(Some(Index(10 + sent + 1)), APPEND_WINDOW_BYTES_MAX, Index(0));
         assert!(!peer.may_send(), "bytes count too");
@@ -324,20 +363,24 @@ mod tests {
     fn a_learner_gets_one_small_append_at_a_time_and_twice_what_the_log_gains() {
         let mut peer = progress();
         peer.note_growth(1 << 20);
-        peer.acknowledged(Index(10), Index(1));
+        peer.ack(Index(10), Index(1));
         let send_all = |peer: &mut Progress| {
             let mut sent = 0;
-            while let Some(bytes) = peer.append_bytes_target(true) {
+            while let Some(bytes) = peer.append_bytes_target(true, Timing::default()) {
                 peer.sends(Some(peer.next()), bytes, Index(0));
                 sent += bytes;
             }
             sent
         };
         assert_eq!(send_all(&mut peer), LEARNER_APPEND_BYTES_TARGET, "earlier growth does not count");
-        assert_eq!(peer.append_bytes_target(false), Some(APPEND_BYTES_TARGET), "commits may wait for a voter");
-        peer.note_growth(300_000);
-        assert_eq!(send_all(&mut peer), 600_000);
-        peer.acknowledged(Index(peer.next().0 - 1), Index(1));
+        assert_eq!(
+            peer.append_bytes_target(false, Timing::default()),
+            Some(APPEND_BYTES_TARGET),
+            "commits may wait for a voter"
+        );
+        peer.note_growth(200_000);
+        assert_eq!(send_all(&mut peer), 400_000);
+        peer.ack(Index(peer.next().0 - 1), Index(1));
         assert_eq!(send_all(&mut peer), LEARNER_APPEND_BYTES_TARGET);
     }
 
@@ -345,11 +388,11 @@ mod tests {
     fn late_answers_change_nothing() {
         let mut peer = progress();
         let first = peer.sends(Some(Index(11)), 10, Index(0));
-        peer.on_interval(false);
+        peer.on_interval(false, Timing::default());
         let second = peer.sends(Some(Index(11)), 10, Index(0));
         assert!(peer.is_relevant(first, Index(10)) && peer.is_relevant(second, Index(10)), "they say the same");
-        peer.acknowledged(Index(11), Index(1));
-        peer.acknowledged(Index(4), Index(1));
+        peer.ack(Index(11), Index(1));
+        peer.ack(Index(4), Index(1));
         assert_eq!((peer.matched(), peer.next()), (Index(11), Index(12)));
         assert!(!peer.is_relevant(second, Index(12)), "it was sent before the logs agreed");
         peer.probe_from(Index(3));
@@ -360,7 +403,7 @@ mod tests {
     fn only_what_was_sent_after_an_acknowledgement_can_contradict_it() {
         let mut peer = progress();
         let before = peer.sends(Some(Index(11)), 10, Index(0));
-        peer.acknowledged(Index(11), Index(1));
+        peer.ack(Index(11), Index(1));
         let after = peer.sends(Some(Index(12)), 10, Index(0));
         assert!(!peer.has_lost(before, Index(3)));
         assert!(peer.has_lost(after, Index(3)) && !peer.has_lost(after, Index(11)));

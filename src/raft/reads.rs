@@ -2,9 +2,10 @@
 //!
 //! A leader notes its commit index and *then* begins a round of heartbeats. When a quorum has answered that round, it
 //! was still the leader when it noted the index. So a state in which that index is applied is recent enough (Ongaro
-//! 6.4). The leader numbers its rounds. One round serves all reads that had arrived before it; reads that arrive during
-//! a round wait for the next. Before an entry of its own term is committed, a leader's commit index may be lower than
-//! what its predecessor has told clients, so reads wait for that too.
+//! 6.4). The leader numbers its rounds. One round serves all reads that had arrived before it. A read never joins a round
+//! that has begun, but several rounds may be in flight, so it waits only for a fraction of a round trip. Before an entry of
+//! its own term is committed, a leader's commit index may be lower than what its predecessor has told clients, so reads
+//! wait for that too.
 //!
 //! ```text
 //!  read ──► gathered ──(own term committed: new round)──► under way ──quorum──► confirmed ──applied──► answer
@@ -17,12 +18,14 @@
 use std::collections::VecDeque;
 
 use super::age::LeadershipCheck;
-use super::{Effects, Group, Message, Refusal, Role, quorum};
+use super::{Effects, Group, Message, Refusal, Role, Timing, quorum};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, Micros, ReadNumber, ReadToken, ReplicaId, Round};
 
 /// How many reads of a group may wait for the leader's confirmation. Further ones are refused.
 const GROUP_READS_MAX: usize = 4_096;
+/// How many rounds of a leader, or requests of a follower, may be in flight.
+const BATCHES_IN_FLIGHT_MAX: usize = 64;
 
 /// The answer to a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,13 +43,62 @@ enum ReadRequester {
     Follower(ReplicaId, ReadNumber),
 }
 
+/// Reads that gather, and leave in batches. Each batch has a tag that says what confirms it.
+#[derive(Debug)]
+struct Batches<Tag, Read> {
+    gathered: Vec<Read>,
+    /// Oldest first.
+    in_flight: VecDeque<(Tag, Vec<Read>)>,
+    /// While a batch is in flight, the next one does not leave before this time.
+    next_at: Micros,
+}
+
+impl<Tag, Read> Default for Batches<Tag, Read> {
+    fn default() -> Self {
+        Batches { gathered: Vec::new(), in_flight: VecDeque::new(), next_at: Micros(0) }
+    }
+}
+
+impl<Tag, Read> Batches<Tag, Read> {
+    fn len(&self) -> usize {
+        self.gathered.len() + self.in_flight.iter().map(|(_, reads)| reads.len()).sum::<usize>()
+    }
+
+    /// When the gathered reads may leave, if they wait only for time to pass.
+    fn deadline(&self) -> Option<Micros> {
+        (!self.gathered.is_empty() && (1..BATCHES_IN_FLIGHT_MAX).contains(&self.in_flight.len()))
+            .then_some(self.next_at)
+    }
+
+    fn may_send(&self, now: Micros) -> bool {
+        self.in_flight.is_empty() || self.deadline().is_some_and(|at| at <= now)
+    }
+
+    fn send(&mut self, now: Micros, timing: Timing, tag: Tag) {
+        self.in_flight.push_back((tag, std::mem::take(&mut self.gathered)));
+        self.next_at = now.plus(timing.read_pause_micros());
+    }
+
+    /// The batches in flight will get no reply. Their reads gather again.
+    fn recall(&mut self) {
+        self.gathered.splice(0..0, self.in_flight.drain(..).flat_map(|(_, reads)| reads));
+    }
+}
+
+/// A follower's request for a read index.
+#[derive(Debug)]
+struct IndexRequest {
+    number: ReadNumber,
+    sent_at: Micros,
+    expires_at: Micros,
+}
+
 /// The reads that a leader has to confirm.
 #[derive(Debug, Default)]
 pub(super) struct ReadRounds {
     round: Round,
-    gathered: Vec<ReadRequester>,
-    /// The present round: its number, the commit index noted before it, and who waits for it.
-    under_way: Option<(Round, Index, Vec<ReadRequester>)>,
+    /// Each batch has its round, and the commit index that was noted before the round.
+    batches: Batches<(Round, Index), ReadRequester>,
     /// Confirmed reads of followers, which are answered with the next flush.
     answered: Vec<(ReplicaId, ReadNumber, Index)>,
     pub(super) leadership_check: Option<LeadershipCheck>,
@@ -69,8 +121,9 @@ impl ReadRounds {
         self.round = self.round.next();
     }
 
-    fn len(&self) -> usize {
-        self.gathered.len() + self.under_way.as_ref().map_or(0, |(_, _, askers)| askers.len())
+    /// When the next round begins, if reads wait for that.
+    pub(super) fn deadline(&self) -> Option<Micros> {
+        self.batches.deadline()
     }
 }
 
@@ -79,10 +132,8 @@ impl ReadRounds {
 pub(super) struct OwnerReads {
     /// Reads whose index is known but not applied yet, and until when they may wait for that.
     confirmed: VecDeque<(ReadToken, Index, Micros)>,
-    /// Reads for which the leader has not been asked yet.
-    gathered: Vec<ReadToken>,
-    /// The request to the leader: its number, its reads, when it was sent, and until when it may be answered.
-    asked: Option<(ReadNumber, Vec<ReadToken>, Micros, Micros)>,
+    /// Reads that need a read index from the leader.
+    batches: Batches<IndexRequest, ReadToken>,
     number: ReadNumber,
     /// The replica itself needs a read index, to know the age of its state.
     pub(super) wants_index: bool,
@@ -91,11 +142,11 @@ pub(super) struct OwnerReads {
 impl OwnerReads {
     pub(super) fn new(number: u64) -> OwnerReads {
         let (number, wants_index) = (ReadNumber(number.max(1)), false);
-        OwnerReads { confirmed: VecDeque::new(), gathered: Vec::new(), asked: None, number, wants_index }
+        OwnerReads { confirmed: VecDeque::new(), batches: Batches::default(), number, wants_index }
     }
 
     fn len(&self) -> usize {
-        self.confirmed.len() + self.gathered.len() + self.asked.as_ref().map_or(0, |(_, tokens, ..)| tokens.len())
+        self.confirmed.len() + self.batches.len()
     }
 
     /// Returns the number for a new request.
@@ -106,20 +157,19 @@ impl OwnerReads {
 
     /// The leader that was asked will not answer any more. Its reads go to the next one.
     pub(super) fn ask_again(&mut self) {
-        if let Some((_, tokens, ..)) = self.asked.take() {
-            self.wants_index |= tokens.is_empty();
-            self.gathered.splice(0..0, tokens);
-        }
+        self.wants_index |= self.batches.in_flight.iter().any(|(_, tokens)| tokens.is_empty());
+        self.batches.recall();
     }
 
     pub(super) fn deadline(&self) -> Option<Micros> {
         let confirmed = self.confirmed.front().map(|(_, _, until)| *until).filter(|until| *until < NEVER);
-        self.asked.as_ref().map(|(.., until)| *until).into_iter().chain(confirmed).min()
+        let Some((request, _)) = self.batches.in_flight.front() else { return confirmed };
+        [Some(request.expires_at), self.batches.deadline(), confirmed].into_iter().flatten().min()
     }
 
-    /// Gives up a request that was not answered in time, and reads whose index was not applied in time.
+    /// Gives up requests that were not answered in time, and reads whose index was not applied in time.
     pub(super) fn expire(&mut self, now: Micros, leader: Option<ReplicaId>, effects: &mut Effects) {
-        if let Some((_, tokens, ..)) = self.asked.take_if(|(.., until)| *until <= now) {
+        while let Some((_, tokens)) = self.batches.in_flight.pop_front_if(|(request, _)| request.expires_at <= now) {
             refuse(tokens, Refusal::NotLeader { leader: None }, effects);
         }
         while let Some((token, ..)) = self.confirmed.pop_front_if(|(_, _, until)| *until <= now) {
@@ -138,8 +188,8 @@ fn refuse(tokens: Vec<ReadToken>, refusal: Refusal, effects: &mut Effects) {
 impl super::leader::Leader {
     /// Refuses the reads that are not confirmed. Followers get no answer, and ask again after a timeout.
     pub(super) fn refuse_reads(&mut self, effects: &mut Effects, leader: Option<ReplicaId>) {
-        let under_way = self.reads.under_way.take().map_or(Vec::new(), |(_, _, askers)| askers);
-        for asker in self.reads.gathered.drain(..).chain(under_way) {
+        self.reads.batches.recall();
+        for asker in self.reads.batches.gathered.drain(..) {
             if let ReadRequester::Owner(token) = asker {
                 effects.reads.push(ReadAnswer { token, result: Err(Refusal::NotLeader { leader }) });
             }
@@ -163,18 +213,18 @@ impl Group {
         let awaits_checkpoint = self.awaits_checkpoint();
         match &mut self.role {
             Role::Leader(leader) if leader.is_transferring() => return Err(Refusal::Transferring),
-            Role::Leader(leader) if leader.reads.len() >= GROUP_READS_MAX => return Err(Refusal::Overloaded),
+            Role::Leader(leader) if leader.reads.batches.len() >= GROUP_READS_MAX => return Err(Refusal::Overloaded),
             Role::Leader(_) if mutant!("reads-not-confirmed") => {
                 self.pending.confirmed.push_back((token, self.commit, NEVER));
             }
-            Role::Leader(leader) => leader.reads.gathered.push(ReadRequester::Owner(token)),
+            Role::Leader(leader) => leader.reads.batches.gathered.push(ReadRequester::Owner(token)),
             _ if self.leader.is_none() => return Err(Refusal::NotLeader { leader: None }),
             _ if mutant!("followers-read-by-themselves") => {
                 self.pending.confirmed.push_back((token, self.commit, NEVER));
             }
             // The transfer of a checkpoint may take minutes.
             _ if awaits_checkpoint => return Err(Refusal::NotLeader { leader: self.leader }),
-            _ => self.pending.gathered.push(token),
+            _ => self.pending.batches.gathered.push(token),
         }
         Ok(())
     }
@@ -188,33 +238,32 @@ impl Group {
         (knows && self.history.latest().1.is_sole_voter(self.me)).then_some(self.applied)
     }
 
-    /// Begins a round for the reads that have gathered, unless there is one under way.
+    /// Begins a round for the reads that have gathered, unless one has just begun.
     pub(super) fn begin_round(&mut self, now: Micros, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let is_known = leader.has_committed(self.commit) && !leader.is_transferring();
-        let reads = &mut leader.reads;
+        let batches = &mut leader.reads.batches;
         if mutant!("reads-join-the-round-under-way")
-            && let Some((_, index, askers)) = &mut reads.under_way
+            && let Some(((_, index), askers)) = batches.in_flight.back_mut()
         {
             *index = (*index).max(self.commit);
-            askers.append(&mut reads.gathered);
+            askers.append(&mut batches.gathered);
         }
-        if reads.gathered.is_empty() || reads.under_way.is_some() || !is_known {
+        if batches.gathered.is_empty() || !batches.may_send(now) || !is_known {
             return;
         }
-        let askers = std::mem::take(&mut reads.gathered);
         leader.note_work(now, self.timing);
         self.next_round(now);
         let Role::Leader(leader) = &mut self.role else { return };
-        leader.reads.under_way = Some((leader.reads.round, self.commit, askers));
+        leader.reads.batches.send(now, self.timing, (leader.reads.round, self.commit));
         self.send_heartbeats(effects);
         self.confirm_reads(now);
     }
 
-    /// Completes the round under way, if a quorum has answered it.
+    /// Completes the rounds that a quorum has answered.
     pub(super) fn confirm_reads(&mut self, now: Micros) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.reads.under_way.is_none() && leader.reads.leadership_check.is_none() {
+        if leader.reads.batches.in_flight.is_empty() && leader.reads.leadership_check.is_none() {
             return;
         }
         let answered = leader.reached_by(self.me, leader.reads.round, |peer| peer.round);
@@ -224,41 +273,48 @@ impl Group {
         }
         self.on_round_confirmed(now, confirmed);
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some((_, index, askers)) = leader.reads.under_way.take_if(|(round, _, _)| *round <= confirmed) else {
-            return;
-        };
-        for asker in askers {
-            match asker {
-                ReadRequester::Owner(token) => self.pending.confirmed.push_back((token, index, NEVER)),
-                ReadRequester::Follower(replica, number) => leader.reads.answered.push((replica, number, index)),
+        let in_flight = &mut leader.reads.batches.in_flight;
+        while let Some(((_, index), askers)) = in_flight.pop_front_if(|((round, _), _)| *round <= confirmed) {
+            for asker in askers {
+                match asker {
+                    ReadRequester::Owner(token) => self.pending.confirmed.push_back((token, index, NEVER)),
+                    ReadRequester::Follower(replica, number) => leader.reads.answered.push((replica, number, index)),
+                }
             }
         }
     }
 
-    /// As a follower: asks the leader for a read index for all reads that have gathered, with one request at a time.
+    /// As a follower: asks the leader for a read index for all reads that have gathered.
     pub(super) fn forward_reads(&mut self, now: Micros, effects: &mut Effects) {
         if let Role::Leader(leader) = &mut self.role {
             // This replica has become the leader, so it confirms these reads itself.
-            leader.reads.gathered.extend(self.pending.gathered.drain(..).map(ReadRequester::Owner));
+            leader.reads.batches.gathered.extend(self.pending.batches.gathered.drain(..).map(ReadRequester::Owner));
             return;
         }
-        if (self.pending.gathered.is_empty() && !self.pending.wants_index) || self.pending.asked.is_some() {
+        if (self.pending.batches.gathered.is_empty() && !self.pending.wants_index)
+            || !self.pending.batches.may_send(now)
+        {
             return;
         }
         self.pending.wants_index = false;
-        let tokens = std::mem::take(&mut self.pending.gathered);
-        let Some(leader) = self.leader else { return refuse(tokens, Refusal::NotLeader { leader: None }, effects) };
+        let Some(leader) = self.leader else {
+            return refuse(
+                std::mem::take(&mut self.pending.batches.gathered),
+                Refusal::NotLeader { leader: None },
+                effects,
+            );
+        };
         let number = self.pending.draw_number();
-        // The leader may have to complete one round and then do another before it can answer: that is three round
-        // trips.
-        self.pending.asked = Some((number, tokens, now, now.plus(2 * self.timing.election_micros)));
+        // The reply takes two round trips. If the leader hangs, its successor is usually known by then.
+        let request = IndexRequest { number, sent_at: now, expires_at: now.plus(2 * self.timing.election_micros) };
+        self.pending.batches.send(now, self.timing, request);
         self.send_now(leader, Message::ReadRequest { number }, effects);
     }
 
     pub(super) fn on_read_request(&mut self, from: ReplicaId, number: ReadNumber, effects: &mut Effects) {
         let can = match &mut self.role {
-            Role::Leader(leader) if !leader.is_transferring() && leader.reads.len() < GROUP_READS_MAX => {
-                leader.reads.gathered.push(ReadRequester::Follower(from, number));
+            Role::Leader(leader) if !leader.is_transferring() && leader.reads.batches.len() < GROUP_READS_MAX => {
+                leader.reads.batches.gathered.push(ReadRequester::Follower(from, number));
                 true
             }
             _ => false,
@@ -277,11 +333,13 @@ impl Group {
         index: Option<Index>,
         effects: &mut Effects,
     ) {
-        let Some((_, tokens, asked_at, _)) = self.pending.asked.take_if(|(asked, ..)| *asked == number) else { return };
+        let in_flight = &mut self.pending.batches.in_flight;
+        let position = in_flight.iter().position(|(request, _)| request.number == number);
+        let Some((request, tokens)) = position.and_then(|position| in_flight.remove(position)) else { return };
         match index {
             Some(index) => {
-                self.learn_age(now, index, asked_at);
-                let until = now.plus(2 * self.timing.election_micros);
+                self.learn_age(now, index, request.sent_at);
+                let until = now.plus(self.timing.election_micros);
                 self.pending.confirmed.extend(tokens.into_iter().map(|token| (token, index, until)));
             }
             None => refuse(tokens, Refusal::NotLeader { leader: None }, effects),

@@ -15,19 +15,24 @@
 //!  ◄──────────────────────────── Appended ────────────────── once that record is durable
 //! ```
 //!
-//! This module does not look into the content. For each follower one chunk at a time is in transit. The owner decides
-//! when chunks are read and stored, and so limits the rate.
+//! This module does not look into the content. The owner decides when chunks are read and stored, and so limits the rate.
+//!
+//! The first chunk travels alone. After it, as many are in flight as the follower can buffer and the link delivers in time.
+//! Chunks are sent again only after a known loss. Without progress the leader sends a *probe*: an empty chunk, which
+//! queues behind the real ones. If the reply to the probe shows no progress either, the chunks are lost.
 //!
 //! If the follower's log holds the entry after which the checkpoint's log continues, the checkpoint is not needed: the
 //! log is as good. Otherwise it replaces the whole log. The record that does so also names the checkpoint: before that
 //! record the old log counts, after it the new state.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::age::Age;
 use super::configuration::{Configuration, ConfigurationHistory};
 use super::progress::Flow;
-use super::{Chunk, Effects, Group, Message, Notice, Role};
+use super::window::DeliveryRate;
+use super::{Chunk, Effects, Group, Message, Notice, Role, Timing};
 use crate::mutant::mutant;
 use crate::types::ids::{CheckpointNumber, EntryId, Index, Micros, ReplicaId};
 use crate::types::limits::CHECKPOINT_CHUNK_BYTES_MAX;
@@ -35,6 +40,10 @@ use crate::wal::{CheckpointPair, CheckpointRef, Record};
 
 /// After so many transfers to a follower that arrived damaged, the leader makes a new checkpoint.
 const CHECKPOINT_REFUSALS_MAX: u32 = 2;
+/// How many chunks a follower buffers behind the chunk that is being stored.
+const BUFFERED_CHUNKS_MAX: usize = 32;
+/// Heartbeat intervals without progress before a probe, on a local network.
+const PROBE_INTERVALS_MIN: u32 = 2;
 
 /// Bytes that are shared and not copied.
 pub type Bytes = Rc<Vec<u8>>;
@@ -117,36 +126,90 @@ pub(super) struct Offer {
     pub(super) configuration: (Index, Rc<Configuration>),
 }
 
+impl Offer {
+    fn message(&self, offset: u64, bytes: Bytes) -> Message {
+        let &Offer { checkpoint, from, to, bytes: total, ref configuration } = self;
+        let configuration = configuration.clone();
+        Message::Chunk(Box::new(Chunk { checkpoint, from, to, configuration, total, offset, bytes }))
+    }
+}
+
+/// The fields of [`Message::ChunkReply`].
+#[derive(Clone, Copy)]
+pub(super) struct ChunkAck {
+    pub(super) checkpoint: CheckpointId,
+    pub(super) wanted: u64,
+    pub(super) is_bad: bool,
+    pub(super) window_bytes: u64,
+}
+
 /// The state of a transfer to one follower.
 #[derive(Debug, Default)]
 pub(super) struct CheckpointSender {
     offer: Option<Rc<Offer>>,
-    offset: u64,
-    state: ChunkState,
-    /// Whether the current chunk had been sent before the last heartbeat interval began.
-    was_sent_before: bool,
+    /// The follower has stored the bytes before this offset.
+    acknowledged: u64,
+    /// The offset of the next chunk.
+    next: u64,
+    /// Whether the owner is reading that chunk.
+    is_reading: bool,
+    /// How many bytes the follower buffers.
+    window_bytes: u64,
+    rate: DeliveryRate,
+    /// Heartbeat intervals since the last progress or probe.
+    waited_intervals: u32,
+    probe: Probe,
     /// How often the follower has found the data damaged.
     refusals: u32,
 }
 
-/// The state of the current chunk.
+/// The state of probing since the last progress.
 #[derive(Debug, Default, PartialEq, Eq)]
-enum ChunkState {
+enum Probe {
     #[default]
     None,
-    /// The owner is reading it.
-    Reading,
-    /// It has been sent, and not been answered.
+    Due,
     Sent,
 }
 
 impl CheckpointSender {
-    /// A heartbeat interval has passed. A chunk that was sent before it began may be lost, and is sent again.
-    pub(super) fn on_interval(&mut self) {
-        if std::mem::replace(&mut self.was_sent_before, self.state == ChunkState::Sent)
-            && self.state == ChunkState::Sent
-        {
-            (self.state, self.was_sent_before) = (ChunkState::None, false);
+    /// A heartbeat interval has passed.
+    pub(super) fn on_interval(&mut self, timing: Timing) {
+        if self.next == self.acknowledged {
+            return;
+        }
+        self.waited_intervals += 1;
+        if mutant!("slow-chunks-sent-again") && self.waited_intervals >= PROBE_INTERVALS_MIN {
+            self.restart_at(self.acknowledged);
+        } else if self.waited_intervals >= PROBE_INTERVALS_MIN + timing.intervals(2 * timing.round_trip_micros) {
+            (self.waited_intervals, self.probe) = (0, Probe::Due);
+        }
+    }
+
+    /// Whether another chunk may be in flight.
+    fn has_room(&self) -> bool {
+        let limit = self.window_bytes.min(self.rate.window_bytes() as u64);
+        self.next == self.acknowledged || self.next - self.acknowledged + CHECKPOINT_CHUNK_BYTES_MAX as u64 <= limit
+    }
+
+    /// Forgets the chunks in flight, and continues with a single one.
+    fn restart_at(&mut self, offset: u64) {
+        (self.acknowledged, self.next, self.window_bytes) = (offset, offset, 0);
+        (self.is_reading, self.waited_intervals, self.probe) = (false, 0, Probe::None);
+    }
+
+    fn on_ack(&mut self, now: Micros, timing: Timing, ack: ChunkAck) {
+        if self.next == self.acknowledged {
+            return;
+        }
+        self.refusals += u32::from(ack.is_bad);
+        if (self.acknowledged + 1..=self.next).contains(&ack.wanted) {
+            self.rate.note(now, timing, (ack.wanted - self.acknowledged) as usize);
+            (self.acknowledged, self.window_bytes) = (ack.wanted, ack.window_bytes);
+            (self.waited_intervals, self.probe) = (0, Probe::None);
+        } else if ack.wanted != self.acknowledged || ack.is_bad || self.probe == Probe::Sent {
+            // A repeated reply proves a loss only after a probe. Otherwise one duplicate would double all later chunks.
+            self.restart_at(ack.wanted);
         }
     }
 }
@@ -159,6 +222,29 @@ pub(super) struct CheckpointReceiver {
     stored: u64,
     /// Bytes that the owner is storing.
     storing: u64,
+    /// The chunks that follow without a gap.
+    buffered: VecDeque<Bytes>,
+}
+
+impl CheckpointReceiver {
+    /// The offset of the first byte that has not arrived.
+    fn received(&self) -> u64 {
+        self.stored + self.storing + self.buffered.iter().map(|bytes| bytes.len() as u64).sum::<u64>()
+    }
+
+    /// Gives the owner the next chunk, unless it is storing one.
+    fn store_next(&mut self, effects: &mut Effects) {
+        let Some(bytes) = self.buffered.pop_front_if(|_| self.storing == 0) else { return };
+        self.storing = bytes.len() as u64;
+        let Chunk { checkpoint, from, to, total, .. } = self.chunk;
+        let (offset, last) = (self.stored, self.stored + self.storing >= total);
+        effects.checkpoints.push(CheckpointWork::Store { checkpoint, span: (from, to), offset, bytes, last });
+    }
+
+    fn reply(&self, is_bad: bool) -> Message {
+        let window_bytes = (BUFFERED_CHUNKS_MAX * CHECKPOINT_CHUNK_BYTES_MAX) as u64;
+        Message::ChunkReply { checkpoint: self.chunk.checkpoint, wanted: self.stored, is_bad, window_bytes }
+    }
 }
 
 impl Group {
@@ -190,14 +276,15 @@ impl Group {
     pub(super) fn send_checkpoint(&mut self, position: usize, effects: &mut Effects) {
         let before = self.log.before().index;
         let Role::Leader(leader) = &mut self.role else { return };
+        let to = leader.peers[position].replica;
         let Flow::Checkpoint(sending) = &mut leader.peers[position].flow else { return };
-        if sending.state != ChunkState::None {
+        if sending.is_reading || !(sending.has_room() || sending.probe == Probe::Due) {
             return;
         }
         let outdated = |offer: &Rc<Offer>| offer.from.index < before;
         if sending.offer.as_ref().is_none_or(outdated) {
             sending.offer = leader.offer.clone().filter(|offer| !outdated(offer));
-            sending.offset = 0;
+            sending.restart_at(0);
         }
         let Some(offer) = &sending.offer else {
             if !std::mem::replace(&mut leader.offer_wanted, true) {
@@ -205,15 +292,18 @@ impl Group {
             }
             return;
         };
-        // When all bytes have been sent, an empty chunk is next. The follower acknowledges the checkpoint, or asks for
-        // it again.
-        sending.state = ChunkState::Reading;
-        let (checkpoint, offset) = (offer.checkpoint, sending.offset.min(offer.bytes));
-        effects.checkpoints.push(CheckpointWork::Read { to: leader.peers[position].replica, checkpoint, offset });
+        if sending.has_room() && sending.next < offer.bytes {
+            sending.is_reading = true;
+            effects.checkpoints.push(CheckpointWork::Read { to, checkpoint: offer.checkpoint, offset: sending.next });
+        } else if sending.probe == Probe::Due {
+            sending.probe = Probe::Sent;
+            let probe = offer.message(sending.next, Bytes::default());
+            self.send_now(to, probe, effects);
+        }
     }
 
-    /// The owner has read a chunk: at most [`CHECKPOINT_CHUNK_BYTES_MAX`] bytes from `offset` on, and no bytes only at
-    /// the end. `None` if it cannot be read: then another checkpoint has to be offered.
+    /// The owner has read a chunk: at most [`CHECKPOINT_CHUNK_BYTES_MAX`] bytes from `offset` on.
+    /// `None` if it cannot be read: then another checkpoint has to be offered.
     pub fn chunk(
         &mut self,
         to: ReplicaId,
@@ -223,45 +313,32 @@ impl Group {
         effects: &mut Effects,
     ) {
         let Some(sending) = self.sending(to) else { return };
-        let awaited = sending.state == ChunkState::Reading && sending.offset == offset;
+        let awaited = sending.is_reading && sending.next == offset;
         let Some(offer) = sending.offer.clone().filter(|offer| awaited && offer.checkpoint == checkpoint) else {
             return;
         };
-        let Some(bytes) = bytes.filter(|bytes| bytes.len() <= CHECKPOINT_CHUNK_BYTES_MAX) else {
+        let Some(bytes) = bytes.filter(|bytes| (1..=CHECKPOINT_CHUNK_BYTES_MAX).contains(&bytes.len())) else {
             *sending = CheckpointSender::default();
             if let Role::Leader(leader) = &mut self.role {
                 leader.offer = None;
             }
             return;
         };
-        let (from, through, total) = (offer.from, offer.to, offer.bytes);
-        (sending.state, sending.was_sent_before) = (ChunkState::Sent, false);
-        let configuration = (offer.configuration.0, Rc::clone(&offer.configuration.1));
-        let chunk = Chunk { checkpoint, from, to: through, configuration, total, offset, bytes };
-        self.send_now(to, Message::Chunk(Box::new(chunk)), effects);
+        (sending.is_reading, sending.next) = (false, offset + bytes.len() as u64);
+        self.send_now(to, offer.message(offset, bytes), effects);
     }
 
-    pub(super) fn on_chunk_reply(
-        &mut self,
-        now: Micros,
-        from: ReplicaId,
-        checkpoint: CheckpointId,
-        (wanted, is_bad): (u64, bool),
-        effects: &mut Effects,
-    ) {
+    pub(super) fn on_chunk_reply(&mut self, now: Micros, from: ReplicaId, ack: ChunkAck, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peer(from) else { return };
         peer.last_contact = now;
         let Flow::Checkpoint(sending) = &mut peer.flow else { return };
-        let total = sending.offer.as_ref().filter(|offer| offer.checkpoint == checkpoint).map(|offer| offer.bytes);
-        // A chunk that was sent twice is also answered twice. The second answer asks for the next chunk, which is in
-        // transit by then. If that were sent again too, every chunk up to the end would be sent twice.
-        let is_repeated = wanted == sending.offset && !is_bad;
-        if sending.state != ChunkState::Sent || is_repeated || total.is_none_or(|total| wanted > total) {
+        // The last chunk is acknowledged like an append.
+        let checkpoint = ack.checkpoint;
+        if sending.offer.as_ref().is_none_or(|offer| offer.checkpoint != checkpoint || ack.wanted >= offer.bytes) {
             return;
         }
-        sending.refusals += u32::from(is_bad);
-        (sending.offset, sending.state) = (wanted, ChunkState::None);
+        sending.on_ack(now, self.timing, ack);
         if sending.refusals >= CHECKPOINT_REFUSALS_MAX {
             *sending = CheckpointSender::default();
             peer.damaged_checkpoints = peer.damaged_checkpoints.saturating_add(1);
@@ -299,20 +376,16 @@ impl Group {
         self.age = Age::default();
         if self.incoming.as_ref().is_none_or(|incoming| incoming.chunk.checkpoint != chunk.checkpoint) {
             let head = Chunk { bytes: Bytes::default(), ..chunk.clone() };
-            self.incoming = Some(CheckpointReceiver { chunk: head, stored: 0, storing: 0 });
+            self.incoming = Some(CheckpointReceiver { chunk: head, stored: 0, storing: 0, buffered: VecDeque::new() });
         }
         let Some(incoming) = &mut self.incoming else { return };
-        let checkpoint = chunk.checkpoint;
-        let fits = chunk.offset == incoming.stored || mutant!("chunks-stored-at-any-offset");
-        if incoming.storing == 0 && fits && !chunk.bytes.is_empty() {
-            incoming.storing = chunk.bytes.len() as u64;
-            let last = incoming.stored + incoming.storing >= incoming.chunk.total;
-            let offset = incoming.stored;
-            let span = (incoming.chunk.from, incoming.chunk.to);
-            effects.checkpoints.push(CheckpointWork::Store { checkpoint, span, offset, bytes: chunk.bytes, last });
+        let follows = chunk.offset == incoming.received() || mutant!("chunks-stored-at-any-offset");
+        if follows && !chunk.bytes.is_empty() && incoming.buffered.len() < BUFFERED_CHUNKS_MAX {
+            incoming.buffered.push_back(chunk.bytes);
+            incoming.store_next(effects);
         } else if incoming.storing == 0 {
-            let wanted = incoming.stored;
-            self.send_now(from, Message::ChunkReply { checkpoint, wanted, is_bad: false }, effects);
+            let reply = incoming.reply(false);
+            self.send_now(from, reply, effects);
         }
     }
 
@@ -344,16 +417,16 @@ impl Group {
         }
         match stored {
             Stored::Piece | Stored::Whole(_) => incoming.stored += incoming.storing,
-            Stored::Failed | Stored::Bad => incoming.stored = 0,
+            Stored::Failed | Stored::Bad => (incoming.stored, incoming.buffered) = (0, VecDeque::new()),
         }
         incoming.storing = 0;
-        let wanted = incoming.stored;
         match stored {
             Stored::Whole(reference) => self.install(reference, effects),
             Stored::Piece | Stored::Failed | Stored::Bad => {
+                incoming.store_next(effects);
+                let reply = incoming.reply(stored == Stored::Bad);
                 if let Some(leader) = self.leader.filter(|leader| *leader != self.me) {
-                    let is_bad = stored == Stored::Bad;
-                    self.send_now(leader, Message::ChunkReply { checkpoint, wanted, is_bad }, effects);
+                    self.send_now(leader, reply, effects);
                 }
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! begin_split ──► waiting ── every member has the whole log on disk ──► split entry ──► committed: the group ends
-//!                    └────── election timeout ──► the leader accepts proposals again
+//!                    └────── timeout ──► the leader accepts proposals again
 //! ```
 //!
 //! After the split no replica has the parent's state, so none could send a snapshot of it. That is why the leader waits
@@ -30,8 +30,8 @@ pub(super) enum Split {
 }
 
 impl Group {
-    /// Stops proposing, and appends the split entry as soon as every member has the whole log. If that takes longer than
-    /// an election timeout, the leader gives up.
+    /// Stops proposing, and appends the split entry as soon as every member has the whole log. If that takes too long,
+    /// or a member stops replying, the leader gives up.
     ///
     /// # Errors
     /// Why the split was refused.
@@ -43,7 +43,8 @@ impl Group {
             return Err(Refusal::ChangeUnderWay);
         }
         leader.note_work(now, self.timing);
-        leader.split = Some(Split::Waiting { until: now.plus(self.timing.election_micros) });
+        leader.split =
+            Some(Split::Waiting { until: now.plus(self.timing.election_micros + self.timing.campaign_micros()) });
         Ok(())
     }
 
@@ -71,13 +72,14 @@ impl Group {
     #[cold]
     pub(super) fn advance_split(&mut self, now: Micros, effects: &mut Effects) {
         let last = self.last();
+        let silence_micros_max = self.timing.election_micros + self.idle_slack_micros(now);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(Split::Waiting { until }) = leader.split else { return };
         let all_have_it = leader.durable == last && leader.peers.iter().all(|peer| peer.matched() == last);
         if all_have_it || mutant!("split-does-not-wait-for-members") {
             leader.split = Some(Split::Proposed);
             self.append_own(SPLIT.to_vec(), effects);
-        } else if until <= now {
+        } else if until <= now || leader.peers.iter().any(|peer| peer.last_contact.plus(silence_micros_max) < now) {
             leader.split = None;
         }
     }
@@ -111,7 +113,8 @@ impl Group {
             ..RecoveredReplica::default()
         };
         let age = Age::inherited(self.caught_up_at(now));
-        Group { last_contact: self.last_contact(now), age, ..Group::new(setup, state, now) }
+        let child = Group::new(&GroupSetup { timing: self.timing, ..*setup }, state, now);
+        Group { last_contact: self.last_contact(now), age, links: self.links.clone(), ..child }
     }
 
     /// Starts an election without a pre-vote. For the children of a parent that this replica led: they have no leader yet.

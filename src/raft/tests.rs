@@ -1,5 +1,7 @@
 //! Groups with a single voter, which follow the same rules as others, and replicas that find a contradiction.
 
+mod slow_snapshots;
+
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -189,12 +191,16 @@ fn a_follower_that_finds_each_checkpoint_damaged_is_reported_once() {
         for _ in 0..2 {
             group.flush(now, &mut effects);
             group.chunk(OTHER, checkpoint, 0, Some(Rc::new(vec![1])), &mut effects);
-            receive(&mut group, Message::ChunkReply { checkpoint, wanted: 0, is_bad: true }, &mut effects);
+            receive(
+                &mut group,
+                Message::ChunkReply { checkpoint, wanted: 0, is_bad: true, window_bytes: 0 },
+                &mut effects,
+            );
         }
     }
     let replaced = |work: &&CheckpointWork| matches!(work, CheckpointWork::MarkCorrupt { .. });
     assert_eq!(effects.checkpoints.iter().filter(replaced).count(), 1, "the first time, a new checkpoint is made");
-    assert_eq!(effects.notices, [Notice::Leads, Notice::DamagedCheckpoints(OTHER)]);
+    assert_eq!(effects.notices, [Notice::Campaigns, Notice::Leads, Notice::DamagedCheckpoints(OTHER)]);
 }
 
 /// A vote costs a write to the disk. The candidate may send its request again.

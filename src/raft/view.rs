@@ -12,6 +12,8 @@ pub struct PeerView {
     pub replica: ReplicaId,
     /// Its log is durable and matches up to here.
     pub matched: Index,
+    /// It would have the whole log soon if the leader stopped proposing.
+    pub keeps_up: bool,
     /// When it last answered.
     pub last_contact: Micros,
     /// It has lost entries that it had acknowledged. This leader sends it nothing more.
@@ -62,6 +64,7 @@ impl Group {
         peers.iter().map(|peer| PeerView {
             replica: peer.replica,
             matched: peer.matched(),
+            keeps_up: peer.keeps_up(self.last(), self.timing),
             last_contact: peer.last_contact,
             is_lost: matches!(peer.flow, Flow::Lost),
             is_catching_up: peer.is_catching_up && !peer.is_absent(),

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
+use crate::cluster::ClusterMap;
 use crate::raft::Message;
 use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
@@ -51,6 +52,8 @@ pub struct Driver {
     pub id: StoreId,
     /// The node and store where the replicas here are located.
     pub here: StoreLocation,
+    /// The map with which the cluster was created. It gives the ancestors of each shard.
+    pub founding_map: Arc<ClusterMap>,
     /// The clock that all stores share.
     pub clock: Clock,
     /// The phase of the whole server.
@@ -191,6 +194,7 @@ impl Driver {
         let reads_clock = self.state.clock_read_at.is_none_or(|at| at.plus(WALL_CLOCK_MICROS) <= now);
         if reads_clock {
             self.state.clock_read_at = Some(now);
+            self.links.set_timing(core.store.latencies().timing());
         }
         core.begin_turn(now, reads_clock.then(|| self.clock.wall_clock()));
         let mut allowance = TurnBudget::of_a_turn();
@@ -384,6 +388,7 @@ impl Driver {
                     core.take_part(now, part, self);
                 }
                 LinkEvent::Reply(reply) => core.gateway.answer(reply),
+                LinkEvent::RoundTrip(node, micros) => core.store.step(now, Input::RoundTrip(node, micros)),
                 LinkEvent::NodeDown(node) => {
                     tracing::info!(store = self.id.0, node = node.0, "a peer node's process has ended");
                     core.peer_down(now, node);
@@ -400,6 +405,10 @@ impl Driver {
         }
         core.run_background_work(now, self);
         self.state.scheduler.note_background_work(began, self.clock.now());
+        // A decoded chunk of a snapshot is acknowledged now.
+        if self.links.has_queued() {
+            self.links.flush(now);
+        }
     }
 
     /// Called at the end of a turn. Returns when the long reads that still wait may continue.
@@ -420,7 +429,10 @@ impl Driver {
     /// Tells the links of a new leader.
     fn note_leader(&mut self, now: Micros, broadcast: &Broadcast) {
         if let Broadcast::Leader(shard, leader) = *broadcast {
-            self.links.led_by(now, shard, leader);
+            // Parts that were sent before a split wait under the number of the parent.
+            for shard in self.founding_map.ancestors_of(shard).chain([shard]) {
+                self.links.led_by(now, shard, leader);
+            }
         }
     }
 
@@ -444,6 +456,9 @@ impl Driver {
         let mut metrics = self.state.metrics.clone();
         (metrics.expiring_keys, metrics.swept_keys) = (core.store.expiring_keys(), core.store.swept_keys());
         metrics.compression_saved_bytes = core.store.compression_saved_bytes();
+        metrics.timeout_elections = core.store.timeout_elections();
+        metrics.election_micros = core.store.latencies().timing().election_micros;
+        metrics.round_trip_micros = core.store.latencies().round_trips().collect();
         let mut report = StoreReport {
             status,
             metrics,

@@ -166,7 +166,7 @@ impl Checkpoints {
 impl Store {
     /// Does a bounded piece of the work on checkpoints.
     pub(super) fn run_checkpoints(&mut self) {
-        if self.draining || self.wal.poisoned().is_some() {
+        if self.shutdown.is_some() || self.wal.poisoned().is_some() {
             return;
         }
         if let Some(decoded) = self.checkpoints.transfers.decode_slice(self.now) {
@@ -234,6 +234,8 @@ impl Store {
         };
         self.redirect_reads(position);
         let replica = &mut self.replicas[position];
+        // The checkpoint does not say which proposals it includes.
+        replica.give_up_parts(&mut self.output.replies);
         replica.machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
         if replica.machine.contradicts(&self.config.founding_map) {
             return self.wal.poison(OpenError::ClusterMapMismatch.to_string());

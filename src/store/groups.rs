@@ -132,7 +132,9 @@ impl Store {
     /// Gives a group a message, and applies what that commits. Afterwards the position may belong to another replica.
     #[inline]
     fn deliver(&mut self, position: usize, envelope: Envelope) {
-        self.replicas[position].group.receive(self.now, envelope, &mut self.effects);
+        let group = &mut self.replicas[position].group;
+        group.set_timing(self.latencies.timing());
+        group.receive(self.now, envelope, &mut self.effects);
         self.apply(position);
         self.handle_effects(position);
         if let Some(entry) = self.replicas[position].split_entry {
@@ -162,7 +164,8 @@ impl Store {
         }
         self.checkpoints.scheduler.forget(shard, at);
         let nothing = RecoveredReplica::default();
-        let group = Group::new(&setup(self.here, self.now, shard, replica), nothing, self.now);
+        let mut group = Group::new(&setup(self.here, self.now, shard, replica), nothing, self.now);
+        group.share_links(&self.outbox.links);
         let machine = StateMachine::new(shard, self.wanted(shard).setup);
         let position = self.replicas.partition_point(|other| other.shard < shard);
         self.replicas.insert(position, Replica::new(shard, group, machine, range, self.config.session_limits));
@@ -192,7 +195,7 @@ impl Store {
         self.redirect_reads(position);
         let mut replica = self.replicas.remove(position);
         let shard = replica.shard;
-        replica.lost_leadership(&mut self.output.replies);
+        replica.give_up_parts(&mut self.output.replies);
         self.memory.forget(&replica);
         self.checkpoints.transfers.forget(shard);
         self.proposing.retain(|other| *other != shard);
@@ -227,6 +230,7 @@ impl Store {
 
     /// Another node's process is down: it refused a new connection. Failover begins at once for the groups that it led.
     pub(super) fn peer_down(&mut self, node: NodeId) {
+        self.elections.expect(self.now);
         for position in 0..self.replicas.len() {
             let replica = &mut self.replicas[position];
             let leader = replica.group.leader().and_then(|leader| replica.locate(leader));
@@ -253,6 +257,7 @@ impl Store {
             let leads_last = disk_full || replica.checks.is_quarantined;
             let conditions = Conditions { log_stalled, campaigns_full, leads_last, may_idle };
             replica.timer = None;
+            replica.group.set_timing(self.latencies.timing());
             if replica.group.deadline().is_some_and(|deadline| deadline <= self.now) {
                 replica.group.tick(self.now, conditions, &mut self.effects);
             }
@@ -332,6 +337,9 @@ impl Store {
         let replica = &mut self.replicas[position];
         if let Some(leader) = replica.take_leader_change() {
             self.output.events.push(ReplicaEvent::Follows { shard: replica.shard, leader });
+            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| leader != self.here) {
+                shutdown.note_leader(self.now, self.latencies.timing(), replica.shard);
+            }
         }
         self.schedule.note_campaign(replica);
         self.schedule.set_timer(self.now, replica);
@@ -341,6 +349,7 @@ impl Store {
         let replica = &mut self.replicas[position];
         let shard = replica.shard;
         match notice {
+            Notice::Campaigns => self.elections.note(self.now),
             Notice::Leads => {
                 replica.became_leader(self.now);
                 let term = replica.group.term();
@@ -349,7 +358,10 @@ impl Store {
             }
             Notice::SteppedDown => {
                 replica.sweeper.stop(self.now);
-                replica.lost_leadership(&mut self.output.replies);
+                replica.lost_leadership(
+                    self.now.plus(self.latencies.timing().failover_micros()),
+                    &mut self.output.replies,
+                );
             }
             Notice::Lost(replica) => self.output.events.push(ReplicaEvent::Lost { shard, replica }),
             Notice::DamagedCheckpoints(replica) => {
@@ -403,11 +415,9 @@ impl Store {
 
     /// Applies the entries that a group has committed.
     pub(super) fn apply(&mut self, position: usize) {
-        // A deposed leader must not take another leader's entry for the one that it had proposed at the same index.
-        if !mutant!("answers-for-other-leaders-entries") {
-            let notices = std::mem::take(&mut self.effects.notices);
-            notices.into_iter().for_each(|notice| self.notice(position, notice));
-        }
+        // A change of the role takes effect before the entries that came with it.
+        let notices = std::mem::take(&mut self.effects.notices);
+        notices.into_iter().for_each(|notice| self.notice(position, notice));
         let replica = &mut self.replicas[position];
         let was_configured = replica.group.configuration_at(replica.group.applied()).0;
         let lacked_map = replica.machine.lacks_map();

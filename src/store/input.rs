@@ -40,6 +40,8 @@ pub enum Input {
     Peer(StoreLocation, PeerMessage),
     /// Another node's process is down: its connections broke, and it refused a new one.
     PeerDown(NodeId),
+    /// A round trip to another node has taken this many microseconds.
+    RoundTrip(NodeId, u64),
     /// Where a shard's replicas should be. Only the shard's leader acts on it, and the next leader may not know it. So the
     /// sender repeats it until the shard's configuration follows it.
     Relocate {

@@ -11,9 +11,10 @@ use crate::store::Store;
 use crate::store::peer::PeerMessage;
 use crate::store::peer::leaders::Announcements;
 use crate::store::replica::Replica;
+use crate::store::shutdown::Shutdown;
 use crate::types::cluster::Placement;
 use crate::types::ids::{Index, ReplicaId, Revision, ShardId};
-use crate::types::limits::{APPEND_ENTRIES_MAX, MAINTENANCE_MICROS};
+use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
 
 /// After how much time without a leader a replica asks whether it still belongs to its group.
@@ -45,6 +46,7 @@ impl Store {
     pub(super) fn run_maintenance(&mut self, position: usize) {
         // The cache for lagging followers shrinks when the counters have grown.
         self.set_cache(position);
+        self.replicas[position].expire_proposals(self.now, &mut self.output.replies);
         let replica = &self.replicas[position];
         if !replica.group.is_leader() {
             if replica.group.last_contact(self.now).plus(MEMBERSHIP_QUERY_MICROS) < self.now {
@@ -64,7 +66,7 @@ impl Store {
         // In this order, because a new list voids a deletion that follows it.
         self.propose_expired_periods(position);
         self.propose_namespaces(position);
-        if self.draining {
+        if self.shutdown.is_some() {
             return self.transfer_to_successor(position);
         }
         self.run_checks(position);
@@ -157,8 +159,9 @@ impl Store {
     pub(super) fn is_close(&self, replica: &Replica, peer: &PeerView) -> bool {
         let slack =
             if mutant!("idle-followers-taken-for-late") { 0 } else { replica.group.idle_slack_micros(self.now) };
-        let heard = peer.last_contact.plus(MAINTENANCE_MICROS / 2 + slack) >= self.now;
-        heard && !peer.is_lost && peer.matched.0 + APPEND_ENTRIES_MAX as u64 >= replica.group.last().0
+        let heard = peer.last_contact.plus(MAINTENANCE_MICROS / 2 + self.latencies.timing().round_trip_micros + slack)
+            >= self.now;
+        heard && !peer.is_lost && peer.keeps_up
     }
 
     /// The best successor of a leader here: a voter that has caught up and not diverged, if possible one that is fit to lead.
@@ -192,12 +195,15 @@ impl Store {
     fn transfer_to_successor(&mut self, position: usize) {
         if let Some(to) = self.successor(&self.replicas[position]) {
             let _ = self.replicas[position].group.transfer(self.now, to);
+            if let Some(shutdown) = &mut self.shutdown {
+                shutdown.note_transfer(self.replicas[position].shard);
+            }
         }
     }
 
     /// Accepts no further increments, and transfers leadership to other stores.
     pub(super) fn drain(&mut self) {
-        self.draining = true;
+        self.shutdown.get_or_insert(Shutdown::new(self.now, self.latencies.timing()));
         for position in 0..self.replicas.len() {
             if self.replicas[position].has_peers() && self.replicas[position].group.is_leader() {
                 self.transfer_to_successor(position);

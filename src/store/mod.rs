@@ -30,6 +30,8 @@
 //! | `maintenance` | background maintenance: who should lead, and where a group should be |
 //! | `checkpoints` | the store's own checkpoints, and snapshot transfers |
 //! | `disk_health` | whether disks hang or are full, here and at other stores |
+//! | `latencies`, `elections` | which timeouts fit network and disk, and whether leaders time out too often |
+//! | `shutdown` | how long a stopping store goes on redirecting |
 //! | `scrub` | which damage matters, and how it is repaired |
 //! | `warnings` | what operators must be told |
 //!
@@ -41,10 +43,12 @@ mod checkpoints;
 pub mod command;
 pub(crate) mod counting;
 mod disk_health;
+mod elections;
 mod groups;
 pub mod input;
 #[cfg(any(test, feature = "sim"))]
 mod inspection;
+mod latencies;
 mod machine;
 mod maintenance;
 mod meta;
@@ -59,6 +63,7 @@ mod replica;
 pub mod salvage;
 mod schedule;
 pub mod scrub;
+mod shutdown;
 mod split;
 mod warnings;
 
@@ -93,6 +98,8 @@ use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
 use counting::memory_use::MemoryUse;
 use disk_health::DiskHealth;
+use elections::Elections;
+pub use latencies::Latencies;
 use maintenance::Membership;
 use meta::cluster_clock::ClusterClock;
 use meta::cluster_view::ClusterView;
@@ -104,6 +111,7 @@ use reads::Reads;
 use recovery::Recovery;
 use schedule::Schedule;
 use scrub::Findings;
+use shutdown::Shutdown;
 use split::Splits;
 
 #[cfg(any(test, feature = "sim"))]
@@ -138,6 +146,8 @@ pub struct StoreConfig {
     pub checkpoints: CheckpointConfig,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
     pub scrub_every_micros: u64,
+    /// The election timeout. `None` if it follows the measured round trips.
+    pub election_micros: Option<u64>,
     /// Keys in a page of the table, at most: [`PAGE_KEYS_MAX`](crate::types::limits::PAGE_KEYS_MAX) except in tests.
     pub page_keys_max: usize,
     /// Members of the sketch of recent rises, at most. The same in all stores. `None` except in simulations: then it
@@ -246,7 +256,10 @@ pub struct Store {
     cluster: ClusterView,
     /// Used while this store is the controller.
     controller: Controller,
-    draining: bool,
+    latencies: Latencies,
+    elections: Elections,
+    /// Set by [`Input::Drain`].
+    shutdown: Option<Shutdown>,
     now: Micros,
     output: Output,
     effects: Effects,
@@ -302,6 +315,7 @@ impl Store {
                 restored.chain(children).collect(),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
+            latencies: Latencies::new(config.election_micros),
             config,
             replicas,
             membership: Membership::new(ended.map(|(shard, group)| (*shard, group.replica)).collect()),
@@ -317,7 +331,8 @@ impl Store {
             sweeps: SweepTotals::default(),
             cluster,
             controller: Controller::default(),
-            draining: false,
+            elections: Elections::default(),
+            shutdown: None,
             now,
             output: Output::default(),
             effects: Effects::default(),
@@ -330,6 +345,7 @@ impl Store {
         store.divide_cache();
         for position in 0..store.replicas.len() {
             let group = &mut store.replicas[position].group;
+            group.share_links(&store.outbox.links);
             // A sole voter has nobody to wait for.
             if group.configuration().1.is_sole_voter(group.replica()) {
                 group.campaign_alone(now, &mut store.effects);
@@ -366,6 +382,7 @@ impl Store {
             Input::UsersSaved(revision) => self.cluster.saved_users = self.cluster.saved_users.max(revision),
             Input::Peer(from, message) => self.peer(from, message),
             Input::PeerDown(node) => self.peer_down(node),
+            Input::RoundTrip(node, micros) => self.latencies.note_round_trip(self.now, node, micros),
             Input::SessionsExpired(expired_up_to) => self.expire_sessions(expired_up_to),
             Input::SessionsEnded(ranges) => self.refuse_ended_sessions(&ranges),
             Input::Relocate { shard, placement } => self.relocate(shard, placement),
@@ -395,15 +412,18 @@ impl Store {
         let mut output = std::mem::take(&mut self.output);
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
-        output.has_background_work = !self.draining && self.checkpoints.has_work();
+        output.has_background_work = self.shutdown.is_none() && self.checkpoints.has_work();
         let own = self.schedule.deadline();
         let (commit_updates, checkpoints) =
-            (self.outbox.deadline(), self.checkpoints.deadline(self.now, self.draining));
+            (self.outbox.deadline(), self.checkpoints.deadline(self.now, self.shutdown.is_some()));
         let controller =
             self.controller_deadline().into_iter().chain(self.clock_deadline()).chain(self.relay_deadline()).min();
         let deadlines = [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller];
         let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
         output.deadline = deadlines.into_iter().flatten().chain(scans).min();
+        if let Some(until) = self.lingers_until() {
+            output.deadline = Some(output.deadline.map_or(until, |deadline| deadline.min(until)));
+        }
         if let Some(why) = self.wal.poisoned()
             && !std::mem::replace(&mut self.poison_reported, true)
         {
@@ -460,8 +480,28 @@ impl Store {
     /// Whether everything that was accepted is finished.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        let quiet = |replica: &Replica| replica.is_quiet() && !(self.draining && self.has_successor(replica));
-        self.wal.is_all_durable() && self.reads.is_empty() && self.replicas.iter().all(quiet)
+        let quiet = |replica: &Replica| replica.is_quiet() && !(self.shutdown.is_some() && self.has_successor(replica));
+        self.wal.is_all_durable()
+            && self.reads.is_empty()
+            && self.replicas.iter().all(quiet)
+            && self.lingers_until().is_none()
+    }
+
+    /// Until when a stopping store expects writes from other nodes.
+    fn lingers_until(&self) -> Option<Micros> {
+        self.shutdown.as_ref()?.deadline(self.now)
+    }
+
+    /// The measured round trips, and the timeouts that follow from them.
+    #[must_use]
+    pub fn latencies(&self) -> &Latencies {
+        &self.latencies
+    }
+
+    /// How many elections replicas here have started because a quorum had no leader.
+    #[must_use]
+    pub fn timeout_elections(&self) -> u64 {
+        self.elections.total
     }
 
     /// Whether the log has a durable segment. From then on, a start that finds none knows that the log was lost.
@@ -594,6 +634,7 @@ impl Store {
             return;
         }
         if self.wal.durable() > durable {
+            self.latencies.note_log_write(self.disk_health.log_waits_micros(self.now));
             self.disk_health.log_progressed(self.now);
         }
         self.checkpoints.free_obsolete(&mut self.wal);

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use crate::cluster::control::ControlMessage;
 use crate::mutant::mutant;
-use crate::raft::Envelope;
 use crate::raft::heartbeats::Beat;
+use crate::raft::{Envelope, Message};
 use crate::sessions::ended::SessionRange;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Target, Ticket};
 use crate::types::error::ErrorCode;
@@ -74,7 +74,34 @@ pub enum PeerMessage {
     Control(ControlMessage),
 }
 
+/// The queue in which a message travels to another store. Messages keep their order only within a lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Heartbeats, votes and other small messages, which must not wait behind data.
+    Control,
+    /// Appends and their replies, and parts of requests. An empty append must not overtake entries: they would seem lost.
+    Data,
+    /// Chunks of checkpoints.
+    Snapshots,
+}
+
 impl PeerMessage {
+    /// Its lane.
+    #[must_use]
+    pub fn lane(&self) -> Lane {
+        let control = if mutant!("heartbeats-wait-behind-data") { Lane::Data } else { Lane::Control };
+        match self {
+            PeerMessage::Raft(envelope) => match envelope.message {
+                Message::Chunk(_) => Lane::Snapshots,
+                Message::Append { .. } | Message::Appended { .. } | Message::Rejected { .. } => Lane::Data,
+                _ => control,
+            },
+            // A replica believes this only after the entry that takes its vote.
+            PeerMessage::Removed { .. } => Lane::Data,
+            _ => control,
+        }
+    }
+
     /// The lowest format level that has such a message. A program that does not know it would close the connection.
     #[must_use]
     pub fn level(&self) -> FormatLevel {
@@ -126,6 +153,12 @@ impl ForwardedParts {
     #[must_use]
     pub fn waits_for(&self, store: StoreLocation) -> bool {
         self.parts.values().any(|(to, ..)| *to == store)
+    }
+
+    /// Whether a part still waits for this store's answer.
+    #[must_use]
+    pub fn is_at(&self, ticket: Ticket, store: StoreLocation) -> bool {
+        self.parts.get(&ticket).is_some_and(|(to, ..)| *to == store)
     }
 
     /// An answer has come. False if it is too late, because its part has been answered here.

@@ -26,10 +26,13 @@ impl Store {
         let replica = &mut self.replicas[position];
         let refused = |code| Err(PartAnswer::Refused { code });
         let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
-        if !replica.group.is_leader() || hands_over || (self.draining && replica.has_peers()) {
+        if !replica.group.is_leader() || hands_over || (self.shutdown.is_some() && replica.has_peers()) {
+            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| ticket.origin.node != self.here.node) {
+                shutdown.linger(self.now, self.latencies.timing());
+            }
             return Err(replica.redirect(body));
         }
-        if self.draining {
+        if self.shutdown.is_some() {
             return refused(ErrorCode::ShuttingDown);
         }
         // An entry without a time admits every period.

@@ -9,6 +9,7 @@
 //! proposed: this is the store's backpressure. Everything else is decided by the state machine when the entry is
 //! applied.
 
+mod outcomes;
 mod reads;
 mod sessions;
 
@@ -42,6 +43,7 @@ use crate::types::limits::{
 use crate::types::location::StoreLocation;
 use crate::types::status::{PeerStatus, ShardStatus};
 use crate::wire::calls::Payload;
+use outcomes::Proposal;
 use sessions::SessionProposals;
 
 /// How long a leader leads, at least, before it transfers leadership to the preferred replica.
@@ -55,7 +57,7 @@ pub(super) struct WaitingPart {
     pub(super) ticket: Ticket,
     /// The part as it was asked, except for the increments, which are in `encoded`.
     pub(super) body: PartBody,
-    /// In the log's encoding. Emptied once it is part of an entry.
+    /// In the log's encoding. It is kept after the proposal, because a deposed leader may have to redirect it.
     pub(super) encoded: Vec<u8>,
 }
 
@@ -101,7 +103,7 @@ impl WaitingPart {
         Ok(WaitingPart { ticket, body, encoded })
     }
 
-    /// The part as it was asked. Only for parts that were never proposed.
+    /// The part as it was asked.
     pub(super) fn into_body(self) -> PartBody {
         match self.body {
             PartBody::Increment { count, want_values, stamp, .. } => {
@@ -114,13 +116,6 @@ impl WaitingPart {
     fn wants_values(&self) -> bool {
         matches!(self.body, PartBody::Increment { want_values: true, .. })
     }
-}
-
-#[derive(Debug)]
-struct Proposal {
-    index: Index,
-    bytes: usize,
-    parts: Vec<WaitingPart>,
 }
 
 pub(super) struct Replica {
@@ -373,7 +368,7 @@ impl Replica {
         Some(PartReply { ticket: part.ticket, shard: self.shard, body: PartAnswer::Refused { code } })
     }
 
-    /// Redirects the part that has waited longest, because this replica is about to transfer its leadership.
+    /// Redirects the part that has waited longest.
     pub(super) fn redirect_waiting(&mut self) -> Option<PartReply> {
         let part = self.waiting.pop_front()?;
         self.uncommitted_bytes -= part.encoded.len();
@@ -416,13 +411,13 @@ impl Replica {
             count += 1;
             bytes += part.encoded.len();
         }
-        let mut parts: Vec<WaitingPart> = self.waiting.drain(..count).collect();
+        let parts: Vec<WaitingPart> = self.waiting.drain(..count).collect();
         payload.reserve_exact(bytes);
         parts.iter().for_each(|part| payload.extend_from_slice(&part.encoded));
         match self.propose_entry(now, payload, effects) {
             Ok(index) => {
-                parts.iter_mut().for_each(|part| part.encoded = Vec::new());
-                self.proposed.push_back(Proposal { index, bytes, parts });
+                let entry = EntryId { index, term: self.group.term() };
+                self.proposed.push_back(Proposal { entry, bytes, parts, give_up_at: None });
             }
             // The entry is in no log, and never will be.
             Err(refusal) => {
@@ -435,7 +430,7 @@ impl Replica {
         }
     }
 
-    /// Redirects parts that were never proposed.
+    /// Redirects parts that were not applied, and never will be.
     fn redirect_parts(&self, parts: impl IntoIterator<Item = WaitingPart>, replies: &mut Vec<PartReply>) {
         let back = |part: WaitingPart| PartReply {
             ticket: part.ticket,
@@ -452,15 +447,6 @@ impl Replica {
             body: PartAnswer::Refused { code },
         };
         replies.extend(parts.into_iter().map(refused));
-    }
-
-    /// This replica has lost leadership. Its successor may still commit what it has proposed, so the outcome of those
-    /// parts is unknown. The parts that were not proposed are redirected.
-    pub(super) fn lost_leadership(&mut self, replies: &mut Vec<PartReply>) {
-        let (proposed, waiting) = (std::mem::take(&mut self.proposed), std::mem::take(&mut self.waiting));
-        self.refuse(proposed.into_iter().flat_map(|proposal| proposal.parts), ErrorCode::Unknown, replies);
-        self.redirect_parts(waiting, replies);
-        self.uncommitted_bytes = 0;
     }
 
     /// Begins an entry. `time` is that of the cluster, if entries have a time already.
@@ -518,8 +504,7 @@ impl Replica {
             if let Some(check) = self.applied.check.take() {
                 self.note_check(&entry, check, replies);
             }
-            let Some(proposal) = self.proposed.pop_front_if(|proposal| proposal.index == entry.index) else { continue };
-            self.uncommitted_bytes -= proposal.bytes;
+            let Some(proposal) = self.take_proposal(entry.id(), replies) else { continue };
             debug_assert_eq!(
                 proposal.parts.len(),
                 self.applied.part_outcomes.len(),

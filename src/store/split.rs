@@ -110,7 +110,7 @@ impl Store {
         };
         is_allowed
             && replica.split_attempts.next_at <= self.now
-            && !(self.draining || self.is_disk_full())
+            && !(self.shutdown.is_some() || self.is_disk_full())
             && (!replica.knows_mismatch() || mutant!("split-despite-a-mismatch"))
             && replica.group.peers().all(is_ready)
     }
@@ -160,6 +160,7 @@ impl Store {
             self.checkpoints.scheduler.cancel(shard);
         }
         let replied = self.output.replies.len();
+        self.replicas[position].redirect_superseded(entry, &mut self.output.replies);
         let parent = self.drop_replica(position);
         let returned: Vec<_> = self.output.replies.drain(replied..).collect();
         for mut reply in returned {

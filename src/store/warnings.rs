@@ -21,6 +21,7 @@ impl Store {
             let text = "no disk space to receive replicas: free or add space";
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
+        warnings.extend(self.elections.warning(self.now));
         warnings.extend(self.damage_warning());
         warnings.extend(self.replicas.iter().filter_map(Replica::check_warning));
         warnings.extend(self.cluster_warnings());

@@ -318,21 +318,26 @@ pub const RAFT_HEARTBEAT_MICROS: u64 = 50_000;
 /// A follower's question about the age of its state is answered with a heartbeat. Leaders of earlier versions do not
 /// answer it; after this time the follower asks for a read index instead.
 pub const AGE_QUESTION_MICROS_MAX: u64 = 1_000_000;
-/// Election timeout: a follower without contact to a leader campaigns after this time, or after up to almost twice as
-/// long, drawn at random. It is also how long a leader keeps leading without contact to a quorum, and the timeout of a
-/// leadership transfer.
-pub const RAFT_ELECTION_MICROS: u64 = 150_000;
+/// Election timeout on a local network; two round trips are added. A follower without contact to a leader campaigns after
+/// this time, or after up to almost twice as long, drawn at random.
+pub const RAFT_ELECTION_MICROS: u64 = 400_000;
 /// A Raft group is idle after this time without work.
 pub const RAFT_IDLE_AFTER_MICROS: u64 = 2_000_000;
-/// In an idle group, the heartbeat interval and the fixed part of the election timeout are longer by this factor.
+/// In an idle group, the heartbeat interval is longer by this factor.
 pub const RAFT_IDLE_FACTOR: u64 = 10;
 /// Size of the entries in one append message, bytes, give or take one entry.
 pub const APPEND_BYTES_TARGET: usize = 256 << 10;
 /// Maximum number of entries in one append message.
 pub const APPEND_ENTRIES_MAX: usize = 1_024;
-/// Flow control: how many append messages to one replica may be in flight. On a local network more of them would only
-/// make the queues longer.
-pub const APPEND_WINDOW_MESSAGES_MAX: usize = 8;
+/// Flow control: how many append messages to one replica may be in flight on a local network. More would only make the
+/// queues longer.
+pub const APPEND_WINDOW_MESSAGES_MIN: usize = 8;
+/// The same limit for the longest round trips.
+pub const APPEND_WINDOW_MESSAGES_MAX: usize = 128;
+/// Flow control: how many bytes of entries may be in flight from one store to another, over the slowest link.
+pub const LINK_WINDOW_BYTES_MIN: usize = 512 << 10;
+/// The same limit over the fastest link.
+pub const LINK_WINDOW_BYTES_MAX: usize = 8 << 20;
 /// Flow control: how many bytes of entries to one replica may be in flight, give or take one message.
 pub const APPEND_WINDOW_BYTES_MAX: usize = 4 << 20;
 /// How many bytes of applied entries a replica keeps in memory for followers that lag. A follower further behind gets a
@@ -344,9 +349,8 @@ pub const RAFT_CACHE_PINNED_BYTES_MAX: usize = 256 << 20;
 pub const RAFT_ENTRY_OVERHEAD_BYTES: usize = 128;
 /// Maximum size of the piece of a checkpoint in one message, bytes.
 pub const CHECKPOINT_CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Timeout of a snapshot transfer that makes no progress. When a follower has been silent for this long, the leader keeps
-/// no entries and makes no checkpoint for it.
-pub const TRANSFER_IDLE_MICROS_MAX: u64 = 2_000_000;
+/// Timeout of a snapshot transfer that makes no progress. It outlasts a stalled disk, and a chunk on a crowded link.
+pub const TRANSFER_IDLE_MICROS_MAX: u64 = 5_000_000;
 /// How long a checkpoint that is being sent to a follower is kept although there are newer ones.
 pub const TRANSFER_PIN_MICROS_MAX: u64 = 600_000_000;
 /// How many bytes of applied entries a store keeps in memory for followers that lag, shared evenly by its replicas.
@@ -356,8 +360,8 @@ pub const STORE_CACHE_BYTES_MAX: usize = 64 << 20;
 pub const STORE_CACHE_PINNED_FACTOR: usize = 8;
 /// The smallest share of a replica in that memory, however many replicas there are, bytes.
 pub const REPLICA_CACHE_BYTES_MIN: usize = 256 << 10;
-/// If something waits for a store's log and the log makes no progress for this long, the store's replicas stop leading
-/// and campaigning.
+/// If something waits for a store's log and the log makes no progress for this long, the store's replicas stop
+/// campaigning, and its leaders look for successors.
 pub const LOG_STALL_MICROS_MAX: u64 = 1_000_000;
 /// Interval of a replica's maintenance: whether it still belongs to its group, whether another replica should lead,
 /// whether the group's replicas are in the right stores.
@@ -482,13 +486,13 @@ const _: () = {
     // An entry of any size can be proposed and sent, and the flow control window holds as many bytes as its messages
     // may have.
     assert!(GROUP_UNCOMMITTED_BYTES_MAX >= SHARD_UNCOMMITTED_BYTES_MAX + ENTRY_BYTES_MAX);
-    assert!(APPEND_BYTES_TARGET * APPEND_WINDOW_MESSAGES_MAX <= APPEND_WINDOW_BYTES_MAX);
+    assert!(APPEND_BYTES_TARGET * APPEND_WINDOW_MESSAGES_MIN <= APPEND_WINDOW_BYTES_MAX);
     assert!(2 * GROUP_VOTERS_MAX <= GROUP_MEMBERS_MAX);
     // Two heartbeats in a row may be lost before a follower campaigns.
     assert!(3 * RAFT_HEARTBEAT_MICROS <= RAFT_ELECTION_MICROS);
     // Waits for a leader outlast the failover of an idle group: the long timeout, its random part, and an election.
-    assert!((RAFT_IDLE_FACTOR + 2) * RAFT_ELECTION_MICROS <= LEADER_WAIT_MICROS_MAX);
-    assert!((RAFT_IDLE_FACTOR + 2) * RAFT_ELECTION_MICROS <= READY_LEADER_CONTACT_MICROS_MAX);
+    assert!(2 * (RAFT_IDLE_FACTOR * RAFT_HEARTBEAT_MICROS + RAFT_ELECTION_MICROS) < LEADER_WAIT_MICROS_MAX);
+    assert!(2 * (RAFT_IDLE_FACTOR * RAFT_HEARTBEAT_MICROS + RAFT_ELECTION_MICROS) < READY_LEADER_CONTACT_MICROS_MAX);
     // A follower learns the age of its state with every second heartbeat.
     assert!(4 * RAFT_IDLE_FACTOR * RAFT_HEARTBEAT_MICROS < CAUGHT_UP_MICROS_MAX);
     assert!(RAFT_CACHE_BYTES_MAX < RAFT_CACHE_PINNED_BYTES_MAX);

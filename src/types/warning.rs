@@ -27,13 +27,15 @@ pub enum WarningKind {
     DamagedFile,
     /// The replicas of a shard have different counters.
     ReplicaMismatch,
+    /// Leaders keep timing out although their processes run.
+    FrequentElections,
     /// A kind that only a newer version knows.
     Other,
 }
 
 impl WarningKind {
     /// All kinds that this version reports.
-    pub const ALL: [WarningKind; 11] = [
+    pub const ALL: [WarningKind; 12] = [
         WarningKind::MemoryFull,
         WarningKind::MemoryLow,
         WarningKind::DiskSpace,
@@ -45,6 +47,7 @@ impl WarningKind {
         WarningKind::DamagedFile,
         WarningKind::RestoreUnfinished,
         WarningKind::ReplicaMismatch,
+        WarningKind::FrequentElections,
     ];
 
     /// Its name in metrics, JSON and the protocol. A name never changes.
@@ -62,6 +65,7 @@ impl WarningKind {
             WarningKind::RestoreUnfinished => "restore_unfinished",
             WarningKind::DamagedFile => "damaged_file",
             WarningKind::ReplicaMismatch => "replica_mismatch",
+            WarningKind::FrequentElections => "frequent_elections",
             WarningKind::Other => "other",
         }
     }

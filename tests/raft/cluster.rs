@@ -179,7 +179,7 @@ impl Cluster {
                 Notice::Lost(lost) => writeln!(self.out, "{id} gives {lost} up: it has lost what it acknowledged"),
                 Notice::DamagedCheckpoints(to) => writeln!(self.out, "{id} reports that {to} gets damaged checkpoints"),
                 Notice::Faulty(what) => writeln!(self.out, "{id} is faulty: {what}"),
-                Notice::Leads | Notice::SteppedDown => Ok(()),
+                Notice::Campaigns | Notice::Leads | Notice::SteppedDown => Ok(()),
             }
             .expect("a string");
         }

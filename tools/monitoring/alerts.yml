@@ -53,6 +53,13 @@ groups:
           summary: 'Leaders keep changing on {{ $labels.instance }}'
           description: 'Run `dkc-server doctor` there. Look for slow disks, an unstable network or paused machines.'
 
+      - alert: DkcLeadersTimeOut
+        expr: dkc_warning{kind="frequent_elections"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'Leaders keep timing out, as seen from {{ $labels.instance }}'
+          description: 'Run `dkc status`. Look for packet loss or paused machines, or raise --election-timeout.'
+
       - alert: DkcLinkDown
         expr: max without (store) (dkc_relayed_peers) > 0
         for: 5m

@@ -219,3 +219,8 @@ tests:
       - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="lpush"}', values: 0+1x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRedisCommandsRefused"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="frequent_elections"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLeadersTimeOut"}', value: 1}]}

@@ -4,6 +4,7 @@
 mod query_tests;
 
 use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write};
 
 use crate::runtime::os::disk_space::DiskSpace;
@@ -23,6 +24,12 @@ fn bounds_micros() -> Vec<u64> {
 
 fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
+}
+
+/// The labels for another node: its id and its number.
+fn peer_labels(report: &StoreReport, node: NodeId) -> String {
+    let number = report.node_numbers.get(&node).map(ToString::to_string).unwrap_or_default();
+    format!("peer=\"{node}\",peer_number=\"{number}\"")
 }
 
 /// A metric with one number for each thing: its name, its help text, and how to read its value.
@@ -135,6 +142,12 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_elections_won_total", "Times that a replica on this node became leader.", |report| {
         report.metrics.leaderships as f64
     }),
+    (
+        "dkc_timeout_elections_total",
+        "Elections started here for lack of a leader, without transfers and splits.",
+        |report| report.metrics.timeout_elections as f64,
+    ),
+    ("dkc_election_timeout_seconds", "The present election timeout.", |report| seconds(report.metrics.election_micros)),
     ("dkc_leader_changes_total", "Leader changes of shards with a replica on this node.", |report| {
         report.metrics.leader_changes as f64
     }),
@@ -284,20 +297,31 @@ impl Exposition {
         }
     }
 
-    /// Adds what leaders know of the other replicas. `peer` is the id of their node, and `peer_number` its number.
+    /// Adds what leaders know of the other replicas.
     fn peers(&mut self, reports: &[StoreReport]) {
         let mut peers = Vec::new();
         for report in reports {
             for shard in &report.status.shards {
                 for peer in &shard.peers {
-                    let node = peer.place.node;
-                    let number = report.node_numbers.get(&node).map(ToString::to_string).unwrap_or_default();
-                    let labels = format!("shard=\"{}\",peer=\"{node}\",peer_number=\"{number}\"", shard.shard);
+                    let labels = format!("shard=\"{}\",{}", shard.shard, peer_labels(report, peer.place.node));
                     peers.push((labels, (shard.last_index.0, peer.clone())));
                 }
             }
         }
         self.numbers(PEERS, &peers);
+    }
+
+    /// Adds the round-trip time to each other node: the longest that a store has measured.
+    fn round_trips(&mut self, reports: &[StoreReport]) {
+        let mut longest: BTreeMap<String, u64> = BTreeMap::new();
+        for report in reports {
+            for (node, micros) in &report.metrics.round_trip_micros {
+                let known = longest.entry(peer_labels(report, *node)).or_default();
+                *known = (*known).max(*micros);
+            }
+        }
+        self.metric("dkc_peer_round_trip_seconds", "Round-trip time to another node: the shortest of the last pings.");
+        longest.iter().for_each(|(labels, micros)| self.sample(format_args!("{{{labels}}} {}", seconds(*micros))));
     }
 
     /// Adds the refused Redis commands. Each store reports those of the whole node.
@@ -422,6 +446,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     let labelled: Vec<_> = shards().map(|shard| (format!("shard=\"{}\"", shard.shard), shard)).collect();
     metrics.numbers(SHARDS, &labelled);
     metrics.peers(reports);
+    metrics.round_trips(reports);
     metrics.text(has_old_names)
 }
 

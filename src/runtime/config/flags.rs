@@ -24,6 +24,9 @@ const NETWORK_WAIT_MICROS_MAX: u64 = 3_600_000_000;
 /// Shortest and longest interval of scrubbing.
 const SCRUB_EVERY_MICROS: RangeInclusive<u64> = 100_000..=365 * 24 * 3_600_000_000;
 
+/// The range of `--election-timeout`. It covers three heartbeats at least, and a failover ends before a request times out.
+const ELECTION_MICROS: RangeInclusive<u64> = 150_000..=4_000_000;
+
 /// Explains in the help where settings come from.
 const SOURCES: &str = "\
 Without a command, `dkc-server` starts the server; `dkc-server start` does the same.
@@ -164,6 +167,10 @@ pub(super) struct Flags {
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_scrub_every)]
     scrub_every: u64,
 
+    /// How long a leader may be silent before it is replaced; auto is 400ms and two measured round trips
+    #[arg(long, value_name = "TIME", default_value = "auto", value_parser = parse_election_timeout)]
+    election_timeout: u64,
+
     /// Minimum lifetime of a client's session, such as 90m or 24h. Retries of an expired session are refused
     #[arg(
         long, value_name = "TIME", default_value = "24h",
@@ -224,6 +231,11 @@ fn parse_network_wait(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { parse_duration(text, 0..=NETWORK_WAIT_MICROS_MAX) }
 }
 
+/// Returns 0 for `auto`.
+fn parse_election_timeout(text: &str) -> Result<u64, String> {
+    if text == "auto" { Ok(0) } else { parse_duration(text, ELECTION_MICROS) }
+}
+
 fn parse_scrub_every(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { parse_duration(text, SCRUB_EVERY_MICROS) }
 }
@@ -254,6 +266,7 @@ impl From<Flags> for Config {
             keep_log: flags.keep_log,
             auto_rebuild: flags.auto_rebuild,
             scrub_every_micros: flags.scrub_every,
+            election_micros: Some(flags.election_timeout).filter(|micros| *micros > 0),
             session_age_micros: flags.session_age,
             clients: ClientLimits {
                 connections: flags.connections_max as usize,

@@ -247,7 +247,7 @@ mod tests {
         assert!(config.memory_bytes_for(2) > 0);
         assert_eq!(config.session_age_micros, 24 * 3_600_000_000);
         assert_eq!(config.checkpoints, CheckpointConfig::default());
-        assert_eq!(config.scrub_every_micros, 24 * 3_600_000_000);
+        assert_eq!((config.scrub_every_micros, config.election_micros), (24 * 3_600_000_000, None));
         assert_eq!(config.clients.idle_micros, Some(600_000_000));
         assert_eq!(config.clients.connections, STORE_CONNECTIONS_MAX);
         let shape = config.shape.or_default();
@@ -275,6 +275,7 @@ mod tests {
             "--checkpoint-rate=5MiB",
             "--keep-log",
             "--scrub-every=0",
+            "--election-timeout=2s",
             "--connections-max=7",
             "--hello-timeout=1s",
             "--frame-timeout=2s",
@@ -295,6 +296,7 @@ mod tests {
         assert_eq!(config.session_age_micros, 5_400_000_000);
         assert_eq!(config.checkpoints, CheckpointConfig { log_bytes: 1 << 30, bytes_per_second: 5 << 20 });
         assert!(config.keep_log && config.scrub_every_micros == 0);
+        assert_eq!(config.election_micros, Some(2_000_000));
         let clients = ClientLimits {
             connections: 7,
             redis_protocol: true,

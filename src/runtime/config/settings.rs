@@ -52,6 +52,8 @@ pub struct Config {
     pub keep_log: bool,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
     pub scrub_every_micros: u64,
+    /// The election timeout. `None` if it follows the measured round trips.
+    pub election_micros: Option<u64>,
     /// Whether a start that finds damaged files rebuilds the node from its peers.
     pub auto_rebuild: bool,
     /// How long a client's session lives, at least.

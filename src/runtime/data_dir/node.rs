@@ -188,6 +188,7 @@ impl Node {
             wal: WalConfig { keeps_all: config.keep_log, ..WalConfig::with_segments_of(shape.segment_bytes) },
             checkpoints: config.checkpoints,
             scrub_every_micros: config.scrub_every_micros,
+            election_micros: config.election_micros,
             page_keys_max: PAGE_KEYS_MAX,
             sketch_members_max: None,
             compression: config.compress_keys.then_some(Compression::DEFAULT),

@@ -1,27 +1,24 @@
 //! Connections that go through a relay, as their origin sees them. `store/peer/detours.rs` chooses the paths.
 //!
-//! - The connection for messages decides the path, and the one for checkpoints follows it.
+//! - The main connection decides the path, and the connections of the other lanes follow it.
 //! - A relay that hangs keeps its connections open. So the destination is pinged, and missing replies end the connection.
-//! - With each ping a direct connection is tried, in a lane of its own. Once one opens, the detour takes no new parts,
+//! - With each ping a direct connection is tried. Once one opens, the detour takes no new parts,
 //!   and is closed when those under way are answered. So the way back loses no request.
 
 use std::io::ErrorKind;
 
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
-use crate::runtime::reactor::source::{Lane, Route};
+use crate::runtime::reactor::source::{Purpose, Route};
 use crate::store::peer::detours::Path;
 use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;
-
-/// How long a detour that is no longer needed waits for the replies to its parts.
-const DETOUR_DRAIN_MICROS_MAX: u64 = 1_000_000;
 
 impl Links {
     /// The number of stores that this store reaches only through a relay.
     #[must_use]
     pub fn detours(&self) -> usize {
-        let for_messages = self.outgoing.iter().filter(|(route, _)| route.lane == Lane::Messages);
+        let for_messages = self.outgoing.iter().filter(|(route, _)| route.purpose == Purpose::Messages);
         for_messages.filter(|(_, link)| link.is_open() && link.path() != Path::Direct).count()
     }
 
@@ -30,16 +27,16 @@ impl Links {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         let path = link.path();
         // Not when the detour opens: a node that has just started is often reached through a relay first.
-        if route.lane == Lane::DirectTrial && link.note_failure(&ErrorKind::TimedOut.into()) {
+        if route.purpose == Purpose::DirectTrial && link.note_failure(&ErrorKind::TimedOut.into()) {
             let (node, store, address) = (route.to.node.0, route.to.store.0, self.addresses.address(route.to));
             tracing::warn!(node, store, address, "another store is reachable only through a relay; check the network");
         }
-        if route.lane != Lane::Checkpoints {
+        if matches!(route.purpose, Purpose::Messages | Purpose::DirectTrial) {
             self.detours.note_failure(now, route.to, path, &self.nodes);
         }
-        if route.lane == Lane::Messages && path != Path::Direct {
-            self.outgoing.remove(&Route { lane: Lane::DirectTrial, ..route });
-            self.close_checkpoint_lane(route.to, |lane_path| lane_path == path);
+        if route.purpose == Purpose::Messages && path != Path::Direct {
+            self.outgoing.remove(&Route { purpose: Purpose::DirectTrial, ..route });
+            self.close_side_connections(route.to, |other| other == path);
         }
     }
 
@@ -47,15 +44,15 @@ impl Links {
     pub(super) fn path_opened(&mut self, now: Micros, route: Route) {
         let Some(path) = self.outgoing.get(&route).map(Outgoing::path) else { return };
         let (node, store) = (route.to.node.0, route.to.store.0);
-        match (route.lane, path) {
-            (Lane::Checkpoints, _) => {}
-            (Lane::Messages, Path::Direct) => self.detours.note_direct(route.to),
-            (Lane::Messages, Path::Via(_)) => self.watch(route),
-            (Lane::DirectTrial, _) => {
+        match (route.purpose, path) {
+            (Purpose::Control | Purpose::Checkpoints, _) => {}
+            (Purpose::Messages, Path::Direct) => self.detours.note_direct(route.to),
+            (Purpose::Messages, Path::Via(_)) => self.watch(route),
+            (Purpose::DirectTrial, _) => {
                 tracing::info!(node, store, "another store is directly reachable again");
                 self.outgoing.remove(&route);
                 self.detours.note_direct(route.to);
-                let until = *self.draining.entry(route.to).or_insert(now.plus(DETOUR_DRAIN_MICROS_MAX));
+                let until = *self.draining.entry(route.to).or_insert(now.plus(self.timing.quorum_micros()));
                 self.schedule_tick(until);
             }
         }
@@ -68,7 +65,7 @@ impl Links {
         self.encoder.ping(queue);
         self.dirty_outgoing.insert(route);
         if !self.draining.contains_key(&route.to) {
-            let trial = Route { lane: Lane::DirectTrial, ..route };
+            let trial = Route { purpose: Purpose::DirectTrial, ..route };
             link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, (trial, Path::Direct));
         }
     }
@@ -78,20 +75,13 @@ impl Links {
         let is_drained = |to: &StoreLocation, until: &mut Micros| *until <= now || !self.forwarded.waits_for(*to);
         let drained: Vec<StoreLocation> = self.draining.extract_if(.., is_drained).map(|(to, _)| to).collect();
         for to in drained {
-            self.close_checkpoint_lane(to, |path| path != Path::Direct);
-            let route = Route { to, lane: Lane::Messages };
+            self.close_side_connections(to, |path| path != Path::Direct);
+            let route = Route { to, purpose: Purpose::Messages };
             if self.outgoing.get(&route).is_some_and(|link| link.path() != Path::Direct) {
                 self.outgoing.remove(&route);
                 self.lose_parts(|location| location == to);
                 link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, (route, Path::Direct));
             }
-        }
-    }
-
-    fn close_checkpoint_lane(&mut self, to: StoreLocation, if_path: impl Fn(Path) -> bool) {
-        let route = Route { to, lane: Lane::Checkpoints };
-        if self.outgoing.get(&route).is_some_and(|link| if_path(link.path())) {
-            self.outgoing.remove(&route);
         }
     }
 }

@@ -15,7 +15,8 @@
 //! - **Bounded queues.** What cannot be sent is queued up to a limit. Beyond it, messages are dropped, which Raft
 //!   tolerates; parts are refused, and their gateway learns that at once; and a store that does not read the answers to
 //!   its own parts is disconnected.
-//! - **A separate connection for checkpoints**, so that no heartbeat waits behind a piece of one.
+//! - **Further connections for snapshots and for heartbeats** (`lanes.rs`), so that no heartbeat waits behind data.
+//! - **Pings** travel with heartbeats, and measure the round-trip time (`pings.rs`). The timeouts follow it.
 //! - **One send per turn** for each link, however many messages are queued.
 //! - **Failover without waiting.** A link that breaks is connected again at once, unless it breaks again and again. If
 //!   the connection is then refused, nobody listens there any more: the process has ended, and is not only slow or cut
@@ -41,9 +42,11 @@ mod dialler;
 mod former_leaders;
 mod handshake;
 mod incoming;
+mod lanes;
 mod outgoing;
 mod peer_addresses;
 mod peer_identities;
+mod pings;
 mod probes;
 mod relay;
 pub(crate) mod starts_file;
@@ -66,15 +69,15 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::peer_wire::{Encoder, PeerHello};
-use crate::raft::Message;
+use crate::raft::Timing;
 use crate::runtime::net::{BufferedSocket, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
-use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
+use crate::runtime::reactor::source::{LinkId, Purpose, Route, Source};
 use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
 use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
-use crate::store::peer::{ForwardedParts, PeerMessage, deferred, unknown_there, unsent};
+use crate::store::peer::{ForwardedParts, Lane, PeerMessage, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{Lsn, Micros, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
@@ -89,8 +92,8 @@ use transport::set_options;
 /// Maximum number of incoming connections from other stores that have not sent `PeerHello` yet. When there are more,
 /// the oldest is closed.
 const LINK_HANDSHAKES_MAX: usize = 64;
-/// Maximum number of incoming connections from one store: one for each [`Lane`].
-const LINKS_OF_STORE_MAX: usize = 3;
+/// Maximum number of incoming connections from one store: one for each [`Purpose`].
+const LINKS_OF_STORE_MAX: usize = 4;
 /// A node that has sent something within this time is known to run.
 const LAST_SEEN_MICROS_MAX: u64 = 1_000_000;
 
@@ -116,6 +119,7 @@ pub struct Links {
     greeter: Greeter,
     /// Up to where this store's log is durable.
     durable: Lsn,
+    timing: Timing,
     /// Of this node.
     description: NodeDescription,
     addresses: Arc<PeerAddresses>,
@@ -166,6 +170,7 @@ impl Links {
         Links {
             is_started: false,
             durable: hello.start.position,
+            timing: Timing::default(),
             description,
             nodes: greeter.identities.cluster(),
             detours: Detours::new(hello.from),
@@ -233,17 +238,25 @@ impl Links {
         self.durable = durable;
     }
 
+    /// Sets the store's timing, which the waits for other stores follow.
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.timing = timing;
+    }
+
     /// Sends a message to another store, or drops it.
     pub fn send(&mut self, now: Micros, to: StoreLocation, message: &PeerMessage) {
         if !self.is_started {
             return;
         }
-        let is_piece = matches!(message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::Chunk(_)));
-        let route = Route { to, lane: if is_piece { Lane::Checkpoints } else { Lane::Messages } };
+        let lane = message.lane();
+        let route = self.route(now, to, lane);
         let way = (route, self.detours.path(to));
         let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else { return };
         if let Some(queue) = link.queue_for_messages(message.level(), self.nodes.level()) {
             self.encoder.message_with_durable(queue, message, self.durable);
+            if lane == Lane::Control {
+                link.measure(now, &mut self.encoder);
+            }
             self.dirty_outgoing.insert(route);
         }
     }
@@ -254,12 +267,12 @@ impl Links {
         if !self.is_started {
             return Err(unsent(part));
         }
-        let route = Route { to, lane: Lane::Messages };
+        let route = Route { to, purpose: Purpose::Messages };
         let way = (route, self.detours.path(to));
         let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else {
             return Err(unsent(part));
         };
-        if link.is_about_to_open(now) || self.draining.contains_key(&to) {
+        if link.is_about_to_open(now, self.timing.round_trip_micros) || self.draining.contains_key(&to) {
             return Err(deferred(part, to));
         }
         let level = link.level();
@@ -273,6 +286,7 @@ impl Links {
             return Err(unknown_there(&part));
         }
         self.encoder.part(queue, &part);
+        link.note_part(now);
         self.forwarded.sent(to, &part);
         self.dirty_outgoing.insert(route);
         Ok(())
@@ -332,7 +346,7 @@ impl Links {
                     self.arrived.push(LinkEvent::NodeDown(route.to.node));
                 }
                 // Logged once per outage, or a node that is down would fill the logs of all others.
-                if route.lane == Lane::Messages && link.path() == Path::Direct && link.note_failure(&error) {
+                if route.purpose == Purpose::Messages && link.path() == Path::Direct && link.note_failure(&error) {
                     let address = self.addresses.address(route.to);
                     tracing::warn!(node = route.to.node.0, store = route.to.store.0, address, %error, "cannot connect to another store; will retry");
                 }
@@ -354,10 +368,9 @@ impl Links {
         }
         let was_open = link.is_open();
         let (arrived, forwarded) = (&mut self.arrived, &mut self.forwarded);
-        let mut take = |reply: PartReply| {
-            if forwarded.answered(route.to, &reply) {
-                arrived.push(LinkEvent::Reply(reply));
-            }
+        let mut take = |event: LinkEvent| match &event {
+            LinkEvent::Reply(reply) if !forwarded.answered(route.to, reply) => {}
+            _ => arrived.push(event),
         };
         match link.visit(now, &self.greeter, route, allowance, &mut take) {
             Ok(true) => self.inbox.wake(Source::LinkTo(route)),
@@ -366,7 +379,7 @@ impl Links {
         }
         if !was_open && self.outgoing.get(&route).is_some_and(Outgoing::is_open) {
             self.path_opened(now, route);
-            if route.lane == Lane::Messages {
+            if route.purpose == Purpose::Messages {
                 self.introduce(route);
             }
         }
@@ -430,8 +443,10 @@ impl Links {
     /// A connection to another store has ended. What was sent on it is lost; it is connected again. A direct path has
     /// failed only when the immediate retries have: they find out whether the other process has ended.
     fn redial(&mut self, now: Micros, route: Route, was_reached: bool) {
-        if route.lane == Lane::Messages {
+        if route.purpose == Purpose::Messages {
             self.lose_parts(|location| location == route.to);
+            // The control connection has probably died too, but the kernel may need seconds to find that out.
+            self.outgoing.remove(&Route { purpose: Purpose::Control, ..route });
         }
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         if !was_reached {
@@ -451,7 +466,7 @@ impl Links {
 
     /// Begins to connect a link on its present path.
     fn dial(&mut self, now: Micros, route: Route) {
-        let path = if route.lane == Lane::DirectTrial { Path::Direct } else { self.detours.path(route.to) };
+        let path = if route.purpose == Purpose::DirectTrial { Path::Direct } else { self.detours.path(route.to) };
         if let Some(link) = self.outgoing.get_mut(&route) {
             link.dial(now, (route, path), &self.addresses, &self.inbox);
         }
@@ -508,7 +523,7 @@ impl Links {
             if !was_known && !self.register(id, from) {
                 return self.end(id);
             }
-            let route = Route { to: from, lane: Lane::Messages };
+            let route = Route { to: from, purpose: Purpose::Messages };
             if !was_known && self.outgoing.get_mut(&route).is_some_and(|link| link.note_hello(now, start)) {
                 self.detours.note_direct(from);
                 self.watch(route);
@@ -589,6 +604,12 @@ impl Links {
     /// Takes what has arrived.
     pub fn take_arrived(&mut self) -> Vec<LinkEvent> {
         std::mem::take(&mut self.arrived)
+    }
+
+    /// Whether something was queued since the last [`Links::flush`].
+    #[must_use]
+    pub fn has_queued(&self) -> bool {
+        !(self.dirty_outgoing.is_empty() && self.dirty_incoming.is_empty())
     }
 
     /// Sends what is queued.

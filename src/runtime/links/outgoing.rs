@@ -14,13 +14,13 @@ use std::sync::Arc;
 use super::dialler::Dialler;
 use super::handshake::{Greeter, LinkError};
 use super::peer_addresses::PeerAddresses;
-use super::transport::{FrameReceiver, set_options};
-use crate::peer_wire::{PeerFrame, decode};
+use super::pings::Pings;
+use super::transport::{FrameReceiver, LinkEvent, set_options};
+use crate::peer_wire::{Encoder, PeerFrame, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
-use crate::runtime::reactor::source::{Lane, Route, Source};
-use crate::store::part::PartReply;
+use crate::runtime::reactor::source::{Purpose, Route, Source};
 use crate::store::peer::admission::{PeerWelcome, PortSecurity, RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Path, RELAY_LEVEL};
 use crate::store::peer::starts::Start;
@@ -40,14 +40,19 @@ const IMMEDIATE_RETRIES_MAX: u8 = 2;
 /// After this number of failures, a link that broke connects again only if there is something to send.
 const UNPROMPTED_FAILURES_MAX: u32 = 5;
 /// How long after the start of a first attempt to connect parts wait for the link, instead of trying other replicas.
+/// The round trips of the handshakes are added.
 const FIRST_ATTEMPT_MICROS: u64 = 100_000;
+/// Round trips until a link is open: TCP, TLS, and the hello.
+const HANDSHAKE_ROUND_TRIPS: u64 = 3;
+/// For how long after the last append or part heartbeats keep their own connection.
+const CONTROL_CONNECTION_MICROS: u64 = 10_000_000;
 /// After this number of failures, a connection that is closed during the TLS handshake is logged as a refusal.
 const HANG_UPS_UNLOGGED_MAX: u32 = 3;
 /// Interval of pings through a relay.
 const PING_MICROS: u64 = 1_000_000;
 /// The number of pings in a row without a reply that ends a relayed connection. They are counted, not timed, so that
 /// a pause of this process ends none.
-const PINGS_UNANSWERED_MAX: u8 = 3;
+const PINGS_UNANSWERED_MAX: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Outgoing {
@@ -85,7 +90,11 @@ pub(super) struct Outgoing {
     dialled_at: Micros,
     /// When the next ping is due, if this connection is for messages and goes through a relay.
     ping_at: Option<Micros>,
-    pings_unanswered: u8,
+    pings: Pings,
+    /// Until this time, appends or parts may be queued on the connection.
+    has_data_until: Micros,
+    /// When the first part was sent since the other store last sent something on this link.
+    awaited_since: Option<Micros>,
 }
 
 enum State {
@@ -163,6 +172,45 @@ impl Outgoing {
         self.last_seen_at
     }
 
+    /// Since when the other store has been silent. The time in which it had no part to answer does not count.
+    pub(super) fn silent_since(&self) -> Micros {
+        self.awaited_since.unwrap_or(self.last_seen_at)
+    }
+
+    /// A part is sent.
+    pub(super) fn note_part(&mut self, now: Micros) {
+        self.note_data(now);
+        self.awaited_since.get_or_insert(now);
+    }
+
+    /// An append or a part is sent. Returns whether it is the first for a while.
+    pub(super) fn note_data(&mut self, now: Micros) -> bool {
+        std::mem::replace(&mut self.has_data_until, now.plus(CONTROL_CONNECTION_MICROS)) <= now
+    }
+
+    /// Whether heartbeats should avoid this connection. Programs without relays accept only two connections from a store.
+    pub(super) fn needs_control_connection(&self, now: Micros) -> bool {
+        now < self.has_data_until && self.is_open() && self.level >= RELAY_LEVEL
+    }
+
+    /// Pings the other store if a measurement of the round trip is due.
+    pub(super) fn measure(&mut self, now: Micros, encoder: &mut Encoder) {
+        if self.pings.is_due(now) {
+            self.ping(now, encoder);
+        }
+    }
+
+    /// Pings the other store, unless a ping is in flight. Programs without relays know no pings.
+    pub(super) fn ping(&mut self, now: Micros, encoder: &mut Encoder) {
+        if let State::Open(stream) = &mut self.state
+            && self.level >= RELAY_LEVEL
+            && self.pings.unanswered() == 0
+        {
+            self.pings.note_ping(now);
+            encoder.ping(stream.socket.queue());
+        }
+    }
+
     /// The queue for parts of requests. `None` if they cannot be sent.
     pub(super) fn queue_for_parts(&mut self) -> Option<&mut Vec<u8>> {
         match &mut self.state {
@@ -171,12 +219,12 @@ impl Outgoing {
         }
     }
 
-    /// The queue for a ping that is due. `None` if too many had no reply.
+    /// The queue for a ping through a relay. `None` if too many had no reply.
     pub(super) fn queue_for_ping(&mut self, now: Micros) -> Option<&mut Vec<u8>> {
         match &mut self.state {
-            State::Open(stream) if self.pings_unanswered < PINGS_UNANSWERED_MAX => {
+            State::Open(stream) if self.pings.unanswered() < PINGS_UNANSWERED_MAX => {
                 self.ping_at = Some(now.plus(PING_MICROS));
-                self.pings_unanswered += 1;
+                self.pings.note_ping(now);
                 Some(stream.socket.queue())
             }
             _ => None,
@@ -189,9 +237,11 @@ impl Outgoing {
     }
 
     /// Whether it has just begun to connect, and nothing suggests that this will fail.
-    pub(super) fn is_about_to_open(&self, now: Micros) -> bool {
+    pub(super) fn is_about_to_open(&self, now: Micros, round_trip_micros: u64) -> bool {
         let is_connecting = matches!(self.state, State::Dialling(_) | State::Greeting { .. });
-        is_connecting && self.failures == 0 && now < self.dialled_at.plus(FIRST_ATTEMPT_MICROS)
+        is_connecting
+            && self.failures == 0
+            && now < self.dialled_at.plus(FIRST_ATTEMPT_MICROS + HANDSHAKE_ROUND_TRIPS * round_trip_micros)
     }
 
     /// Whether it is time to connect.
@@ -361,7 +411,7 @@ impl Outgoing {
         greeter: &Greeter,
         route: Route,
         allowance: &mut TurnBudget,
-        take: &mut dyn FnMut(PartReply),
+        take: &mut dyn FnMut(LinkEvent),
     ) -> Result<bool, LinkError> {
         loop {
             if !allowance.is_left() {
@@ -376,11 +426,15 @@ impl Outgoing {
                 }
             };
             allowance.spend(frame.payload.len());
-            self.last_seen_at = now;
+            (self.last_seen_at, self.awaited_since) = (now, None);
             match decode(frame.kind, frame.payload, greeter.handshake.here.from).map_err(|error| error.text)? {
-                PeerFrame::Reply(reply) => take(reply),
+                PeerFrame::Reply(reply) => take(LinkEvent::Reply(reply)),
                 PeerFrame::Welcome(welcome) if !self.is_open() => self.welcomed(now, greeter, route, &welcome)?,
-                PeerFrame::Pong => self.pings_unanswered = 0,
+                PeerFrame::Pong => {
+                    if let Some(micros) = self.pings.note_pong(now) {
+                        take(LinkEvent::RoundTrip(route.to.node, micros));
+                    }
+                }
                 PeerFrame::Refused(kind, why) => return Err(LinkError::Refused(kind, why)),
                 _ => return Err("it sent a message that only the connecting side may send".to_owned().into()),
             }
@@ -406,7 +460,7 @@ impl Outgoing {
             self.failures = 0;
         }
         self.revision = welcome.revision;
-        self.open(now, route.lane, welcome.level);
+        self.open(now, route.purpose, welcome.level);
         Ok(())
     }
 
@@ -420,13 +474,13 @@ impl Outgoing {
     }
 
     /// The other store has welcomed this store: sends the queued messages.
-    fn open(&mut self, now: Micros, lane: Lane, level: FormatLevel) {
+    fn open(&mut self, now: Micros, purpose: Purpose, level: FormatLevel) {
         let State::Greeting { mut stream, .. } = std::mem::take(&mut self.state) else { return };
         stream.socket.queue().append(&mut self.waiting);
         (self.opened_at, self.was_open, self.refused, self.level) = (now, true, None, level);
         self.may_be_unknown = false;
-        let is_pinged = lane == Lane::Messages && self.path != Path::Direct;
-        (self.ping_at, self.pings_unanswered) = (is_pinged.then_some(now), 0);
+        let is_pinged = purpose == Purpose::Messages && self.path != Path::Direct;
+        (self.ping_at, self.pings) = (is_pinged.then_some(now), Pings::default());
         self.state = State::Open(stream);
     }
 

@@ -1,11 +1,11 @@
 //! Probes: connections that show who runs at the known address of a store (`store/peer/admission/` says why).
 //!
 //! Nothing after the hello of a held connection is read. But it is welcomed, so two stores can probe each other at the
-//! same time. Probes use the lane of checkpoints, so that no request is disturbed.
+//! same time. Probes use the connection for checkpoints, so that no request is disturbed.
 
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
-use crate::runtime::reactor::source::{Lane, LinkId, Route, Source};
+use crate::runtime::reactor::source::{LinkId, Purpose, Route, Source};
 use crate::store::peer::starts::Start;
 use crate::types::ids::Micros;
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MIN, LINK_HANDSHAKE_MICROS_MAX};
@@ -19,7 +19,7 @@ impl Links {
     pub(super) fn begin_probe(&mut self, now: Micros, to: StoreLocation) {
         self.probes.entry(to).or_insert_with(|| {
             // A connection that looks open may lead to a machine that has lost power.
-            self.outgoing.remove(&Route { to, lane: Lane::Checkpoints });
+            self.outgoing.remove(&Route { to, purpose: Purpose::Checkpoints });
             now.plus(LINK_HANDSHAKE_MICROS_MAX)
         });
     }
@@ -27,7 +27,7 @@ impl Links {
     /// Ends the probes that were answered or have timed out, and connects for the others.
     pub(super) fn advance_probes(&mut self, now: Micros) {
         for (to, until) in self.probes.clone() {
-            let route = Route { to, lane: Lane::Checkpoints };
+            let route = Route { to, purpose: Purpose::Checkpoints };
             let found = self.outgoing.get(&route).and_then(Outgoing::welcomed_by);
             let is_over = found.is_some() || until <= now;
             let way = (route, self.detours.path(to));
@@ -41,7 +41,7 @@ impl Links {
 
     /// This start of a store, or none, was found at its address. Does nothing unless the link is a probe.
     pub(super) fn end_probe(&mut self, now: Micros, route: Route, found: Option<Start>) {
-        if route.lane != Lane::Checkpoints || self.probes.remove(&route.to).is_none() {
+        if route.purpose != Purpose::Checkpoints || self.probes.remove(&route.to).is_none() {
             return;
         }
         let mut copies = Vec::new();

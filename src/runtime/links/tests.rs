@@ -4,6 +4,7 @@ mod detours;
 mod encryption;
 mod former_leaders;
 mod idle;
+mod lanes;
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -30,6 +31,7 @@ struct Peer {
     inbox: Rc<Inbox>,
     events: Receiver<ServerEvent>,
     arrived: VecDeque<LinkEvent>,
+    round_trips: Vec<(NodeId, u64)>,
     listener: Listener,
 }
 
@@ -50,7 +52,7 @@ impl Peer {
         let mut links = Links::new(greeter, description, addresses, Rc::clone(&inbox));
         links.cluster_changed(nodes);
         let listener = Listener::new(listener, &inbox, Source::PeerListener).expect("room");
-        Peer { at, links, inbox, events, arrived: VecDeque::new(), listener }
+        Peer { at, links, inbox, events, arrived: VecDeque::new(), round_trips: Vec::new(), listener }
     }
 
     /// Handles everything that is ready, as a driver does.
@@ -66,7 +68,12 @@ impl Peer {
             }
         }
         self.links.flush(now);
-        self.arrived.extend(self.links.take_arrived());
+        for event in self.links.take_arrived() {
+            match event {
+                LinkEvent::RoundTrip(node, micros) => self.round_trips.push((node, micros)),
+                event => self.arrived.push_back(event),
+            }
+        }
     }
 }
 
@@ -260,8 +267,8 @@ fn connected_once_too_often() {
     while peer.links.incoming.contains_key(&LinkId(1)) && peer.arrived.is_empty() {
         peer.turn(Micros(3));
     }
-    let _more = [4, 5].map(|now| connect(Micros(now), &mut peer, address, there));
-    assert!(peer.links.incoming.keys().eq(&[LinkId(1), LinkId(3), LinkId(4)]));
+    let _more = [4, 5, 6].map(|now| connect(Micros(now), &mut peer, address, there));
+    assert!(peer.links.incoming.keys().eq(&[LinkId(1), LinkId(3), LinkId(4), LinkId(5)]));
 }
 
 #[test]
@@ -333,7 +340,7 @@ fn a_node_that_has_moved_is_accepted_whether_its_old_address_refuses_or_is_silen
 /// Node 1 with a link to node 2, which was restarted a moment ago, and the time.
 fn linked_after_a_restart() -> (Peer, Peer, Micros) {
     let [mut follower, mut leader, _] = witness_original_and_copy();
-    let (now, route) = (Micros(1), Route { to: leader.at, lane: Lane::Messages });
+    let (now, route) = (Micros(1), Route { to: leader.at, purpose: Purpose::Messages });
     follower.links.send(now, leader.at, &heartbeat());
     follower.links.outgoing.get_mut(&route).expect("it connects").back_off(now);
     let now = now.plus(LINK_BACK_OFF_MICROS_MAX);
@@ -352,7 +359,7 @@ fn micros_to_notice_the_end(resets: usize) -> u64 {
     let mut now = began;
     let mut turn = |follower: &mut Peer| {
         follower.turn(now);
-        let route = Route { to: StoreLocation { node: NodeId(2), store: StoreId(0) }, lane: Lane::Messages };
+        let route = Route { to: StoreLocation { node: NodeId(2), store: StoreId(0) }, purpose: Purpose::Messages };
         if follower.links.outgoing[&route].may_dial(Micros(u64::MAX)) && follower.arrived.is_empty() {
             now = follower.links.deadline().expect("it will connect again by itself");
             follower.links.tick(now);

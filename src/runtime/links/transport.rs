@@ -33,6 +33,8 @@ pub enum LinkEvent {
     Reply(PartReply),
     /// The process of a node has ended.
     NodeDown(NodeId),
+    /// A ping to a node was answered after this many microseconds.
+    RoundTrip(NodeId, u64),
 }
 
 /// The receiving half of a link: bytes become frames.

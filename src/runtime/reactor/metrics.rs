@@ -163,6 +163,12 @@ pub struct Metrics {
     pub compression_saved_bytes: u64,
     /// How many stores are reached only through a relay now.
     pub detours: u64,
+    /// Elections that replicas here have started because a quorum had no leader.
+    pub timeout_elections: u64,
+    /// The present election timeout.
+    pub election_micros: u64,
+    /// The round-trip time to each node that the store talks to.
+    pub round_trip_micros: BTreeMap<NodeId, u64>,
 }
 
 impl Metrics {

@@ -24,9 +24,11 @@ pub enum Source {
 
 /// What a connection to another store is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
-    /// Everything but pieces of checkpoints.
+pub enum Purpose {
+    /// The main connection: appends, parts, and everything that has no other connection.
     Messages,
+    /// Heartbeats, votes and other small messages, while the main connection carries data.
+    Control,
     /// Pieces of checkpoints.
     Checkpoints,
     /// Nothing: it shows whether a store that is reached through a relay can be reached directly again.
@@ -39,7 +41,7 @@ pub struct Route {
     /// The store.
     pub to: StoreLocation,
     /// Its purpose.
-    pub lane: Lane,
+    pub purpose: Purpose,
 }
 
 /// The id of a connection from another store. Never reused.

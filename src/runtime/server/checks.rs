@@ -9,8 +9,8 @@ use thiserror::Error;
 use crate::runtime::reactor::epoll::Epoll;
 use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, LINGERING_CONNECTIONS_MAX};
 
-/// Maximum number of connections between two stores: each side opens one for messages and one for checkpoints.
-const LINK_FILES: usize = 4;
+/// Maximum number of connections between two stores: each side opens one for each lane.
+const LINK_FILES: usize = 6;
 /// File descriptors that a store needs besides its connections: io_urings, events, the log.
 const STORE_FILES: usize = 64;
 /// The limit of open files is only raised when the server starts. So there is room for links to as many stores again as

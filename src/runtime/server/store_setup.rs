@@ -128,6 +128,7 @@ impl StoreSetup {
         let driver = Driver {
             id,
             here,
+            founding_map: self.store.founding_map.clone(),
             clock: self.clock,
             lifecycle: self.lifecycle,
             events: self.events,

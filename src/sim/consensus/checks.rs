@@ -2,15 +2,16 @@
 
 use super::group_model::{self, GroupModel};
 use super::store::Store;
-use super::world::World;
+use super::world::{TIMING, World};
 use crate::raft::configuration::Configuration;
 use crate::raft::{Effects, Entry, Group};
 use crate::types::ids::{Index, Micros, ReplicaId};
-use crate::types::limits::{RAFT_ELECTION_MICROS, RAFT_HEARTBEAT_MICROS};
+use crate::types::limits::RAFT_HEARTBEAT_MICROS;
 use crate::wal::Record;
 
 impl World {
-    /// After a tick, a replica may lead only if a quorum answers it and its disk makes progress.
+    /// After a tick, a replica may lead only if a quorum answers it. With a stalled disk it must be handing over, or be
+    /// waiting for the other voters to commit an entry.
     pub(super) fn check_leader_may_stay(&self, at: usize, group: usize, log_stalled: bool) -> Result<(), String> {
         let Some(replica) = &self.stores[at].replicas[group] else { return Ok(()) };
         let raft = &replica.group;
@@ -18,15 +19,16 @@ impl World {
         if !raft.is_leader() || configuration.is_sole_voter(raft.replica()) {
             return Ok(());
         }
-        if log_stalled {
-            return Err("a leader stays although its log is stalled".into());
+        let has_sent_heartbeats = self.now.0.is_multiple_of(RAFT_HEARTBEAT_MICROS);
+        if log_stalled && has_sent_heartbeats && raft.commit() == raft.last() && !raft.is_transferring() {
+            return Err("a leader with a stalled log looks for no successor".into());
         }
         // The tick may have come before the next heartbeat was due, and voters of a new configuration need not have
         // been heard yet.
         if replica.seen.configured_at.plus(RAFT_HEARTBEAT_MICROS) >= self.now {
             return Ok(());
         }
-        let limit = RAFT_ELECTION_MICROS + RAFT_HEARTBEAT_MICROS;
+        let limit = TIMING.quorum_micros() + RAFT_HEARTBEAT_MICROS;
         let is_heard = |voter: &ReplicaId| {
             let heard = replica.heard.get(voter).copied().unwrap_or_default();
             *voter == raft.replica() || heard.plus(limit) >= self.now

@@ -12,7 +12,7 @@ use crate::raft::configuration::{Change, Configuration};
 use crate::raft::snapshot_transfer::{CheckpointId, CheckpointWork, Stored};
 use crate::raft::{Conditions, Effects, Envelope, Group, GroupSetup, Message, Notice, Timing};
 use crate::types::ids::{Index, Micros, ReadToken, ReplicaId, Revision, ShardId, Term};
-use crate::types::limits::{RAFT_ELECTION_MICROS, RAFT_HEARTBEAT_MICROS};
+use crate::types::limits::RAFT_HEARTBEAT_MICROS;
 use crate::types::prng::mix;
 use crate::wal::{CheckpointPair, CheckpointRef, Record};
 
@@ -21,7 +21,14 @@ const PIECE_BYTES: usize = 24;
 /// How many replicas of a store may campaign at a time.
 const CAMPAIGNS_MAX: usize = 2;
 /// How long a log may make no progress before its store reports it as stalled.
-const STALL_MICROS: u64 = RAFT_ELECTION_MICROS;
+const STALL_MICROS: u64 = 3 * RAFT_HEARTBEAT_MICROS;
+/// The shortest election timeout that can be configured, so that a short run has many elections.
+pub(super) const TIMING: Timing = Timing {
+    heartbeat_micros: RAFT_HEARTBEAT_MICROS,
+    election_micros: 3 * RAFT_HEARTBEAT_MICROS,
+    round_trip_micros: 0,
+    sync_micros: 0,
+};
 
 /// Called with every event, one line each.
 pub type Tracer = Box<dyn FnMut(&str)>;
@@ -690,6 +697,7 @@ impl World {
         }
         for notice in effects.notices.drain(..) {
             match notice {
+                Notice::Campaigns => {}
                 Notice::Leads => self.report.elections += 1,
                 Notice::SteppedDown => self.report.depositions += 1,
                 Notice::Lost(lost) => return Err(format!("replica {lost} is taken for one that lost its log")),
@@ -726,7 +734,7 @@ impl World {
 
 fn setup(group: usize, replica: ReplicaId, lives: u64, at: usize, batch_entries_max: usize) -> GroupSetup {
     let seed = mix(lives << 32 | (at as u64) << 16 | group as u64);
-    GroupSetup { shard: ShardId(group as u32), replica, timing: Timing::default(), batch_entries_max, seed }
+    GroupSetup { shard: ShardId(group as u32), replica, timing: TIMING, batch_entries_max, seed }
 }
 
 /// The bytes of a checkpoint, as they are sent.

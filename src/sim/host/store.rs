@@ -35,6 +35,7 @@ pub fn store_config(map: Arc<ClusterMap>, location: StoreLocation) -> StoreConfi
         memory_bytes_max: u64::MAX,
         checkpoints: CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: u64::MAX },
         scrub_every_micros: 0,
+        election_micros: None,
         page_keys_max: PAGE_KEYS_MAX,
         sketch_members_max: None,
         compression: Some(Compression::DEFAULT),

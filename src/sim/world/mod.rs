@@ -745,6 +745,7 @@ fn store_config(
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         checkpoints: checkpoints(prng),
         scrub_every_micros: 0,
+        election_micros: None,
         page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },
         sketch_members_max: prng.chance(7, 8).then(|| 4 << prng.below(5).saturating_sub(2)),
         // Each start of a node chooses its own.

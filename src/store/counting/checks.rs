@@ -126,7 +126,7 @@ impl Replica {
             CheckEntry::Diverged(replica) if replica == self.group.replica() => {
                 self.checks.is_quarantined = true;
                 // Replies to later entries would have counts of this replica.
-                self.lost_leadership(replies);
+                self.give_up_parts(replies);
                 self.checks.applied.push(AppliedCheck::Quarantined);
             }
             CheckEntry::Diverged(_) => {}

@@ -246,7 +246,7 @@ impl Store {
     /// it. The wait is short, because counting must go on without any clock.
     pub(crate) fn entry_waits_for_clock(&mut self, shard: ShardId) -> bool {
         let (now, wait_micros) = (self.now, self.config.controller_poll_micros / ENTRY_WAIT_DIVISOR);
-        let may_wait = shard != ShardId::META && self.probes_clocks() && !self.draining;
+        let may_wait = shard != ShardId::META && self.probes_clocks() && self.shutdown.is_none();
         match &mut self.clock.state {
             Synchronization::Searching(search) if may_wait => {
                 now < *search.entries_wait_until.get_or_insert(now.plus(wait_micros))

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::Envelope;
 use crate::raft::commit_coalescer::CommitCoalescer;
 use crate::raft::heartbeats::{HeartbeatBatch, HeartbeatFrame};
+use crate::raft::{Envelope, LinkWindows};
 use crate::store::peer::PeerMessage;
 use crate::types::ids::{Lsn, Micros};
 use crate::types::location::StoreLocation;
@@ -18,6 +18,8 @@ pub(crate) struct Outbox {
     heartbeats: HeartbeatBatch,
     /// Commit indices that other stores have yet to be told.
     commit_updates: CommitCoalescer,
+    /// The flow control that all groups of the store share.
+    pub(crate) links: LinkWindows,
 }
 
 impl Outbox {

@@ -274,34 +274,6 @@ fn a_commit_index_travels_with_the_next_entries() {
     assert!(sent.iter().all(|(_, _, commit, _)| *commit == first.next()), "{sent:?}");
 }
 
-/// An increment is not confirmed because another leader has written an entry at the same index.
-#[test]
-fn a_deposed_leader_confirms_nothing_by_entries_of_another_leader() {
-    mutant::assert_caught("answers-for-other-leaders-entries", deposed_by_a_leader_with_entries);
-}
-
-#[test]
-fn deposed_by_a_leader_with_entries() {
-    let mut follower = Follower::new(quiet());
-    follower.lead();
-    follower.envelopes();
-    let ticket = Ticket { origin: LEADER, slot: 1, generation: 0, part: 0 };
-    let before = follower.store.group(SHARD).expect("it lives here").last_entry_id();
-    follower.step(Input::Part(PartRequest { ticket, shard: SHARD, body: increments(&[("a", 1)], None) }));
-    follower.step(Input::RunLongReads);
-    let written = follower.answers().into_iter().find_map(|message| match message {
-        Message::Append { entries, .. } => entries.into_iter().find(|entry| entry.index > before.index),
-        _ => None,
-    });
-    let written = written.expect("it is sent to the others");
-    assert!(follower.replies.is_empty());
-    let (term, commit) = (written.term.next(), written.index);
-    let entries = vec![Entry { term, ..written }];
-    follower.hear(2, term.0, Message::Append { number: AppendNumber(1), previous: before, commit, entries });
-    assert_eq!(follower.store.group(SHARD).expect("it lives here").applied(), commit);
-    assert_eq!(refusals(&follower.replies), [ErrorCode::Unknown]);
-}
-
 #[test]
 fn late_messages_do_not_revive_a_removed_replica() {
     mutant::assert_caught("removed-replicas-begin-again", written_to_after_it_was_removed);

@@ -315,7 +315,7 @@ fn written_to_while_a_checkpoint_is_sent() {
                     }
                     // The follower's disk is slow: the last chunk is asked for again until much more has been written.
                     let (checkpoint, wanted) = (chunk.checkpoint, wanted.min(chunk.total - 1));
-                    Message::ChunkReply { checkpoint, wanted, is_bad: false }
+                    Message::ChunkReply { checkpoint, wanted, is_bad: false, window_bytes: 0 }
                 }
                 _ => continue,
             };
@@ -491,7 +491,12 @@ fn refuse_on_the_way(envelope: Envelope, sent: &mut Vec<CheckpointId>) -> Option
             }
             let end = chunk.offset + chunk.bytes.len() as u64;
             let is_bad = chunk.offset > 0;
-            Message::ChunkReply { checkpoint: chunk.checkpoint, wanted: if is_bad { 0 } else { end }, is_bad }
+            Message::ChunkReply {
+                checkpoint: chunk.checkpoint,
+                wanted: if is_bad { 0 } else { end },
+                is_bad,
+                window_bytes: 0,
+            }
         }
         _ => return None,
     };

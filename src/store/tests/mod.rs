@@ -4,6 +4,7 @@ mod calls;
 mod checkpoint;
 mod checks;
 mod compression;
+mod deposed;
 mod expiry;
 mod follower;
 mod idle;

@@ -63,7 +63,7 @@ impl Cluster {
 
     /// The path of node 1's connection to node 2, if that is open.
     fn path(&self) -> Option<Path> {
-        let link = self.peers[0].links.outgoing.get(&Route { to: self.peers[1].at, lane: Lane::Messages });
+        let link = self.peers[0].links.outgoing.get(&Route { to: self.peers[1].at, purpose: Purpose::Messages });
         link.filter(|link| link.is_open()).map(Outgoing::path)
     }
 

@@ -2,9 +2,7 @@
 
 use super::idle::{BEGIN, pair, send_first_part};
 use super::*;
-use crate::runtime::links::former_leaders::{
-    FORMER_LEADER_CHECK_MICROS, FORMER_LEADER_SILENCE_MICROS_MAX, FORMER_LEADER_WAIT_MICROS_MAX,
-};
+use crate::runtime::links::former_leaders::FORMER_LEADER_CHECK_MICROS;
 
 fn is_heartbeat(event: &LinkEvent) -> bool {
     matches!(event, LinkEvent::Message(_, PeerMessage::Heartbeats { .. }))
@@ -15,7 +13,7 @@ fn is_heartbeat(event: &LinkEvent) -> bool {
 fn given_up_after(sends_micros: u64) -> u64 {
     let (mut from, mut to) = pair(0);
     send_first_part(BEGIN, &mut from, &mut to);
-    let elected = BEGIN.plus(FORMER_LEADER_SILENCE_MICROS_MAX);
+    let elected = BEGIN.plus(Timing::default().election_micros);
     from.links.led_by(elected, ShardId::META, StoreLocation { node: NodeId(3), store: StoreId(0) });
     for micros in (1..=100).map(|check| check * FORMER_LEADER_CHECK_MICROS) {
         let now = elected.plus(micros);
@@ -37,7 +35,7 @@ fn given_up_after(sends_micros: u64) -> u64 {
 #[test]
 fn a_silent_store_is_given_up_soon_and_a_busy_one_is_waited_for() {
     assert_eq!(given_up_after(0), FORMER_LEADER_CHECK_MICROS);
-    let silent = (100_000 + FORMER_LEADER_SILENCE_MICROS_MAX).next_multiple_of(FORMER_LEADER_CHECK_MICROS);
+    let silent = (100_000 + Timing::default().election_micros).next_multiple_of(FORMER_LEADER_CHECK_MICROS);
     assert_eq!(given_up_after(100_000), silent);
-    assert_eq!(given_up_after(u64::MAX), FORMER_LEADER_WAIT_MICROS_MAX);
+    assert_eq!(given_up_after(u64::MAX), Timing::default().failover_micros());
 }

@@ -19,7 +19,7 @@ pub(super) fn pair(newer_by: u64) -> (Peer, Peer) {
 }
 
 /// Runs both nodes at a fixed time until a condition holds.
-fn run_until(now: Micros, from: &mut Peer, to: &mut Peer, holds: impl Fn(&Peer, &Peer) -> bool) {
+pub(super) fn run_until(now: Micros, from: &mut Peer, to: &mut Peer, holds: impl Fn(&Peer, &Peer) -> bool) {
     while !holds(from, to) {
         from.turn(now);
         to.turn(now);
@@ -27,7 +27,7 @@ fn run_until(now: Micros, from: &mut Peer, to: &mut Peer, holds: impl Fn(&Peer, 
 }
 
 fn is_open(from: &Peer, to: &Peer) -> bool {
-    from.links.outgoing.get(&Route { to: to.at, lane: Lane::Messages }).is_some_and(Outgoing::is_open)
+    from.links.outgoing.get(&Route { to: to.at, purpose: Purpose::Messages }).is_some_and(Outgoing::is_open)
 }
 
 fn part(from: &Peer) -> PartRequest {

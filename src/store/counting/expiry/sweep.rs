@@ -266,7 +266,7 @@ impl Store {
         if wanted.is_none() && self.now < paused_until {
             return Some(paused_until);
         }
-        if wanted.is_none() && (self.draining || self.pauses_sweep(position, now)) {
+        if wanted.is_none() && (self.shutdown.is_some() || self.pauses_sweep(position, now)) {
             return None;
         }
         let Replica { machine, sweeper, .. } = &mut self.replicas[position];

@@ -1,0 +1,16 @@
+//! Bugs that take a slow network or disk for a dead one.
+
+use super::Mutant;
+
+/// They show only where links and disks take time.
+pub const NETWORK: &[Mutant] = &[
+    Mutant {
+        name: "timeouts-fit-only-a-local-network",
+        what: "leaders and followers wait 150 ms for each other, whatever the round-trip time",
+    },
+    Mutant { name: "heartbeats-wait-behind-data", what: "heartbeats and votes share a connection with appends" },
+    Mutant { name: "probes-repeat-their-entries", what: "a probe's entries are sent again with every heartbeat" },
+    Mutant { name: "slow-chunks-sent-again", what: "chunks of a snapshot are sent again after 100 ms without a reply" },
+    Mutant { name: "stalled-leaders-step-down", what: "a leader with a stalled disk steps down without a successor" },
+    Mutant { name: "deposed-leaders-give-up", what: "a deposed leader answers all its proposals with Unknown at once" },
+];

@@ -1,0 +1,95 @@
+//! The measured latencies of network and disk, and the timeouts that follow from them.
+
+use std::collections::BTreeMap;
+
+use crate::raft::Timing;
+use crate::types::ids::{Micros, NodeId};
+
+/// A node's round-trip time is the shortest of this many samples. So a pause or a passing queue does not count.
+const SAMPLES_MAX: usize = 8;
+/// A node without a sample for this long no longer counts. It may have left the cluster.
+const SAMPLE_AGE_MICROS_MAX: u64 = 60_000_000;
+/// Longer round trips do not lengthen the timeouts further.
+const ROUND_TRIP_MICROS_MAX: u64 = 1_000_000;
+/// Slower log writes do not lengthen the timeouts further.
+const SYNC_MICROS_MAX: u64 = 500_000;
+
+/// The latest round trips to one node.
+struct Samples {
+    micros: [u64; SAMPLES_MAX],
+    measured_at: Micros,
+}
+
+/// What a store has measured.
+pub struct Latencies {
+    /// The value of `--election-timeout`.
+    fixed_election_micros: Option<u64>,
+    nodes: BTreeMap<NodeId, Samples>,
+    last_write_micros: u64,
+    timing: Timing,
+}
+
+impl Latencies {
+    pub(super) fn new(fixed_election_micros: Option<u64>) -> Latencies {
+        let mut timing = Timing::default();
+        timing.election_micros = fixed_election_micros.unwrap_or(timing.election_micros);
+        Latencies { fixed_election_micros, nodes: BTreeMap::new(), last_write_micros: 0, timing }
+    }
+
+    /// The timing that fits the farthest node and the store's disk.
+    #[must_use]
+    pub fn timing(&self) -> Timing {
+        self.timing
+    }
+
+    /// The round-trip time to each node that the store talks to, in microseconds.
+    pub fn round_trips(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.nodes.iter().map(|(node, samples)| (*node, samples.micros.into_iter().fold(u64::MAX, u64::min)))
+    }
+
+    pub(super) fn note_round_trip(&mut self, now: Micros, node: NodeId, micros: u64) {
+        self.nodes.retain(|_, samples| now < samples.measured_at.plus(SAMPLE_AGE_MICROS_MAX));
+        let samples = self.nodes.entry(node).or_insert(Samples { micros: [micros; SAMPLES_MAX], measured_at: now });
+        samples.micros.rotate_right(1);
+        (samples.micros[0], samples.measured_at) = (micros, now);
+        let farthest = self.round_trips().map(|(_, micros)| micros).fold(0, u64::max);
+        let fitting = Timing::for_round_trip(farthest.min(ROUND_TRIP_MICROS_MAX));
+        self.timing.round_trip_micros = fitting.round_trip_micros;
+        self.timing.election_micros = self.fixed_election_micros.unwrap_or(fitting.election_micros);
+    }
+
+    /// A log write has become durable after this time. A single slow write does not count.
+    pub(super) fn note_log_write(&mut self, micros: u64) {
+        let previous = std::mem::replace(&mut self.last_write_micros, micros);
+        self.timing.sync_micros = micros.min(previous).min(SYNC_MICROS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::latencies::*;
+
+    #[test]
+    fn the_election_timeout_follows_the_farthest_node_and_ignores_a_pause() {
+        let mut latencies = Latencies::new(None);
+        let mut after = |now, node, micros| {
+            latencies.note_round_trip(Micros(now), NodeId(node), micros);
+            latencies.timing().election_micros
+        };
+        assert_eq!([after(0, 1, 1_000), after(0, 1, 900_000), after(0, 2, 300_000)], [402_000, 402_000, 1_000_000]);
+        assert_eq!(after(SAMPLE_AGE_MICROS_MAX, 1, 1_000), 402_000, "node 2 has left");
+        let slower = [u64::MAX; SAMPLES_MAX].map(|micros| after(SAMPLE_AGE_MICROS_MAX, 1, micros));
+        assert_eq!(slower[SAMPLES_MAX - 2..], [402_000, 2_400_000]);
+    }
+
+    #[test]
+    fn the_setting_overrides_the_round_trips_and_a_slow_disk_lengthens_campaigns() {
+        let mut latencies = Latencies::new(Some(200_000));
+        latencies.note_round_trip(Micros(0), NodeId(1), 300_000);
+        let campaigns = [1_500_000, 300_000].map(|micros| {
+            latencies.note_log_write(micros);
+            latencies.timing().campaign_micros()
+        });
+        assert_eq!(campaigns, [200_000, 1_400_000]);
+    }
+}

@@ -1,0 +1,70 @@
+//! Graceful shutdown: how long a store goes on redirecting after it has handed over its leaderships.
+//!
+//! Other nodes send writes here until they know the new leaders. If the process ended with one on the way, its outcome
+//! would be `Unknown`.
+
+use std::collections::BTreeSet;
+
+use crate::raft::Timing;
+use crate::types::ids::{Micros, ShardId};
+
+/// How long a store lingers on a local network. Its peers may be busy.
+const LINGER_MICROS_MIN: u64 = 100_000;
+/// Round trips until a new leader is announced through the controller, and the last write for the old one has arrived.
+const LINGER_ROUND_TRIPS: u64 = 2;
+
+/// A graceful shutdown in progress.
+pub(super) struct Shutdown {
+    /// The shards that were handed over, and whose new leader is not known yet.
+    handed_over: BTreeSet<ShardId>,
+    linger_until: Micros,
+    /// The end of all waiting. The other nodes may be stopping, too.
+    give_up_at: Micros,
+}
+
+impl Shutdown {
+    pub(super) fn new(now: Micros, timing: Timing) -> Shutdown {
+        let give_up_at = now.plus(timing.election_micros + 2 * timing.campaign_micros());
+        Shutdown { handed_over: BTreeSet::new(), linger_until: now, give_up_at }
+    }
+
+    /// A leader here has begun a leadership transfer.
+    pub(super) fn note_transfer(&mut self, shard: ShardId) {
+        self.handed_over.insert(shard);
+    }
+
+    /// A shard with a replica here has a new leader.
+    pub(super) fn note_leader(&mut self, now: Micros, timing: Timing, shard: ShardId) {
+        self.handed_over.remove(&shard);
+        self.linger(now, timing);
+    }
+
+    /// Another node may still take this store for a leader.
+    pub(super) fn linger(&mut self, now: Micros, timing: Timing) {
+        self.linger_until = now.plus(LINGER_MICROS_MIN + LINGER_ROUND_TRIPS * timing.round_trip_micros);
+    }
+
+    /// Until when the store has to go on. `None` if it may end now.
+    pub(super) fn deadline(&self, now: Micros) -> Option<Micros> {
+        let until = if self.handed_over.is_empty() { self.linger_until.min(self.give_up_at) } else { self.give_up_at };
+        (now < until).then_some(until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::shutdown::*;
+
+    #[test]
+    fn a_store_waits_for_its_successors_and_for_late_writes_but_not_for_ever() {
+        let timing = Timing::for_round_trip(30_000);
+        let mut shutdown = Shutdown::new(Micros(0), timing);
+        assert_eq!(shutdown.deadline(Micros(0)), None, "it has led nothing");
+        shutdown.note_transfer(ShardId(1));
+        assert_eq!(shutdown.deadline(Micros(200_000)), Some(Micros(1_380_000)));
+        shutdown.note_leader(Micros(200_000), timing, ShardId(1));
+        assert_eq!(shutdown.deadline(Micros(200_000)), Some(Micros(360_000)));
+        shutdown.linger(Micros(1_379_000), timing);
+        assert_eq!(shutdown.deadline(Micros(1_380_000)), None);
+    }
+}
