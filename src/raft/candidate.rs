@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 use super::leader::Leader;
 use super::quorum::{self, VoteCount};
-use super::{Conditions, Effects, Group, Message, Notice, Role};
+use super::{Effects, Group, Message, Notice, Role};
 use crate::mutant::mutant;
 use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Round, Term};
 
@@ -64,12 +64,11 @@ impl Group {
 
     /// Whether this is a candidate whose vote for itself is not durable yet. It must not begin another term: the record
     /// of that would also wait for the disk, after this one, and with a disk slower than elections nobody would ever
-    /// lead. If the disk has stalled, the candidate gives up instead, unless it is the sole voter.
-    pub(super) fn awaits_disk(&self, conditions: Conditions) -> bool {
+    /// lead. Nor does it give up: its vote requests will leave, and may depose a leader.
+    pub(super) fn awaits_disk(&self) -> bool {
         let Role::Candidate(votes) = &self.role else { return false };
         let is_counted = votes.iter().any(|(voter, _)| *voter == self.me);
-        let may_wait = !conditions.log_stalled || self.history.latest().1.is_sole_voter(self.me);
-        !is_counted && may_wait && !mutant!("terms-outrun-the-disk")
+        !is_counted && !mutant!("terms-outrun-the-disk")
     }
 
     fn send_to_voters(&self, message: &Message, mut send: impl FnMut(&Group, ReplicaId, Message)) {

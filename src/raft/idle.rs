@@ -54,9 +54,9 @@ impl Activity {
         self.is_idle() || (now < self.waking_until && !mutant!("woken-leader-checks-quorum-at-once"))
     }
 
-    /// How long a member may be silent before it counts as unreachable.
-    pub(super) fn timeout_micros(&self, now: Micros, timing: Timing) -> u64 {
-        timing.quorum_micros() + if self.has_slow_replies(now) { timing.idle_heartbeat_micros() } else { 0 }
+    /// By how much the timeouts for replies are longer because the group is idle.
+    pub(super) fn extension_micros(&self, now: Micros, timing: Timing) -> u64 {
+        if self.has_slow_replies(now) { timing.idle_heartbeat_micros() } else { 0 }
     }
 
     /// The present heartbeat interval.
@@ -98,7 +98,7 @@ impl Leader {
 
     /// Tells each peer's progress that a heartbeat interval has passed.
     pub(super) fn count_interval(&mut self, now: Micros, timing: Timing) {
-        let timeout = self.activity.timeout_micros(now, timing);
+        let timeout = timing.election_micros + self.activity.extension_micros(now, timing);
         for peer in &mut self.peers {
             let is_silent = peer.last_contact.plus(timeout) < now;
             let intervals = if is_silent && self.activity.is_idle() { IDLE_SILENT_INTERVALS } else { 1 };

@@ -1,7 +1,7 @@
 //! Leading: proposals, replication, the commit rule, and when a leader steps down.
 //!
 //! A leader sends its appends while its own log write is in progress, and counts its own copy only when that is durable
-//! (Ongaro 10.2.1). It steps down when a quorum has not answered for [`Timing::quorum_micros`](super::Timing::quorum_micros),
+//! (Ongaro 10.2.1). It steps down when a quorum has not answered for [`Timing::quorum_micros`],
 //! and when a configuration without it is committed. If its own disk stalls, it hands over only to a better successor.
 
 use super::configuration::{Change, Configuration, ConfigurationError};
@@ -10,12 +10,15 @@ use super::progress::{Flow, Progress};
 use super::reads::ReadRounds;
 use super::snapshot_transfer::{CheckpointSender, Offer};
 use super::split::Split;
-use super::{Conditions, Effects, Entry, Group, LinkWindows, Message, Notice, Refusal, Role, log, quorum};
+use super::{Conditions, Effects, Entry, Group, LinkWindows, Message, Notice, Refusal, Role, Timing, log, quorum};
 use crate::mutant::mutant;
 use crate::raft::configuration::NO_OP;
 use crate::types::ids::{AppendNumber, EntryId, Index, Micros, ReadNumber, ReplicaId, Round};
 use crate::types::limits::GROUP_UNCOMMITTED_BYTES_MAX;
 use std::rc::Rc;
+
+/// How many more election timeouts a transfer waits for a successor that is writing its vote.
+const SUCCESSOR_VOTE_ELECTIONS: u64 = 3;
 
 /// The state that only a leader has.
 #[derive(Debug)]
@@ -51,8 +54,20 @@ struct Transfer {
     to: ReplicaId,
     /// When the transfer is given up.
     until: Micros,
-    /// Whether the other replica has been asked to campaign.
+    /// Whether the successor has been asked to campaign since the last heartbeat.
     told: bool,
+    /// Whether it has been asked at all.
+    may_campaign: bool,
+}
+
+impl Transfer {
+    /// A successor that campaigns replies to nothing until its vote is durable, and its disk may be slow. If the leader
+    /// appended entries meanwhile, the successor would depose it and then lose the election.
+    fn has_failed(&self, now: Micros, timing: Timing, peers: &[Progress]) -> bool {
+        let is_silent = |peer: &Progress| peer.last_contact.plus(2 * timing.heartbeat_micros) < now;
+        let campaigns = self.may_campaign && peers.iter().any(|peer| peer.replica == self.to && is_silent(peer));
+        self.until.plus(if campaigns { SUCCESSOR_VOTE_ELECTIONS * timing.election_micros } else { 0 }) <= now
+    }
 }
 
 impl Leader {
@@ -309,7 +324,8 @@ impl Group {
         if !votes || to == self.me {
             return Err(Refusal::Impossible(ConfigurationError::NotAMember));
         }
-        leader.transfer = Some(Transfer { to, until: now.plus(self.timing.campaign_micros()), told: false });
+        leader.transfer =
+            Some(Transfer { to, until: now.plus(self.timing.campaign_micros()), told: false, may_campaign: false });
         Ok(())
     }
 
@@ -319,7 +335,7 @@ impl Group {
         if leader.peers.is_empty() || now < leader.heartbeat_at {
             return;
         }
-        let (me, timeout) = (self.me, leader.activity.timeout_micros(now, self.timing));
+        let (me, timeout) = (self.me, self.timing.quorum_micros() + leader.activity.extension_micros(now, self.timing));
         let configuration = self.history.latest().1;
         let sole = configuration.is_sole_voter(me);
         let heard = leader.reached_by(me, now, |peer| peer.last_contact);
@@ -327,7 +343,9 @@ impl Group {
         if !sole && (cut_off || (conditions.log_stalled && mutant!("stalled-leaders-step-down"))) {
             return self.become_follower(now, None, effects);
         }
-        if leader.transfer.as_ref().is_some_and(|transfer| transfer.until <= now) && !mutant!("transfers-never-end") {
+        if leader.transfer.as_ref().is_some_and(|transfer| transfer.has_failed(now, self.timing, &leader.peers))
+            && !mutant!("transfers-never-end")
+        {
             leader.transfer = None;
             leader.reads.give_up_transfer();
         }
@@ -417,16 +435,19 @@ impl Group {
         for position in 0..leader.peers.len() {
             self.replicate(position, effects);
         }
-        self.advance_transfer(last, effects);
+        self.advance_transfer(now, last, effects);
     }
 
-    fn advance_transfer(&mut self, last: EntryId, effects: &mut Effects) {
+    fn advance_transfer(&mut self, now: Micros, last: EntryId, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         let has_all = leader.peers.iter().any(|peer| peer.replica == transfer.to && peer.matched() == last.index);
         // The clients of uncommitted entries would have to wait for the election, and this process may be about to end.
         if has_all && self.commit == last.index && !transfer.told {
             transfer.told = true;
+            if !std::mem::replace(&mut transfer.may_campaign, true) {
+                transfer.until = now.plus(self.timing.campaign_micros());
+            }
             let to = transfer.to;
             let round = leader.reads.round();
             self.send_now(to, Message::TimeoutNow { last, round }, effects);

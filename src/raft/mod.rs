@@ -367,7 +367,7 @@ impl Group {
             _ if now < self.election_at || !self.is_promotable() => {}
             _ if self.is_leader_idle && mutant!("idle-followers-never-campaign") => self.reset_election_timer(now),
             _ if conditions.leads_last && !self.has_deferred => self.defer_to_others(now),
-            _ if self.awaits_disk(conditions) => self.reset_election_timer(now),
+            _ if self.awaits_disk() => self.reset_election_timer(now),
             _ if conditions.campaigns_full && mutant!("lost-campaigns-keep-their-turn") => {
                 self.reset_election_timer(now);
             }

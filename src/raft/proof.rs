@@ -55,7 +55,7 @@
 //! | C11 | a group is formatted once, and everywhere in the same way | `log-begins-without-configuration` `the_meta_shard_writes_the_map_down_once` |
 //! | C12 | a message is for one replica and one run of its process | `strangers_have_no_vote` `replica-ids-reused` `read-numbers-begin-at-one` |
 //! | D1 | a linearizable read notes the commit index, then confirms leadership with a round, then waits until the index is applied | `reads-not-confirmed` `reads-before-the-own-term-commits` `reads-do-not-await-apply` `reads-join-the-round-under-way` `rounds-not-looked-at-after-changes` `a_leader_that_is_cut_off_answers_no_reads` `a_question_that_gets_no_answer_is_given_up` |
-//! | D2 | the leader numbers the rounds | `rounds-not-numbered` `read-numbers-begin-at-one` `a_late_answer_confirms_no_later_round` `reads_that_gather_share_a_round` |
+//! | D2 | the leader numbers the rounds | `rounds-not-numbered` `read-numbers-begin-at-one` `a_late_answer_confirms_no_later_round` `reads_that_gather_share_a_round` `read_rounds_overlap_on_a_slow_network` |
 //! | D3 | a read is answered as of the index that was noted for it | `a_read_round_and_a_transfer_do_not_mix_up` `followers-read-by-themselves` |
 //! | D4 | reads ask the same quorum that commits | `one-answer-confirms-reads` |
 //! | D5 | leader leases | waits |

@@ -7,11 +7,11 @@ use crate::counters::Pool;
 use crate::mutant;
 use crate::raft::{Envelope, Group, Message};
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
-use crate::store::StoreConfig;
 use crate::store::command::{begin_part, push_increment};
 use crate::store::input::Input;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::peer::PeerMessage;
+use crate::store::{Latencies, StoreConfig};
 use crate::types::clock::WallClock;
 use crate::types::consistency::ReadConsistency;
 use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, StoreId, Term};
@@ -73,6 +73,15 @@ impl Cluster {
     fn idle() -> Cluster {
         let cluster = Cluster::new(FormatLevel::SPLITS, 3);
         assert!((0..3).all(|position| cluster.group(position).is_idle()));
+        cluster
+    }
+
+    /// With the shortest election timeout, even a leader's wait for its quorum is shorter than an idle interval.
+    fn idle_with_short_timeouts() -> Cluster {
+        let mut cluster = Cluster::idle();
+        for host in &mut cluster.hosts {
+            host.store.latencies = Latencies::new(Some(3 * RAFT_HEARTBEAT_MICROS));
+        }
         cluster
     }
 
@@ -210,7 +219,7 @@ fn a_leader_that_is_cut_off_is_replaced_in_time() {
     }
     let mut cluster = Cluster::idle();
     cluster.increment();
-    assert!(cluster.failover_micros() <= 2 * RAFT_ELECTION_MICROS, "an active group is as fast as before");
+    assert!(cluster.failover_micros() <= 2 * RAFT_ELECTION_MICROS, "an active group is faster");
 }
 
 #[test]
@@ -244,10 +253,10 @@ fn a_restarted_follower_changes_no_leader() {
 
 #[test]
 fn a_request_wakes_a_group_and_changes_no_leader() {
-    let mut cluster = Cluster::idle();
+    let mut cluster = Cluster::idle_with_short_timeouts();
     let (before, follower) = (cluster.leader(), cluster.follower());
     for request in 0..3 {
-        cluster.pass(5 * SECOND + 100 * MILLI);
+        cluster.pass(5 * SECOND + 140 * MILLI);
         assert!(cluster.group(before.0).is_idle());
         match request {
             0 => assert!(matches!(cluster.increment(), Some(PartAnswer::Incremented { .. }))),
@@ -262,7 +271,7 @@ fn a_request_wakes_a_group_and_changes_no_leader() {
 
 #[test]
 fn a_lost_heartbeat_at_the_beginning_of_idleness_starts_no_election() {
-    let mut cluster = Cluster::idle();
+    let mut cluster = Cluster::idle_with_short_timeouts();
     cluster.increment();
     (cluster.idle_heartbeats_to_lose, cluster.pre_votes) = (2, 0);
     cluster.pass(2 * RAFT_IDLE_AFTER_MICROS);

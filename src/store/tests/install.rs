@@ -288,9 +288,9 @@ fn what_is_written_while_a_checkpoint_is_sent_is_kept_for_the_follower() {
 
 #[test]
 fn written_to_while_a_checkpoint_is_sent() {
-    let mut leader = Follower::new(StoreConfig { cache_bytes_max: 256, ..eager() });
+    let mut leader = Follower::new(StoreConfig { cache_bytes_max: 256, election_micros: Some(150_000), ..eager() });
     leader.lead();
-    let (mut offered, mut written, mut hiccup) = (None, 0, 0..100);
+    let (mut offered, mut written, mut stored, mut hiccup) = (None, 0, 0, 0..100);
     for round in 0..4_000 {
         // First a state of some size, then an entry between each two chunks.
         let is_filled = round >= 150;
@@ -306,6 +306,9 @@ fn written_to_while_a_checkpoint_is_sent() {
                     let (previous, hint, last) = (previous.index, EntryId::default(), Index(0));
                     Message::Rejected { number, previous, hint, last }
                 }
+                Message::Chunk(probe) if probe.bytes.is_empty() => {
+                    Message::ChunkReply { checkpoint: probe.checkpoint, wanted: stored, is_bad: false, window_bytes: 0 }
+                }
                 Message::Chunk(chunk) => {
                     let wanted = chunk.offset + chunk.bytes.len() as u64;
                     let (first, since) = *offered.get_or_insert((chunk.checkpoint, written));
@@ -314,8 +317,8 @@ fn written_to_while_a_checkpoint_is_sent() {
                         return;
                     }
                     // The follower's disk is slow: the last chunk is asked for again until much more has been written.
-                    let (checkpoint, wanted) = (chunk.checkpoint, wanted.min(chunk.total - 1));
-                    Message::ChunkReply { checkpoint, wanted, is_bad: false, window_bytes: 0 }
+                    stored = wanted.min(chunk.total - 1);
+                    Message::ChunkReply { checkpoint: chunk.checkpoint, wanted: stored, is_bad: false, window_bytes: 0 }
                 }
                 _ => continue,
             };

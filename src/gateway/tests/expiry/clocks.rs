@@ -50,8 +50,11 @@ fn the_leader_has_only_a_wrong_clock() {
     let (follower, unreachable) = ((leader + 1) % 3, (leader + 2) % 3);
     rig.node = leader;
     rig.cluster.nodes[unreachable].is_cut_off = true;
-    rig.cluster.nodes[leader].own_clock = Some(clock_ahead(FIVE_YEARS));
-    rig.cluster.nodes[follower].own_clock = Some(clock_ahead(SECOND / 2));
+    // At the same moment. Otherwise the first node would get the right time from the second.
+    for (node, clock) in [(leader, clock_ahead(FIVE_YEARS)), (follower, clock_ahead(SECOND / 2))] {
+        rig.cluster.nodes[node].own_clock = Some(clock);
+        rig.cluster.nodes[node].core.store.set_wall_clock(clock);
+    }
     rig.pass(SECOND);
     assert_eq!(rig.cluster.nodes[leader].core.store.clock(), None);
     assert_eq!((rig.increment("quota"), rig.get("quota")), (Err(ErrorCode::Unavailable), Err(ErrorCode::Unavailable)));
