@@ -9,6 +9,7 @@ mod faults;
 mod freed_memory;
 mod harness;
 mod inspect;
+mod network;
 mod readme;
 mod released;
 mod resizing;

@@ -13,7 +13,7 @@
 //!
 //! Every answer is checked against the logs that the nodes leave, with the checks of the simulator. Short by default;
 //! `cargo xtask chaos --minutes 60` runs for long (variables `DKC_CHAOS_SECONDS`, `DKC_CHAOS_NODES` and
-//! `DKC_CHAOS_SEED`).
+//! `DKC_CHAOS_SEED`). `DKC_CHAOS_ROUND_TRIP_MILLIS` and `DKC_CHAOS_MBIT` make all links slow.
 
 mod limits;
 mod periods;
@@ -41,6 +41,7 @@ use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::Fault;
 use crate::harness::proxy::LinkFault;
 use crate::harness::server::{TEST_TIMEOUT, await_that, older_server, variable};
+use crate::harness::slow_link::LinkSpeed;
 
 /// The length of a round. At its end the whole logs are read into memory.
 const ROUND: Duration = Duration::from_secs(40);
@@ -511,13 +512,23 @@ fn spawn_client<T: Send + 'static>(
     std::thread::spawn(move || run(client, &namespace, &watch, &load))
 }
 
+/// The speed of the links, if they are to be slow.
+fn link_speed() -> Option<LinkSpeed> {
+    match (variable("DKC_CHAOS_ROUND_TRIP_MILLIS", 0), variable("DKC_CHAOS_MBIT", 0)) {
+        (0, 0) => None,
+        (millis, 0) => Some(LinkSpeed::with_round_trip(millis)),
+        (round_trip_millis, mbit_per_second) => Some(LinkSpeed { round_trip_millis, mbit_per_second }),
+    }
+}
+
 fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: u64, report: &mut Report) {
     let mut prng = Prng::new(seed);
     let (shards, proxied) = (1 + prng.below(6) as u32, prng.chance(3, 4));
     // A disk that fails may lose entries, and then no other one may be lost.
     let faulty_disks = if changes_nodes || older { 0 } else { [0, 0, 1, nodes][prng.below(4) as usize] };
     let copies = if changes_nodes { 3 } else { nodes.min(5) };
-    let mut cluster = Cluster::start(Setup { nodes, shards, copies, proxied, faulty_disks, older, ..Setup::default() });
+    let setup = Setup { nodes, shards, copies, proxied, links: link_speed(), faulty_disks, older, ..Setup::default() };
+    let mut cluster = Cluster::start(setup);
     let watch = Arc::new(Mutex::new(TimedAudit { audit: Audit::default(), began: Instant::now() }));
     let load = Arc::new(Load::default());
     let clients: Vec<_> = (0..CLIENTS)

@@ -22,8 +22,10 @@ use dkc::wire::client::Status;
 use crate::harness::faulty_disk::FaultyDisk;
 use crate::harness::proxy::{LinkFault, Network};
 use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, bare_command, bare_command_of, older_server};
+use crate::harness::slow_link::LinkSpeed;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
+const DEFAULT_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The configuration of a test cluster.
 #[derive(Clone, Copy)]
@@ -34,6 +36,10 @@ pub(crate) struct Setup {
     pub(crate) copies: usize,
     /// The traffic between nodes goes through [`Network`], which can disturb it.
     pub(crate) proxied: bool,
+    /// The speed of all links between nodes. Implies `proxied`.
+    pub(crate) links: Option<LinkSpeed>,
+    /// Log segments and checkpoints have the server's default sizes instead of small ones.
+    pub(crate) default_sizes: bool,
     /// How many nodes have disks of their own that can have a [`Fault`](super::faulty_disk::Fault), from the first node
     /// on. None if such disks cannot be mounted here.
     pub(crate) faulty_disks: usize,
@@ -52,6 +58,8 @@ impl Default for Setup {
             shards: 3,
             copies: 3,
             proxied: false,
+            links: None,
+            default_sizes: false,
             faulty_disks: 0,
             checkpoints: false,
             older: false,
@@ -63,6 +71,7 @@ impl Default for Setup {
 /// Running processes and their data.
 pub(crate) struct Cluster {
     checkpoints: bool,
+    default_sizes: bool,
     faketime: Option<&'static str>,
     /// Declared before `folder`, so that the processes end before their data is removed.
     nodes: Vec<Option<Server>>,
@@ -93,16 +102,22 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Formats and starts a cluster of nodes with one store each.
     pub(crate) fn start(setup: Setup) -> Cluster {
-        let Setup { nodes, shards, copies, proxied, faulty_disks, checkpoints, older, faketime } = setup;
+        let Setup { nodes, shards, copies, proxied, links, default_sizes, faulty_disks, checkpoints, older, faketime } =
+            setup;
         let older = older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder"));
         let folder = tempfile::tempdir().expect("a temporary directory");
         let claim = || (0..nodes).map(|_| Arc::new(ReservedAddress::new())).collect();
         let (peer_listeners, clients): (Vec<Arc<ReservedAddress>>, Vec<Arc<ReservedAddress>>) = (claim(), claim());
         let network = Network::default();
+        if let Some(speed) = links {
+            network.slow_down(speed);
+        }
+        let proxied = proxied || links.is_some();
         let ids: Vec<Arc<AtomicU64>> = (0..nodes).map(|_| Arc::default()).collect();
         let addresses_of = |number: usize| {
-            let listener = peer_listeners[number].address;
-            let peers = if proxied { network.start_proxy(Arc::clone(&ids[number]), listener) } else { listener };
+            let listener = &peer_listeners[number];
+            let peers =
+                if proxied { network.start_proxy(Arc::clone(&ids[number]), listener) } else { listener.address };
             (clients[number].address.to_string(), peers.to_string())
         };
         let addresses: Vec<_> = (0..nodes).map(addresses_of).collect();
@@ -124,6 +139,7 @@ impl Cluster {
         let faulty_disks = (0..faulty_disks).map_while(|_| FaultyDisk::mount(folder.path())).collect();
         let mut cluster = Cluster {
             checkpoints,
+            default_sizes,
             faketime,
             nodes: Vec::new(),
             runs_older: (0..nodes).filter(|_| older.is_some()).collect(),
@@ -154,10 +170,14 @@ impl Cluster {
         cluster
     }
 
+    fn segment_bytes(&self) -> u64 {
+        if self.default_sizes { DEFAULT_SEGMENT_BYTES } else { SEGMENT_BYTES }
+    }
+
     /// Creates a data directory for one of the nodes that the cluster was created with.
     pub(crate) fn format(&self, number: usize, data: &Path) {
         std::fs::create_dir(data).expect("created");
-        self.file.node(number + 1, SEGMENT_BYTES).expect("it is there").format(data).expect("formatted");
+        self.file.node(number + 1, self.segment_bytes()).expect("it is there").format(data).expect("formatted");
     }
 
     /// Starts a single server, to which no other node can connect.
@@ -172,6 +192,7 @@ impl Cluster {
         let addresses = [(clients.address.to_string(), peers.address.to_string())];
         let mut cluster = Cluster {
             checkpoints: true,
+            default_sizes: false,
             faketime: None,
             nodes: vec![None],
             older: older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder")),
@@ -281,18 +302,19 @@ impl Cluster {
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
         let checkpoint_log = if self.checkpoints { "64MiB" } else { "64GiB" };
+        let size = |flag, size| if self.default_sizes { Vec::new() } else { vec![flag, size] };
         if let Some(invitation) = self.invitations.get(&number) {
             let member = &self.file.nodes[number];
             command.arg("join").arg(invitation).args(["--at", &member.clients, "--peers", &member.peers]);
             command.args(["--stores", "1", "--data-dir"]).arg(data);
-            command.args(["--", "--wal-segment", "16MiB", "--checkpoint-log", checkpoint_log]);
+            command.arg("--").args(size("--wal-segment", "16MiB")).args(size("--checkpoint-log", checkpoint_log));
             command.args(["--admin-listen", "127.0.0.1:0"]);
             if self.is_proxied() {
                 command.args(["--peer-listen", &self.peer_listeners[number].address.to_string()]);
             }
             return command;
         }
-        command.arg("--data-dir").arg(data).args(["--checkpoint-log", checkpoint_log]);
+        command.arg("--data-dir").arg(data).args(size("--checkpoint-log", checkpoint_log));
         command.args(["--admin-listen", "127.0.0.1:0"]);
         if number == 0 && self.single.is_some() {
             command.args(["--listen", &self.clients[0].address.to_string(), "--wal-segment", "16MiB"]);
@@ -325,7 +347,7 @@ impl Cluster {
         let (clients, peers) = (address(&self.clients), address(&self.peer_listeners));
         let id = Arc::new(AtomicU64::new(0));
         let peers_told = match self.is_proxied() {
-            true => self.network.start_proxy(Arc::clone(&id), peers.address),
+            true => self.network.start_proxy(Arc::clone(&id), &peers),
             false => peers.address,
         };
         self.file.nodes.push(ClusterMember {
@@ -609,7 +631,7 @@ impl Cluster {
                 records.push(record);
                 Ok(())
             };
-            recover(&mut directory, identity, WalConfig::with_segments_of(SEGMENT_BYTES), true, &mut visit)
+            recover(&mut directory, identity, WalConfig::with_segments_of(self.segment_bytes()), true, &mut visit)
                 .expect("a whole log");
             if self.former.contains(&number) {
                 let shards: BTreeSet<ShardId> = records.iter().map(Record::shard).collect();

@@ -1,5 +1,5 @@
-//! A file system for a node's data, in the memory of this process, that can be full, fail, or hang. It needs FUSE and
-//! the right to mount it.
+//! A file system for a node's data, in the memory of this process, that can be slow or full, fail, or hang. It needs
+//! FUSE and the right to mount it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,6 +17,8 @@ use fuser::{
     ReplyOpen, ReplyWrite, Request, Session, SessionACL, WriteFlags,
 };
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+
+use crate::harness::slow_link::{Throttle, sleep_until};
 
 /// How long the kernel may cache names and attributes. Only the kernel changes them, so they never expire.
 const FOR_EVER: Duration = Duration::from_secs(1 << 30);
@@ -62,6 +64,12 @@ impl FaultyDisk {
         format!("/proc/{}/fd/{}/data", std::process::id(), self.root.as_raw_fd()).into()
     }
 
+    /// From now on, writes share this bandwidth, and each fsync takes this long. Reads stay fast.
+    pub(crate) fn slow_down(&self, bytes_per_second: u64, sync: Duration) {
+        let mut files = self.shared.files.lock().unwrap();
+        (files.writes, files.sync) = (Some(Throttle::new(bytes_per_second)), Some(sync));
+    }
+
     /// Sets the fault that the disk has from now on.
     pub(crate) fn set(&self, fault: Fault) {
         self.shared.files.lock().unwrap().fault = fault;
@@ -102,12 +110,21 @@ struct Files {
     inodes: BTreeMap<u64, Content>,
     last: u64,
     fault: Fault,
+    /// The queue of a slow disk, and the duration of its fsync.
+    writes: Option<Throttle>,
+    sync: Option<Duration>,
 }
 
 impl Files {
     fn new() -> Files {
         let root = INodeNo::ROOT.0;
-        Files { inodes: BTreeMap::from([(root, Content::Folder(BTreeMap::new()))]), last: root, fault: Fault::None }
+        Files {
+            inodes: BTreeMap::from([(root, Content::Folder(BTreeMap::new()))]),
+            last: root,
+            fault: Fault::None,
+            writes: None,
+            sync: None,
+        }
     }
 
     fn folder(&mut self, inode: INodeNo) -> Result<&mut BTreeMap<OsString, u64>, Errno> {
@@ -235,6 +252,21 @@ impl FuseFiles {
         }
         files
     }
+
+    fn sync(&self, reply: ReplyEmpty) {
+        let files = self.files();
+        let result = files.make_durable();
+        reply_at(files.sync.map(|takes| Instant::now() + takes), move || done(result, reply));
+    }
+}
+
+/// Replies now, or at a later time. Other operations go on meanwhile.
+fn reply_at(time: Option<Instant>, reply: impl FnOnce() + Send + 'static) {
+    let Some(time) = time else { return reply() };
+    std::thread::spawn(move || {
+        sleep_until(time);
+        reply();
+    });
 }
 
 fn done(result: Result<(), Errno>, reply: ReplyEmpty) {
@@ -361,18 +393,20 @@ impl Filesystem for FuseFiles {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.files().write(inode, offset as usize, data) {
-            Ok(written) => reply.written(written),
+        let mut files = self.files();
+        let end = files.writes.as_mut().map(|writes| writes.push(Instant::now(), data.len()));
+        match files.write(inode, offset as usize, data) {
+            Ok(written) => reply_at(end, move || reply.written(written)),
             Err(error) => reply.error(error),
         }
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        done(self.files().make_durable(), reply);
+        self.sync(reply);
     }
 
     fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        done(self.files().make_durable(), reply);
+        self.sync(reply);
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {

@@ -8,4 +8,5 @@ pub(crate) mod raw;
 pub(crate) mod redis_client;
 pub(crate) mod secure_cluster;
 pub(crate) mod server;
+pub(crate) mod slow_link;
 pub(crate) mod writers;

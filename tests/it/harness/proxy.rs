@@ -1,21 +1,28 @@
 //! A proxy for the traffic between nodes. It can delay, stall or cut the traffic from one node to another, each
-//! direction by itself.
+//! direction by itself. Links can also be [slow](super::slow_link) all the time.
 //!
 //! A relayed connection passes two proxies, and names only its origin at both. But its second half belongs to the link
 //! of the relay. So the first proxy marks the hello: it raises `protocol_max`, which servers allow, by a number that
 //! stands for the relay.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dkc::peer_wire::{Encoder, PEER_VERSION, PeerFrame, PeerHello, decode};
 use dkc::types::ids::NodeId;
 use dkc::types::location::StoreLocation;
 use dkc::wire::frame::Decoder;
+use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size};
+
+use crate::harness::server::{ReservedAddress, await_that};
+use crate::harness::slow_link::{Flow, LinkSpeed, PACKET_BYTES_MAX, SlowLink};
+
+/// The sender and the receiver.
+type Direction = (NodeId, NodeId);
 
 /// A fault of the link from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,16 +35,23 @@ pub(crate) enum LinkFault {
     Cut,
 }
 
-/// The links that have a fault.
+/// The links that have a fault, or are slow.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
-    faults: Arc<Mutex<BTreeMap<(NodeId, NodeId), LinkFault>>>,
+    faults: Arc<Mutex<BTreeMap<Direction, LinkFault>>>,
+    /// The speed of new connections.
+    speed: Arc<Mutex<Option<LinkSpeed>>>,
+    slow_links: Arc<Mutex<BTreeMap<Direction, Arc<SlowLink>>>>,
     /// The nodes that were asked to relay. The mark of each is its position here, plus one.
     relays: Arc<Mutex<Vec<NodeId>>>,
 }
 
 /// How often a stalled link is checked, and a connection without traffic.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The same for a connection without traffic on a slow link. Measurements need the CPU time.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The proxy's socket buffers on a slow link. Larger ones would hide a backlog from its sender.
+const SOCKET_BUFFER_BYTES: usize = 64 << 10;
 
 impl Network {
     pub(crate) fn set(&self, from: NodeId, to: NodeId, fault: LinkFault) {
@@ -52,19 +66,50 @@ impl Network {
         self.faults.lock().unwrap().get(&(from, to)).copied()
     }
 
+    /// Makes the connections slow that are opened from now on.
+    pub(crate) fn slow_down(&self, speed: LinkSpeed) {
+        assert!(self.speed.lock().unwrap().replace(speed).is_none(), "a link keeps its speed");
+    }
+
+    /// The bytes that were sent to a node over slow links.
+    pub(crate) fn bytes_sent_to(&self, node: NodeId) -> u64 {
+        let links = self.slow_links.lock().unwrap();
+        links.iter().filter(|((_, to), _)| *to == node).map(|(_, link)| link.sent_bytes.load(Ordering::SeqCst)).sum()
+    }
+
     /// Starts a proxy for a node that listens at `behind`. Returns the address of the proxy. The id of the node may
     /// become known later.
-    pub(crate) fn start_proxy(&self, node: Arc<AtomicU64>, behind: SocketAddr) -> SocketAddr {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-        let address = listener.local_addr().expect("bound");
-        let network = self.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming().map_while(Result::ok) {
-                let (network, node) = (network.clone(), NodeId(node.load(Ordering::SeqCst)));
-                std::thread::spawn(move || network.connect(stream, node, behind));
-            }
-        });
+    pub(crate) fn start_proxy(&self, node: Arc<AtomicU64>, behind: &Arc<ReservedAddress>) -> SocketAddr {
+        let own = ReservedAddress::new();
+        let (address, listener) = (own.address, listen(&own));
+        let (network, behind) = (self.clone(), Arc::downgrade(behind));
+        std::thread::spawn(move || network.accept(listener, &own, &node, &behind));
         address
+    }
+
+    /// On slow links, the proxy refuses connections while its node does. That tells peers that the process has ended.
+    fn accept(
+        &self,
+        mut listener: TcpListener,
+        own: &ReservedAddress,
+        node: &AtomicU64,
+        behind: &Weak<ReservedAddress>,
+    ) -> Option<()> {
+        loop {
+            let (client, _) = listener.accept().ok()?;
+            let (address, speed) = (behind.upgrade()?.address, *self.speed.lock().unwrap());
+            let Ok(server) = speed.map(|_| TcpStream::connect(address)).transpose() else {
+                drop((listener, client));
+                while TcpStream::connect(behind.upgrade()?.address).is_err() {
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                listener = listen(own);
+                continue;
+            };
+            let (network, to) = (self.clone(), NodeId(node.load(Ordering::SeqCst)));
+            let server = move || server.or_else(|| TcpStream::connect(address).ok());
+            std::thread::spawn(move || network.connect(client, to, server, speed));
+        }
     }
 
     /// Marks a hello that this node is asked to pass on.
@@ -84,7 +129,13 @@ impl Network {
     }
 
     /// Learns from the first frame which node has connected, and forwards its traffic.
-    fn connect(&self, mut client: TcpStream, to: NodeId, behind: SocketAddr) -> Option<()> {
+    fn connect(
+        &self,
+        mut client: TcpStream,
+        mut to: NodeId,
+        server: impl FnOnce() -> Option<TcpStream>,
+        speed: Option<LinkSpeed>,
+    ) -> Option<()> {
         client.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
         let (mut decoder, mut first) = (Decoder::new(1 << 20), Vec::new());
         let from = loop {
@@ -95,7 +146,13 @@ impl Network {
             decoder.filled(count);
             if let Some(frame) = decoder.next_frame().ok()? {
                 match decode(frame.kind, frame.payload, StoreLocation::default()).ok()? {
-                    PeerFrame::Hello(hello) => break self.sender(&hello),
+                    PeerFrame::Hello(hello) => {
+                        // A node that joins is dialled before the test knows its id.
+                        if to == NodeId(0) {
+                            to = hello.to.node;
+                        }
+                        break self.sender(&hello);
+                    }
                     PeerFrame::Relay(hello) => {
                         first.clear();
                         Encoder::default().relay(&mut first, &self.mark(hello, to));
@@ -109,22 +166,42 @@ impl Network {
         if self.fault(from, to) == Some(LinkFault::Cut) || self.fault(to, from) == Some(LinkFault::Cut) {
             return None;
         }
-        let mut server = TcpStream::connect(behind).ok()?;
-        server.write_all(&first).ok()?;
+        let server = server()?;
         for stream in [&client, &server] {
             stream.set_nodelay(true).ok()?;
-            stream.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
+            stream.set_read_timeout(Some(speed.map_or(POLL_INTERVAL, |_| SLOW_POLL_INTERVAL))).ok()?;
+            if speed.is_some() {
+                set_socket_recv_buffer_size(stream, SOCKET_BUFFER_BYTES).ok()?;
+                set_socket_send_buffer_size(stream, SOCKET_BUFFER_BYTES).ok()?;
+            }
         }
-        let (back, forth) = (server.try_clone().ok()?, client.try_clone().ok()?);
-        let network = self.clone();
-        std::thread::spawn(move || network.forward(back, forth, to, from));
-        self.forward(client, server, from, to);
+        std::thread::scope(|scope| {
+            scope.spawn(|| self.forward(&[], &server, &client, (to, from), speed));
+            self.forward(&first, &client, &server, (from, to), speed);
+        });
         Some(())
     }
 
-    fn forward(&self, mut source: TcpStream, mut sink: TcpStream, from: NodeId, to: NodeId) {
-        let mut bytes = vec![0; 64 << 10];
-        loop {
+    fn slow_link(&self, direction: Direction, speed: LinkSpeed) -> Arc<SlowLink> {
+        Arc::clone(self.slow_links.lock().unwrap().entry(direction).or_insert_with(|| Arc::new(SlowLink::new(speed))))
+    }
+
+    /// Sends `first`, and then all that the source sends.
+    fn forward(
+        &self,
+        first: &[u8],
+        mut source: &TcpStream,
+        mut sink: &TcpStream,
+        (from, to): Direction,
+        speed: Option<LinkSpeed>,
+    ) {
+        let link = speed.map(|speed| self.slow_link((from, to), speed));
+        let mut bytes = vec![0; link.as_ref().map_or(PACKET_BYTES_MAX, |link| link.packet_bytes)];
+        let flow = link.map(|link| Flow::new(link, sink.try_clone().expect("a file descriptor")));
+        let mut send =
+            |bytes: &[u8]| flow.as_ref().map_or_else(|| sink.write_all(bytes).is_ok(), |flow| flow.send(bytes));
+        let mut is_open = send(first);
+        while is_open {
             match self.fault(from, to) {
                 Some(LinkFault::Cut) => break,
                 Some(LinkFault::Stalled) => {
@@ -134,16 +211,27 @@ impl Network {
                 Some(LinkFault::Late(millis)) => std::thread::sleep(Duration::from_millis(millis)),
                 None => {}
             }
-            match source.read(&mut bytes) {
-                Ok(0) => break,
-                Ok(count) if sink.write_all(&bytes[..count]).is_ok() => {}
-                Ok(_) => break,
-                Err(error) if matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => {
+            is_open = match source.read(&mut bytes) {
+                Ok(count) => count > 0 && send(&bytes[..count]),
+                Err(error) => {
+                    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
                 }
-                Err(_) => break,
-            }
+            };
         }
-        let _ = source.shutdown(Shutdown::Both);
-        let _ = sink.shutdown(Shutdown::Both);
+        // A slow link still delivers the data in flight, unless it was cut.
+        if is_open || flow.is_none() {
+            let _ = source.shutdown(Shutdown::Both);
+            let _ = sink.shutdown(Shutdown::Both);
+        }
     }
+}
+
+/// A child process that is just starting may hold the previous listener for a moment.
+fn listen(at: &ReservedAddress) -> TcpListener {
+    let mut listener = None;
+    await_that("the proxy's port is free", || {
+        listener = TcpListener::bind(at.address).ok();
+        listener.is_some()
+    });
+    listener.expect("it is bound")
 }

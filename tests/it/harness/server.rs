@@ -176,6 +176,14 @@ impl Server {
         pages * rustix::param::page_size() as u64
     }
 
+    /// The most resident memory that the process has had.
+    pub(crate) fn peak_resident_bytes(&self) -> u64 {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the server is running");
+        let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
+        kib.and_then(|kib| kib.parse::<u64>().ok()).expect("a number") << 10
+    }
+
     /// The CPU time that the process has used so far.
     pub(crate) fn cpu_seconds(&self) -> f64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("the server is running");

@@ -33,7 +33,16 @@ pub(crate) struct Chaos {
     mixed_versions: bool,
     /// Uses the `dkc-server` of the first release in this folder instead of building it.
     #[arg(long, value_name = "DIR", requires = "mixed_versions")]
+    older_programs: Option<PathBuf>,
+    /// Tests the `dkc-server` in this folder instead of making a release build.
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// Gives all links between nodes this round-trip time, in milliseconds.
+    #[arg(long, value_name = "N")]
+    round_trip: Option<u16>,
+    /// Gives each link between nodes this bandwidth, in Mbit/s.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    mbit: Option<u16>,
 }
 
 /// Measures how long clients wait when the leader is killed, partitioned or stopped, or its disk hangs.
@@ -46,10 +55,14 @@ pub(crate) struct Failover {
 
 pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     let (seconds, nodes, seed) = ((60 * flags.minutes).to_string(), flags.nodes.to_string(), flags.seed.to_string());
-    let older = flags.mixed_versions.then(|| upgrade::older_programs(flags.programs.clone())).transpose()?;
+    let older = flags.mixed_versions.then(|| upgrade::older_programs(flags.older_programs.clone())).transpose()?;
     let mut variables =
         vec![("DKC_CHAOS_SECONDS", &seconds[..]), ("DKC_CHAOS_NODES", &nodes), ("DKC_CHAOS_SEED", &seed)];
     variables.extend(older.as_deref().map(|folder| ("DKC_OLDER_PROGRAMS", folder)));
+    let [round_trip, mbit] = [flags.round_trip, flags.mbit].map(|number| number.unwrap_or(0).to_string());
+    variables.extend([("DKC_CHAOS_ROUND_TRIP_MILLIS", &round_trip[..]), ("DKC_CHAOS_MBIT", &mbit)]);
+    let programs = flags.programs.as_deref().map(upgrade::absolute).transpose()?;
+    variables.extend(programs.as_deref().map(|folder| ("DKC_PROGRAMS", folder)));
     let faketime = faketime();
     match &faketime {
         Some(library) => variables.push(("DKC_FAKETIME", library)),
@@ -58,7 +71,8 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
              or set DKC_FAKETIME to the path of libfaketimeMT.so.1"
         ),
     }
-    test("chaos::nothing_is_lost", &variables)
+    let build = if programs.is_some() { "--workspace" } else { "--release" };
+    process::run_tests(&[build], "chaos::nothing_is_lost", &[], &variables)
 }
 
 /// The path of libfaketime, if it is installed.

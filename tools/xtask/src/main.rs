@@ -18,6 +18,7 @@
 //! - [`manual`]: makes man pages and shell completions.
 //! - [`monitoring`]: checks the alerts, the dashboard and the metrics with promtool.
 //! - [`mutants`]: checks that the simulator finds injected bugs.
+//! - [`network`]: checks that clusters stay up on slow links and disks, and under overload.
 //! - [`outsiders`]: counts with unmodified Redis clients.
 //! - [`package`]: builds the Debian package and the tarball.
 //! - [`upgrade`]: upgrades a cluster of an earlier version under load.
@@ -44,6 +45,7 @@ mod kill;
 mod manual;
 mod monitoring;
 mod mutants;
+mod network;
 mod outsiders;
 mod package;
 mod process;
@@ -87,6 +89,7 @@ enum Command {
     Manual(manual::Flags),
     Monitoring(monitoring::Flags),
     Mutants(mutants::Flags),
+    Network(network::Flags),
     Outsiders(outsiders::Flags),
     Package(package::Flags),
     Upgrade(upgrade::Flags),
@@ -127,6 +130,7 @@ fn run(command: Command) -> Result<()> {
         Command::Manual(flags) => manual::run(&flags),
         Command::Monitoring(flags) => monitoring::run(&flags),
         Command::Mutants(flags) => mutants::run(&flags),
+        Command::Network(flags) => network::run(&flags),
         Command::Outsiders(flags) => outsiders::run(&flags),
         Command::Package(flags) => package::run(&flags),
         Command::Upgrade(flags) => upgrade::run(&flags),

@@ -60,7 +60,8 @@ pub(crate) fn older_programs(given: Option<PathBuf>) -> Result<String> {
     absolute(&given.map_or_else(|| build(RELEASES[0], "dkc-server"), Ok)?)
 }
 
-fn absolute(folder: &Path) -> Result<String> {
+/// The absolute path of a folder that must exist.
+pub(crate) fn absolute(folder: &Path) -> Result<String> {
     let folder = fs::canonicalize(folder).with_context(|| format!("there is no {}", folder.display()))?;
     Ok(folder.to_string_lossy().into_owned())
 }

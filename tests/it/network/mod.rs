@@ -1,0 +1,58 @@
+//! Three nodes with default settings on slow links and disks, with pauses, and under overload.
+//!
+//! The conditions depend on time, so only `cargo xtask network` runs these cases. Each prints all its figures before it
+//! fails. The variable `DKC_NETWORK_PERCENT` scales durations and repetitions. The nodes' logs stay in
+//! `target/tmp/network`.
+
+mod bulk;
+mod light_clients;
+mod links;
+mod load;
+mod outages;
+mod report;
+mod site;
+
+use std::time::Duration;
+
+use crate::harness::server::variable;
+use crate::harness::slow_link::LinkSpeed;
+use report::Report;
+
+/// A number of repetitions, scaled.
+fn times(full: u64) -> usize {
+    (full * variable("DKC_NETWORK_PERCENT", 100)).div_ceil(100) as usize
+}
+
+/// A duration, scaled.
+fn seconds(full: u64) -> Duration {
+    Duration::from_millis(times(1_000 * full) as u64)
+}
+
+macro_rules! cases {
+    ($($name:ident: $run:expr,)*) => {$(
+        #[test]
+        #[ignore = "it measures time: cargo xtask network"]
+        fn $name() {
+            Report::run(stringify!($name), $run);
+        }
+    )*};
+}
+
+cases! {
+    bulk_100mbit: |report| bulk::count(report, 100, 16_000_000, 200),
+    bulk_1gbit: |report| bulk::count(report, 1_000, 24_000_000, 1_000),
+    round_trip_30ms: |report| links::round_trip(report, 30),
+    round_trip_150ms: |report| links::round_trip(report, 150),
+    round_trip_300ms: |report| links::round_trip(report, 300),
+    rolling_restart: links::rolling_restart,
+    snapshot_150ms: |report| links::snapshot(report, LinkSpeed::with_round_trip(150)),
+    snapshot_20mbit: |report| links::snapshot(report, LinkSpeed { round_trip_millis: 30, mbit_per_second: 20 }),
+    overload: load::overload,
+    disk_bandwidth: load::disk_bandwidth,
+    disk_one_slow: load::one_slow_disk,
+    disk_stalls: outages::disk_stalls,
+    disk_slow_election: outages::election_on_slow_disks,
+    pauses: outages::pauses,
+    hang_during_splits: outages::hang_during_splits,
+    failover: outages::failover,
+}
