@@ -19,9 +19,12 @@ use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, run
 pub(crate) const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
 pub(crate) const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");
 const THIRD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.1.0");
+const THIRD_CLUSTER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/b014d5c");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
+/// The same for the third release.
+const THIRD_FIRST_NODE: &str = "127.43.6.8:26100";
 
 pub(crate) fn unpack(archive: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("a temporary directory");
@@ -123,14 +126,19 @@ pub(crate) fn repeat_sessions(server: &Server) {
     }
 }
 
-#[test]
-fn a_cluster_of_the_second_release_opens_whole_and_can_be_upgraded() {
-    // Another run of this test on the same machine has to wait. Servers use TCP, so their port stays free.
+/// Makes another run of a test on the same machine wait. Servers use TCP, so their port stays free.
+fn reserve(address: &str) -> UdpSocket {
     let mut reservation = None;
     await_that("the addresses of the cluster are free", || {
-        reservation = UdpSocket::bind(FIRST_NODE).ok();
+        reservation = UdpSocket::bind(address).ok();
         reservation.is_some()
     });
+    reservation.expect("it is bound")
+}
+
+#[test]
+fn a_cluster_of_the_second_release_opens_whole_and_can_be_upgraded() {
+    let _reservation = reserve(FIRST_NODE);
     let folder = unpack(&format!("{SECOND}/three.tar.gz"));
     let mut nodes = start_nodes(folder.path());
     for is_finalized in [false, true] {
@@ -147,6 +155,43 @@ fn a_cluster_of_the_second_release_opens_whole_and_can_be_upgraded() {
     // The founder had the only replicas at first. The nodes that joined have all counts without it.
     nodes[0].kill();
     assert_counts_of_second_release(&nodes[1]);
+}
+
+/// Checks the counts, deadlines, session, limit and user that `b014d5c/make.sh` has stored.
+fn assert_state_of_third_release(server: &Server) {
+    let stored = |file: &str| fs::read_to_string(format!("{THIRD_CLUSTER}/{file}")).expect("the script wrote it");
+    stdout(&run_dkc(server, &["count", "--session", "nightly", &format!("{THIRD_CLUSTER}/lines.txt")]));
+    assert_eq!(run_dkc(server, &["-n", "quotas", "incr", "key", "101"]).status.code(), Some(4), "the limit holds");
+    let row = |line: &str| {
+        let row: Value = serde_json::from_str(line).expect("JSON");
+        ["key", "count", "expires_at_millis"].map(|name| row[name].to_string())
+    };
+    for (file, namespace, keys) in [("default.json", &[][..], 95), ("quotas.json", &["-n", "quotas"], 15)] {
+        let expected: Vec<_> = stored(file).lines().map(row).filter(|[key, ..]| !key.contains("expired")).collect();
+        assert_eq!(expected.len(), keys);
+        let listed = stdout(&run_dkc(server, &[namespace, &["-o", "json", "list", "--sorted"]].concat()));
+        assert_eq!(listed.lines().map(row).collect::<Vec<_>>(), expected);
+    }
+    let token = stored("user.csv").trim().strip_prefix("web,").and_then(|token| token.parse().ok()).expect("a token");
+    let options = Options::new(std::slice::from_ref(&server.address)).timeout(TEST_TIMEOUT);
+    let mut user = Client::with_options(&options.token(token));
+    assert_eq!(user.get(&["line 1", "late expired 1"]), Ok(vec![Some(2), None]));
+    assert!(user.increment("line 1", 1).is_err(), "the user may only read");
+}
+
+#[test]
+fn a_cluster_of_the_third_release_opens_with_its_splits_deadlines_and_user() {
+    let _reservation = reserve(THIRD_FIRST_NODE);
+    let folder = unpack(&format!("{THIRD_CLUSTER}/three.tar.gz"));
+    let mut nodes = start_nodes(folder.path());
+    assert_state_of_third_release(&nodes[0]);
+    let options = Options::new(std::slice::from_ref(&nodes[0].address)).timeout(TEST_TIMEOUT);
+    let status = Client::with_options(&options).cluster_status().expect("a status");
+    assert_eq!((status.shards, status.splits), (9, 6));
+    drop(nodes);
+    nodes = start_nodes(folder.path());
+    nodes[0].kill();
+    assert_state_of_third_release(&nodes[1]);
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! A rolling upgrade of a cluster under load. One node is downgraded and upgraded again in between. After `dkc cluster
-//! finalize` the older version must refuse to start. Then a fourth node joins, and gets its share.
+//! finalize` the older version must refuse to start, if the format level has risen. Then a fourth node joins, and gets
+//! its share.
 //!
 //! If the older version has namespaces, the load also counts in them. `cargo xtask upgrade` builds each release and runs
 //! this test with it (the variable `DKC_OLDER_PROGRAMS` names the folder with its `dkc-server`).
 
 mod growth;
+mod mixed;
 mod secure;
 
 use std::process::{Command, Output};
@@ -15,6 +17,7 @@ use std::thread::JoinHandle;
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
+use dkc::types::ids::FormatLevel;
 use dkc::types::update::Bounds;
 
 use crate::harness::cluster::{Cluster, Setup};
@@ -126,6 +129,13 @@ fn finalize(cluster: &Cluster, timeout: &str) -> Output {
         .expect("dkc runs")
 }
 
+/// Whether a new cluster has nothing to finalize.
+fn is_at_newest_level(cluster: &Cluster) -> bool {
+    cluster.client(TEST_TIMEOUT).top_k(1).expect("the cluster serves");
+    let stores = (0..cluster.len()).flat_map(|node| cluster.connect(node).status().expect("it replies").stores);
+    stores.flat_map(|store| store.shards).any(|shard| shard.level == FormatLevel::NEWEST)
+}
+
 /// Adds a fourth node, and waits until each node has about a quarter of the 39 replicas and of the 13 leaders.
 fn grow(cluster: &mut Cluster) {
     cluster.join(0, None);
@@ -142,14 +152,17 @@ fn grow(cluster: &mut Cluster) {
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
 fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     let mut cluster = Cluster::start(Setup { shards: 12, checkpoints: true, older: true, ..Setup::default() });
+    let level_rises = !is_at_newest_level(&cluster);
     let load = Load::start(&cluster);
     cluster.await_progress();
     cluster.change_program(0, false);
     cluster.await_progress();
-    let refused = finalize(&cluster, "5");
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(!refused.status.success() && text.contains("older version"), "{text}");
-    println!("one of three is upgraded; finalize says: {}", text.trim());
+    if level_rises {
+        let refused = finalize(&cluster, "5");
+        let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+        assert!(!refused.status.success() && text.contains("older version"), "{text}");
+        println!("one of three is upgraded; finalize says: {}", text.trim());
+    }
     cluster.change_program(1, false);
     cluster.await_progress();
     cluster.change_program(0, true);
@@ -163,11 +176,16 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     stdout(&finalize(&cluster, "60"));
     cluster.terminate(1);
     cluster.set_program(1, true);
-    let text = cluster.refusal(1);
-    assert!(text.contains("node.toml has format"), "{text}");
-    println!("the older version says: {}", text.trim());
-    cluster.set_program(1, false);
-    cluster.start_node(1);
+    if level_rises {
+        let text = cluster.refusal(1);
+        assert!(text.contains("node.toml has format"), "{text}");
+        println!("the older version says: {}", text.trim());
+    } else {
+        cluster.start_node(1);
+        cluster.await_progress();
+        println!("the format level is the same, so the older version still serves");
+    }
+    cluster.change_program(1, false);
     cluster.await_progress();
     grow(&mut cluster);
     let counted = load.finish(&cluster);

@@ -147,7 +147,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
-#[ignore = "it needs the programs of both releases: cargo xtask upgrade --grow"]
+#[ignore = "it needs the programs of all releases: cargo xtask upgrade --grow"]
 fn a_released_single_server_grows_to_twelve_nodes_and_32_shards() {
     let programs = std::env::var("DKC_RELEASED_TOOLS").expect("DKC_RELEASED_TOOLS lists programs");
     let mut cluster = Cluster::start_single_of(4, true);

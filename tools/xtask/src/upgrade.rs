@@ -8,8 +8,12 @@ use clap::Args;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The released commits, oldest first. Their clusters are at the format levels 0 and 3.
-const RELEASES: [&str; 2] = ["0bcafbb7050f08406ae4dc93e3b1370c5dc17e77", "2b067a515c4c2e9c7fa47fa41801c4a150e4530d"];
+/// The released commits, oldest first.
+const RELEASES: [&str; 3] = [
+    "0bcafbb7050f08406ae4dc93e3b1370c5dc17e77",
+    "2b067a515c4c2e9c7fa47fa41801c4a150e4530d",
+    "b014d5c02cf1e6261645588338b7d0abbdd8b475",
+];
 
 const GROWTH_TEST: &str = "upgrade::growth::";
 
@@ -83,14 +87,19 @@ fn build(commit: &str, program: &str) -> Result<PathBuf> {
     let (archive, source) = (folder.join("source.tar"), source.to_string_lossy().into_owned());
     let archive = archive.to_string_lossy();
     run_program("git", &["archive", "--output", &archive, commit], &[])?;
-    // Both releases have the same version number. With the times of the commit, cargo would take one for the other.
+    // Two releases have the same version number. With the times of the commit, cargo would take one for the other.
     run_program("tar", &["--touch", "-xf", &archive, "-C", &source], &[])?;
     let manifest = format!("{source}/Cargo.toml");
     let target = folder.join("target");
+    let ours = fs::read_to_string("Cargo.toml")?;
+    fs::write(
+        &manifest,
+        with_dev_profile(&fs::read_to_string(&manifest)?, &ours).context("a manifest has no dev profile")?,
+    )?;
     let unoptimized = "profile.dev.package.distributed-key-counter.opt-level=0";
-    let package = if program == "dkc" { "dkc" } else { "distributed-key-counter" };
-    let build =
-        ["build", "--locked", "--manifest-path", &manifest, "-p", package, "--bin", program, "--config", unoptimized];
+    // With all of the workspace and a test, the dependencies have the features with which `cargo test` has compiled them.
+    let targets = ["--workspace", "--bin", program, "--test", "tidy"];
+    let build = [&["build", "--locked", "--manifest-path", &manifest, "--config", unoptimized][..], &targets].concat();
     let shared = std::env::var("CARGO_TARGET_DIR").unwrap_or_else(|_| "target".to_owned());
     run_program(
         "cargo",
@@ -98,4 +107,10 @@ fn build(commit: &str, program: &str) -> Result<PathBuf> {
         &[("CARGO_TARGET_DIR", &target.to_string_lossy()), ("CARGO_BUILD_BUILD_DIR", &shared)],
     )?;
     Ok(programs)
+}
+
+/// A manifest with the dev profile of another one. That profile is the end of both.
+fn with_dev_profile(manifest: &str, other: &str) -> Option<String> {
+    const HEADING: &str = "\n[profile.dev]\n";
+    Some([manifest.split_once(HEADING)?.0, HEADING, other.split_once(HEADING)?.1].concat())
 }
