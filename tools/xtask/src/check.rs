@@ -15,6 +15,9 @@ pub(crate) struct Flags {
     /// Skips the tests, if they have run already.
     #[arg(long)]
     no_test: bool,
+    /// Skips these steps.
+    #[arg(long, value_name = "STEP", num_args = 1.., value_parser = STEPS.map(|(name, _)| name))]
+    skip: Vec<String>,
     /// Runs only these steps.
     #[arg(value_parser = STEPS.map(|(name, _)| name))]
     steps: Vec<String>,
@@ -49,8 +52,9 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     let mut ended = Vec::new();
     for (name, step) in STEPS {
         let wanted = flags.steps.is_empty() || flags.steps.iter().any(|wanted| wanted == name);
+        let skipped = flags.skip.iter().any(|skipped| skipped == name) || (flags.no_test && name == "test");
         // `tidy` is one of the tests, so it runs by itself only if it is named.
-        if !wanted || (flags.no_test && name == "test") || (name == "tidy" && flags.steps.is_empty()) {
+        if !wanted || skipped || (name == "tidy" && flags.steps.is_empty()) {
             continue;
         }
         println!("\n== {name}");

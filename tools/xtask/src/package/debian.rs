@@ -58,7 +58,8 @@ pub(super) fn build(profile: Profile, manual: &Path, root: &Path, folder: &Path)
     run_program("chmod", &["-R", "u+w,go=rX", &text(root)], &[])?;
 
     let package = folder.join(format!("dkc_{VERSION}_{architecture}.deb"));
-    let build = ["--root-owner-group", "-Zxz", "--build", &text(root), &text(&package)];
+    let compression = if profile == Profile::Dev { ["-Zgzip", "-z1"] } else { ["-Zxz", "-z6"] };
+    let build = ["--root-owner-group", compression[0], compression[1], "--build", &text(root), &text(&package)];
     run_program("dpkg-deb", &build, &[("SOURCE_DATE_EPOCH", &last_commit("%ct")?)])?;
     Ok(package)
 }

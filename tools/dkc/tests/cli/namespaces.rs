@@ -1,7 +1,5 @@
 //! Tests `dkc namespace` and the commands within a namespace.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
-
 use std::path::Path;
 use std::process::{Command, Output};
 

@@ -16,7 +16,7 @@ use dkc::types::prng::Prng;
 use dkc::types::user::{Right, Rights, Token, User};
 use dkc::wire::calls::users::{CreateUser, ListUsers};
 
-use crate::{DAY, START, Site};
+use super::{DAY, START, Site};
 
 impl Site {
     /// Runs a command with these bytes in a pipe. Returns its exit code.

@@ -1,7 +1,5 @@
 //! Tests the commands that show and change a cluster, against a cluster of four nodes in the same process.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
-
 use dkc::sim::host::Server;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};

@@ -5,7 +5,7 @@ use std::fs;
 use dkc::sim::host::Server;
 use dkc::wire::frame::FrameKind;
 
-use crate::Site;
+use super::Site;
 
 /// The keys `k1000` and so on, one on each line. There are enough for several pieces of a scan.
 fn lines(keys: u32) -> String {

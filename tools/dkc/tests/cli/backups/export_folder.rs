@@ -6,7 +6,7 @@ use std::path::Path;
 use dkc::sim::host::ClosedPort;
 use dkc::types::ids::UnixSeconds;
 
-use crate::{DAY, START, Site};
+use super::{DAY, START, Site};
 
 impl Site {
     /// Exports three files with keys, and returns the path of the folder.

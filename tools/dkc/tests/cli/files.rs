@@ -1,7 +1,5 @@
 //! Tests `dkc import` and `dkc count` with options that select columns and fields, and their messages.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
-
 use dkc::sim::host::Server;
 use std::fs;
 use std::io::Write;

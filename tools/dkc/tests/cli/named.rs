@@ -1,7 +1,5 @@
 //! Tests runs under a named session: the same input counts once, and other input is refused before any of it counts.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
-
 use dkc::client::blocking::Client;
 use dkc::client::core::{Delivery, Op};
 use dkc::client::request_id::RequestId;

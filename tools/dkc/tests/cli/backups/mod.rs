@@ -1,7 +1,5 @@
 //! Tests backups and exports of all namespaces. The clock of the server is years behind that of `dkc`.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
-
 mod deadlines;
 mod export_folder;
 mod restore;

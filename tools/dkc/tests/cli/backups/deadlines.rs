@@ -5,7 +5,7 @@ use std::fs;
 use dkc::types::ids::UnixSeconds;
 use serde_json::{Value, json};
 
-use crate::{START, Site};
+use super::{START, Site};
 
 const HOUR: u64 = 3_600;
 

@@ -1,7 +1,5 @@
 //! Tests the command line against a server in the same process: output and exit codes.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
-
 use dkc::sim::host::{ClosedPort, Server, start_http_server};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Sequence, ShardId, UnixSeconds};

@@ -1,8 +1,6 @@
 //! Tests `dkc count` and `dkc import` with input that pauses, and runs that stop early: what was counted, and whether the
 //! next run can resume.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
-
 use dkc::client::blocking::Client;
 use dkc::sim::host::Server;
 use rustix::process::{Pid, Signal, kill_process};

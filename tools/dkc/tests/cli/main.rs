@@ -1,0 +1,11 @@
+//! Tests of the `dkc` program. They are one binary, because each further one has to be compiled and linked.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes")]
+
+mod backups;
+mod commands;
+mod files;
+mod interrupt;
+mod named;
+mod namespaces;
+mod nodes;
