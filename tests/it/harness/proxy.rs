@@ -235,3 +235,13 @@ fn listen(at: &ReservedAddress) -> TcpListener {
     });
     listener.expect("it is bound")
 }
+
+#[test]
+fn a_slow_link_refuses_connections_while_its_node_is_down() {
+    let (network, node) = (Network::default(), Arc::new(ReservedAddress::new()));
+    network.slow_down(LinkSpeed::with_round_trip(30));
+    let proxy = network.start_proxy(Arc::default(), &node);
+    await_that("the proxy refuses", || TcpStream::connect(proxy).is_err());
+    let _listener = listen(&node);
+    await_that("the proxy accepts", || TcpStream::connect(proxy).is_ok());
+}

@@ -11,7 +11,7 @@ use crate::harness::cluster::Setup;
 use crate::harness::server::TEST_TIMEOUT;
 use crate::harness::slow_link::LinkSpeed;
 
-fn with_round_trip(millis: u64) -> Setup {
+pub(super) fn with_round_trip(millis: u64) -> Setup {
     Setup { links: Some(LinkSpeed::with_round_trip(millis)), ..Setup::default() }
 }
 

@@ -3,13 +3,14 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::light_clients::{LightClients, Replies};
+use super::light_clients::{Command, LightClients, Replies};
+use super::links::with_round_trip;
 use super::report::{Report, figure};
 use super::site::{ALL, Site, others};
 use super::times;
 use crate::harness::cluster::Setup;
 use crate::harness::faulty_disk::Fault;
-use crate::harness::server::await_that;
+use crate::harness::server::TEST_TIMEOUT;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// A node that fails takes the outcome of the increments with it that were forwarded to it.
@@ -55,21 +56,40 @@ pub(super) fn election_on_slow_disks(report: &mut Report) {
     report.at_most("longest wait, in fsyncs", replies.longest_wait.div_duration_f64(sync), 10.0);
 }
 
-/// A node hangs for 4 s in the middle of many splits. The clients of the others must not wait for its return.
+/// A leader hangs for 4 s just after it has split a shard. The clients of the other nodes must not wait for its return.
+/// The delay of the links makes it likely that requests for the parent are in flight then.
 pub(super) fn hang_during_splits(report: &mut Report) {
     let (shards, hang) = (192, 4 * SECOND);
-    let attempt = |node| {
-        let site = Site::start_balanced(report, Setup::default());
-        let clients = LightClients::start(&site, &others(node));
-        site.begin_splits(shards);
-        await_that("the node splits a shard", || site.metric(node, "dkc_replica_splits_total") > 0);
-        site.suspend(&[node], || sleep(hang));
+    let attempt = |_| {
+        let site = Site::start(report, with_round_trip(30));
+        let mut clients = Vec::from(ALL.map(|node| LightClients::start_with(&site, &[node], Command::Incr, 24)));
+        sleep(SECOND);
+        let leader = std::thread::scope(|scope| {
+            scope.spawn(|| site.begin_splits(shards));
+            let leader = first_to_split(&site);
+            site.suspend(&[leader], || sleep(hang));
+            leader
+        });
+        clients.remove(leader).stop();
+        let replies: Replies = clients.into_iter().map(LightClients::stop).collect();
+        report.at_most(&format!("longest wait when node {} hangs", leader + 1), replies.longest_wait, hang / 2);
         site.check_splits_finish(report, shards);
-        let replies = clients.stop();
-        report.at_most(&format!("longest wait when node {} hangs", node + 1), replies.longest_wait, hang / 2);
         replies
     };
-    ALL.into_iter().cycle().take(times(4)).map(attempt).collect::<Replies>().check_errors(report, FORWARDED);
+    (0..times(3)).map(attempt).collect::<Replies>().check_errors(report, FORWARDED);
+}
+
+/// Waits until a node logs a split, and has had a moment to tell its followers.
+fn first_to_split(site: &Site) -> usize {
+    let began = Instant::now();
+    loop {
+        let node = ALL.into_iter().find(|&node| site.node(node).log().contains("replica split"));
+        sleep(Duration::from_millis(3));
+        match node {
+            Some(node) => return node,
+            None => assert!(began.elapsed() < TEST_TIMEOUT, "no node logs a split"),
+        }
+    }
 }
 
 /// The longest wait of the other nodes' clients when a node fails. The times are no conditions.
