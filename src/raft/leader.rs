@@ -13,7 +13,7 @@ use super::split::Split;
 use super::{Conditions, Effects, Entry, Group, LinkWindows, Message, Notice, Refusal, Role, Timing, log, quorum};
 use crate::mutant::mutant;
 use crate::raft::configuration::NO_OP;
-use crate::types::ids::{AppendNumber, EntryId, Index, Micros, ReadNumber, ReplicaId, Round};
+use crate::types::ids::{AppendNumber, EntryId, Index, Micros, NodeId, ReadNumber, ReplicaId, Round};
 use crate::types::limits::GROUP_UNCOMMITTED_BYTES_MAX;
 use std::rc::Rc;
 
@@ -329,6 +329,15 @@ impl Group {
         Ok(())
     }
 
+    /// The process of a node has died. A leadership transfer to it ends at once.
+    pub fn cancel_transfer_to(&mut self, node: NodeId) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let node_of = |replica| self.history.latest().1.member(replica).map(|member| member.location.node);
+        if leader.transfer.take_if(|transfer| node_of(transfer.to) == Some(node)).is_some() {
+            leader.reads.give_up_transfer();
+        }
+    }
+
     /// Handles the passing of time at a leader: sends heartbeats, gives up a transfer, or steps down.
     pub(super) fn tick_leader(&mut self, now: Micros, conditions: Conditions, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
@@ -383,7 +392,14 @@ impl Group {
                 // If the transfer fails, another no-op finds the next successor.
                 let _ = self.transfer(now, to);
             }
-        } else if leader.stall_probe.is_none() {
+        } else if let Some(probe) = leader.stall_probe {
+            // A voter waits for a snapshot, which this disk cannot read. A voter with a working disk can send one.
+            let voters = || leader.peers.iter().filter(|peer| self.history.latest().1.votes(peer.replica));
+            let needs_snapshot = |peer: &Progress| matches!(peer.flow, Flow::Checkpoint(_)) && !peer.is_absent();
+            if voters().any(needs_snapshot) && voters().any(|peer| peer.matched() >= probe) {
+                self.become_follower(now, None, effects);
+            }
+        } else {
             leader.stall_probe = Some(self.log.last().index.next());
             self.append_own(NO_OP.to_vec(), effects);
         }

@@ -49,7 +49,7 @@
 //! | C5 | votes do not depend on the voter's configuration; a removed server disturbs nobody | `only-members-get-votes` `a_learner_that_is_a_voter_unawares_votes` `a_removed_server_disturbs_nobody` |
 //! | C6 | a replica without a vote does not campaign | `dismissed-voters-do-not-lead` `a_voter_is_added_as_a_learner_first` |
 //! | C7 | leadership transfer: the log first, committed, no proposals meanwhile, no pre-vote, and a timeout | `transfers-never-end` `late-timeouts-heeded` `a_transfer_waits_for_the_log_and_beats_stickiness` `a_transfer_waits_until_the_log_is_committed` `a_transfer_that_comes_to_nothing_ends` `a_lost_request_to_take_over_is_sent_again` `a_late_request_to_lead_is_ignored` `a_dismissed_leader_hands_over_under_load` |
-//! | C8 | a leader with a stalled disk hands over to a better successor | `leads-with-a-stalled-log` `a_leader_whose_disk_stands_still_gives_way` |
+//! | C8 | a leader with a stalled disk hands over to a better successor | `leads-with-a-stalled-log` `a_leader_whose_disk_stands_still_gives_way` `a_stalled_leader_that_cannot_send_a_snapshot_steps_down` |
 //! | C9 | the number of concurrent campaigns in a store is limited, and failed ones let others try | `lost-campaigns-keep-their-turn` |
 //! | C10 | a replica on a full disk leads only if no other can | `full-disks-lead` `a_replica_on_a_full_disk_lets_others_campaign_first` |
 //! | C11 | a group is formatted once, and everywhere in the same way | `log-begins-without-configuration` `the_meta_shard_writes_the_map_down_once` |

@@ -237,6 +237,9 @@ impl Store {
             if leader.is_some_and(|leader| leader.node == node) {
                 replica.group.leader_is_gone(self.now, &mut self.effects);
                 self.handle_effects(position);
+            } else if replica.group.is_transferring() {
+                replica.group.cancel_transfer_to(node);
+                self.handle_effects(position);
             }
         }
     }

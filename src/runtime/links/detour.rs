@@ -61,8 +61,9 @@ impl Links {
     /// It is time to ping through a detour, and to try the direct path.
     pub(super) fn check_detour(&mut self, now: Micros, route: Route) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
-        let Some(queue) = link.queue_for_ping(now) else { return self.reconnect(now, route) };
-        self.encoder.ping(queue);
+        if !link.keep_alive(now, &mut self.encoder) {
+            return self.reconnect(now, route);
+        }
         self.dirty_outgoing.insert(route);
         if !self.draining.contains_key(&route.to) {
             let trial = Route { purpose: Purpose::DirectTrial, ..route };

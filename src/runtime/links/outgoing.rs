@@ -219,16 +219,17 @@ impl Outgoing {
         }
     }
 
-    /// The queue for a ping through a relay. `None` if too many had no reply.
-    pub(super) fn queue_for_ping(&mut self, now: Micros) -> Option<&mut Vec<u8>> {
-        match &mut self.state {
-            State::Open(stream) if self.pings.unanswered() < PINGS_UNANSWERED_MAX => {
-                self.ping_at = Some(now.plus(PING_MICROS));
-                self.pings.note_ping(now);
-                Some(stream.socket.queue())
-            }
-            _ => None,
+    /// Pings through a relay. Returns false if the connection is dead: too many pings had no reply, and nothing else has
+    /// arrived since the last check. On a full link, pings wait behind data.
+    pub(super) fn keep_alive(&mut self, now: Micros, encoder: &mut Encoder) -> bool {
+        let State::Open(stream) = &mut self.state else { return false };
+        self.ping_at = Some(now.plus(PING_MICROS));
+        if self.pings.unanswered() >= PINGS_UNANSWERED_MAX {
+            return now < self.last_seen_at.plus(PING_MICROS);
         }
+        self.pings.note_ping(now);
+        encoder.ping(stream.socket.queue());
+        true
     }
 
     /// The path of the connection, or of the last attempt to connect.

@@ -309,6 +309,20 @@ fn a_stopping_store_hands_its_idle_groups_over_at_once() {
 }
 
 #[test]
+fn a_transfer_ends_when_the_process_of_the_successor_does() {
+    let mut cluster = Cluster::idle();
+    let ((leader, _), successor) = (cluster.leader(), cluster.follower());
+    let (to, now) = (cluster.group(successor).replica(), cluster.now);
+    cluster.isolate(successor);
+    let store = &mut cluster.hosts[leader].store;
+    let position = store.position_of(SHARD).expect("it leads");
+    store.replicas[position].group.transfer(now, to).expect("a voter");
+    assert!(matches!(cluster.increment(), Some(PartAnswer::Redirect { .. })));
+    cluster.hosts[leader].step(Input::PeerDown(location(successor).node));
+    assert!(matches!(cluster.increment(), Some(PartAnswer::Incremented { .. })));
+}
+
+#[test]
 fn idle_replicas_stay_ready_and_steady_local_reads_stay_fresh() {
     let mut cluster = Cluster::idle();
     let follower = cluster.follower();
