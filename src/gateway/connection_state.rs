@@ -16,6 +16,8 @@ const MAP_NOTICE_MICROS_MIN: u64 = 1_000_000;
 #[derive(Default)]
 pub(super) struct ConnectionState {
     pub(super) login: Login,
+    /// Whether the client speaks the Redis protocol.
+    pub(super) is_translated: bool,
     /// The value of `Routes::changes` when the client last got the map of shards, or was told to fetch it again.
     pub(super) routes_seen: u64,
     /// The earliest time of the next notice that the map has changed.

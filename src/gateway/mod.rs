@@ -10,9 +10,9 @@
 //!
 //! Each part goes to one replica of its shard (`routes`). If that replica cannot do it because another one leads, the
 //! part comes back as a redirect and the gateway sends it there. While a shard has no leader, its parts wait here and
-//! are retried. After [`LEADER_WAIT_MICROS_MAX`](crate::types::limits::LEADER_WAIT_MICROS_MAX) they are refused: nothing of them was applied (`redirects`). A part whose shard
+//! are retried. After some election timeouts (`timing`) they are refused: nothing of them was applied (`redirects`). A part whose shard
 //! was split goes to the children (`children`). TopK requests that wait together share their parts (`top_rounds`). Large ones wait for
-//! memory (`top_queue`).
+//! memory (`top_queue`). Under overload, writes wait or are refused before they start (`throttle`).
 
 mod access;
 mod admission;
@@ -30,6 +30,8 @@ mod nodes;
 mod operations;
 mod operators;
 mod output;
+mod overload;
+mod parked;
 mod redirects;
 mod refusals;
 mod reply_builder;
@@ -39,6 +41,8 @@ mod scans;
 mod split;
 #[cfg(test)]
 mod tests;
+mod throttle;
+mod timing;
 mod top_k;
 mod top_queue;
 mod top_rounds;
@@ -69,18 +73,21 @@ use access::audit::{AuditEvent, AuditTrail};
 pub use access::login::ClientOrigin;
 use access::users::UsersChange;
 pub use access::{audit, login};
-use clock::AwaitsClock;
 use connection_state::ConnectionState;
 use finalize::Finalization;
 use lookups::Lookups;
 use namespaces::KnownNamespaces;
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded, Wait};
+use overload::StalledShards;
+use parked::Parked;
 use refusals::Refusals;
 use reply_builder::{LEVEL_TOO_LOW, ReplyBuilder};
 use round::TopRound;
 use routes::Routes;
 use scans::ScanTracker;
 use split::Split;
+use throttle::Throttle;
+use timing::Timing;
 use top_queue::TopQueue;
 use top_rounds::TopRounds;
 
@@ -129,10 +136,10 @@ pub struct Gateway {
     namespaces: KnownNamespaces,
     started: Micros,
     now: Micros,
-    /// What the stores of the cluster go by.
+    /// The cluster's clock.
     clock: Option<WallClock>,
     /// Requests that wait for that clock, the oldest first.
-    awaiting_clock: VecDeque<AwaitsClock>,
+    awaiting_clock: VecDeque<Parked>,
     encoder: Encoder,
     /// Connections that have sent `Hello`.
     connections: BTreeMap<ConnectionId, ConnectionState>,
@@ -146,6 +153,9 @@ pub struct Gateway {
     timeouts_extended_until: Micros,
     in_flight: usize,
     in_flight_bytes: usize,
+    timing: Timing,
+    throttle: Throttle,
+    stalled: StalledShards,
     routes: Routes,
     lookups: Lookups,
     scans: ScanTracker,
@@ -170,7 +180,7 @@ struct Slot {
     pending: Option<Pending>,
 }
 
-/// How a request has come.
+/// A request's connection, id and size.
 #[derive(Clone, Copy)]
 struct Arrival {
     connection: ConnectionId,
@@ -193,6 +203,10 @@ struct Pending {
     /// What goes into the audit log when it ends.
     audit: Option<Box<AuditEvent>>,
     bytes: usize,
+    /// Its bytes in the throttle's window.
+    window_bytes: usize,
+    /// When its parts were first sent.
+    started: Micros,
     missing: usize,
     asked: RequestInfo,
     /// How many redirects each part has got; nothing for a part without any. Many parts may get one at the same time,
@@ -208,6 +222,11 @@ fn keys_of(request: &Request<'_>) -> u32 {
         Request::Get(get) => get.keys.len() as u32,
         _ => 0,
     }
+}
+
+/// Whether a request goes through the throttle.
+fn writes_keys(request: &Request<'_>) -> bool {
+    matches!(request, Request::Increment(_) | Request::Operate(_))
 }
 
 /// The session that a request uses.
@@ -234,6 +253,9 @@ impl Gateway {
         let all_stores = config.addresses.iter().map(|at| StoreLocation { node: at.node, store: at.store }).collect();
         Gateway {
             routes: Routes::new(&config.founding_map, all_stores, here),
+            timing: Timing::default(),
+            throttle: Throttle::new(),
+            stalled: StalledShards::new(),
             lookups: Lookups::default(),
             scans: ScanTracker::default(),
             top_queue: TopQueue::default(),
@@ -263,6 +285,19 @@ impl Gateway {
             spare_output: GatewayOutput::default(),
             split: Split::default(),
         }
+    }
+
+    /// Sets the round trip to the farthest peer, and the election timeout. The gateway's waits follow them.
+    #[inline]
+    pub fn set_timing(&mut self, round_trip_micros: u64, election_micros: u64) {
+        self.timing = Timing { round_trip_micros, election_micros };
+        self.routes.transit_micros = self.timing.transit_micros();
+    }
+
+    /// How long a failover may take.
+    #[must_use]
+    pub fn leader_wait_micros(&self) -> u64 {
+        self.timing.leader_wait_micros()
     }
 
     /// Handles one whole frame of a client.
@@ -306,9 +341,11 @@ impl Gateway {
         let at_once = &mut self.output.frames[frames..];
         at_once.iter_mut().for_each(|answer| answer.asked = RequestInfo::new(arrival.kind, 0, now));
         let close = at_once.iter().any(|frame| frame.close);
+        // A request that has started and ended already is counted, because its reply releases it.
+        let released: usize = at_once.iter().map(|frame| frame.released).sum();
         Admission {
             bytes: arrival.bytes + answer_bytes,
-            in_flight_bytes: self.in_flight_bytes - in_flight_bytes,
+            in_flight_bytes: self.in_flight_bytes + released - in_flight_bytes,
             close,
             is_long,
         }
@@ -334,12 +371,19 @@ impl Gateway {
         }
         let arrival = Arrival { is_read: spec.is_read, ..arrival };
         let asked = RequestInfo::new(kind, keys_of(&request), now);
-        if must_queue {
-            self.queue_top((arrival, payload), asked, bytes);
+        let must_await_clock = self.must_await_clock(&request);
+        let is_throttled = writes_keys(&request) && !self.throttle.may_start(connection, arrival.bytes);
+        if is_throttled && !self.throttle.may_queue(connection) {
+            self.reply_error(connection, id, ErrorCode::Overloaded, OVERLOADED, false);
             return (0, is_long);
         }
-        if self.must_await_clock(&request) {
-            self.await_clock((arrival, payload), &request, asked, bytes);
+        if must_queue || must_await_clock || is_throttled {
+            let parked = self.park((arrival, payload), &request, (asked, bytes));
+            match (must_queue, must_await_clock) {
+                (true, _) => self.top_queue.push(parked),
+                (false, true) => self.await_clock(parked),
+                (false, false) => self.throttle.push(parked),
+            }
             return (0, is_long);
         }
         let audit = audit::is_audited(&spec).then(|| self.audit_event(connection, &request));
@@ -413,6 +457,8 @@ impl Gateway {
             }
         };
         let ticket = self.open_slot(now);
+        let window_bytes = if writes_keys(&request) { arrival.bytes } else { 0 };
+        self.throttle.acquire(window_bytes);
         let (answer, missing) = self.send_parts(ticket, request, counters);
         self.in_flight += 1;
         self.in_flight_bytes += bytes;
@@ -424,11 +470,16 @@ impl Gateway {
             is_read,
             audit,
             bytes,
+            window_bytes,
+            started: now,
             missing,
             asked,
             redirects,
             answer,
         });
+        if !self.stalled.is_empty() && window_bytes > 0 {
+            self.shed_stalled_parts(ticket, missing, window_bytes);
+        }
         true
     }
 
@@ -475,6 +526,9 @@ impl Gateway {
     fn take_answer(&mut self, ticket: Ticket, shard: ShardId, answer: PartAnswer) {
         if shard == ShardId::META && self.postpone_question(ticket, &answer) {
             return;
+        }
+        if !self.stalled.is_empty() && matches!(answer, PartAnswer::Incremented { .. }) {
+            self.stalled.remove(&shard);
         }
         let Some(pending) = self.pending(ticket) else { return };
         pending.answer.take(ticket.part as usize, shard, answer);
@@ -610,6 +664,9 @@ impl Gateway {
 
     /// Everything to be done since the last call.
     pub fn take_output(&mut self) -> GatewayOutput {
+        if self.throttle.has_queue() {
+            self.resume_writes();
+        }
         if self.top_queue.deadline().is_some() {
             self.resume_tops();
         }
@@ -629,6 +686,9 @@ impl Gateway {
         let retries = retries.chain(self.top_rounds.deadline()).chain(self.top_queue.deadline());
         let oldest = self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until));
         self.output.deadline = oldest.into_iter().chain(retries).chain(self.clock_deadline()).min();
+        if let Some(tick) = self.throttle.deadline(self.now) {
+            self.output.deadline = Some(self.output.deadline.map_or(tick, |deadline| deadline.min(tick)));
+        }
         std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output))
     }
 
@@ -703,6 +763,14 @@ impl Gateway {
         self.free.push(number);
         self.in_flight -= 1;
         self.in_flight_bytes -= pending.bytes;
+        if let ReplyBuilder::Increment { reply, refused, .. } = &pending.answer {
+            // A refusal, or a wait for a leader, says nothing about the queues.
+            if refused.parts < reply.parts.len() && pending.asked.wait != Wait::Leader {
+                let latency_micros = self.now.0.saturating_sub(pending.started.0);
+                self.throttle.measured(pending.window_bytes, latency_micros, self.timing.transit_micros());
+            }
+            self.throttle.release(pending.window_bytes);
+        }
         if pending.asked.kind == FrameKind::OpenSession as u8
             && let Some(state) = self.connections.get_mut(&pending.connection)
         {

@@ -2,7 +2,7 @@
 
 use super::reply_builder::ReplyBuilder;
 use super::{Gateway, Pending, Wait};
-use crate::store::part::{PartAnswer, PartRequest};
+use crate::store::part::{PartAnswer, PartBody, PartRequest};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
 use crate::types::limits::LEADER_WAIT_MICROS_MAX;
@@ -14,6 +14,8 @@ const REDIRECTS_AT_ONCE: u32 = 3;
 const LEADER_RETRY_MICROS_MIN: u64 = 500;
 /// Longest pause before a gateway retries a part whose shard has no known leader.
 const LEADER_RETRY_MICROS_MAX: u64 = 20_000;
+/// A large part pauses longer, because each retry carries it there and back.
+const RETRY_BYTES_PER_MICRO: u64 = 2;
 
 impl Gateway {
     /// Follows a redirect: sends the part to the leader if it is known, else retries after a pause. A part that has
@@ -43,13 +45,23 @@ impl Gateway {
         if !known || redirects > REDIRECTS_AT_ONCE {
             pending.asked.wait = Wait::Leader;
         }
-        if pending.asked.since.plus(LEADER_WAIT_MICROS_MAX) <= now {
+        let (connection, arrived, started) = (pending.connection, pending.asked.since, pending.started);
+        let until = match self.connections.get(&connection).is_some_and(|state| state.is_translated) {
+            // A Redis client has a fixed timeout, after which its write would be `UNKNOWN`.
+            true => arrived.plus(LEADER_WAIT_MICROS_MAX),
+            false => started.plus(self.timing.leader_wait_micros()),
+        };
+        if until <= now {
             return self.take_answer(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
         }
         if known && redirects <= REDIRECTS_AT_ONCE {
             self.resend(part);
         } else {
             let wait = (LEADER_RETRY_MICROS_MIN << redirects.min(16)).min(LEADER_RETRY_MICROS_MAX);
+            let wait = match &part.body {
+                PartBody::Increment { encoded, .. } => wait.max(encoded.len() as u64 / RETRY_BYTES_PER_MICRO),
+                _ => wait,
+            };
             self.last_retry += 1;
             self.retries.insert((now.plus(wait), self.last_retry), part);
         }
@@ -80,6 +92,7 @@ impl Gateway {
         // A child with a leader shows that its parent was split.
         self.routes.add_splits(self.config.founding_map.parent_of(shard));
         self.routes.redirected(self.now, shard, Some(leader), Vec::new());
+        self.stalled.remove(&shard);
         let waiting = self.retries.extract_if(.., |_, part| part.shard == shard);
         let parts: Vec<_> = waiting.map(|(_, part)| (leader, part)).collect();
         for (leader, part) in parts {

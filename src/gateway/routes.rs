@@ -24,6 +24,8 @@ pub(super) struct Routes {
     pub(super) all_stores: Vec<StoreLocation>,
     /// Whether the controller answers lookups.
     pub(super) has_lookups: bool,
+    /// The network's share of a write's latency.
+    pub(super) transit_micros: u64,
     shards: ShardRoutes,
     /// How often a shard was found to have another leader or to be split, or the stores have changed.
     pub(super) changes: u64,
@@ -74,7 +76,15 @@ impl Routes {
             let members = map.locations_of(shard);
             *shards.entry(shard) = Some(ShardRoute::new(members.to_vec(), members[0]));
         }
-        Routes { here, map: PresentMap::new(Arc::clone(map)), all_stores, has_lookups: false, shards, changes: 0 }
+        Routes {
+            here,
+            map: PresentMap::new(Arc::clone(map)),
+            all_stores,
+            has_lookups: false,
+            transit_micros: 0,
+            shards,
+            changes: 0,
+        }
     }
 
     /// The present map: which shards exist, and which hashes they own.
@@ -110,7 +120,10 @@ impl Routes {
     /// tried in turn.
     pub(super) fn route_to_leader(&mut self, now: Micros, shard: ShardId) -> StoreLocation {
         let Some(route) = self.shards.get_mut(shard) else { return self.here };
-        if route.unanswered_since.is_some_and(|since| since.plus(LEADER_SILENCE_MICROS_MAX) <= now) {
+        if route
+            .unanswered_since
+            .is_some_and(|since| since.plus(LEADER_SILENCE_MICROS_MAX + self.transit_micros) <= now)
+        {
             route.unanswered_since = Some(now);
             if let Some(near) = route.members.iter().find(|location| location.node == self.here.node) {
                 return *near;

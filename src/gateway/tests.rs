@@ -5,6 +5,7 @@ mod expiry;
 mod lookups;
 mod lost_nodes;
 mod operators;
+mod overload;
 mod periods;
 mod rights;
 mod settings;

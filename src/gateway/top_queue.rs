@@ -3,11 +3,12 @@
 
 use std::collections::VecDeque;
 
-use super::{Arrival, Gateway, OVERLOADED, RequestInfo};
+use super::parked::Parked;
+use super::{Gateway, OVERLOADED};
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::STORE_REQUEST_BYTES_MAX;
-use crate::wire::client::{Request, decode_request};
+use crate::wire::client::Request;
 
 /// A TopK waits if the requests in flight would reserve more than this with it.
 pub(super) const TOP_BYTES_MAX: usize = STORE_REQUEST_BYTES_MAX / 8 * 7;
@@ -18,24 +19,22 @@ pub(super) const TOP_QUEUE_MICROS_MAX: u64 = 2_000_000;
 #[derive(Default)]
 pub(super) struct TopQueue {
     /// The oldest first.
-    waiting: VecDeque<QueuedTop>,
+    waiting: VecDeque<Parked>,
     /// The size of their replies. Their connections are charged for it, but the gateway has not reserved it yet.
     reply_bytes: usize,
 }
 
-struct QueuedTop {
-    arrival: Arrival,
-    payload: Vec<u8>,
-    asked: RequestInfo,
-    /// The size of the request and its largest reply.
-    bytes: usize,
-}
-
 impl TopQueue {
+    /// Keeps a TopK until there is memory for its reply.
+    pub(super) fn push(&mut self, top: Parked) {
+        self.reply_bytes += top.bytes - top.arrival.bytes;
+        self.waiting.push_back(top);
+    }
+
     /// When the oldest request is refused.
     #[inline]
     pub(super) fn deadline(&self) -> Option<Micros> {
-        self.waiting.front().map(|top| top.asked.since.plus(TOP_QUEUE_MICROS_MAX))
+        self.waiting.front().map(|top| top.info.since.plus(TOP_QUEUE_MICROS_MAX))
     }
 }
 
@@ -46,20 +45,11 @@ impl Gateway {
         self.in_flight_bytes - self.top_queue.reply_bytes
     }
 
-    /// Whether a request is a TopK that has to wait. A small one may pass those that wait.
+    /// Whether a request is a TopK that has to wait. A small TopK may skip the queue.
     #[inline]
     pub(super) fn must_queue(&self, request: &Request<'_>, bytes: usize) -> bool {
         matches!(request, Request::TopK { .. } | Request::TopRecent { .. })
             && self.reserved_bytes() + bytes > TOP_BYTES_MAX
-    }
-
-    /// Keeps an admitted TopK until there is memory for its reply.
-    #[cold]
-    pub(super) fn queue_top(&mut self, (arrival, payload): (Arrival, &[u8]), asked: RequestInfo, bytes: usize) {
-        self.in_flight += 1;
-        self.in_flight_bytes += bytes;
-        self.top_queue.reply_bytes += bytes - arrival.bytes;
-        self.top_queue.waiting.push_back(QueuedTop { arrival, payload: payload.to_vec(), asked, bytes });
     }
 
     /// Starts the requests for which there is memory now, and refuses those that have waited too long.
@@ -70,23 +60,10 @@ impl Gateway {
             let fits = self.reserved_bytes() + reply_bytes <= TOP_BYTES_MAX;
             let is_due = fits || self.top_queue.deadline().is_some_and(|at| at <= self.now);
             let Some(top) = self.top_queue.waiting.pop_front_if(|_| is_due) else { return };
-            let QueuedTop { arrival, payload, asked, bytes } = top;
             self.top_queue.reply_bytes -= reply_bytes;
-            self.in_flight -= 1;
-            self.in_flight_bytes -= bytes;
-            match decode_request(arrival.kind, &payload).ok().filter(|_| fits) {
-                Some(request) if self.must_await_clock(&request) => {
-                    self.await_clock((arrival, &payload), &request, asked, bytes);
-                }
-                Some(request) => {
-                    if !self.start(self.now, arrival, request, (asked, bytes), None) {
-                        self.release(bytes, asked);
-                    }
-                }
-                None => {
-                    self.reply_error(arrival.connection, arrival.id, ErrorCode::Overloaded, OVERLOADED, false);
-                    self.release(bytes, asked);
-                }
+            match fits {
+                true => self.start_parked(top),
+                false => self.refuse_parked(&top, ErrorCode::Overloaded, OVERLOADED),
             }
         }
     }

@@ -24,7 +24,13 @@ impl Gateway {
         let request = decode_request(kind, payload);
         let is_framed = !matches!(request, Ok(Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. }));
         let arrival = Arrival { connection, id, kind, bytes: payload.len(), is_framed, is_read: false };
-        self.admit(now, (arrival, payload), request)
+        let admission = self.admit(now, (arrival, payload), request);
+        if kind == FrameKind::Hello as u8
+            && let Some(state) = self.connections.get_mut(&connection)
+        {
+            state.is_translated = true;
+        }
+        admission
     }
 
     /// Handles a request about namespaces. Its reply lists none, which would be slow with many: the caller finds them

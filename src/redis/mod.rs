@@ -73,8 +73,9 @@ use request::{Call, RequestScratch};
 pub use script::Scripts;
 
 /// How long a client waits for its next reply. Then the unfinished commands get errors, because after a longer silence
-/// some libraries would send them again.
-pub const ANSWER_MICROS_MAX: u64 = 2_400_000;
+/// some libraries would send them again: after 3 s, which include the client's own round trip. It leaves two round trips of
+/// 300 ms, or two slow syncs, after the longest wait for a leader.
+pub const ANSWER_MICROS_MAX: u64 = 2_600_000;
 /// How many bytes of replies a session writes, or holds for later, before it reads more commands.
 const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
 /// How much work preparing the commands of a batch may take. Then other connections get their turn.

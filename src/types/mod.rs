@@ -21,3 +21,4 @@ pub mod units;
 pub mod update;
 pub mod user;
 pub mod warning;
+pub(crate) mod window;

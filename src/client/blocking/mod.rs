@@ -458,13 +458,19 @@ impl Client {
     }
 
     /// Starts an operation and returns without waiting for its result, which [`Client::next_done`] returns. If too many
-    /// operations are in flight, waits until one of them has ended (backpressure).
+    /// operations are in flight, waits until one of them has ended (backpressure). A large batch also waits while the
+    /// cluster works off earlier ones; its timeout begins after that.
     ///
     /// # Errors
     /// The operation is invalid, or too many others were in flight until the timeout. It was not sent.
     pub fn submit(&mut self, op: Op) -> Result<OpId, ClientError> {
         self.resume();
-        let deadline = self.now().plus(self.timeout().as_micros() as u64);
+        let timeout_micros = self.timeout().as_micros() as u64;
+        // On a slow network, a bulk load would otherwise use up its timeouts in the client's own queue.
+        while self.core.should_wait(self.now(), &op, timeout_micros) && !self.interactive.is_stopped() {
+            self.turn();
+        }
+        let deadline = self.now().plus(timeout_micros);
         let mut op = op;
         loop {
             if self.interactive.is_stopped() {

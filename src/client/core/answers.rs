@@ -85,8 +85,13 @@ impl Client {
         // If the caller was late to read the answer, this says nothing about the server's latency. Nor does a refusal:
         // it comes at once, so an overloaded cluster would get more hedged requests.
         let was_awaited = now < pending.wake.plus(CLIENT_HEDGE_MICROS_MIN);
+        let micros = now.0.saturating_sub(attempt.sent.0);
         if was_awaited && !is_cut_off && !is_refused {
-            self.hedging.answered(now.0.saturating_sub(attempt.sent.0));
+            self.hedging.answered(micros);
+            self.hedging.earn_bytes(pending.transfer_bytes());
+        }
+        if !is_cut_off && !is_refused && !pending.is_local() {
+            self.pacer.replied(pending.window_bytes, micros);
         }
         // A scan is also lost when its shard is split.
         if let Reply::Error { code: ErrorCode::WrongShard | ErrorCode::ScanLost, .. } = reply {

@@ -2,7 +2,7 @@
 
 use super::operation::{Attempt, Pending, Request, Stage};
 use super::verdict::Verdict;
-use super::{Answer, Client, Delivery, LinkId, OpId, SessionKey};
+use super::{Answer, Client, Delivery, LinkId, NO_ROOM, OpId, SessionKey};
 use crate::client::pipeline::Expected;
 use crate::client::{ClientError, TOO_LATE};
 use crate::mutant::mutant;
@@ -22,6 +22,8 @@ const CLIENT_ATTEMPTS_MAX: usize = 4;
 /// Pause before a client retries when a server's memory or disk is full. It is long because every copy is written once
 /// more to the logs of the shards that have space.
 const CLIENT_FULL_BACK_OFF_MICROS: u64 = 2_000_000;
+/// A large request pauses at least in proportion to its size before it is retried.
+const BACK_OFF_MICROS_PER_BYTE: u64 = 1;
 /// How many keys of a batch a client hashes to find the shard that most of them belong to.
 const CLIENT_ROUTE_KEYS: usize = 32;
 
@@ -35,13 +37,14 @@ const QUEUE_SLACK: usize = 64;
 impl Client {
     /// Sends what can be sent.
     pub(super) fn pump(&mut self, now: Micros) {
+        self.release_held(now);
         self.send_ready(now, |client| &mut client.ready_local);
         self.send_ready(now, |client| &mut client.ready);
         self.assign_numbers(now);
         self.close_old_sessions(now);
         // The queues may still list operations that have ended.
         let length_max = 2 * self.operations.len() + QUEUE_SLACK;
-        for queue in [&mut self.ready_local, &mut self.ready, &mut self.unnumbered] {
+        for queue in [&mut self.ready_local, &mut self.ready, &mut self.unnumbered, &mut self.pacer.held] {
             if queue.len() > length_max {
                 queue.retain(|id| self.operations.contains_key(id));
             }
@@ -262,7 +265,7 @@ impl Client {
             match stage {
                 Stage::BackOff => self.queue_to_send(id),
                 Stage::InFlight => self.handle_late_answer(now, id),
-                Stage::Unnumbered | Stage::Ready => {}
+                Stage::Held | Stage::Unnumbered | Stage::Ready => {}
             }
         }
         for (link, reason) in self.links.links_to_close(now) {
@@ -278,30 +281,50 @@ impl Client {
         // If answers usually take this long, more attempts would only add load.
         let patience =
             pending.answer_timeout(pending.unanswered.len() as u32 - 1).max(self.hedging.hedge_delay_micros());
-        let in_full = last.sent.plus(patience);
+        // A bulk transfer may wait behind others, so only the time without progress on its link counts.
+        let (since, bulk_bytes) = match self.links.get(last.link).filter(|_| pending.is_bulk()) {
+            Some(link) => (last.sent.max(link.last_progress), pending.transfer_bytes()),
+            None => (last.sent, 0),
+        };
+        let in_full = since.plus(patience);
+        if pending.is_bulk() {
+            let may_hedge = pending.may_be_hedged() && self.hedging.can_afford(bulk_bytes);
+            let late_at = if may_hedge { since.plus(self.hedging.hedge_delay_micros()) } else { in_full };
+            if now < late_at {
+                return self.set_timer(id, late_at);
+            }
+        }
         self.links.avoid(now, last.link);
         if now < in_full {
             // Not to the same server: it would only do the same work twice.
             let has_untried =
                 pending.unanswered.len() < CLIENT_ATTEMPTS_MAX && self.links.has_untried(now, &pending.unanswered);
-            if !(has_untried && self.hedging.take_hedge()) {
+            if !(has_untried && self.hedging.take_hedge(bulk_bytes)) {
                 return self.set_timer(id, in_full);
             }
             return self.queue_to_send(id);
         }
-        let silence_timeout =
-            pending.silence_timeout(self.hedging.dead_links).max(2 * self.hedging.hedge_delay_micros());
-        let is_silent = |attempt: &&Attempt| {
-            let last_progress = self.links.get(attempt.link).map(|link| link.last_progress);
-            attempt.sent.plus(silence_timeout) <= now
-                && last_progress.is_some_and(|last_progress| last_progress <= attempt.sent)
-        };
+        let is_silent = |attempt: &&Attempt| self.is_link_dead(now, pending, attempt);
         let oldest = pending.unanswered.first().filter(|_| pending.unanswered.len() >= CLIENT_ATTEMPTS_MAX);
         let dead: BTreeSet<LinkId> =
             pending.unanswered.iter().filter(is_silent).chain(oldest).map(|attempt| attempt.link).collect();
         self.hedging.dead_links = self.hedging.dead_links.saturating_add(u32::from(!dead.is_empty()));
         dead.into_iter().for_each(|link| self.break_link(now, link, TOO_LATE, true));
         self.queue_to_send(id);
+    }
+
+    /// Whether nothing has come on the link of an attempt for too long. Bulk transfers on the link extend that time: the
+    /// attempt may wait behind them, and they would all be sent again.
+    fn is_link_dead(&self, now: Micros, pending: &Pending, attempt: &Attempt) -> bool {
+        let Some(link) = self.links.get(attempt.link) else { return false };
+        let is_overdue = |pending: &Pending| {
+            let timeout = pending.silence_timeout(self.hedging.dead_links).max(2 * self.hedging.hedge_delay_micros());
+            attempt.sent.plus(timeout) <= now
+        };
+        let others = link.operations.values().filter_map(|id| self.operations.get(id));
+        link.last_progress <= attempt.sent
+            && is_overdue(pending)
+            && others.filter(|other| other.is_bulk()).all(is_overdue)
     }
 
     /// Queues an operation that is to be sent.
@@ -351,12 +374,20 @@ impl Client {
     pub(super) fn back_off(&mut self, now: Micros, id: OpId) {
         let Some(pending) = self.operations.get_mut(&id) else { return };
         let wait = CLIENT_BACK_OFF_MICROS_MIN << pending.attempts.min(16);
+        let wait = if pending.is_bulk() { wait.max(pending.bytes as u64 * BACK_OFF_MICROS_PER_BYTE) } else { wait };
+        let is_overloaded = pending.history.hindrance() == Some(ErrorCode::Overloaded);
+        if !is_overloaded {
+            // One shard that is down or full must not hold up the batches of the others.
+            self.pacer.release(&mut pending.window_bytes);
+        }
         let is_full = pending.history.is_storage_full();
         let wait = if is_full { CLIENT_FULL_BACK_OFF_MICROS } else { wait.min(CLIENT_BACK_OFF_MICROS_MAX) };
         if pending.stage == Stage::InFlight {
             pending.stage = Stage::BackOff;
             let at = now.plus(wait / 2 + self.prng.below(wait / 2 + 1));
-            self.set_timer(id, at);
+            // A definite refusal is better than a last attempt that stays in doubt.
+            let gives_up = is_overloaded && !pending.history.may_be_applied() && pending.is_nearly_over(at);
+            self.set_timer(id, if gives_up { Micros(u64::MAX) } else { at });
         }
     }
 
@@ -412,6 +443,9 @@ impl Client {
                 let id = number.and_then(|(key, sequence)| self.request_id(key, sequence, increments));
                 (false, Err(ClientError::Unknown { increments: increments as u64, reason, last, id }))
             }
+            Verdict::Unreachable if pending.stage == Stage::Held && self.links.is_any_up() => {
+                (!numbered, Err(ClientError::Unreachable { reason: NO_ROOM.to_owned() }))
+            }
             Verdict::Unreachable | Verdict::Retry | Verdict::Expired => {
                 (!numbered, Err(self.never_sent(number.is_some())))
             }
@@ -440,7 +474,8 @@ impl Client {
 
     /// Ends an operation with its result. Answers to its attempts that are still in flight will be ignored.
     pub(super) fn end(&mut self, id: OpId, result: Result<Answer, ClientError>) {
-        let Some(pending) = self.operations.remove(&id) else { return };
+        let Some(mut pending) = self.operations.remove(&id) else { return };
+        self.pacer.release(&mut pending.window_bytes);
         self.timers.remove(&(pending.wake, id));
         self.bytes -= pending.bytes;
         // Each attempt to open a session can open one. Its answer is still needed, to close the session.

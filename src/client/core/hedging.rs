@@ -5,9 +5,14 @@
 //! 6298), and if an answer takes much longer, it also sends the request to another server. It still counts once.
 //!
 //! If the whole cluster is slow, this must not double its load. So hedged requests have a budget: a client earns one by
-//! a certain number of answers.
+//! a certain number of answers. Bulk transfers have such a budget in bytes, too.
 
 use crate::types::limits::{CLIENT_ANSWERS_PER_HEDGE, CLIENT_HEDGE_MICROS_MIN, CLIENT_HEDGES_MAX};
+
+/// The first budget for hedged bulk transfers, bytes.
+const BUDGET_BYTES_FIRST: usize = 128 << 10;
+/// The largest such budget, bytes.
+const BUDGET_BYTES_MAX: usize = 4 << 20;
 
 /// The measured latency, and the budget for hedged requests.
 #[derive(Debug)]
@@ -16,6 +21,7 @@ pub(super) struct HedgePolicy {
     deviation_micros: u64,
     /// The budget, in answers.
     budget: u32,
+    budget_bytes: usize,
     /// Links that were closed as dead since the last answer. If there are many, the servers are slow rather than dead.
     pub(super) dead_links: u32,
 }
@@ -24,7 +30,7 @@ impl HedgePolicy {
     /// Starts without measurements, and with a full budget.
     pub(super) fn new() -> HedgePolicy {
         let budget = CLIENT_HEDGES_MAX * CLIENT_ANSWERS_PER_HEDGE;
-        HedgePolicy { mean_micros: 0, deviation_micros: 0, budget, dead_links: 0 }
+        HedgePolicy { mean_micros: 0, deviation_micros: 0, budget, budget_bytes: BUDGET_BYTES_FIRST, dead_links: 0 }
     }
 
     /// Records the latency of an answer.
@@ -36,16 +42,29 @@ impl HedgePolicy {
         self.dead_links = 0;
     }
 
+    /// Records the size of an operation that has got its reply.
+    pub(super) fn earn_bytes(&mut self, bytes: usize) {
+        self.budget_bytes = (self.budget_bytes + bytes / CLIENT_ANSWERS_PER_HEDGE as usize).min(BUDGET_BYTES_MAX);
+    }
+
+    /// Whether the budget in bytes allows a hedged request of this size.
+    pub(super) fn can_afford(&self, bulk_bytes: usize) -> bool {
+        bulk_bytes <= self.budget_bytes
+    }
+
     /// How long to wait for an answer before sending a hedged request.
     pub(super) fn hedge_delay_micros(&self) -> u64 {
         self.mean_micros.saturating_add(4 * self.deviation_micros).max(CLIENT_HEDGE_MICROS_MIN)
     }
 
     /// Takes a hedged request from the budget. Returns whether there was one left.
-    pub(super) fn take_hedge(&mut self) -> bool {
-        let left = self.budget.checked_sub(CLIENT_ANSWERS_PER_HEDGE);
-        self.budget = left.unwrap_or(self.budget);
-        left.is_some()
+    pub(super) fn take_hedge(&mut self, bulk_bytes: usize) -> bool {
+        let is_left = self.budget >= CLIENT_ANSWERS_PER_HEDGE && self.can_afford(bulk_bytes);
+        if is_left {
+            self.budget -= CLIENT_ANSWERS_PER_HEDGE;
+            self.budget_bytes -= bulk_bytes;
+        }
+        is_left
     }
 }
 
@@ -65,7 +84,7 @@ mod tests {
     #[test]
     fn hedged_requests_have_a_budget() {
         let mut hedging = HedgePolicy::new();
-        let count = |hedging: &mut HedgePolicy| (0..1_000).filter(|_| hedging.take_hedge()).count() as u32;
+        let count = |hedging: &mut HedgePolicy| (0..1_000).filter(|_| hedging.take_hedge(0)).count() as u32;
         assert_eq!(count(&mut hedging), CLIENT_HEDGES_MAX);
         (0..3 * CLIENT_ANSWERS_PER_HEDGE).for_each(|_| hedging.answered(1));
         assert_eq!(count(&mut hedging), 3);

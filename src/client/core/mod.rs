@@ -16,6 +16,7 @@
 //! | `numbers` | which sequence numbers of a session are in use, and up to which all are answered |
 //! | `links` | which servers to connect to, and on which connection to send a request |
 //! | `hedging` | when to send a hedged request |
+//! | `pacing` | how many large batches are in flight |
 //! | `operation` | how an operation is sent, and how long to wait for its answer |
 //! | `flow` | when to send; timers; broken connections |
 //! | `answers` | what to do with replies |
@@ -50,6 +51,7 @@ mod links;
 mod numbers;
 mod operation;
 mod outcome;
+mod pacing;
 mod rejection;
 mod verdict;
 
@@ -82,6 +84,7 @@ use links::Links;
 use numbers::{NumberState, SequenceNumbers};
 use operation::{Pending, Request, Stage};
 pub use outcome::{Answer, Named};
+use pacing::Pacer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -89,6 +92,7 @@ use std::sync::Arc;
 const REASON_CHARACTERS_MAX: usize = 300;
 /// Endpoints that an error names, each with its reason.
 const REASONS_MAX: usize = 8;
+const NO_ROOM: &str = "timed out: too many requests were in flight to send it";
 
 /// Identifies an operation. Never reused in a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -275,6 +279,7 @@ pub struct Client {
     scope: Scope,
     links: Links,
     hedging: HedgePolicy,
+    pacer: Pacer,
     operations: BTreeMap<OpId, Pending>,
     last_operation: u64,
     bytes: usize,
@@ -320,6 +325,7 @@ impl Client {
             scope: Scope::default(),
             links,
             hedging: HedgePolicy::new(),
+            pacer: Pacer::new(),
             operations: BTreeMap::new(),
             last_operation: 0,
             bytes: 0,
@@ -414,7 +420,15 @@ impl Client {
         pending.number = number.and_then(|number| self.take_number(number, pending.outcome_bytes()));
         let id = self.next_operation();
         let automatic = pending.delivery() == Some(Delivery::ExactlyOnce);
-        pending.stage = if automatic { Stage::Unnumbered } else { Stage::Ready };
+        // A small batch does not overtake a large one.
+        let is_held = pending.delivery().is_some() && (pending.is_bulk() || !self.pacer.held.is_empty());
+        pending.stage = if is_held {
+            Stage::Held
+        } else if automatic {
+            Stage::Unnumbered
+        } else {
+            Stage::Ready
+        };
         if closing.is_some()
             && let Some(numbers) = self.named.and_then(|key| self.sessions.get_mut(&key))
         {
@@ -423,7 +437,9 @@ impl Client {
         self.bytes += pending.bytes;
         self.timers.insert((pending.wake, id));
         self.operations.insert(id, pending);
-        if automatic {
+        if is_held {
+            self.pacer.held.push_back(id);
+        } else if automatic {
             self.unnumbered.push_back(id);
         } else {
             self.push_ready(id);
@@ -435,7 +451,7 @@ impl Client {
     /// The error of an operation that reached its deadline before there was room for it.
     #[must_use]
     pub fn too_late(&self, op: &Op) -> ClientError {
-        self.not_sent(op, None, "timed out: too many requests were in flight to send it".to_owned())
+        self.not_sent(op, None, NO_ROOM.to_owned())
     }
 
     /// The error of an operation that was not sent, with a code if it is invalid. If its number was used before, by

@@ -10,7 +10,8 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NameVersion, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
-    CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, USERS_CONFIRM_MICROS_MAX,
+    CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, SCAN_PIECE_BYTES,
+    USERS_CONFIRM_MICROS_MAX,
 };
 use crate::types::namespace::Scope;
 use crate::types::operation::Operations;
@@ -27,6 +28,14 @@ const OUTCOME_INCREMENT_BYTES: usize = 12;
 const OUTCOME_OPERATION_BYTES: usize = 28;
 /// Estimated bytes of an operation beside its keys and deltas.
 const OPERATION_BYTES: usize = 512;
+/// From this size on, an attempt is a *bulk* transfer: repeating it adds noticeable load.
+pub(super) const BULK_BYTES_MIN: usize = 4 << 10;
+/// A bulk transfer waits twice the usual time for progress, and once more for each this many bytes.
+const BULK_BYTES_PER_TIMEOUT: u64 = 512 << 10;
+/// Estimated size of a key and its count in the reply to a TopK, bytes.
+const TOP_ENTRY_BYTES: usize = 32;
+/// An overloaded server may take this long to apply or refuse a write.
+const OVERLOADED_REPLY_MICROS: u64 = 3_000_000;
 
 /// The request that is sent for an operation. It can change: opening or forgetting a named session can take two
 /// requests.
@@ -94,6 +103,8 @@ pub(super) enum Request {
 /// The state of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
+    /// Waits for room in the window of `pacing`.
+    Held,
     /// In the queue of those that wait for a session and a sequence number.
     Unnumbered,
     /// In the queue of those that wait for a link.
@@ -137,6 +148,8 @@ pub(super) struct Pending {
     /// An epoch of the shard map, and the position in it of the shard that the operation is for.
     pub(super) route: Option<(u64, usize)>,
     pub(super) bytes: usize,
+    /// Its bytes in the window of `pacing`.
+    pub(super) window_bytes: usize,
 }
 
 impl Pending {
@@ -157,7 +170,27 @@ impl Pending {
             was_in_doubt: false,
             route: None,
             bytes,
+            window_bytes: 0,
         }
+    }
+
+    /// Estimated size of an attempt: that of the request, or of the reply if that is the large one.
+    pub(super) fn transfer_bytes(&self) -> usize {
+        match self.request {
+            Request::Scan { .. } => SCAN_PIECE_BYTES,
+            Request::TopK { k, .. } | Request::TopRecent { k, .. } => k as usize * TOP_ENTRY_BYTES,
+            _ => self.bytes,
+        }
+    }
+
+    pub(super) fn is_bulk(&self) -> bool {
+        self.transfer_bytes() >= BULK_BYTES_MIN
+    }
+
+    /// Whether an attempt at an overloaded cluster would probably be in doubt at the deadline.
+    pub(super) fn is_nearly_over(&self, now: Micros) -> bool {
+        let time = self.deadline.0.saturating_sub(self.submitted.0);
+        self.deadline < now.plus((time / 2).min(OVERLOADED_REPLY_MICROS))
     }
 
     /// How long to wait for the answer to an attempt, while this many others are not answered either.
@@ -169,7 +202,8 @@ impl Pending {
         let time = self.deadline.0.saturating_sub(self.submitted.0);
         let awaits_nodes =
             matches!(&self.request, Request::Call(call) if call.spec().route == Route::MetaThenAllStores);
-        (time / 8).clamp(CLIENT_RETRY_MICROS_MIN, CLIENT_RETRY_MICROS_MAX)
+        let factor = if self.is_bulk() { 2 + self.transfer_bytes() as u64 / BULK_BYTES_PER_TIMEOUT } else { 1 };
+        factor * (time / 8).clamp(CLIENT_RETRY_MICROS_MIN, CLIENT_RETRY_MICROS_MAX)
             + if awaits_nodes { USERS_CONFIRM_MICROS_MAX } else { 0 }
     }
 

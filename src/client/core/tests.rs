@@ -1,5 +1,6 @@
 //! The client's core against a scripted server: sessions, routing, bounds.
 
+mod bulk;
 mod cluster;
 mod login;
 
@@ -795,14 +796,14 @@ fn a_local_read_does_not_wait_behind_requests_for_the_leader() {
 #[test]
 fn refusals_earn_no_hedged_requests() {
     let (mut script, link) = Script::warm();
-    while script.client.hedging.take_hedge() {}
+    while script.client.hedging.take_hedge(0) {}
     script.submit("a", LONG).expect("room");
     for _ in 0..2 * CLIENT_ANSWERS_PER_HEDGE {
         let (id, _) = script.increment(link);
         script.write(link, |encoder, out| encoder.error(out, id, ErrorCode::Overloaded, "busy"));
         script.wait(CLIENT_BACK_OFF_MICROS_MAX);
     }
-    assert!(!script.client.hedging.take_hedge());
+    assert!(!script.client.hedging.take_hedge(0));
 }
 
 #[test]

@@ -12,8 +12,8 @@ use crate::types::limits::REQUEST_BYTES_MAX;
 use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION};
 use crate::wire::frame::{Decoder, FrameKind};
 
-/// Shortest time between two checks.
-const CHECK_MICROS: u64 = 200_000;
+/// Number of checks in the time that a failover may take.
+const CHECKS_PER_FAILOVER: u64 = 10;
 /// A replica has contact if it has heard its leader within this time.
 const CONTACT_MICROS_MAX: u64 = 1_000_000;
 /// After this many checks without contact, each check sends a probe.
@@ -39,7 +39,7 @@ impl CutOffDetector {
         if now < self.check_at {
             return;
         }
-        self.check_at = now.plus(CHECK_MICROS);
+        self.check_at = now.plus(gateway.leader_wait_micros() / CHECKS_PER_FAILOVER);
         if last_contact().is_some_and(|at| now <= at.plus(CONTACT_MICROS_MAX)) {
             return self.note_contact();
         }

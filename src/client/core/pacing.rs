@@ -1,0 +1,85 @@
+//! Flow control for large batches of increments. Only as many are in flight as the cluster handles in about half a second.
+//!
+//! The others wait here, in order. They cost no bandwidth, and are not in doubt when their deadline comes.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use super::operation::{self, BULK_BYTES_MIN, Stage};
+use super::{Client, Delivery, Op, OpId};
+use crate::types::ids::Micros;
+use crate::types::window::CongestionWindow;
+
+/// The first and smallest window, bytes.
+pub(super) const WINDOW_BYTES_MIN: usize = 512 << 10;
+/// The queueing delay to aim for. It is above that of a gateway's window, and far below the wait after which it refuses.
+const DELAY_MICROS_TARGET: u64 = 500_000;
+
+/// The window of a client, and the increments that wait for it.
+#[derive(Debug)]
+pub(super) struct Pacer {
+    window: CongestionWindow,
+    /// It may still list operations that have ended.
+    pub(super) held: VecDeque<OpId>,
+    /// The lowest latency of a reply that needed a leader. It stands for the network's round trips.
+    latency_micros_min: u64,
+    /// Since when a caller has waited for room, if no batch was applied meanwhile.
+    waiting_since: Option<Micros>,
+}
+
+impl Pacer {
+    pub(super) fn new() -> Pacer {
+        Pacer {
+            window: CongestionWindow::new(WINDOW_BYTES_MIN, DELAY_MICROS_TARGET),
+            held: VecDeque::new(),
+            latency_micros_min: u64::MAX,
+            waiting_since: None,
+        }
+    }
+
+    /// Records the latency of a reply. `window_bytes` are those that its operation holds.
+    pub(super) fn replied(&mut self, window_bytes: usize, micros: u64) {
+        self.latency_micros_min = self.latency_micros_min.min(micros);
+        self.waiting_since.take_if(|_| window_bytes > 0);
+        self.window.adapt(window_bytes, micros, self.latency_micros_min);
+    }
+
+    /// Takes an operation's bytes out of the window.
+    pub(super) fn release(&mut self, window_bytes: &mut usize) {
+        self.window.release(mem::take(window_bytes));
+    }
+}
+
+impl Client {
+    /// Whether a caller that can wait should do so before it submits this operation, and starts its timeout. It should if the
+    /// window is full. But a cluster that applies no batch for a third of the timeout may be down rather than slow.
+    pub(in crate::client) fn should_wait(&mut self, now: Micros, op: &Op, timeout_micros: u64) -> bool {
+        !self.pacer.window.has_room()
+            && matches!(op, Op::Increment { .. })
+            && operation::bytes(op) >= BULK_BYTES_MIN
+            && now < self.pacer.waiting_since.get_or_insert(now).plus(timeout_micros / 3)
+    }
+
+    /// Passes on the held increments that fit into the window.
+    pub(super) fn release_held(&mut self, now: Micros) {
+        while let Some(&id) = self.pacer.held.front() {
+            // One that is nearly out of time stays unsent until its deadline.
+            if let Some(pending) = self.operations.get_mut(&id).filter(|pending| !pending.is_nearly_over(now)) {
+                if pending.is_bulk() {
+                    if !self.pacer.window.has_room() {
+                        return;
+                    }
+                    pending.window_bytes = pending.bytes;
+                    self.pacer.window.acquire(pending.bytes);
+                }
+                let (stage, queue) = match pending.delivery() {
+                    Some(Delivery::ExactlyOnce) => (Stage::Unnumbered, &mut self.unnumbered),
+                    _ => (Stage::Ready, &mut self.ready),
+                };
+                pending.stage = stage;
+                queue.push_back(id);
+            }
+            self.pacer.held.pop_front();
+        }
+    }
+}

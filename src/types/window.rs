@@ -1,0 +1,61 @@
+//! A congestion window that follows the queueing delay, as in LEDBAT (RFC 6817). Gateways and clients have one for writes.
+//!
+//! Without any delay, a window that is in use doubles in each round trip. It grows more slowly as the delay nears the target,
+//! and above the target it shrinks. So it settles at the bytes that the cluster handles in a round trip plus the target.
+
+/// The largest window, bytes.
+const WINDOW_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes in flight, and their limit.
+#[derive(Debug)]
+pub(crate) struct CongestionWindow {
+    bytes_min: usize,
+    target_micros: u64,
+    limit_bytes: usize,
+    used_bytes: usize,
+}
+
+impl CongestionWindow {
+    /// A window that begins at its smallest size.
+    pub(crate) fn new(bytes_min: usize, target_micros: u64) -> CongestionWindow {
+        CongestionWindow { bytes_min, target_micros, limit_bytes: bytes_min, used_bytes: 0 }
+    }
+
+    /// Whether another request may start, whatever its size.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        self.used_bytes < self.limit_bytes
+    }
+
+    /// Whether enough is in flight for delays to say something about the limit.
+    #[inline]
+    pub(crate) fn is_busy(&self) -> bool {
+        self.used_bytes >= self.limit_bytes / 4
+    }
+
+    #[inline]
+    pub(crate) fn acquire(&mut self, bytes: usize) {
+        self.used_bytes += bytes;
+    }
+
+    #[inline]
+    pub(crate) fn release(&mut self, bytes: usize) {
+        self.used_bytes -= bytes;
+    }
+
+    /// Adapts the limit to a request's latency, of which `transit_micros` are no queueing delay. Call it before the request's
+    /// bytes are released.
+    #[inline]
+    pub(crate) fn adapt(&mut self, bytes: usize, latency_micros: u64, transit_micros: u64) {
+        let (delay, target) = (latency_micros.saturating_sub(transit_micros), self.target_micros);
+        let share = |part: u64, whole: u64| (bytes as u64 * part / whole) as usize;
+        if delay > target {
+            let excess = bytes - share(target + transit_micros, latency_micros);
+            self.limit_bytes = self.limit_bytes.saturating_sub(excess).max(self.bytes_min);
+        } else if self.is_busy() {
+            // Once a queue builds up, long round trips need smaller steps, or the window would oscillate.
+            let gain = share(target - delay, if delay < target / 4 { target } else { target + transit_micros });
+            self.limit_bytes = (self.limit_bytes + gain).min(WINDOW_BYTES_MAX);
+        }
+    }
+}
