@@ -53,6 +53,11 @@ const VISIT_BYTES_MAX: usize = 256 << 10;
 /// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so the
 /// size of requests does not limit this.
 const VISIT_RECEIVES_MAX: usize = 64;
+/// If unread requests wait this long for the next visit, they spend seconds in their socket, and may time out there. The
+/// store then reads at full speed, so that the gateway can refuse what is too much.
+const UNREAD_MICROS_MAX: u64 = 100_000;
+/// For how long it does that. Meanwhile light clients still come first, but do not shorten the turns.
+const CATCH_UP_MICROS: u64 = 1_000_000;
 
 /// A budget of inputs and bytes: how much a turn may still take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +108,8 @@ impl TurnBudget {
 pub struct Visit {
     /// Whether a request was taken.
     pub asked: bool,
-    /// Whether the request was light: no long read, and no more than the connection's share of a turn.
+    /// Whether the request was light: no long read, and no more than the connection's share of a turn. False while the
+    /// store catches up with its sockets.
     pub is_light: bool,
     /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
     /// nothing is taken from it.
@@ -132,6 +138,8 @@ pub struct Clients {
     /// Over all connections.
     reply_bytes: usize,
     receiving: bool,
+    /// See [`CATCH_UP_MICROS`].
+    catching_up_until: Micros,
     redis: RedisFront,
     security: Arc<Security>,
     /// Connections whose TLS handshake waits for its turn.
@@ -180,6 +188,7 @@ impl Clients {
             partial_frames: PartialFrames::default(),
             reply_bytes: 0,
             receiving: true,
+            catching_up_until: Micros(0),
             redis: RedisFront::new(limits.redis_protocol, store, redis_shared),
             security,
             handshakes: VecDeque::new(),
@@ -333,6 +342,10 @@ impl Clients {
             self.handshakes.push_back(id);
         }
         let may_ask_more = connection.state == ConnectionPhase::Open && !connection.throttled && !left.is_left();
+        let unread_since = mem::replace(&mut connection.unread_since, (may_ask_more && visit.is_light).then_some(now));
+        if unread_since.is_some_and(|since| since.plus(UNREAD_MICROS_MAX) < now) {
+            self.catching_up_until = now.plus(CATCH_UP_MICROS);
+        }
         if may_ask_more || !all_sent {
             wake_deferred(&self.inbox, id, connection);
             visit.is_light = false;
@@ -340,6 +353,7 @@ impl Clients {
         if visit.asked && !visit.is_light {
             connection.heavy_until = now.plus(LIGHT_CLIENT_MICROS);
         }
+        visit.is_light &= self.catching_up_until <= now;
         // After `RESET`, the limits before a login hold again.
         if !connection.awaits_login && matches!(&connection.protocol, Protocol::Redis(session) if session.lacks_login())
         {
@@ -375,10 +389,12 @@ impl Clients {
         });
     }
 
-    /// Defers a connection that is ready, if it sent heavy requests a moment ago. Returns whether it did.
+    /// Defers a connection that is ready, if it is deferred already or sent heavy requests a moment ago. Returns whether it did.
     pub fn defer_if_heavy(&mut self, now: Micros, id: ConnectionId) -> bool {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return false };
-        let is_heavy = now < connection.heavy_until;
+        // A connection with unread requests becomes ready again and again. If each time earned a visit, the queue of ready
+        // connections would grow without a limit, and light clients would wait in it.
+        let is_heavy = connection.is_deferred || now < connection.heavy_until;
         if is_heavy {
             wake_deferred(&self.inbox, id, connection);
         }

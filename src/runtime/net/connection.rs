@@ -67,6 +67,8 @@ pub(super) struct Connection {
     pub(super) is_deferred: bool,
     /// Until when it is served after light clients.
     pub(super) heavy_until: Micros,
+    /// The time of the last visit, if requests other than long reads have used up its share.
+    pub(super) unread_since: Option<Micros>,
     /// Bytes that were received, and are only part of a frame, or were not taken because a limit was reached.
     pub(super) unfinished: PartialFrame,
     /// When the store checks it for a timeout.
@@ -123,6 +125,7 @@ impl Connection {
             dirty: false,
             is_deferred: false,
             heavy_until: Micros(0),
+            unread_since: None,
             unfinished: PartialFrame::Nothing,
             check_at: None,
             was_late: false,
