@@ -7,6 +7,7 @@
 
 mod compression;
 mod network;
+mod seeds;
 mod splits;
 mod turn;
 
@@ -322,6 +323,7 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "deposed-leaders-give-up", what: "a deposed leader answers all its proposals with Unknown at once" },
     Mutant {
         name: "links-closed-before-their-replies",
         what: "a link counts as idle while a part waits for its reply",
@@ -707,11 +709,18 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         .flatten()
 }
 
+/// The bugs that the simulator of whole nodes must find.
+pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
+    [NODE, CLUSTER, TURN, NETWORK].into_iter().flatten()
+}
+
 /// The result of a search for an injected bug.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Search {
     /// What the first run that noticed the bug reported.
     pub found: Option<String>,
+    /// The seed of the last run.
+    pub seed: u64,
     /// Number of runs.
     pub runs: u64,
     /// Steps of all runs, except one that a failed assertion ended.
@@ -728,7 +737,7 @@ pub fn search(
 ) -> Search {
     let mut search = Search::default();
     for seed in seeds {
-        search.runs += 1;
+        (search.seed, search.runs) = (seed, search.runs + 1);
         let (steps, found) = std::panic::catch_unwind(|| with(mutant, || run(seed)))
             .unwrap_or_else(|_| (0, Some("an assertion".to_owned())));
         search.steps += steps;

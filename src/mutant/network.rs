@@ -2,7 +2,7 @@
 
 use super::Mutant;
 
-/// They show only where links and disks take time.
+/// They show only where links and disks take time. The simulator must find them in slow worlds.
 pub const NETWORK: &[Mutant] = &[
     Mutant {
         name: "timeouts-fit-only-a-local-network",
@@ -12,5 +12,4 @@ pub const NETWORK: &[Mutant] = &[
     Mutant { name: "probes-repeat-their-entries", what: "a probe's entries are sent again with every heartbeat" },
     Mutant { name: "slow-chunks-sent-again", what: "chunks of a snapshot are sent again after 100 ms without a reply" },
     Mutant { name: "stalled-leaders-step-down", what: "a leader with a stalled disk steps down without a successor" },
-    Mutant { name: "deposed-leaders-give-up", what: "a deposed leader answers all its proposals with Unknown at once" },
 ];

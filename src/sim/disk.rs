@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use crate::store::checkpoint::{FileAction, FileDone, FileOp};
 use crate::store::input::Input;
-use crate::types::ids::SegmentEpoch;
+use crate::types::ids::{Micros, SegmentEpoch};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::types::prng::Prng;
 use crate::wal::{
@@ -65,6 +65,8 @@ impl PendingWrite {
 #[derive(Debug)]
 struct PendingOp {
     op: AnyOp,
+    /// It does not complete earlier.
+    due: Micros,
     /// The data, if it is a write.
     pending_write: Option<PendingWrite>,
 }
@@ -163,7 +165,7 @@ impl SimDisk {
         MemoryDir { files: files(&copy.log), checkpoints: files(&copy.checkpoints), ..MemoryDir::default() }
     }
 
-    pub(super) fn submit(&mut self, op: DiskOp) {
+    pub(super) fn submit(&mut self, op: DiskOp, due: Micros) {
         let pending_write = match &op.action {
             DiskAction::Write { epoch, offset, buffer } => {
                 let file = self.log.file(&segment_file_name(*epoch)).expect("the log writes to a published segment");
@@ -172,12 +174,12 @@ impl SimDisk {
             }
             _ => None,
         };
-        self.pending.push(PendingOp { op: AnyOp::Log(op), pending_write });
+        self.pending.push(PendingOp { op: AnyOp::Log(op), due, pending_write });
     }
 
-    pub(super) fn submit_file(&mut self, op: FileOp) {
+    pub(super) fn submit_file(&mut self, op: FileOp, due: Micros) {
         let pending_write = self.begin_write(&op.action);
-        self.pending.push(PendingOp { op: AnyOp::File(op), pending_write });
+        self.pending.push(PendingOp { op: AnyOp::File(op), due, pending_write });
     }
 
     /// A background event: some sectors of a write reach the file, or the disk becomes full, or has room again.
@@ -217,13 +219,12 @@ impl SimDisk {
         self.faults = Faults::default();
     }
 
-    /// Completes one operation, chosen at random.
-    pub(super) fn complete_one(&mut self) -> Option<Input> {
-        if self.pending.is_empty() {
-            return None;
-        }
-        let position = self.prng.below(self.pending.len() as u64) as usize;
-        let PendingOp { op, pending_write } = self.pending.swap_remove(position);
+    /// Completes one of the operations that are due, chosen at random.
+    pub(super) fn complete_one(&mut self, now: Micros) -> Option<Input> {
+        let mut due = (0..self.pending.len()).filter(|position| self.pending[*position].due <= now);
+        let count = Some(due.clone().count() as u64).filter(|count| *count > 0)?;
+        let position = due.nth(self.prng.below(count) as usize)?;
+        let PendingOp { op, pending_write, .. } = self.pending.swap_remove(position);
         let fails = self.prng.chance(self.faults.failures_per_10k, 10_000);
         let failed = || Err(DiskError::Failed("injected".into()));
         Some(match op {
@@ -251,10 +252,10 @@ impl SimDisk {
     }
 
     /// Like `complete_one`, but reports log writes before they have reached the file.
-    pub(super) fn report_early(&mut self) -> Option<Input> {
+    pub(super) fn report_early(&mut self, now: Micros) -> Option<Input> {
         let is_log_write = |pending: &PendingOp| matches!(pending.op, AnyOp::Log(_)) && pending.pending_write.is_some();
-        let Some(position) = self.pending.iter().position(is_log_write) else { return self.complete_one() };
-        let PendingOp { op, pending_write } = self.pending.swap_remove(position);
+        let Some(position) = self.pending.iter().position(is_log_write) else { return self.complete_one(now) };
+        let PendingOp { op, pending_write, .. } = self.pending.swap_remove(position);
         self.orphaned_writes.extend(pending_write);
         let AnyOp::Log(DiskOp { id, .. }) = op else { unreachable!("a log write was looked for") };
         Some(Input::Disk(DiskDone { id, result: Ok(()), buffer: None }))
@@ -322,7 +323,7 @@ impl SimDisk {
     /// The process dies. Its writes may still reach their files.
     pub(super) fn kill(&mut self) {
         self.undo_rot();
-        for PendingOp { op, pending_write } in std::mem::take(&mut self.pending) {
+        for PendingOp { op, pending_write, .. } in std::mem::take(&mut self.pending) {
             match (pending_write, op) {
                 (Some(pending_write), AnyOp::Log(_)) if self.prng.chance(1, 4) => self.late_writes.push(pending_write),
                 (Some(pending_write), _) => self.orphaned_writes.push(pending_write),

@@ -3,6 +3,7 @@
 //! | file | what it is |
 //! |---|---|
 //! | `disk` | a disk that separates what reads see from what survives a power failure, and that injects faults |
+//! | `physics` | how long links and disks take: bandwidth, delay, queues, syncs |
 //! | `world` | nodes, networks and clients, and a scheduler that picks the next event; any step may crash |
 //! | `workload` | the requests that clients send |
 //! | `ledger` | every entry that was ever in the log, also those in segments that have been freed |
@@ -33,6 +34,7 @@ mod ledger;
 mod lineage;
 mod model;
 mod namespace_changes;
+mod physics;
 mod ranges;
 mod recent;
 mod replay;
@@ -45,4 +47,4 @@ mod world;
 pub use disk::Faults;
 pub use report::{Report, Violation};
 pub use sabotage::Sabotage;
-pub use world::{Tracer, World, run, run_sabotaged, search, seed_with_splits};
+pub use world::{Tracer, World, run, run_sabotaged, search, seed_with_splits, slow_seed};

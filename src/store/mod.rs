@@ -414,8 +414,10 @@ impl Store {
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
         output.has_background_work = self.shutdown.is_none() && self.checkpoints.has_work();
         let own = self.schedule.deadline();
-        let (commit_updates, checkpoints) =
-            (self.outbox.deadline(), self.checkpoints.deadline(self.now, self.shutdown.is_some()));
+        let (commit_updates, checkpoints) = (
+            self.outbox.deadline().filter(|_| !mutant!("commit-updates-wake-nobody")),
+            self.checkpoints.deadline(self.now, self.shutdown.is_some()),
+        );
         let controller =
             self.controller_deadline().into_iter().chain(self.clock_deadline()).chain(self.relay_deadline()).min();
         let deadlines = [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller];

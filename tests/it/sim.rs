@@ -63,12 +63,12 @@ fn every_mutant_is_caught() {
     let only = std::env::var("DKC_MUTANT").ok();
     let mutants: Vec<_> = match only {
         Some(only) => mutant::all().filter(|mutant| mutant.name == only).take(1).collect(),
-        None => mutant::NODE.iter().chain(mutant::CLUSTER).chain(mutant::TURN).collect(),
+        None => mutant::simulated().collect(),
     };
     let next = AtomicUsize::new(0);
     let work = || {
         while let Some(mutant) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let Search { found, runs, steps } = search(mutant, 0, 6_000);
+            let Search { found, runs, steps, .. } = search(mutant, 0, 6_000);
             println!("{}: {runs} runs, {steps} events", mutant.name);
             assert!(found.is_some(), "{runs} runs did not notice {mutant:?}");
         }

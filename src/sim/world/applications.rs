@@ -155,7 +155,6 @@ impl World {
     }
 
     /// An application sends this request in its session.
-    #[cfg(test)]
     pub(super) fn submit_exactly_once(&mut self, position: usize, ask: ClientRequest) -> Result<(), String> {
         self.start_client(position);
         let op = ask.operation(Delivery::ExactlyOnce);
@@ -197,7 +196,10 @@ impl World {
 
     fn submit(&mut self, position: usize, op: Op, asked: OpPurpose) -> Result<(), String> {
         let now = self.now;
-        let patience = DEADLINES_MICROS[self.prng.below(DEADLINES_MICROS.len() as u64) as usize];
+        let timeout_micros = match self.is_slow() {
+            true => super::slow::timeout_micros(position),
+            false => DEADLINES_MICROS[self.prng.below(DEADLINES_MICROS.len() as u64) as usize],
+        };
         let counters = match asked {
             OpPurpose::Op(op) | OpPurpose::Numbered(op) | OpPurpose::Resolve(_, op) => self.model.requests[op].counters,
             OpPurpose::Open | OpPurpose::Close | OpPurpose::Backup(_) => CountersAsked::default(),
@@ -205,7 +207,7 @@ impl World {
         let application = &mut self.applications[position];
         let Some(client) = &mut application.client else { return Ok(()) };
         client.select(counters.scope);
-        match client.submit(now, op, now.plus(patience)) {
+        match client.submit(now, op, now.plus(timeout_micros)) {
             Ok(id) => {
                 application.waiting.insert(id, asked);
             }

@@ -11,7 +11,7 @@ use super::World;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
 use crate::types::ids::{FormatLevel, Micros, UnixMillis};
-use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
+use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, DRIVER_SLEEP_MICROS_MAX};
 use crate::types::namespace::Periods;
 use crate::types::prng::Prng;
 
@@ -82,6 +82,11 @@ impl Clocks {
             may_be_wrong: false,
             hold_micros: if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) },
         }
+    }
+
+    /// Clocks without faults.
+    pub(super) fn right() -> Clocks {
+        Clocks { pace: 1, ..Clocks::default() }
     }
 
     /// The true time, in microseconds since 1970.
@@ -270,9 +275,9 @@ impl World {
                 || world.time_error_micros(site).is_some_and(|micros| micros <= ERROR_MICROS_MAX)
         };
         // Each store reads its wall clock first.
-        (0..self.sites()).try_for_each(|site| self.turn(site))?;
+        let awake = self.now.plus(DRIVER_SLEEP_MICROS_MAX);
         self.fast_forward("a store does not get the true time", |world| {
-            (0..world.sites()).all(|at| is_right(world, at))
+            world.now >= awake && (0..world.sites()).all(|at| is_right(world, at))
         })
     }
 }

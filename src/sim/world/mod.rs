@@ -4,8 +4,12 @@
 //!
 //! | file | what it holds |
 //! |---|---|
+//! | `shape` | the sizes, settings and hardware that a seed chooses |
 //! | `node` | server processes: loop iterations of their stores, crashes, restarts |
 //! | `peers` | the network between nodes and its faults; moves of groups; checks that all replicas agree |
+//! | `wires` | packets on their links: connections, sizes and send buffers |
+//! | `pings` | measurements of round trips |
+//! | `slow` | worlds without faults, but with slow links and disks, pauses and bulk loads |
 //! | `operators` | changes of the cluster: nodes that join, leave and are removed |
 //! | `splits` | shards that split, during faults and afterwards |
 //! | `raw_clients` | clients that speak the wire protocol, never retry, and see every answer |
@@ -53,40 +57,38 @@ mod node;
 mod old_disks;
 mod operators;
 mod peers;
+mod pings;
 mod raw_clients;
 mod resizing;
+mod shape;
+mod slow;
 mod splits;
 mod users;
 mod windows;
+mod wires;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::disk::{Faults, SimDisk};
+use super::disk::SimDisk;
 use super::ledger::Ledger;
 use super::model::Model;
+use super::physics::DiskQueue;
 use super::recent::WindowAsked;
 use super::report::{Report, Violation};
 use super::sabotage::Sabotage;
 use super::workload::{ClientRequest, CountersAsked, Workload};
 use crate::cluster::ClusterMap;
 use crate::cluster::state::ClusterState;
-use crate::counters::HashSecret;
-use crate::gateway::ConnectionId;
 use crate::mutant::{self, Mutant, Search};
 use crate::raft::configuration::Member;
-use crate::store::checkpoint::CheckpointConfig;
+use crate::store::StoreConfig;
 use crate::store::part::Ticket;
-use crate::store::{SessionLimits, StoreConfig};
-use crate::types::cluster::{ClusterChange, NodeDescription};
-use crate::types::ids::{ClusterId, EntryId, FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
-use crate::types::limits::{
-    GROUP_VOTERS_MAX, PAGE_KEYS_MAX, REQUEST_WAIT_MICROS_MAX, SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX,
-};
-use crate::types::location::StoreLocation;
+use crate::types::cluster::ClusterChange;
+use crate::types::ids::{ClusterId, EntryId, FormatLevel, Index, Micros, NodeId, ShardId};
+use crate::types::limits::{GROUP_VOTERS_MAX, RAFT_ELECTION_MICROS, REQUEST_WAIT_MICROS_MAX};
 use crate::types::namespace::{Namespace, Scope};
 use crate::types::prng::{Prng, mix};
-use crate::wal::WalConfig;
 use crate::wire::client::Encoder;
 use applications::Application;
 use clocks::Clocks;
@@ -99,6 +101,9 @@ use node::{Process, SimCore, SimNode};
 use old_disks::OldDisks;
 use peers::Peers;
 use raw_clients::RawClient;
+use shape::{Shape, fit_timing, hardware, has_one_node, memory_limits, store_config};
+pub use slow::slow_seed;
+use slow::{Traffic, is_slow};
 use splits::Splits;
 pub use splits::seed_with_splits;
 use users::Admins;
@@ -106,9 +111,6 @@ use users::Admins;
 const CLUSTER: ClusterId = ClusterId(0x5eed);
 /// The number of events within which a healed world must have answered every client.
 const HEAL_EVENTS_MAX: u64 = 400_000;
-/// After the faults have ended, the simulated clock does not advance while more packets than this are in flight. The simulated
-/// network delivers only about 4,000 packets a second, so an election storm could congest it until every election times out.
-const HEALED_BACKLOG_MAX: usize = 256;
 /// Faults go on for so many more events at most, so that an upgrade can end during them.
 const UPGRADE_EVENTS_MAX: u64 = 12_000;
 /// More memory than any simulated store needs.
@@ -129,6 +131,8 @@ pub struct World {
     /// Stores of each node.
     stores: usize,
     peers: Peers,
+    /// Set while a slow world serves.
+    traffic: Option<Traffic>,
     splits: Splits,
     raw_clients: Vec<RawClient>,
     admins: Admins,
@@ -199,23 +203,21 @@ pub fn run_sabotaged(seed: u64, sabotage: Sabotage) -> Result<Report, Violation>
 }
 
 /// Runs worlds with an injected bug until one notices it, `runs_max` at most. Bugs that a single node can show are
-/// searched for in worlds of one node, bugs of splits in worlds with splits, and the others in clusters.
+/// searched for in worlds of one node, bugs of splits in worlds with splits, bugs of timing in slow worlds, and the rest in
+/// clusters with faults. A search from 0 first tries the [stored seed](Mutant::stored_seed).
 #[must_use]
 pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
     let of_one_node = mutant::NODE.contains(mutant);
-    let seed = |number| match mutant::SPLITS.contains(mutant) {
-        true => Some(seed_with_splits(number)),
-        false => (has_one_node(number) == of_one_node).then_some(number),
+    let seed = |number| match mutant {
+        _ if mutant::SPLITS.contains(mutant) => Some(seed_with_splits(number)),
+        _ if mutant::TURN.contains(mutant) || mutant::NETWORK.contains(mutant) => Some(slow_seed(number)),
+        _ => (has_one_node(number) == of_one_node && !is_slow(number)).then_some(number),
     };
-    mutant::search(mutant, (first..).filter_map(seed).take(runs_max as usize), |seed| match run(seed) {
+    let seeds = mutant.stored_seed().filter(|_| first == 0).into_iter().chain((first..).filter_map(seed));
+    mutant::search(mutant, seeds.take(runs_max as usize), |seed| match run(seed) {
         Ok(report) => (report.events, None),
         Err(violation) => (violation.event, Some(violation.what)),
     })
-}
-
-/// Every fourth world has one node.
-fn has_one_node(seed: u64) -> bool {
-    seed.is_multiple_of(4)
 }
 
 impl World {
@@ -223,21 +225,15 @@ impl World {
     #[must_use]
     pub fn new(seed: u64, sabotage: Sabotage, trace_to: Option<Tracer>) -> World {
         let mut prng = Prng::new(mix(seed ^ 0x00c0_ffee));
-        let copies = if has_one_node(seed) { 1 } else { 3 + 2 * prng.below(2) as usize };
-        let spare = if copies > 1 { prng.below(3) as usize } else { 0 };
-        let stores = 1 + prng.below(2) as usize;
-        let shards = 1 + prng.below(4) as u32;
-        let faults = Faults {
-            failures_per_10k: if prng.chance(1, 4) { 1 + prng.below(60) } else { 0 },
-            full: prng.chance(1, 4),
-            bit_flips: prng.chance(1, 4),
-        };
+        let Shape { copies, spare, stores, shards, faults, levels } = Shape::new(seed, &mut prng);
         let ids: Vec<_> = (1..=copies as u64).map(|node| (NodeId(node), stores as u16)).collect();
         let map = Arc::new(ClusterMap::formatted(prng.bits(), &ids, shards, copies));
-        let levels = Levels::new(&mut prng);
         let nodes = (1..)
             .zip(memory_limits(&mut prng, copies + spare))
-            .map(|(id, memory_bytes_max)| SimNode {
+            .zip(hardware(seed, copies + spare))
+            .map(|((id, memory_bytes_max), hardware)| SimNode {
+                disk_queue: DiskQueue::new(hardware.disk),
+                link_speed: hardware.link,
                 id: NodeId(id),
                 disks: (0..stores).map(|_| SimDisk::new(prng.bits(), faults, sabotage)).collect(),
                 opened: false,
@@ -249,16 +245,17 @@ impl World {
                 // Nodes that join later have the last program from the beginning.
                 levels: NodeLevels::new(if id <= copies as u64 { levels.present } else { levels.last }),
                 starts: StartFiles::new(stores),
-                memory_bytes_max,
+                memory_bytes_max: memory_bytes_max.filter(|_| !is_slow(seed)),
             })
             .collect();
-        let config = store_config(&mut prng, Arc::clone(&map), (copies + spare, stores), levels.present);
+        let mut config = store_config(&mut prng, Arc::clone(&map), (copies + spare, stores), levels.present);
+        fit_timing(seed, copies + spare, &mut config);
         let founders = copies;
         let mut workload = Workload::new(&mut prng, levels.last);
         if levels.last >= FormatLevel::DEADLINES && mix(seed ^ 0x771).is_multiple_of(2) {
             workload.use_deadlines();
         }
-        let (raw, real) = (prng.below(4), 1 + prng.below(4));
+        let (raw, real) = (prng.below(4), if is_slow(seed) { 2 } else { 1 + prng.below(4) });
         let age = config.session_age_micros;
         let mut world = World {
             seed,
@@ -270,6 +267,7 @@ impl World {
             stores,
             peers: Peers::new(&mut Prng::new(mix(seed ^ 0xfeed))),
             splits: Splits::new(seed, Arc::clone(&map), levels.last, (copies + spare, stores)),
+            traffic: None,
             raw_clients: Vec::new(),
             admins: Admins::new(Prng::new(mix(seed ^ 0xad31)), levels.last >= FormatLevel::CALLS),
             applications: Vec::new(),
@@ -316,13 +314,7 @@ impl World {
         // The first raw client sends the requests that the healed world must answer.
         for _ in 0..1 + raw {
             let store = world.prng.below(world.sites() as u64) as usize;
-            world.raw_clients.push(RawClient {
-                connection: ConnectionId(0),
-                store,
-                next_request: 0,
-                waiting: Vec::new(),
-                scan: None,
-            });
+            world.raw_clients.push(RawClient::new(store));
         }
         for number in 0..real as usize {
             let application = Application::new(&mut world.prng, number);
@@ -332,6 +324,7 @@ impl World {
             "{copies} nodes and {spare} to spare, {stores} stores each, {shards} shards, {} raw and {real} real clients, sessions of {age} us, {levels:?}, {faults:?}, {sabotage:?}",
             raw + 1
         ));
+        world.note(&format!("{:?}", hardware(seed, copies + spare)));
         world
     }
 
@@ -340,7 +333,7 @@ impl World {
     /// # Errors
     /// The check that failed.
     pub fn run(mut self) -> Result<Report, Violation> {
-        let outcome = self.run_phases();
+        let outcome = if self.is_slow() { self.run_slow_phases() } else { self.run_phases() };
         self.report.virtual_micros = self.now.0;
         (self.report.repeats, self.report.expired) = self.model.copies();
         (self.report.operations, self.report.swept) = self.model.operations();
@@ -639,7 +632,6 @@ impl World {
                     self.scrub_event(site);
                 }
             }
-            82..=87 if self.is_healed && self.peers.under_way() > HEALED_BACKLOG_MAX => self.deliver_packet()?,
             82..=87 => self.time_passes()?,
             88..=99 => self.application_step()?,
             100..=101 if self.levels.is_upgrading() => self.continue_upgrade()?,
@@ -699,95 +691,36 @@ impl World {
         let hash = what.bytes().fold(self.report.trace, |hash, byte| mix(hash ^ u64::from(byte)));
         self.report.trace = mix(hash ^ self.report.events);
         if let Some(trace_to) = &mut self.trace_to {
-            trace_to(&format!("{:>6} {what}", self.report.events));
+            trace_to(&format!("{:>6} {:>9} {what}", self.report.events, self.now.0));
         }
+    }
+
+    fn advance_clock(&mut self, micros: u64) {
+        self.now = self.now.plus(micros);
+        self.model.set_time(self.now);
+        self.peers.advance(self.now);
     }
 
     fn time_passes(&mut self) -> Result<(), String> {
         let long = self.prng.chance(1, if self.is_cluster() { 400 } else { 40 }) && self.has_faults();
         // In a cluster the steps are short, so that heartbeats arrive in time.
-        let most = if self.is_cluster() { 12_000 } else { 300_000 };
+        let election_micros = self.config.election_micros.unwrap_or(RAFT_ELECTION_MICROS);
+        let most = if self.is_cluster() { election_micros / 12 } else { 300_000 };
         let micros = if long { REQUEST_WAIT_MICROS_MAX + 1 } else { 1 + self.prng.below(most) };
-        self.now = self.now.plus(micros);
-        self.model.set_time(self.now);
+        // Only faults delay a packet beyond the time that its link takes.
+        if self.is_healed {
+            self.deliver_arrived_packets()?;
+        }
+        self.advance_clock(micros);
         if !self.is_healed && self.prng.chance(1, 60) {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
             self.disturb_clocks(node);
         }
         if self.has_faults() && self.prng.chance(1, 12) {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
-            self.suspend_process(node);
+            let micros = 1 << (10 + self.prng.below(10));
+            self.suspend_process(node, micros);
         }
         self.applications_tick()
     }
-}
-
-/// What the stores of this many nodes, with this many stores each, have in common.
-fn store_config(
-    prng: &mut Prng,
-    map: Arc<ClusterMap>,
-    (nodes, stores): (usize, usize),
-    level: FormatLevel,
-) -> StoreConfig {
-    StoreConfig {
-        cluster: CLUSTER,
-        node: NodeId(1),
-        store: StoreId(0),
-        founding_map: map,
-        stores: (1..=nodes as u64)
-            .flat_map(|node| (0..stores).map(move |store| (NodeId(node), StoreId(store as u16))))
-            .map(|(node, store)| StoreLocation { node, store })
-            .collect(),
-        founders: Arc::new([]),
-        description: NodeDescription::default(),
-        cluster_state: Arc::default(),
-        controller_poll_micros: 40_000 << prng.below(6),
-        wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
-        checkpoints: checkpoints(prng),
-        scrub_every_micros: 0,
-        election_micros: None,
-        page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },
-        sketch_members_max: prng.chance(7, 8).then(|| 4 << prng.below(5).saturating_sub(2)),
-        // Each start of a node chooses its own.
-        compression: None,
-        // In most runs a follower that lags only a little already needs a checkpoint.
-        cache_bytes_max: if prng.chance(1, 4) { STORE_CACHE_BYTES_MAX } else { 1 << prng.below(14) },
-        memory_bytes_max: u64::MAX,
-        secret: HashSecret([prng.bits(), prng.bits()]),
-        session_age_micros: if prng.chance(1, 2) { 1_000_000 << prng.below(5) } else { SESSION_AGE_MICROS_DEFAULT },
-        session_limits: session_limits(prng),
-        level,
-        adopted_level: level,
-    }
-}
-
-/// The memory of each node's stores. In some worlds it differs, and some nodes have too little.
-fn memory_limits(prng: &mut Prng, nodes: usize) -> Vec<Option<u64>> {
-    let kind = prng.below(16);
-    let limit = |_| match kind {
-        0 => Some(1),
-        1..=2 if prng.chance(1, 3) => Some(1 << (10 + prng.below(8))),
-        1..=3 => Some(AMPLE_MEMORY_BYTES << prng.below(3)),
-        _ => None,
-    };
-    (0..nodes).map(limit).collect()
-}
-
-/// Mostly room for few sessions.
-fn session_limits(prng: &mut Prng) -> SessionLimits {
-    match prng.below(4) {
-        0 => SessionLimits::default(),
-        _ => {
-            let evictable_micros = 1_000_000 << prng.below(4);
-            SessionLimits { open_max: 8, spare: 2, evictable_micros, ..SessionLimits::default() }
-        }
-    }
-}
-
-/// Mostly small and frequent checkpoints, sometimes slow ones, or none at all.
-fn checkpoints(prng: &mut Prng) -> CheckpointConfig {
-    let log_bytes = if prng.chance(1, 6) { u64::MAX } else { 256 << prng.below(6) };
-    // Even the slowest rate sends the pieces of a checkpoint before followers stop waiting for them. `limits.rs`
-    // asserts the same of the rates that can be configured.
-    CheckpointConfig { log_bytes, bytes_per_second: 1 << (13 + prng.below(21)) }
 }

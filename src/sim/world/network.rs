@@ -148,9 +148,22 @@ impl World {
     }
 
     /// Lets the connections of a healed world deliver what they have.
-    #[cfg(test)]
     pub(super) fn deliver_to_sockets(&mut self) -> Result<(), String> {
-        (0..40 * self.network.sockets.len()).try_for_each(|_| self.socket_event())
+        // Backwards, because closed connections are removed.
+        for position in (0..self.network.sockets.len()).rev() {
+            match &self.network.sockets[position] {
+                SimSocket { is_client_open: false, .. } => self.client_closed(position)?,
+                SimSocket { connection: None, .. } => self.accept_or_refuse(position)?,
+                _ => {
+                    self.client_sends(position)?;
+                    while !self.network.sockets[position].to_server.is_empty() {
+                        self.deliver_to_server(position);
+                    }
+                    self.deliver_to_client(position)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The client is gone. What it had sent may still reach the server, or is lost.
@@ -287,7 +300,6 @@ fn piece(prng: &mut Prng, bytes: usize) -> usize {
 
 fn fill(space: &mut [u8], from: &mut VecDeque<u8>) {
     let count = space.len();
-    for (to, byte) in space.iter_mut().zip(from.drain(..count)) {
-        *to = byte;
-    }
+    space.copy_from_slice(&from.make_contiguous()[..count]);
+    from.drain(..count);
 }

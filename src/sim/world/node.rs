@@ -8,7 +8,9 @@ use super::clocks::ProcessClocks;
 use super::handshakes::{PeerMemory, StartFiles};
 use super::levels::NodeLevels;
 use super::operators::OPERATOR_SLOT;
+use super::pings::Pings;
 use super::users::SECRET;
+use super::wires::Content;
 use super::{CLUSTER, World};
 use crate::cluster::state::ClusterState;
 use crate::counters::{Compression, HashSecret, Pool};
@@ -16,6 +18,7 @@ use crate::gateway::{ConnectionId, Gateway, GatewayConfig};
 use crate::sim::disk::SimDisk;
 use crate::sim::host::Outbox;
 use crate::sim::lineage::check_cover;
+use crate::sim::physics::{DiskQueue, LinkSpeed};
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
 use crate::store::checkpoint::CheckpointNotice;
@@ -46,6 +49,8 @@ const BACKLOG_MAX: usize = 64;
 pub(super) struct SimNode {
     pub(super) id: NodeId,
     pub(super) disks: Vec<SimDisk>,
+    pub(super) disk_queue: DiskQueue,
+    pub(super) link_speed: LinkSpeed,
     /// Whether all of its stores have had a durable log.
     pub(super) opened: bool,
     pub(super) process: Option<Process>,
@@ -92,18 +97,12 @@ pub(super) struct SimCore {
     engine: Core,
     /// When its last turn began, by the clock of its process.
     last_turn: Micros,
+    pub(super) pings: Pings,
     pub(super) inbox: VecDeque<Event>,
     /// The files that its scrubber has listed and not read yet.
     pub(super) to_scrub: Vec<ScrubTarget>,
     /// Whether it has opened a segment of its own.
     has_segment: bool,
-}
-
-impl SimCore {
-    /// Whether a server would run a turn.
-    fn is_awake(&self, now: Micros) -> bool {
-        !self.inbox.is_empty() || self.has_work(now) || self.last_turn.plus(DRIVER_SLEEP_MICROS_MAX) <= now
-    }
 }
 
 impl Deref for SimCore {
@@ -122,6 +121,8 @@ impl DerefMut for SimCore {
 
 pub(super) enum Event {
     PeerDown(NodeId),
+    Ping(StoreLocation, Micros),
+    Pong(StoreLocation, Micros),
     Frame(ConnectionId, OwnedFrame),
     /// The client has closed the connection.
     Gone(ConnectionId),
@@ -199,18 +200,43 @@ impl World {
         let (node, store) = (&mut self.nodes[site / self.stores], site % self.stores);
         let Some(process) = &mut node.process else { return false };
         let disk = &mut node.disks[store];
-        let Some(done) = (if early { disk.report_early() } else { disk.complete_one() }) else { return false };
+        let Some(done) = (if early { disk.report_early(self.now) } else { disk.complete_one(self.now) }) else {
+            return false;
+        };
         process.stores[store].inbox.push_back(Event::Input(done));
         true
     }
 
     /// A process gets no processor time for a while, as if it, or its machine, were suspended.
-    pub(super) fn suspend_process(&mut self, node: usize) {
-        let until = self.now.plus(1 << (10 + self.prng.below(9)));
+    pub(super) fn suspend_process(&mut self, node: usize, micros: u64) {
+        let until = self.now.plus(micros);
         let Some(process) = &mut self.nodes[node].process else { return };
         process.suspended_until = until;
         self.report.suspensions += 1;
         self.note(&format!("node {node} is suspended until {until}"));
+    }
+
+    /// Whether a server would run a turn of this core.
+    pub(super) fn is_awake(&self, site: usize) -> bool {
+        let Some(process) = &self.nodes[site / self.stores].process else { return false };
+        let (core, now) = (&process.stores[site % self.stores], process.clocks.monotonic(self.now));
+        process.suspended_until <= self.now
+            && (!core.inbox.is_empty() || core.has_work(now) || core.last_turn.plus(DRIVER_SLEEP_MICROS_MAX) <= now)
+    }
+
+    /// Runs all timers of a core that sleeps. If that has an effect, a deadline was not reported. On a server this is only
+    /// a delay, until something else wakes the core.
+    pub(super) fn check_sleep(&mut self, site: usize) -> Result<(), String> {
+        let (is_awake, node) = (self.is_awake(site), &mut self.nodes[site / self.stores]);
+        let Some(process) = node.process.as_mut().filter(|one| !is_awake && one.suspended_until <= self.now) else {
+            return Ok(());
+        };
+        let (core, now) = (&mut process.stores[site % self.stores], process.clocks.monotonic(self.now));
+        let mut outbox = Outbox::new(node.levels.adopted);
+        core.store.step(now, Input::Tick);
+        core.gateway.tick(now);
+        core.run(now, true, &mut outbox);
+        if outbox.is_empty() { Ok(()) } else { Err(format!("store {site} sleeps although it has work: {outbox:?}")) }
     }
 
     /// One loop iteration of a store: takes some of its input, steps the engine, performs its output.
@@ -224,7 +250,7 @@ impl World {
     /// A loop iteration that takes this many inputs at most, and does this many pieces of background work.
     pub(super) fn turn_with(&mut self, site: usize, take: usize, idle_steps: u64) -> Result<(), String> {
         let now = self.now;
-        if !self.is_healed && self.process_of(site).is_some_and(|process| now < process.suspended_until) {
+        if !self.is_awake(site) {
             return Ok(());
         }
         let (store, Some(wall_clock)) = (site % self.stores, self.wall_clock(site / self.stores)) else {
@@ -236,11 +262,9 @@ impl World {
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
         let now = process.clocks.monotonic(now);
         let core = &mut process.stores[store];
-        if !core.is_awake(now) {
-            return Ok(());
-        }
         core.last_turn = now;
-        let SimCore { engine: core, inbox, .. } = core;
+        let SimCore { engine: core, inbox, pings, .. } = core;
+        let mut pongs = Vec::new();
         let segment = core.store.segment();
         core.store.set_scrub_every(pass_micros);
         core.begin_turn(now, Some(wall_clock));
@@ -257,6 +281,11 @@ impl World {
                 }
                 Event::Gone(connection) => core.gateway.disconnect(connection),
                 Event::Input(input) => core.store.step(now, input),
+                Event::Ping(from, sent_at) => pongs.push((from, Content::Pong(sent_at))),
+                Event::Pong(from, sent_at) => {
+                    pings.note_pong(from, sent_at);
+                    core.store.step(now, Input::RoundTrip(from.node, self.now.0 - sent_at.0));
+                }
                 Event::PeerDown(node) => core.peer_down(now, node),
                 Event::Broadcast(broadcast) => core.take_broadcast(now, broadcast),
                 Event::Part(part) => core.take_part(now, part, &mut outbox),
@@ -269,6 +298,12 @@ impl World {
         core.run(now, true, &mut outbox);
         (0..idle_steps).for_each(|_| core.run_background_work(now, &mut outbox));
         let has_rotated = core.store.segment() > segment;
+        pongs.into_iter().for_each(|(to, pong)| self.send_packet(self.location(site), to, pong));
+        self.end_turn(site, outbox, has_rotated)
+    }
+
+    /// Checks a turn, and carries out its effects. `has_rotated` says whether the log has begun a new segment.
+    fn end_turn(&mut self, site: usize, mut outbox: Outbox, has_rotated: bool) -> Result<(), String> {
         self.note_store_clock(site);
         self.check_time(site)?;
         self.check_applied(site)?;
@@ -306,10 +341,12 @@ impl World {
         for op in output.disk {
             self.report.recycled +=
                 u64::from(matches!(op.action, DiskAction::Zero { recycle: Some(_), .. } | DiskAction::Remove { .. }));
-            self.nodes[node].disks[store].submit(op);
+            let due = self.nodes[node].disk_queue.submit(self.now, &op.action);
+            self.nodes[node].disks[store].submit(op, due);
         }
         for op in output.checkpoint {
-            self.nodes[node].disks[store].submit_file(op);
+            let due = self.nodes[node].disk_queue.submit_file(self.now, &op.action);
+            self.nodes[node].disks[store].submit_file(op, due);
         }
         for notice in output.notices {
             match &notice {
@@ -564,7 +601,7 @@ impl World {
     fn compression(&self, node: usize) -> Option<Compression> {
         let HashSecret([of_world, seed]) = self.config.secret;
         let of_start = mix(seed ^ mix(self.now.0) ^ node as u64);
-        (of_world.is_multiple_of(2) && !of_start.is_multiple_of(4))
+        (of_world.is_multiple_of(2) && !self.is_slow() && !of_start.is_multiple_of(4))
             .then(|| Compression::restless(1 + (of_start >> 2) % 16))
     }
 
@@ -650,6 +687,7 @@ impl World {
             stores.push(SimCore {
                 engine: Core::new(store, gateway, now),
                 last_turn: now,
+                pings: Pings::default(),
                 inbox: VecDeque::new(),
                 to_scrub: Vec::new(),
                 has_segment: false,

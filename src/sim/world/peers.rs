@@ -3,49 +3,38 @@
 //! single link. Connections take the paths that the product's own logic chooses (`store/peer/detours.rs`). This module
 //! also checks that all replicas apply the same committed entries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::World;
 use super::node::{Event, SimNode};
+use super::wires::{Content, Packet, Wires};
 use crate::cluster::control::ControlMessage;
+use crate::sim::physics::LinkSpeed;
 use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
 use crate::store::part::{PartReply, PartRequest};
-use crate::store::peer::detours::{Detours, Path};
-use crate::store::peer::starts::Start;
-use crate::store::peer::{PeerMessage, unknown_there, unsent};
+use crate::store::peer::detours::{Detours, Path, RELAY_LEVEL};
+use crate::store::peer::{Lane, PeerMessage, unknown_there, unsent};
 use crate::types::cluster::Placement;
-use crate::types::ids::{Index, NodeId, ReplicaId, Revision, ShardId, StoreId, Term};
+use crate::types::ids::{Index, Micros, NodeId, ReplicaId, Revision, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::types::prng::Prng;
 use crate::wal::Record;
 
-/// Messages under way, at most. Further ones are lost.
+/// Messages that faults delay, at most. Further ones are lost.
 const PACKETS_MAX: usize = 4_096;
 /// Old messages that are kept to be delivered again, at most.
 const OLD_MAX: usize = 64;
 
-struct Packet {
-    from: StoreLocation,
-    to: StoreLocation,
-    content: Content,
-}
-
-#[derive(Clone)]
-enum Content {
-    /// Heartbeats come with the sender's start, and with how far its log is durable.
-    Peer(PeerMessage, Option<Start>),
-    /// An attempt to connect, from or to a node with the wrong disks.
-    Hello,
-    Part(PartRequest),
-    Reply(PartReply),
-}
-
 /// The network between nodes.
 pub(super) struct Peers {
-    packets: Vec<Packet>,
+    wires: Wires,
+    /// Packets that have crossed their links. Faults may delay them further.
+    packets: VecDeque<Packet>,
+    /// Whether connections keep the order, and lose nothing while they open.
+    pub(super) is_fifo: bool,
     /// Copies of some messages. They may arrive at any time.
     old: Vec<Packet>,
     prng: Prng,
@@ -74,7 +63,9 @@ impl Peers {
         let lost = if prng.chance(1, 2) { prng.below(31) } else { 0 };
         let repeated = if prng.chance(1, 2) { prng.below(20) } else { 0 };
         Peers {
-            packets: Vec::new(),
+            wires: Wires::default(),
+            packets: VecDeque::new(),
+            is_fifo: false,
             old: Vec::new(),
             prng: Prng::new(prng.bits()),
             cut: BTreeSet::new(),
@@ -89,19 +80,23 @@ impl Peers {
         }
     }
 
-    fn send(&mut self, from: StoreLocation, to: StoreLocation, content: Content) {
+    fn send(&mut self, now: Micros, speed: LinkSpeed, packet: Packet) {
+        let content = &packet.content;
         if matches!(content, Content::Peer(..)) && self.packets.len() >= PACKETS_MAX {
             return;
         }
-        if matches!(&content, Content::Peer(PeerMessage::Raft(_), _)) && self.prng.chance(1, 16) {
+        if matches!(content, Content::Peer(PeerMessage::Raft(_), _)) && self.prng.chance(1, 16) {
             let place = self.prng.below(OLD_MAX as u64) as usize;
-            let copy = Packet { from, to, content: content.clone() };
+            let copy = packet.clone();
             match self.old.get_mut(place) {
                 Some(old) => *old = copy,
                 None => self.old.push(copy),
             }
         }
-        self.packets.push(Packet { from, to, content });
+        match speed.is_instant() {
+            true => self.packets.push_back(packet),
+            false => self.wires.send(now, speed, packet),
+        }
     }
 
     /// Delivers an old message once more.
@@ -110,13 +105,18 @@ impl Peers {
             return;
         }
         let place = self.prng.below(self.old.len() as u64) as usize;
-        let Packet { from, to, content } = &self.old[place];
-        self.packets.push(Packet { from: *from, to: *to, content: content.clone() });
+        self.packets.push_back(self.old[place].clone());
     }
 
-    /// The number of messages under way.
-    pub(super) fn under_way(&self) -> usize {
-        self.packets.len()
+    /// Time has passed, and packets have crossed their links.
+    pub(super) fn advance(&mut self, now: Micros) {
+        self.wires.receive(now, &mut self.packets);
+    }
+
+    /// Loses all other packets.
+    fn retain(&mut self, keep: impl Fn(&Packet) -> bool) {
+        self.packets.retain(&keep);
+        self.wires.retain(keep);
     }
 
     /// The path of one store's connection to another.
@@ -165,12 +165,48 @@ impl World {
         if is_sabotaged || is_withheld || !self.has_address(site, to) {
             return;
         }
+        if let (Some(traffic), PeerMessage::Raft(envelope)) = (&mut self.traffic, &message) {
+            let term_before = Term(envelope.term.0.saturating_sub(1));
+            traffic.note(envelope, self.peers.leaders.contains_key(&(envelope.shard, term_before)));
+        }
+        if let (Some(traffic), PeerMessage::Heartbeats { .. }) = (&mut self.traffic, &message) {
+            traffic.note_heartbeats(self.peers.wires.waiting_bytes(from, to, message.lane()));
+        }
+        let may_ping = message.lane() == Lane::Control;
         let progress = if matches!(message, PeerMessage::Heartbeats { .. }) { self.progress(site) } else { None };
         let content = if self.is_kept_apart(from, to) { Content::Hello } else { Content::Peer(message, progress) };
         self.choose_path(from, to);
         if matches!(content, Content::Hello) || !self.is_cut(from, to, self.peers.path(from, to)) {
-            self.peers.send(from, to, content);
+            self.send_packet(from, to, content);
+            if may_ping {
+                self.ping_if_due(from, to);
+            }
         }
+    }
+
+    /// Programs without relays know no pings.
+    fn ping_if_due(&mut self, from: StoreLocation, to: StoreLocation) {
+        let (now, level) = (self.now, self.nodes[self.site(to) / self.stores].levels.program);
+        let Some(process) = self.process_of(self.site(from)) else { return };
+        if level >= RELAY_LEVEL
+            && process.connected.contains(&(from.store, to))
+            && process.stores[usize::from(from.store.0)].pings.take_due(now, to)
+        {
+            self.send_packet(from, to, Content::Ping(now));
+        }
+    }
+
+    fn link_speed(&self, from: StoreLocation, to: StoreLocation) -> LinkSpeed {
+        let speed = |store| self.nodes[self.site(store) / self.stores].link_speed;
+        speed(from).slower(speed(to))
+    }
+
+    pub(super) fn send_packet(&mut self, from: StoreLocation, to: StoreLocation, content: Content) {
+        let packet = Packet { from, to, content };
+        if let Some(trace_to) = &mut self.trace_to {
+            trace_to(&format!("{:>6} {:>9} {packet}", self.report.events, self.now.0));
+        }
+        self.peers.send(self.now, self.link_speed(from, to), packet);
     }
 
     fn runs(&self, store: StoreLocation) -> bool {
@@ -239,7 +275,7 @@ impl World {
             || process.peers.known.cluster().find(to.node).is_none_or(|(_, record)| record.description.peers == present)
     }
 
-    /// Opens the connection from one store to another, unless it is open. Returns whether it was not. Every connection
+    /// Opens the connection from one store to another, unless it is open. Returns whether a message is lost. Every connection
     /// begins with the address of the connecting node, and with the cluster state that it knows.
     fn connect_to_peer(&mut self, from: StoreLocation, to: StoreLocation) -> Result<bool, String> {
         let (from_site, to_site) = (self.site(from), self.site(to));
@@ -258,7 +294,7 @@ impl World {
             let store = &mut process.stores[usize::from(to.store.0)];
             store.inbox.push_back(Event::Input(Input::Peer(from, PeerMessage::Control(cluster))));
         }
-        Ok(true)
+        Ok(!self.peers.is_fifo)
     }
 
     /// A gateway sends a part of a request to a store.
@@ -274,7 +310,8 @@ impl World {
         let is_there = self.nodes[to_site / self.stores].process.is_some()
             && self.has_address(site, to)
             && !self.is_kept_apart(from, to)
-            && !self.choose_path(from, to);
+            && !self.choose_path(from, to)
+            && !self.peers.wires.refuses_parts(from, to);
         let is_known = part.body.level() <= self.nodes[to_site / self.stores].levels.program;
         let Some(process) = self.process_of(site) else { return };
         if !is_there || !is_known {
@@ -284,14 +321,14 @@ impl World {
         }
         process.forwarded.sent(to, &part);
         self.report.forwarded += 1;
-        self.peers.send(from, to, Content::Part(part));
+        self.send_packet(from, to, Content::Part(part));
     }
 
     /// A store answers a part.
     pub(super) fn answer_part(&mut self, site: usize, reply: PartReply) {
         let (from, to) = (self.location(site), reply.ticket.origin);
         if from.node != to.node {
-            return self.peers.send(from, to, Content::Reply(reply));
+            return self.send_packet(from, to, Content::Reply(reply));
         }
         let to = self.site(to);
         if let Some(core) = self.core(to) {
@@ -304,23 +341,27 @@ impl World {
         if self.peers.packets.is_empty() {
             return Ok(());
         }
-        let count = self.peers.packets.len() as u64;
+        let count = if self.peers.is_fifo { 1 } else { self.peers.packets.len() as u64 };
         // Mostly in order, with some reordering.
         let place =
             if self.prng.chance(1, 8) { self.prng.below(count) } else { self.prng.below(count.min(4)) } as usize;
         let Packet { from, to, .. } = self.peers.packets[place];
         // A reply returns on the connection of its part.
-        let is_reply = matches!(self.peers.packets[place].content, Content::Reply(_));
+        let is_reply = self.peers.packets[place].content.is_reply();
         let is_cut =
             self.is_cut(from, to, if is_reply { self.peers.path(to, from) } else { self.peers.path(from, to) });
         if !is_cut && self.closes_links(to, from) {
             self.connection_breaks(from.node, to.node);
-            self.peers.packets.retain(|packet| (packet.from.node, packet.to.node) != (from.node, to.node));
+            self.peers.retain(|packet| (packet.from.node, packet.to.node) != (from.node, to.node));
             return self.shake_hands(from, to).map(drop);
         }
         if matches!(self.peers.packets[place].content, Content::Hello) || self.is_kept_apart(from, to) {
             self.peers.packets.remove(place);
             return if is_cut { Ok(()) } else { self.shake_hands(from, to).map(drop) };
+        }
+        if is_cut && matches!(self.peers.packets[place].content, Content::Ping(_) | Content::Pong(_)) {
+            self.peers.packets.remove(place);
+            return Ok(());
         }
         let is_message = matches!(self.peers.packets[place].content, Content::Peer(..));
         if is_cut && !is_message {
@@ -335,7 +376,7 @@ impl World {
             self.report.messages_repeated += 1;
             self.peers.packets[place].content.clone()
         } else {
-            self.peers.packets.remove(place).content
+            self.peers.packets.remove(place).expect("it was chosen among them").content
         };
         if is_message && (is_cut || self.prng.chance(self.peers.lost, 100)) {
             self.report.messages_lost += 1;
@@ -349,10 +390,9 @@ impl World {
         self.receive(Packet { from, to, content })
     }
 
-    /// Delivers all messages that are under way, without faults.
-    #[cfg(test)]
-    pub(super) fn deliver_packets_in_order(&mut self) -> Result<(), String> {
-        std::mem::take(&mut self.peers.packets).into_iter().try_for_each(|packet| self.receive(packet))
+    /// Delivers the packets that have crossed their links.
+    pub(super) fn deliver_arrived_packets(&mut self) -> Result<(), String> {
+        (0..self.peers.packets.len()).try_for_each(|_| self.deliver_packet())
     }
 
     fn receive(&mut self, Packet { from, to, content }: Packet) -> Result<(), String> {
@@ -369,6 +409,8 @@ impl World {
         let Some(process) = self.process_of(site) else { return Ok(()) };
         let event = match content {
             Content::Peer(message, _) => Event::Input(Input::Peer(from, message)),
+            Content::Ping(sent_at) => Event::Ping(from, sent_at),
+            Content::Pong(sent_at) => Event::Pong(from, sent_at),
             Content::Part(part) => Event::Part(part),
             Content::Reply(reply) if process.forwarded.answered(from, &reply) => Event::Reply(reply),
             Content::Reply(_) | Content::Hello => return Ok(()),
@@ -383,11 +425,12 @@ impl World {
             let ends = (packet.from.node, packet.to.node);
             ends == (one, other) || ends == (other, one)
         };
-        self.peers.packets.retain(|packet| matches!(packet.content, Content::Peer(..)) || !between(packet));
+        self.peers.retain(|packet| matches!(packet.content, Content::Peer(..)) || !between(packet));
         for (here, there) in [(one, other), (other, one)] {
             let node = self.nodes.iter_mut().find(|node| node.id == here).expect("a node of this world");
             let Some(process) = &mut node.process else { continue };
             process.connected.retain(|(_, place)| place.node != there);
+            process.stores.iter_mut().for_each(|core| core.pings.reset(there));
             for reply in process.forwarded.connections_broke(|place| place.node == there) {
                 process.stores[usize::from(reply.ticket.origin.store.0)].inbox.push_back(Event::Reply(reply));
             }
@@ -535,7 +578,8 @@ impl World {
                 }
             }
             StoreEvent::Follows { shard, leader } | StoreEvent::LeaderAnnounced { shard, leader } => {
-                let gives_up = self.prng.chance(1, 4);
+                // A server gives up only on a former leader that is unreachable.
+                let gives_up = !self.peers.is_fifo && self.prng.chance(1, 4);
                 let Some(process) = self.process_of(site) else { return Ok(()) };
                 let given_up = process.forwarded.sent_to_others(shard, leader);
                 let given_up = if gives_up { process.forwarded.give_up(&given_up, leader) } else { Vec::new() };

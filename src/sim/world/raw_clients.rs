@@ -25,6 +25,11 @@ pub(super) struct RawClient {
 }
 
 impl RawClient {
+    /// A client that is not connected to its store yet.
+    pub(super) fn new(store: usize) -> RawClient {
+        RawClient { connection: ConnectionId(0), store, next_request: 0, waiting: Vec::new(), scan: None }
+    }
+
     /// After an answer, the scan continues with the next piece. A scan that the server has lost is over.
     fn scanned(&mut self, reply: &Reply) {
         match (reply, &mut self.scan) {

@@ -75,7 +75,10 @@ impl Splits {
 pub fn seed_with_splits(number: u64) -> u64 {
     // Phases are chosen by the low bits of a seed, so the distance is odd.
     let first = number.wrapping_mul(101);
-    (first..).find(|seed| World::new(*seed, Sabotage::None, None).splits.is_enabled).unwrap_or(first)
+    (first..)
+        .filter(|seed| !super::slow::is_slow(*seed))
+        .find(|seed| World::new(*seed, Sabotage::None, None).splits.is_enabled)
+        .unwrap_or(first)
 }
 
 impl World {

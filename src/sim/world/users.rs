@@ -213,7 +213,11 @@ mod tests {
     fn seeds() -> impl Iterator<Item = u64> {
         (0..).filter(|seed| {
             let world = World::new(*seed, Sabotage::None, None);
-            world.admins.is_active && world.is_cluster() && !world.mistakes_disks && !world.levels.is_upgrading()
+            world.admins.is_active
+                && !world.is_slow()
+                && world.is_cluster()
+                && !world.mistakes_disks
+                && !world.levels.is_upgrading()
         })
     }
 
@@ -231,7 +235,8 @@ mod tests {
             "dropped-users-stay-connected",
             "new-tokens-called-wrong",
         ] {
-            let search = mutant::search(mutant::caught_here(name), seeds().take(200), |seed| {
+            let mutant = mutant::caught_here(name);
+            let search = mutant::search(mutant, mutant.stored_seed().into_iter().chain(seeds().take(200)), |seed| {
                 (0, run(seed).err().map(|violation| violation.what))
             });
             assert!(search.found.is_some() || !cfg!(feature = "mutants"), "{name}");

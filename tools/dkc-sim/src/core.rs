@@ -61,7 +61,7 @@ fn every(choices: usize) -> bool {
 
 fn many(args: &CoreArgs) -> bool {
     let &CoreArgs { seed: first, runs, minutes, jobs, .. } = args;
-    let range = SeedRange { first, runs, minutes, runs_default: 10_000, jobs };
+    let range = SeedRange { keep_going: false, first, runs, minutes, runs_default: 10_000, jobs };
     let SwarmResult { runs, mut report, violations, seconds, jobs } = swarm(&range, consensus::run, Report::add);
     println!("{:.1} million steps a minute, on {jobs} threads", report.steps as f64 / seconds * 60.0 / 1e6);
     print_event_counts(report.event_counts());

@@ -31,6 +31,12 @@ pub struct Args {
     /// With --runs or --minutes: only simulations that request splits of shards.
     #[arg(long, conflicts_with = "one_node")]
     pub splits: bool,
+    /// With --runs or --minutes: only slow simulations without faults.
+    #[arg(long, conflicts_with_all = ["one_node", "splits"])]
+    pub slow: bool,
+    /// With --runs or --minutes: go on after a violation.
+    #[arg(long)]
+    pub keep_going: bool,
     /// Break a guarantee of the simulated runtime on purpose, to test the checks.
     #[arg(long, value_parser = sabotage)]
     pub sabotage: Option<Sabotage>,
@@ -41,6 +47,9 @@ pub struct Args {
     /// With --mutants: only bugs whose names contain TEXT.
     #[arg(long, value_name = "TEXT", requires = "mutants")]
     pub only: Option<String>,
+    /// With --mutants: write the seed that finds each bug to FILE. Searches first try the seeds of src/mutant/seeds.txt.
+    #[arg(long, value_name = "FILE", requires = "mutants")]
+    pub save_seeds: Option<std::path::PathBuf>,
 }
 
 /// The other simulators.

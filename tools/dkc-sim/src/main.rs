@@ -5,12 +5,13 @@ mod core;
 mod mutants;
 mod swarm;
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
-use dkc::mutant;
-use dkc::sim::{Report, Sabotage, World, run, search, seed_with_splits};
+use dkc::mutant::{self, Mutant};
+use dkc::sim::{Report, Sabotage, World, run, search, seed_with_splits, slow_seed};
 use dkc_sim::{Args, OtherWorld};
 
 use swarm::{SeedRange, SwarmResult, print_event_counts, swarm};
@@ -27,19 +28,32 @@ fn main() -> ExitCode {
         return exit_code(core::run(args));
     }
     if args.mutants {
-        let only = args.only.as_deref().unwrap_or_default();
-        let (first, runs_max) = (args.seed.unwrap_or(0), args.runs.unwrap_or(1_000));
-        let wanted =
-            mutant::NODE.iter().chain(mutant::CLUSTER).chain(mutant::TURN).filter(|mutant| mutant.name.contains(only));
-        // A bug that other tests have to find is searched for only by its whole name.
-        let of_tests = [mutant::CAUGHT_BY_TESTS, mutant::SPLITS, mutant::COMPRESSION].into_iter().flatten();
-        let wanted = wanted.chain(of_tests.filter(|mutant| mutant.name == only));
-        return exit_code(mutants::catch_mutants(wanted, |mutant| search(mutant, first, runs_max)));
+        return exit_code(search_mutants(&args));
     }
     match (args.seed, args.runs, args.minutes) {
         (Some(seed), None, None) => one(seed, sabotage),
         _ => many(&args, sabotage),
     }
+}
+
+/// Returns whether all bugs were found, and their seeds saved if that was asked for.
+fn search_mutants(args: &Args) -> bool {
+    let only = args.only.as_deref().unwrap_or_default();
+    let (first, runs_max) = (args.seed.unwrap_or(0), args.runs.unwrap_or(1_000));
+    let mut seeds: BTreeMap<_, _> = mutant::all().filter_map(|one| Some((one.name, one.stored_seed()?))).collect();
+    // A bug that other tests have to find is searched for only by its whole name, or if it has a stored seed.
+    let is_simulated = |one: &Mutant| one.stored_seed().is_some() || mutant::simulated().any(|other| other == one);
+    let wanted = mutant::all().filter(|one| one.name == only || (one.name.contains(only) && is_simulated(one)));
+    let wanted: BTreeMap<_, _> = wanted.map(|one| (one.name, one)).collect();
+    let are_found = mutants::catch_mutants(wanted.into_values(), |mutant| {
+        let search = search(mutant, first, runs_max);
+        seeds.extend(search.found.is_some().then_some((mutant.name, search.seed)));
+        search
+    });
+    let Some(path) = &args.save_seeds else { return are_found };
+    let lines: Vec<String> = seeds.iter().map(|(name, seed)| format!("{name} {seed}\n")).collect();
+    let saved = std::fs::write(path, lines.concat());
+    saved.inspect_err(|error| eprintln!("error: cannot write {}: {error}", path.display())).is_ok() && are_found
 }
 
 fn exit_code(is_well: bool) -> ExitCode {
@@ -59,12 +73,13 @@ fn print_line(line: &str) {
 }
 
 fn many(args: &Args, sabotage: Sabotage) -> ExitCode {
-    let &Args { seed: first, runs, minutes, jobs, .. } = args;
-    let range = SeedRange { first, runs, minutes, runs_default: 1_000, jobs };
+    let &Args { seed: first, runs, minutes, jobs, keep_going, .. } = args;
+    let range = SeedRange { first, runs, minutes, runs_default: 1_000, jobs, keep_going };
     let run = |number| {
         let seed = match (args.one_node, args.splits) {
             (true, _) => 4 * number,
             (_, true) => seed_with_splits(number),
+            _ if args.slow => slow_seed(number),
             _ => number,
         };
         match sabotage {

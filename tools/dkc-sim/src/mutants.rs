@@ -12,12 +12,12 @@ pub(crate) const MISSING: Option<&str> = match (cfg!(feature = "mutants"), cfg!(
 /// Prints for each injected bug how many runs and steps it took to find it. Returns whether all were found.
 pub(crate) fn catch_mutants<'a>(
     mutants: impl IntoIterator<Item = &'a Mutant>,
-    search: impl Fn(&Mutant) -> Search,
+    mut search: impl FnMut(&Mutant) -> Search,
 ) -> bool {
     println!("{:<46} {:>6} {:>10}  caught by", "mutant", "runs", "steps");
     let (mut survivors, mut took) = (0, Vec::new());
     for mutant in mutants {
-        let Search { found, runs, steps } = search(mutant);
+        let Search { found, runs, steps, .. } = search(mutant);
         let what = match &found {
             Some(what) => what.lines().next().unwrap_or_default().to_owned(),
             None => format!("SURVIVES: {}", mutant.what),

@@ -17,6 +17,8 @@ pub(crate) struct SeedRange {
     pub(crate) runs_default: u64,
     /// Threads. Default: one per core.
     pub(crate) jobs: Option<usize>,
+    /// Whether to go on after a violation.
+    pub(crate) keep_going: bool,
 }
 
 /// The result of all runs.
@@ -65,7 +67,7 @@ pub(crate) fn swarm<R: Default + Send, V: Display + Send>(
                         Err(violation) => {
                             println!("{violation}");
                             mine.violations.push(violation);
-                            stop.store(true, Ordering::Relaxed);
+                            stop.store(!range.keep_going, Ordering::Relaxed);
                         }
                     }
                 }

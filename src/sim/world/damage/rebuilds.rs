@@ -94,6 +94,8 @@ impl World {
         self.nodes.push(SimNode {
             id,
             disks,
+            disk_queue: self.nodes[old].disk_queue.clone(),
+            link_speed: self.nodes[old].link_speed,
             opened: false,
             process: None,
             zone: self.nodes[old].zone.clone(),
@@ -203,7 +205,7 @@ mod tests {
             world.rebuild_node(is_majority_lost)?;
             world.check_at_end().map(|()| world.report.nodes_rebuilt)
         };
-        let all = (0..).map(|seed| World::new(seed, Sabotage::None, None));
+        let all = (0..).map(|seed| World::new(seed, Sabotage::None, None)).filter(|world| !world.is_slow());
         for world in all.filter(|world| world.has_controller() && !world.levels.is_upgrading()).take(worlds) {
             let seed = world.seed;
             assert_eq!(run(world), Ok::<_, String>(1), "seed {seed}");

@@ -18,7 +18,7 @@ use crate::types::prng::mix;
 impl World {
     /// Whether this run has scrubbers, and flipped bits for them to find.
     pub(in crate::sim::world) fn is_scrubbed(&self) -> bool {
-        mix(self.seed).is_multiple_of(4)
+        mix(self.seed).is_multiple_of(4) && !self.is_slow()
     }
 
     /// A bit may flip, and the scrubber of a store takes a step.

@@ -16,21 +16,9 @@ const STEPS_MAX: u64 = 20_000;
 
 impl World {
     /// Completes the disk operations and delivers the messages that were under way, and runs each store once.
-    fn timed_step(&mut self) -> Result<(), String> {
-        self.now = self.now.plus(STEP_MICROS);
-        self.model.set_time(self.now);
-        self.deliver_packets_in_order()?;
-        self.deliver_to_sockets()?;
-        for node in 0..self.nodes.len() {
-            while self.deliver_frame_to(node) {}
-            while self.deliver_answer_of(node)? {}
-        }
-        for site in 0..self.sites() {
-            while self.complete_disk_op(site) {}
-        }
-        for site in 0..self.sites() {
-            self.turn_with(site, usize::MAX, 1)?;
-        }
+    fn step_with_clients(&mut self) -> Result<(), String> {
+        (0..8).try_for_each(|_| self.deliver_to_sockets())?;
+        self.timed_step(STEP_MICROS)?;
         // Within a node, events take no time.
         while let Some(site) =
             (0..self.sites()).find(|site| self.core(*site).is_some_and(|core| !core.inbox.is_empty()))
@@ -64,7 +52,7 @@ impl World {
                 let request = self.increment_of_some_keys();
                 self.submit_exactly_once(0, request)?;
             }
-            self.timed_step()?;
+            self.step_with_clients()?;
             for (request, sent) in waiting.extract_if(.., |(request, _)| self.model.requests[*request].reply.is_some())
             {
                 longest = longest.max(step - sent);
@@ -84,6 +72,7 @@ fn split_under_load(mut world: World) -> Result<(), String> {
     world.config.cache_bytes_max = STORE_CACHE_BYTES_MAX;
     world.config.session_age_micros = SESSION_AGE_MICROS_DEFAULT;
     world.config.controller_poll_micros = 40_000;
+    world.peers.is_fifo = true;
     world.heal()?;
     world.away.clear();
     world.repair_clocks();
@@ -105,6 +94,7 @@ fn shards_split_under_load_without_errors_snapshots_or_long_waits() {
     let worlds = (0..).map(|seed| World::new(seed, Sabotage::None, None));
     let is_fit = |world: &World| {
         world.is_cluster()
+            && world.nodes.iter().all(|node| node.link_speed.is_instant())
             && world.nodes.len() == world.config.founders.len()
             && world.levels.present >= FormatLevel::SPLITS
             && world.splits.present.shards().len() > 1
