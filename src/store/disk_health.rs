@@ -9,11 +9,18 @@ use crate::types::location::StoreLocation;
 
 /// How long a store's disk must have had free space before other stores transfer leaderships to it again.
 const DISK_SPACE_STABLE_MICROS: u64 = 5_000_000;
+/// How long a wait for the log counts as recent.
+const RECENT_MICROS: u64 = 10_000_000;
+/// A stalled log accepts entries for this long. The leaders' windows limit their size.
+const STALLED_ENTRIES_MICROS_MAX: u64 = 3 * LOG_STALL_MICROS_MAX;
 
 /// What a store knows about its own disk and those of other stores.
 pub(super) struct DiskHealth {
     /// When the log last made progress, or had nothing to do.
     log_progress_at: Micros,
+    /// The longest recent wait for the log, and when it ended.
+    longest_wait_micros: u64,
+    longest_wait_at: Micros,
     /// From this time on the disk counts as having room.
     full_until: Micros,
     /// Other stores that report a full disk.
@@ -22,7 +29,13 @@ pub(super) struct DiskHealth {
 
 impl DiskHealth {
     pub(super) fn new(now: Micros) -> DiskHealth {
-        DiskHealth { log_progress_at: now, full_until: Micros(0), full_stores: BTreeSet::new() }
+        DiskHealth {
+            log_progress_at: now,
+            longest_wait_micros: 0,
+            longest_wait_at: now,
+            full_until: Micros(0),
+            full_stores: BTreeSet::new(),
+        }
     }
 
     /// Notes the present state of the store's own disk. Called with each event.
@@ -37,6 +50,9 @@ impl DiskHealth {
 
     /// More of the log has become durable.
     pub(super) fn log_progressed(&mut self, now: Micros) {
+        if self.log_waits_micros(now) >= self.recent_wait_micros(now) {
+            (self.longest_wait_micros, self.longest_wait_at) = (self.log_waits_micros(now), now);
+        }
         self.log_progress_at = now;
     }
 
@@ -48,6 +64,16 @@ impl DiskHealth {
     /// Whether the log has made no progress for too long. Answers would only queue up behind it.
     pub(super) fn log_stalls(&self, now: Micros) -> bool {
         self.log_progress_at.plus(LOG_STALL_MICROS_MAX) < now
+    }
+
+    /// The longest wait for the log that has ended recently, in microseconds.
+    pub(super) fn recent_wait_micros(&self, now: Micros) -> u64 {
+        if now < self.longest_wait_at.plus(RECENT_MICROS) { self.longest_wait_micros } else { 0 }
+    }
+
+    /// Whether an append is dropped because the log is stalled. Entries are accepted for longer: they would be sent again.
+    pub(super) fn drops_append(&self, now: Micros, has_entries: bool) -> bool {
+        self.log_stalls(now) && (!has_entries || self.log_waits_micros(now) > STALLED_ENTRIES_MICROS_MAX)
     }
 
     /// Whether other stores should lead this store's groups: its disk is full, or was a moment ago. The delay keeps

@@ -111,8 +111,8 @@ impl Store {
                 return;
             }
         }
-        if matches!(envelope.message, Message::Append { .. }) {
-            if self.disk_health.log_stalls(self.now) {
+        if let Message::Append { entries, .. } = &envelope.message {
+            if self.disk_health.drops_append(self.now, !entries.is_empty()) {
                 return;
             }
             if !self.has_room_for_entries() {

@@ -457,6 +457,13 @@ impl Store {
         self.here
     }
 
+    /// The longest wait for the log in the last seconds, including one that goes on. Microseconds.
+    #[must_use]
+    pub fn recent_log_wait_micros(&self, now: Micros) -> u64 {
+        let present = if self.wal.is_all_durable() { 0 } else { self.disk_health.log_waits_micros(now.max(self.now)) };
+        present.max(self.disk_health.recent_wait_micros(now))
+    }
+
     /// Whether long reads wait for [`Input::RunLongReads`].
     #[must_use]
     pub fn has_reads_waiting(&self) -> bool {
