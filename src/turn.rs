@@ -11,7 +11,7 @@
 //! Effects leave through a [`Host`], in the order of [`Core::run`]. It is a trait, and no returned struct, so that the
 //! disk can write while the store applies entries.
 
-use crate::gateway::{Gateway, GatewayOutput};
+use crate::gateway::{Gateway, GatewayOutput, Timing};
 use crate::mutant::mutant;
 use crate::store::Store;
 use crate::store::input::Input;
@@ -104,7 +104,8 @@ impl Core {
             // Requests wait for a leader for some elections. An election needs the disks, and a stall makes it start again.
             let timing = self.store.latencies().timing();
             let election_micros = timing.campaign_micros() + self.store.recent_log_wait_micros(now) / 2;
-            self.gateway.set_timing(timing.round_trip_micros, election_micros);
+            let (round_trip_micros, sync_micros) = (timing.round_trip_micros, timing.sync_micros);
+            self.gateway.set_timing(Timing { round_trip_micros, sync_micros, election_micros });
         }
         self.gateway.set_clock(self.store.clock());
     }

@@ -87,7 +87,7 @@ use routes::Routes;
 use scans::ScanTracker;
 use split::Split;
 use throttle::Throttle;
-use timing::Timing;
+pub use timing::Timing;
 use top_queue::TopQueue;
 use top_rounds::TopRounds;
 
@@ -287,10 +287,10 @@ impl Gateway {
         }
     }
 
-    /// Sets the round trip to the farthest peer, and the election timeout. The gateway's waits follow them.
+    /// Sets the measured latencies. The gateway's waits follow them.
     #[inline]
-    pub fn set_timing(&mut self, round_trip_micros: u64, election_micros: u64) {
-        self.timing = Timing { round_trip_micros, election_micros };
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.timing = timing;
         self.routes.transit_micros = self.timing.transit_micros();
     }
 

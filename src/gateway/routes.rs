@@ -24,7 +24,7 @@ pub(super) struct Routes {
     pub(super) all_stores: Vec<StoreLocation>,
     /// Whether the controller answers lookups.
     pub(super) has_lookups: bool,
-    /// The network's share of a write's latency.
+    /// The share of a write's latency that is no queueing delay.
     pub(super) transit_micros: u64,
     shards: ShardRoutes,
     /// How often a shard was found to have another leader or to be split, or the stores have changed.

@@ -14,7 +14,7 @@ use super::parked::Parked;
 use crate::types::ids::Micros;
 use crate::types::window::CongestionWindow;
 
-/// The delay that heavy clients may cause for light ones. It includes the log's sync, but not the network's round trips.
+/// The delay that heavy clients may cause for light ones. Round trips and slow syncs come on top.
 const DELAY_MICROS_TARGET: u64 = 250_000;
 /// The first and smallest window, bytes. A link of 20 Mbit/s carries it in 50 ms.
 const WINDOW_BYTES_MIN: usize = 128 << 10;
@@ -129,7 +129,7 @@ impl Throttle {
         self.small_bytes += if is_small(bytes) { bytes } else { 0 };
     }
 
-    /// Records the latency of a write that has gone through a log, and the network's share of it.
+    /// Records the latency of a write that has gone through a log, and the share that is no queueing delay.
     #[inline]
     pub(super) fn measured(&mut self, bytes: usize, latency_micros: u64, transit_micros: u64) {
         self.window.adapt(bytes, latency_micros, transit_micros);
@@ -145,7 +145,8 @@ impl Throttle {
     /// When the gateway needs its next tick. The window is busy whenever writes wait.
     #[inline]
     pub(super) fn deadline(&self, now: Micros) -> Option<Micros> {
-        self.window.is_busy().then(|| now.plus(TICK_MICROS))
+        let tick = self.window.is_busy().then(|| now.plus(TICK_MICROS))?;
+        Some(if self.has_queue() { tick.min(self.check_at) } else { tick })
     }
 }
 

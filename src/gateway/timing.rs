@@ -1,30 +1,38 @@
-//! The gateway's waits that depend on the network.
+//! The gateway's waits that depend on network and disks.
 
 use crate::types::limits::{LEADER_WAIT_MICROS_MAX, RAFT_ELECTION_MICROS, REQUEST_WAIT_MICROS_MAX};
 
+/// Syncs up to this time count as queueing delay, because large writes make them longer. Slower syncs count less and less,
+/// and not at all from three times this time on: no window would shorten them.
+const FAST_SYNC_MICROS_MAX: u64 = 100_000;
 /// A request waits this many election timeouts for a leader.
 const LEADER_WAIT_ELECTIONS: u64 = 5;
 /// Upper limit of that wait. A part must be refused before its request times out as `Unknown`.
 const LEADER_WAIT_MICROS_CEILING: u64 = REQUEST_WAIT_MICROS_MAX / 5 * 4;
 
-/// The round trip to the farthest peer, and the election timeout.
+/// The latencies that the gateway's store has measured.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Timing {
-    pub(super) round_trip_micros: u64,
-    pub(super) election_micros: u64,
+pub struct Timing {
+    /// The round trip to the farthest peer.
+    pub round_trip_micros: u64,
+    /// The duration of a log write with its fsync.
+    pub sync_micros: u64,
+    /// How long an election may take.
+    pub election_micros: u64,
 }
 
 impl Default for Timing {
     fn default() -> Timing {
-        Timing { round_trip_micros: 0, election_micros: RAFT_ELECTION_MICROS }
+        Timing { round_trip_micros: 0, sync_micros: 0, election_micros: RAFT_ELECTION_MICROS }
     }
 }
 
 impl Timing {
-    /// The network's share of a write's latency: one round trip to the leader, and one to its followers.
+    /// The share of a write's latency that is no queueing delay: a round trip to the leader, one to its followers, and two slow syncs.
     #[inline]
     pub(super) fn transit_micros(self) -> u64 {
-        2 * self.round_trip_micros
+        let syncs = (3 * self.sync_micros.saturating_sub(FAST_SYNC_MICROS_MAX)).min(2 * self.sync_micros);
+        2 * self.round_trip_micros + syncs
     }
 
     /// How long a request waits for a leader.

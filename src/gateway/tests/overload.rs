@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::*;
+use crate::gateway::Timing;
 use crate::gateway::overload::STALL_MICROS;
 use crate::gateway::throttle::{QUEUE_BYTES_MAX, QUEUE_MICROS_MAX};
 
@@ -33,7 +34,11 @@ impl Bottleneck {
     fn new(bytes_per_second: u64, round_trip_micros: u64, sync_micros: u64) -> Bottleneck {
         let mut subject = Subject::greeted(2);
         subject.gateway.connections.entry(LIGHT).or_default();
-        subject.gateway.set_timing(round_trip_micros, 400_000 + 2 * round_trip_micros);
+        subject.gateway.set_timing(Timing {
+            round_trip_micros,
+            sync_micros,
+            election_micros: 400_000 + 2 * round_trip_micros,
+        });
         Bottleneck {
             subject,
             bytes_per_second,
@@ -118,6 +123,13 @@ fn five_times_the_capacity_fills_the_cluster_and_spares_light_clients() {
 }
 
 #[test]
+fn slow_syncs_do_not_close_the_window() {
+    let mut cluster = Bottleneck::new(10_000_000, 0, 300_000);
+    cluster.run(6 * SECOND, 4);
+    assert!(cluster.applied_bytes > 10_000_000, "{} bytes", cluster.applied_bytes);
+}
+
+#[test]
 fn the_window_shrinks_when_the_cluster_slows_down() {
     let mut cluster = Bottleneck::new(8_000_000, 0, 0);
     cluster.run(2 * SECOND, 2);
@@ -167,7 +179,7 @@ fn a_shard_that_hangs_holds_up_the_others_only_once() {
 fn the_wait_for_a_leader_follows_the_election_timeout_except_for_redis_clients() {
     for (is_redis, seconds) in [(false, 5), (true, 2)] {
         let mut subject = Subject::greeted(1);
-        subject.gateway.set_timing(300_000, SECOND);
+        subject.gateway.set_timing(Timing { round_trip_micros: 300_000, sync_micros: 0, election_micros: SECOND });
         subject.gateway.connections.entry(CLIENT).or_default().is_translated = is_redis;
         subject.increment(1, &keys(1));
         while let Some(PartRequest { ticket, shard, body }) = subject.output().1.pop() {
