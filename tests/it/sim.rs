@@ -58,7 +58,7 @@ fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
 
 /// The variable `DKC_MUTANT` selects a single bug, also one that other tests have to find.
 #[test]
-#[ignore = "takes two minutes; `cargo xtask check simulator` runs it"]
+#[ignore = "takes minutes if the stored seeds are stale; `cargo xtask check simulator` runs it"]
 fn every_mutant_is_caught() {
     let only = std::env::var("DKC_MUTANT").ok();
     let mutants: Vec<_> = match only {
