@@ -54,7 +54,7 @@ impl Traffic {
             }
             // An empty chunk is a probe. The small first chunk is repeated until the receiver has room for another snapshot.
             Message::Chunk(chunk) if !chunk.bytes.is_empty() && chunk.offset > 0 => {
-                self.chunks.note(envelope, (chunk.checkpoint, chunk.offset), chunk.bytes.len())
+                self.chunks.note(envelope, (chunk.checkpoint, chunk.offset), chunk.bytes.len());
             }
             Message::VoteRequest { transfer: false, .. } if had_leader => {
                 self.elections.insert((envelope.shard, envelope.term));
