@@ -784,6 +784,12 @@ pub fn is_active(name: &str) -> bool {
     ACTIVE.get() == Some(name)
 }
 
+/// Whether any bug is active on this thread. An assertion may then leave the finding to the simulator's checks.
+#[must_use]
+pub fn is_any_active() -> bool {
+    ACTIVE.get().is_some()
+}
+
 /// Restores the previous state when a run ends, even by a panic.
 struct Restore(Option<&'static str>);
 

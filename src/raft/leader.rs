@@ -93,6 +93,13 @@ impl Leader {
         for (at, configuration) in group.history.since(group.commit) {
             leader.update_peers(at, configuration, group.me, last, &group.links, now);
         }
+        // The replicas that have elected it are a quorum, and their logs usually match. Without a probe, the writes that
+        // have waited for the election commit one round sooner.
+        if let Role::Candidate(votes) = &group.role
+            && group.timing.is_probe_slow()
+        {
+            leader.peers.iter_mut().filter(|peer| votes.contains(&(peer.replica, true))).for_each(Progress::skip_probe);
+        }
         leader
     }
 
@@ -140,7 +147,7 @@ impl Leader {
     fn durable_on_quorum(&self, me: ReplicaId, configuration: &Configuration) -> Index {
         let of = self.reached_by(me, self.durable, Progress::matched);
         let reached = quorum::reached(configuration, &of);
-        debug_assert!(cfg!(feature = "mutants") || is_quorum(configuration, reached, &of));
+        debug_assert!(is_quorum(configuration, reached, &of) || crate::mutant::is_any_active());
         if mutant!("leader-counts-itself-always") && !configuration.votes(me) {
             let mut all: Vec<Index> = configuration.incoming().map(&of).chain([self.durable]).collect();
             all.sort_unstable_by(|a, b| b.cmp(a));

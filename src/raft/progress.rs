@@ -48,7 +48,7 @@ pub(super) enum Flow {
         /// The append in flight.
         sent: Option<AppendNumber>,
     },
-    /// Its log matches. Appends are sent without waiting for the answers (pipelining).
+    /// Its log matches, or probably does. Appends are sent without waiting for the answers (pipelining).
     Replicate,
     /// It needs entries that are no longer in memory, so it gets a checkpoint.
     Checkpoint(CheckpointSender),
@@ -218,6 +218,11 @@ impl Progress {
         self.set_flow(Flow::Probe { sent: None }, next.max(self.matched.next()));
     }
 
+    /// Sends appends as if its log matched. A rejection starts the probing.
+    pub(super) fn skip_probe(&mut self) {
+        self.set_flow(Flow::Replicate, self.next);
+    }
+
     /// The probe may be lost, or only slow. It is repeated without its entries.
     pub(super) fn repeat_probe(&mut self) {
         self.nudge = !mutant!("probe-never-repeated");
@@ -316,6 +321,16 @@ mod tests {
         assert!(peer.keeps_up(last, timing), "everything is in flight");
         (0..=timing.intervals(timing.quorum_micros())).for_each(|_| peer.on_interval(false, timing));
         assert!(!peer.keeps_up(last, timing), "it answers only heartbeats");
+    }
+
+    #[test]
+    fn a_skipped_probe_counts_for_no_quorum_and_heeds_a_rejection() {
+        let mut peer = progress();
+        peer.skip_probe();
+        let first = peer.sends(Some(Index(11)), 100, Index(0));
+        assert!(peer.may_send() && peer.next() == Index(12));
+        assert_eq!(peer.matched(), Index(0));
+        assert!(peer.is_relevant(first, Index(10)) && !peer.has_lost(first, Index(3)));
     }
 
     #[test]

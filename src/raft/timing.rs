@@ -12,6 +12,8 @@ const READ_ROUNDS_PER_ROUND_TRIP: u64 = 16;
 const READ_PAUSE_MICROS_MIN: u64 = 1_000;
 /// How long the bytes in flight may queue in front of a slow link.
 const QUEUE_MICROS_TARGET: u64 = 200_000;
+/// A probe that takes this long, with its fsync, noticeably delays a failover.
+const SLOW_PROBE_MICROS_MIN: u64 = 20_000;
 
 /// The times from which all timeouts of a group follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +77,11 @@ impl Timing {
     /// The time within which the bytes in flight should be acknowledged.
     pub(super) fn delivery_micros(self) -> u64 {
         QUEUE_MICROS_TARGET + 2 * (self.round_trip_micros + self.sync_micros)
+    }
+
+    /// Whether waiting for the reply to a probe costs more than the appends that a wrong guess wastes.
+    pub(super) fn is_probe_slow(self) -> bool {
+        self.round_trip_micros + self.sync_micros >= SLOW_PROBE_MICROS_MIN
     }
 
     /// The number of heartbeat intervals that cover a time.

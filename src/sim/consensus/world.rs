@@ -734,7 +734,9 @@ impl World {
 
 fn setup(group: usize, replica: ReplicaId, lives: u64, at: usize, batch_entries_max: usize) -> GroupSetup {
     let seed = mix(lives << 32 | (at as u64) << 16 | group as u64);
-    GroupSetup { shard: ShardId(group as u32), replica, timing: TIMING, batch_entries_max, seed }
+    // Some replicas take their disks for slow, and so skip the probe after an election.
+    let timing = Timing { sync_micros: if seed.is_multiple_of(4) { 20_000 } else { 0 }, ..TIMING };
+    GroupSetup { shard: ShardId(group as u32), replica, timing, batch_entries_max, seed }
 }
 
 /// The bytes of a checkpoint, as they are sent.
