@@ -1,8 +1,8 @@
 //! Carries out the decisions of the `throttle`, and keeps a stalled shard from filling its window.
 //!
 //! A shard is *stalled* if it leaves a write without a reply for [`STALL_MICROS`] while others wait. Its writes then leave the
-//! window. As with a half-open circuit breaker, it gets one large write at a time, and its parts of further ones are refused. That
-//! ends when it applies a write, or has a new leader.
+//! window. It may only be slow, so it still gets [`GRACE_BYTES`]. Then it gets one large write at a time, as with a half-open circuit
+//! breaker, and its parts of further writes are refused. That ends when it applies a write, or has a new leader.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -18,8 +18,19 @@ use crate::types::ids::{Index, ShardId};
 /// shorter than the wait for a leader.
 pub(super) const STALL_MICROS: u64 = 1_900_000;
 
-/// The stalled shards, each with the slot and generation of the write that probes it.
-pub(super) type StalledShards = BTreeMap<ShardId, (u32, u64)>;
+/// The bytes of large writes that a stalled shard still gets. A refusal makes the client repeat its whole batch, which adds load to
+/// all other shards.
+pub(super) const GRACE_BYTES: usize = 1 << 20;
+
+pub(super) type StalledShards = BTreeMap<ShardId, Stall>;
+
+/// The state of a stalled shard.
+pub(super) struct Stall {
+    /// Slot and generation of the write that probes the shard.
+    probe: (u32, u64),
+    /// The rest of [`GRACE_BYTES`].
+    grace_bytes: usize,
+}
 
 impl Gateway {
     /// Refuses the writes that have waited too long, and starts those that fit into the window.
@@ -43,8 +54,10 @@ impl Gateway {
                 && let ReplyBuilder::Increment { reply, .. } = &pending.answer
             {
                 self.throttle.release(mem::take(&mut pending.window_bytes));
-                let open = reply.parts.iter().filter(|part| part.applied_index == Index(0));
-                self.stalled.extend(open.map(|part| (part.shard, (number, slot.generation))));
+                for part in reply.parts.iter().filter(|part| part.applied_index == Index(0)) {
+                    let probe = (number, slot.generation);
+                    self.stalled.entry(part.shard).or_insert(Stall { probe, grace_bytes: GRACE_BYTES }).probe = probe;
+                }
             }
         }
         self.stalled.retain(|shard, _| self.routes.map().contains(*shard));
@@ -54,12 +67,15 @@ impl Gateway {
     #[cold]
     pub(super) fn shed_stalled_parts(&mut self, ticket: Ticket, parts: usize, bytes: usize) {
         for (to, part) in self.output.parts.split_off(self.output.parts.len() - parts) {
-            if let Some((slot, generation)) = self.stalled.get_mut(&part.shard) {
+            if let Some(Stall { probe: (slot, generation), grace_bytes }) = self.stalled.get_mut(&part.shard) {
                 if self.slots[*slot as usize].generation != *generation {
                     (*slot, *generation) = (ticket.slot, ticket.generation);
                 } else if !is_small(bytes) {
-                    self.take_answer(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
-                    continue;
+                    if *grace_bytes == 0 {
+                        self.take_answer(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
+                        continue;
+                    }
+                    *grace_bytes = grace_bytes.saturating_sub(bytes);
                 }
                 let window_bytes = self.pending(ticket).map_or(0, |pending| mem::take(&mut pending.window_bytes));
                 self.throttle.release(window_bytes);

@@ -30,7 +30,9 @@ const OUTCOME_OPERATION_BYTES: usize = 28;
 const OPERATION_BYTES: usize = 512;
 /// From this size on, an attempt is a *bulk* transfer: repeating it adds noticeable load.
 pub(super) const BULK_BYTES_MIN: usize = 4 << 10;
-/// A bulk transfer waits twice the usual time for progress, and once more for each this many bytes.
+/// A bulk transfer waits this many times the usual time for progress. That covers the gateway's queue and a slow commit.
+const BULK_TIMEOUTS_MIN: u64 = 3;
+/// A bulk transfer waits the usual time once more for each this many bytes.
 const BULK_BYTES_PER_TIMEOUT: u64 = 512 << 10;
 /// Estimated size of a key and its count in the reply to a TopK, bytes.
 const TOP_ENTRY_BYTES: usize = 32;
@@ -202,7 +204,8 @@ impl Pending {
         let time = self.deadline.0.saturating_sub(self.submitted.0);
         let awaits_nodes =
             matches!(&self.request, Request::Call(call) if call.spec().route == Route::MetaThenAllStores);
-        let factor = if self.is_bulk() { 2 + self.transfer_bytes() as u64 / BULK_BYTES_PER_TIMEOUT } else { 1 };
+        let factor =
+            if self.is_bulk() { BULK_TIMEOUTS_MIN + self.transfer_bytes() as u64 / BULK_BYTES_PER_TIMEOUT } else { 1 };
         factor * (time / 8).clamp(CLIENT_RETRY_MICROS_MIN, CLIENT_RETRY_MICROS_MAX)
             + if awaits_nodes { USERS_CONFIRM_MICROS_MAX } else { 0 }
     }

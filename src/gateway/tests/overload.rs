@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::gateway::Timing;
-use crate::gateway::overload::STALL_MICROS;
+use crate::gateway::overload::{GRACE_BYTES, STALL_MICROS};
 use crate::gateway::throttle::{QUEUE_BYTES_MAX, QUEUE_MICROS_MAX};
 
 const LIGHT: ConnectionId = ConnectionId(5);
@@ -158,6 +158,21 @@ fn a_stall_of_all_disks_gives_no_error() {
     cluster.free_at = cluster.subject.now.plus(1_500_000);
     cluster.run(3 * SECOND, 1);
     assert_eq!(cluster.errors, []);
+}
+
+#[test]
+fn a_stalled_shard_gets_a_bounded_number_of_further_batches() {
+    let mut cluster = Bottleneck::new(100_000_000, 0, 0);
+    cluster.hung = Some(cluster.subject.gateway.routes.map().shards()[1].shard);
+    while cluster.subject.gateway.stalled.is_empty() {
+        let count = u64::from(!cluster.subject.gateway.throttle.has_queue());
+        cluster.offer(CLIENT, 1, BATCH_KEYS, count);
+        cluster.step();
+    }
+    let batches = GRACE_BYTES as u64 / BATCH_BYTES;
+    cluster.offer(CLIENT, 1, BATCH_KEYS, 3 * batches);
+    let sent = cluster.subject.gateway.take_output().parts.len() as u64;
+    assert!((batches..batches + 3).contains(&sent), "{sent} batches");
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn a_batch_is_sent_again_only_after_a_time_without_progress() {
         let (id, _) = script.increment(link);
         script.acknowledge(link, id);
     }
-    script.wait(2 * SECOND);
+    script.wait(3 * SECOND);
     assert_eq!(script.increment(link).1.sequence, stamp.sequence);
 }
 
