@@ -174,8 +174,14 @@ impl FormatLevel {
     pub const SPLITS: FormatLevel = FormatLevel(6);
     /// From this level on, keys can have deadlines, and there are conditional operations. It is the level of splits.
     pub const DEADLINES: FormatLevel = FormatLevel::SPLITS;
+    /// Entries without a time may have operations, if these touch no deadline.
+    pub const UNTIMED_OPERATIONS: FormatLevel = FormatLevel(7);
+    /// A request can keep the namespace's bound where it names none of its own.
+    pub const INHERITED_BOUNDS: FormatLevel = FormatLevel(7);
+    /// Clearing a namespace ends the names of its sessions.
+    pub const CLEAR_ENDS_NAMES: FormatLevel = FormatLevel(7);
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel::SPLITS;
+    pub const NEWEST: FormatLevel = FormatLevel(7);
 }
 
 impl NamespaceId {
