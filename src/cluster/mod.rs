@@ -48,6 +48,8 @@ pub struct ShardPlacement {
 }
 
 /// The founding map: the first shards, their hashes, and where their replicas were created.
+///
+/// It has no addresses. They may change at each start, so clients learn them when they connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterMap {
     /// The version of the map. It is always 1; [`PresentMap::epoch`] also counts splits.

@@ -7,6 +7,8 @@
 //! **Bounds.** Each page has a lower bound of its deadlines. Setting a deadline lowers it, and a visit of the page makes it
 //! exact. A visit includes the due keys, because the entry that is to delete them may be lost. So a page whose bound is in
 //! the future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
+//!
+//! A separate index of deadlines would not match the pages of a fuzzy checkpoint.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -3,6 +3,9 @@
 //! One iteration of the loop, a *turn*, takes what is ready, up to a limit, steps the engine with it, and carries out
 //! what the engine decided. Nothing inside a turn waits: a store sleeps only between two turns, in `Driver::sleep`.
 //! [`Core::run`] defines the order of the effects.
+//!
+//! A store does not busy-poll: that takes the core that the kernel needs to finish a log write. A blocking write on the
+//! store's thread, as in Redis, is no faster either.
 
 mod host;
 mod shard_events;

@@ -12,6 +12,8 @@
 //! | `prune` | new | |
 //!
 //! Every node finishes a step before any node takes the next one. So each node always accepts what the others sign.
+//!
+//! The new secret travels in a file. Over a link or through the log, an old disk that poses as a node would learn it.
 
 use super::token::SessionSecret;
 use crate::mutant::mutant;

@@ -12,7 +12,11 @@ const CLIENT: &str = include_str!("../../schema/client.fbs");
 
 /// The rows of the table whose header begins with `head`, without backticks.
 fn table(head: &str) -> Vec<Vec<String>> {
-    let (_, rest) = PAGE.split_once(head).unwrap_or_else(|| panic!("no table begins with {head}"));
+    table_in(PAGE, head)
+}
+
+fn table_in(page: &str, head: &str) -> Vec<Vec<String>> {
+    let (_, rest) = page.split_once(head).unwrap_or_else(|| panic!("no table begins with {head}"));
     let rows = rest.lines().skip(2).take_while(|line| line.starts_with('|'));
     let cells = |row: &str| {
         let row = row.trim_matches('|').replace('`', "");
@@ -71,6 +75,9 @@ fn the_limits_are_those_of_the_product() {
     let told: Vec<(String, u64)> =
         table("| what | limit |").into_iter().map(|row| (row[2].clone(), value(&row[1]))).collect();
     assert_eq!(told, known.map(|(name, value)| (name.to_owned(), value)));
+    for row in table_in(super::LIMITS, "| what | at most |") {
+        assert!(told.contains(&(row[2].clone(), value(&row[1]))), "limits.md is wrong about {}", row[2]);
+    }
     // The text around the table also names these two.
     assert_eq!(limits::SESSION_SPAN_MAX, 4_096);
     assert_eq!(limits::REQUEST_WAIT_MICROS_MAX, 10_000_000);

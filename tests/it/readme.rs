@@ -1,4 +1,4 @@
-//! Runs the commands that README.md and USAGE.md show, as they stand there, and compares what they print.
+//! Runs the commands that the README and the tutorials show, as they stand there, and compares what they print.
 //!
 //! Only addresses and process ids are others, because those in the README may be taken.
 
@@ -12,7 +12,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc};
 
-const README: &str = concat!(include_str!("../../README.md"), include_str!("../../USAGE.md"));
+const README: &str = concat!(
+    include_str!("../../README.md"),
+    include_str!("../../docs/counting.md"),
+    include_str!("../../docs/local-cluster.md")
+);
 /// A line that stands for any others.
 const ANY_LINES: &str = "...";
 /// What the servers of a test need, and users do not.

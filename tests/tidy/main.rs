@@ -2,6 +2,7 @@
 //!
 //! - [`source`] separates Rust text into code, comments and literals, and finds functions.
 //! - [`imports`] has the dependency rules between modules.
+//! - [`manual`] has the rules for documents.
 //! - [`modules`] follows `mod` declarations, to find files that nothing compiles.
 //!
 //! Each test below is one rule. The exceptions of a rule are listed beside it, each with its reason. The linter does
@@ -10,6 +11,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test that reads the repository's files")]
 
 mod imports;
+mod manual;
 mod modules;
 mod source;
 
@@ -134,23 +136,19 @@ const PHRASES: &[(&str, &str)] = &[
 const VAGUE_MODULES: &[&str] = &["common", "helper", "helpers", "misc", "util", "utils"];
 
 /// The folders that are checked.
-const FOLDERS: &[&str] = &[".cargo", ".ci", "benches", "schema", "src", "tests", "tools"];
+const FOLDERS: &[&str] = &[".cargo", ".ci", "benches", "docs", "schema", "src", "tests", "tools"];
 /// The files and folders that git may track at the top level, besides names that begin with a dot.
 const TOP_LEVEL: &[&str] = &[
-    "ARCHITECTURE.md",
     "CHANGELOG.md",
-    "CONTRIBUTING.md",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE-APACHE",
     "LICENSE-MIT",
-    "OPERATIONS.md",
     "README.md",
-    "SECURITY.md",
-    "USAGE.md",
     "benches",
     "clippy.toml",
     "deny.toml",
+    "docs",
     "rustfmt.toml",
     "schema",
     "src",
@@ -288,20 +286,20 @@ fn a_folder_of_the_runtime_imports_only_the_folders_above_it() {
 
 #[test]
 fn the_table_of_modules_shows_what_each_may_import() {
-    let page = read("ARCHITECTURE.md");
+    let page = read("docs/internals/architecture.md");
     // Nearly all modules import these two, so the table leaves them out.
     let is_listed = |name: &&str| !["types", "mutant"].contains(name);
     let names: BTreeSet<&str> = imports::ALLOWED.iter().map(|(name, _)| *name).filter(is_listed).collect();
     for (module, allowed) in imports::ALLOWED.iter().filter(|(module, _)| *module != "mutant") {
         let cells = |row: &str| row.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
         let mut rows = page.lines().map(cells).filter(|cells| cells.len() == 5 && cells[1] == format!("`{module}`"));
-        let cell = rows.next().unwrap_or_else(|| panic!("ARCHITECTURE.md has no row for `{module}`")).swap_remove(3);
+        let cell = rows.next().unwrap_or_else(|| panic!("architecture.md has no row for `{module}`")).swap_remove(3);
         let mut shown: BTreeSet<&str> = cell.split('`').skip(1).step_by(2).collect();
         if cell.starts_with("all but") {
             shown = names.difference(&shown).copied().filter(|name| name != module).collect();
         }
         let allowed: BTreeSet<&str> = allowed.iter().copied().filter(is_listed).collect();
-        assert_eq!(shown, allowed, "what `{module}` imports, according to ARCHITECTURE.md and to the rules");
+        assert_eq!(shown, allowed, "what `{module}` imports, according to architecture.md and to the rules");
     }
 }
 
@@ -377,20 +375,6 @@ fn texts_use_words_that_people_search_for() {
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
-    let mut violations = Vec::new();
-    for path in paths().into_iter().filter(|path| path.ends_with(".md")) {
-        let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-        for link in relative_links(&read(&path)) {
-            if !root().join(folder).join(&link).exists() {
-                violations.push(format!("{path}: links to {link}, which does not exist"));
-            }
-        }
-    }
-    check(violations);
-}
-
-#[test]
 fn the_top_level_stays_small() {
     // Git lists only tracked files, so a user's own files at the top level are allowed. Without git there is nothing to
     // check.
@@ -407,12 +391,6 @@ fn the_top_level_stays_small() {
             .filter(|name| !name.starts_with('.') && !name.is_empty() && !TOP_LEVEL.contains(name))
             .map(|name| format!("{name}: the top level is for the names listed in this test")),
     );
-}
-
-#[test]
-fn links_are_found_outside_of_code() {
-    let text = "[a](a.md) [b](https://b) [c](#c) [d](d.md#part)\n`[e](e.md)`\n```\n[f](f.md)\n```\n![g](<g h.png>)\n";
-    assert_eq!(relative_links(text), ["a.md", "d.md", "g h.png"]);
 }
 
 /// Fails with a list of all violations.
@@ -466,28 +444,4 @@ fn all_sources() -> Vec<Source> {
 /// All Rust sources that are not generated.
 fn sources() -> Vec<Source> {
     all_sources().into_iter().filter(|file| !GENERATED.contains(&file.path.as_str())).collect()
-}
-
-/// Targets of the Markdown links to other files, without the part after `#`.
-fn relative_links(text: &str) -> Vec<String> {
-    let mut links = Vec::new();
-    let mut fenced = false;
-    for line in text.lines() {
-        fenced ^= line.trim_start().starts_with("```");
-        if fenced {
-            continue;
-        }
-        let prose: String = line.split('`').step_by(2).collect();
-        for rest in prose.split("](").skip(1) {
-            let target = match rest.strip_prefix('<') {
-                Some(quoted) => quoted.split('>').next(),
-                None => rest.split([')', ' ']).next(),
-            };
-            let file = target.and_then(|target| target.split('#').next()).unwrap_or_default();
-            if !file.is_empty() && !file.contains("://") && !file.starts_with("mailto:") {
-                links.push(file.to_owned());
-            }
-        }
-    }
-    links
 }

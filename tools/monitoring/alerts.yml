@@ -68,7 +68,7 @@ groups:
           summary: '{{ $labels.instance }} reaches another node only through a third one'
           description: >-
             `dkc node list` shows the addresses. Check the network and the firewalls between them. See "One link is
-            down" in OPERATIONS.md.
+            down" in docs/operating/troubleshooting.md.
 
   - name: dkc-replication
     rules:
@@ -103,14 +103,14 @@ groups:
           summary: 'Node {{ $labels.peer_number }} has lost acknowledged data'
           description: >-
             Stop that node for good, and run `dkc-server invite --replaces {{ $labels.peer_number }}` on another one.
-            See "Replace a lost node" in OPERATIONS.md.
+            See "Replace a lost node" in docs/operating/nodes.md.
 
       - alert: DkcReplicaMismatch
         expr: dkc_warning{kind="replica_mismatch"} == 1
         labels: {severity: critical}
         annotations:
           summary: 'Replicas of a shard have different counts'
-          description: '`dkc status` names the node. See "Replica checks" in OPERATIONS.md.'
+          description: '`dkc status` names the node. See "Replica checks" in docs/operating/recovery.md.'
 
       - alert: DkcMoveBlocked
         expr: dkc_warning{kind="move_blocked"} == 1
@@ -137,7 +137,7 @@ groups:
           summary: '{{ $labels.instance }} has no space for its log or a checkpoint'
           description: >-
             Run `df -h` there, and free space. If dkc_file_limit_errors_total rises, raise LimitNOFILE instead. See
-            "Full disk" in OPERATIONS.md.
+            "Full disk" in docs/operating/troubleshooting.md.
 
       - alert: DkcDiskSpaceLow
         expr: dkc_disk_free_bytes / dkc_disk_size_bytes < 0.1
@@ -145,7 +145,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free'
-          description: 'Run `df -h` there, and free or add space. See "Full disk" in OPERATIONS.md.'
+          description: 'Run `df -h` there, and free or add space. See "Full disk" in docs/operating/troubleshooting.md.'
 
       - alert: DkcNoSpaceForReplica
         expr: dkc_warning{kind="disk_space"} == 1
@@ -183,7 +183,7 @@ groups:
           summary: 'Scrubbing has found a damaged file on {{ $labels.instance }}'
           description: >-
             Run `dkc status`. Do not restart the node until dkc_scrub_unrepaired_files is 0. Check the disk. See
-            "Scrubbing" in OPERATIONS.md.
+            "Scrubbing" in docs/operating/recovery.md.
 
   - name: dkc-limits
     rules:
@@ -194,7 +194,7 @@ groups:
           summary: '{{ $labels.instance }} refuses new keys'
           description: >-
             `dkc node list` shows the memory of each node. Raise `--memory-max`, add a node, or delete keys. See "Full
-            memory" in OPERATIONS.md.
+            memory" in docs/operating/troubleshooting.md.
 
       - alert: DkcMemoryAlmostFull
         expr: max without (store) (dkc_memory_bytes / dkc_memory_max_bytes) > 0.9
@@ -239,8 +239,8 @@ groups:
         annotations:
           summary: 'The clock of {{ $labels.instance }} is wrong, or the node does not know the time'
           description: >-
-            Run `dkc status`, and check NTP there. dkc_clock_offset_seconds has the difference. See "Clocks" in
-            OPERATIONS.md.
+            Run `dkc status`, and check NTP there. dkc_clock_offset_seconds has the difference. See
+            docs/operating/clocks.md.
 
       - alert: DkcCertificateExpiring
         expr: dkc_certificate_expires_seconds < 7 * 86400
@@ -257,7 +257,7 @@ groups:
         annotations:
           summary: 'A restore has begun and not finished'
           description: >-
-            If it has stopped, run the same `dkc restore` again. See "Back up and restore" in OPERATIONS.md.
+            If it has stopped, run the same `dkc restore` again. See docs/operating/backup.md.
 
       # Libraries probe a server with the commands that are left out here.
       - alert: DkcRedisCommandsRefused

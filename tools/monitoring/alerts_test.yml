@@ -60,7 +60,7 @@ tests:
               summary: Node 2 has lost acknowledged data
               description: >-
                 Stop that node for good, and run `dkc-server invite --replaces 2` on another one.
-                See "Replace a lost node" in OPERATIONS.md.
+                See "Replace a lost node" in docs/operating/nodes.md.
 
   # In each of the following tests one alert fires, and no other.
   - interval: 1m

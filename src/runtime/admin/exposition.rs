@@ -1,6 +1,8 @@
 //! Metrics in the text format of Prometheus. All samples of a metric follow its `HELP` and `TYPE` lines.
 
 #[cfg(test)]
+mod page_tests;
+#[cfg(test)]
 mod query_tests;
 
 use std::borrow::Borrow;

@@ -1,4 +1,6 @@
 //! Minimal HTTP: parses GET and HEAD requests, and encodes responses.
+//!
+//! A web framework would bring a second async runtime.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -9,6 +9,8 @@
 //! connection. If either half ends, the other one is closed, so both see an ordinary broken connection. The
 //! relay never replies by itself: the origin would take that for the destination's reply. It always connects directly,
 //! so there are no loops. With TLS each hop is encrypted by itself, so the relay sees the plaintext, like any node.
+//!
+//! Moving leaders instead would help neither the controller nor a replica that must catch up over the broken link.
 
 use std::io;
 use std::net::SocketAddr;

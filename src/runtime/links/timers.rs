@@ -2,6 +2,8 @@
 //!
 //! A store may have thousands of links, so a tick visits only those that are due. A timer may be out of date. Then its
 //! link only gets a new one.
+//!
+//! An idle link is closed by the store that opened it. Only that store knows whether a part still waits for a reply.
 
 use super::relay::RelayedLink;
 use super::{Links, Timer};

@@ -149,7 +149,7 @@ impl Replica {
         } else if self.leads_checks() && self.checks.leader.warning_passes > 0 {
             format!(
                 "the replicas of shard {shard} differ, and no majority shows which one is right: start unreachable nodes, \
-                 and see \"Replica checks\" in OPERATIONS.md before you run `dkc-server rebuild` on any"
+                 and see \"Replica checks\" in docs/operating/recovery.md before you run `dkc-server rebuild` on any"
             )
         } else {
             return None;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The layers in between know a call only as an [`AnyCall`], and its reply only as bytes. Clients repeat a call that has
-//! no reply, so a write must be idempotent. ARCHITECTURE.md lists the steps to add one.
+//! no reply, so a write must be idempotent. docs/CONTRIBUTING.md lists the steps to add one.
 
 pub mod admission;
 pub mod backups;

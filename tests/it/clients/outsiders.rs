@@ -15,7 +15,7 @@ use crate::harness::proxy::LinkFault;
 use crate::harness::server::{Server, TEST_TIMEOUT, stdout, variable};
 
 const README: &str = include_str!("../../../README.md");
-const REDIS_README: &str = include_str!("../../../src/redis/README.md");
+const REDIS_GUIDE: &str = include_str!("../../../docs/redis.md");
 /// What the programs that count print: the first increment, one by 4, the count, the last of 1,000 more, and the number
 /// of deleted keys.
 const COUNTED: &str = "1 5 5 1005 1\n";
@@ -94,7 +94,7 @@ fn the_readme_is_right_about_python() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &[]);
     server.connect().increment(&[("apples", 3)]).expect("counted");
-    let script = (python_in(README) + &python_in(REDIS_README)).replace("7400", port(&server));
+    let script = (python_in(README) + &python_in(REDIS_GUIDE)).replace("7400", port(&server));
     assert_eq!(run(python().args(["-c", &format!("{script}\nprint(count('a'), count('a', 2))")])), "b'5'\n1 3\n");
 }
 
@@ -126,7 +126,7 @@ fn a_client_with_a_list_of_nodes_leaves_one_that_is_cut_off() {
     let cluster = Cluster::start(Setup { proxied: true, ..Setup::default() });
     let nodes =
         format!("[(host, int(port)) for host, port in (node.split(':') for node in {:?})]", cluster.endpoints());
-    let recipe = python_in(REDIS_README).replace(r#"[("localhost", 7400)]"#, &nodes);
+    let recipe = python_in(REDIS_GUIDE).replace(r#"[("localhost", 7400)]"#, &nodes);
     assert!(!recipe.contains("localhost"), "the recipe has the nodes of this test");
     let script = recipe + "import sys\nfor line in sys.stdin: print(count(line.strip()), flush=True)";
     let start = || {

@@ -1,4 +1,4 @@
-//! A cluster of an earlier release takes the four steps of SECURITY.md from `--insecure` to secure, while clients count.
+//! A cluster of an earlier release takes the four steps of docs/SECURITY.md from `--insecure` to secure, while clients count.
 //! Its nodes are on loopback, so they need `--tls always` to become secure.
 
 use std::path::Path;

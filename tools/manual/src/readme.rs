@@ -3,20 +3,32 @@
 use super::programs;
 use clap::Command;
 use clap::error::ErrorKind;
+use std::fs;
+use std::path::Path;
 
-/// The documents with commands, one after another.
-const PAGES: &str = concat!(
-    include_str!("../../../README.md"),
-    include_str!("../../../USAGE.md"),
-    include_str!("../../../src/redis/README.md"),
-    include_str!("../../../OPERATIONS.md"),
-    include_str!("../../../SECURITY.md"),
-    include_str!("../../monitoring/README.md"),
-    include_str!("../../monitoring/alerts.yml"),
-    include_str!("../../../tests/README.md"),
-    include_str!("../../../benches/README.md"),
-);
+/// The documents and folders with commands.
+const PAGES: [&str; 7] = [
+    "README.md",
+    "docs",
+    "tools/monitoring/README.md",
+    "tools/monitoring/alerts.yml",
+    "tests/README.md",
+    "tests/it/network/README.md",
+    "benches/README.md",
+];
 const MANIFEST: &str = include_str!("../../../Cargo.toml");
+
+/// The text of all [`PAGES`].
+fn pages() -> String {
+    fn read(path: &Path) -> String {
+        match fs::read_dir(path) {
+            Ok(entries) => entries.map(|entry| read(&entry.expect("an entry").path())).collect(),
+            Err(_) => fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display())),
+        }
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    PAGES.map(|path| read(&root.join(path))).concat()
+}
 
 /// Parses a command line that begins with the program's name.
 fn check(words: &[&str]) {
@@ -32,7 +44,8 @@ fn the_commands_in_the_documents_exist() {
     let mut checked = 0;
     // Commands whose input or output is not shown have no prompt.
     let is_bare = |line: &str| line.starts_with("dkc ") && !line.starts_with("dkc = ");
-    let lines = PAGES.lines().filter_map(|line| line.strip_prefix("$ ").or(is_bare(line).then_some(line)));
+    let pages = pages();
+    let lines = pages.lines().filter_map(|line| line.strip_prefix("$ ").or(is_bare(line).then_some(line)));
     for command in lines.flat_map(|line| line.split("  #").next().unwrap_or_default().trim().split(" && ")) {
         let command = command.split(" > ").next().unwrap_or_default();
         let is_prefix = |word: &&str| *word == "sudo" || word.starts_with("REDISCLI_AUTH=");
@@ -93,7 +106,8 @@ fn may_have_flag(code: &str, flag: &str) -> bool {
 
 #[test]
 fn the_flags_in_the_documents_exist() {
-    let lines = PAGES.lines().filter(|line| !line.starts_with('$'));
+    let pages = pages();
+    let lines = pages.lines().filter(|line| !line.starts_with('$'));
     let is_ours = |code: &&str| !["cargo ", "cp "].iter().any(|program| code.starts_with(program));
     for code in lines.flat_map(|line| line.split('`').skip(1).step_by(2)).filter(is_ours) {
         let flags = code.split_whitespace().filter_map(|word| word.strip_prefix("--"));

@@ -20,35 +20,40 @@ const ENUM_LABELS: [&str; 2] = ["code", "kind"];
 /// The words of PromQL that labels follow.
 const GROUPINGS: [&str; 4] = ["by", "ignoring", "on", "without"];
 
+/// The exposition of a node that has a sample of every metric, without the old names.
+pub(super) fn all_samples() -> String {
+    let mut report = StoreReport::default();
+    report.status.shards.push(ShardStatus { peers: vec![PeerStatus::default()], ..ShardStatus::default() });
+    report.namespaces.push(NamespaceSize { name: "views".into(), keys: 1, memory_bytes: 1 });
+    report.metrics.round_trip_micros.insert(NodeId(2), 1);
+    report.metrics.certificate_seconds_left = Some(1);
+    report.metrics.refused_commands.insert("lpush", 1);
+    for (kind, _) in KINDS {
+        let reply = |refused| ReplyFrame {
+            connection: ConnectionId(1),
+            range: 0..0,
+            unencoded: None,
+            answers: true,
+            asked: RequestInfo::new(kind as u8, 1, Micros(0)),
+            refused,
+            released: 0,
+            close: false,
+        };
+        let replies: Vec<_> = (0..=u8::MAX).map(ErrorCode::from_u8).map(reply).collect();
+        report.metrics.answered(Micros(1), &replies);
+    }
+    let (disk, process) = (Some(DiskSpace { free_bytes: 1, total_bytes: 1 }), Some(ProcessUsage::default()));
+    let node = NodeMetrics { node: NodeId(1), cluster: ClusterId(1), uptime: Micros(1), stores: 1, disk, process };
+    write(&node, &[report], false)
+}
+
 /// Each metric with its labels, and those with their values.
 struct Exported(BTreeMap<String, BTreeMap<String, BTreeSet<String>>>);
 
 impl Exported {
-    /// What a node exports that has a sample of everything, without the old names.
     fn by_a_node() -> Exported {
-        let mut report = StoreReport::default();
-        report.status.shards.push(ShardStatus { peers: vec![PeerStatus::default()], ..ShardStatus::default() });
-        report.namespaces.push(NamespaceSize { name: "views".into(), keys: 1, memory_bytes: 1 });
-        report.metrics.certificate_seconds_left = Some(1);
-        report.metrics.refused_commands.insert("lpush", 1);
-        for (kind, _) in KINDS {
-            let reply = |refused| ReplyFrame {
-                connection: ConnectionId(1),
-                range: 0..0,
-                unencoded: None,
-                answers: true,
-                asked: RequestInfo::new(kind as u8, 1, Micros(0)),
-                refused,
-                released: 0,
-                close: false,
-            };
-            let replies: Vec<_> = (0..=u8::MAX).map(ErrorCode::from_u8).map(reply).collect();
-            report.metrics.answered(Micros(1), &replies);
-        }
-        let (disk, process) = (Some(DiskSpace { free_bytes: 1, total_bytes: 1 }), Some(ProcessUsage::default()));
-        let node = NodeMetrics { node: NodeId(1), cluster: ClusterId(1), uptime: Micros(1), stores: 1, disk, process };
         let mut exported = Exported([("up".to_owned(), BTreeMap::new())].into());
-        for sample in write(&node, &[report], false).lines().filter(|line| !line.starts_with('#')) {
+        for sample in all_samples().lines().filter(|line| !line.starts_with('#')) {
             let (name, rest) = split_word(sample);
             let labels = exported.0.entry(name.into()).or_default();
             for (label, value) in matchers(rest).0 {
@@ -99,12 +104,12 @@ fn is_operator_or_call(after: &str) -> bool {
     after.trim_start().starts_with('(') || GROUPINGS.contains(&split_word(after.trim_start()).0)
 }
 
-fn split_word(text: &str) -> (&str, &str) {
+pub(super) fn split_word(text: &str) -> (&str, &str) {
     text.split_at(text.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(text.len()))
 }
 
 /// The labels and values in the braces at the start of a text, if there are any, and the text after them.
-fn matchers(text: &str) -> (Vec<(&str, &str)>, &str) {
+pub(super) fn matchers(text: &str) -> (Vec<(&str, &str)>, &str) {
     let Some((inside, rest)) = text.strip_prefix('{').and_then(|text| text.split_once('}')) else {
         return (Vec::new(), text);
     };

@@ -16,7 +16,8 @@ const UNIT: &str = "lib/systemd/system/dkc-server.service";
 const CONFIG: &str = "etc/dkc/dkc.toml";
 /// The highest exposure that `systemd-analyze security` may find, in tenths. A unit without limits has 9.6.
 const EXPOSURE_MAX: u32 = 20;
-const MANUAL: [&str; 4] = ["README.md", "USAGE.md", "OPERATIONS.md", "SECURITY.md"];
+/// The pages and folders of the manual. They keep their paths, so links between them work.
+const MANUAL: [&str; 4] = ["README.md", "CHANGELOG.md", "docs", "tools/monitoring/README.md"];
 
 /// Fills `root` with the files of the package, and packs it into `folder`.
 pub(super) fn build(profile: Profile, manual: &Path, root: &Path, folder: &Path) -> Result<PathBuf> {
@@ -87,11 +88,20 @@ fn maintainer() -> Result<String> {
     }
 }
 
+/// Installs a page, or all pages below a folder.
+fn install_pages(path: &Path, documents: &Path) -> Result<()> {
+    if !path.is_dir() {
+        return install(path, &documents.join(path), 0o644);
+    }
+    let mut entries = fs::read_dir(path).with_context(|| format!("cannot list {}", path.display()))?;
+    entries.try_for_each(|entry| install_pages(&entry?.path(), documents))
+}
+
 fn install_documents(documents: &Path, maintainer: &str) -> Result<()> {
     install(&Path::new(SOURCES).join("copyright"), &documents.join("copyright"), 0o644)?;
     install(Path::new("LICENSE-MIT"), &documents.join("LICENSE-MIT"), 0o644)?;
-    for page in MANUAL.into_iter().chain(["CHANGELOG.md"]) {
-        install(Path::new(page), &documents.join(page), 0o644)?;
+    for page in MANUAL {
+        install_pages(Path::new(page), documents)?;
     }
     let changelog = format!(
         "dkc ({VERSION}) unstable; urgency=medium\n\n  * Commit {}. CHANGELOG.md lists the changes.\n\n -- {maintainer}  {}\n",
