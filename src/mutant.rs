@@ -127,6 +127,10 @@ pub const NODE: &[Mutant] = &[
 
 /// Bugs that the simulator must find with a cluster.
 pub const CLUSTER: &[Mutant] = &[
+    Mutant {
+        name: "unapplied-deadlines-overlooked",
+        what: "a leader without a time adds to a key that an unapplied entry gives a deadline",
+    },
     Mutant { name: "the-leader-is-always-right", what: "replicas are compared with their leader, not with a majority" },
     Mutant {
         name: "lost-parts-taken-for-refused",
@@ -365,6 +369,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     },
     Mutant { name: "divergence-not-in-checkpoints", what: "a checkpoint forgets which replicas have diverged" },
     Mutant { name: "transactions-sent-in-pieces", what: "the commands of a Redis transaction are sent one by one" },
+    Mutant { name: "pipelined-reads-commute", what: "a read in a Redis pipeline overtakes an earlier read of its key" },
     Mutant { name: "pipelined-writes-pass-table-reads", what: "a Redis pipeline sends a write together with a DBSIZE" },
     Mutant {
         name: "pipelined-updates-of-a-key-race",
@@ -489,6 +494,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "log-kept-from-the-newer-checkpoint",
         what: "the log that the older checkpoint needs is freed (C5)",
     },
+    Mutant { name: "read-only-logs-write", what: "a log whose directory may be gone makes votes durable" },
     Mutant { name: "reserve-given-away", what: "increments use up the segment that is reserved for a full disk (W6)" },
     Mutant {
         name: "reserve-taken-by-leaders",

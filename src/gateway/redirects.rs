@@ -5,7 +5,6 @@ use super::{Gateway, Pending, Wait};
 use crate::store::part::{PartAnswer, PartBody, PartRequest};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
-use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::types::location::StoreLocation;
 
 /// How many redirects of a part a gateway follows at once. After that it waits before each retry.
@@ -47,11 +46,19 @@ impl Gateway {
         }
         let (connection, arrived, started) = (pending.connection, pending.asked.since, pending.started);
         let until = match self.connections.get(&connection).is_some_and(|state| state.is_translated) {
-            // A Redis client has a fixed timeout, after which its write would be `UNKNOWN`.
-            true => arrived.plus(LEADER_WAIT_MICROS_MAX),
+            // The timeout of a Redis command runs from its arrival. After it, a write would be `UNKNOWN`.
+            true => arrived.plus(self.timing.translated_leader_wait_micros()),
             false => started.plus(self.timing.leader_wait_micros()),
         };
         if until <= now {
+            // A leader keeps sending the part back. If it knew the time, this node would have learned it by now.
+            if known
+                && part.shard != ShardId::META
+                && self.clock.is_none()
+                && let Some(pending) = self.pending(part.ticket)
+            {
+                pending.asked.wait = Wait::Clock;
+            }
             return self.take_answer(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
         }
         if known && redirects <= REDIRECTS_AT_ONCE {

@@ -24,7 +24,7 @@ use super::reply::Failure;
 use super::request::{Call, RequestScratch, Size};
 use super::script::HeldScripts;
 use super::task::{Arguments, Context, KeyResult, Outcome, Task, Work};
-use super::{ANSWER_MICROS_MAX, Next, Node};
+use super::{Next, Node};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
@@ -129,6 +129,8 @@ pub(super) struct Batch {
     sent: BTreeMap<u64, Request>,
     /// Since when the client has had no reply.
     silent_since: Micros,
+    /// The longest time between two replies.
+    timeout_micros: u64,
     /// Whether replies were written since the last wait for an answer. Until the client reads them, the batch may be paused.
     has_just_replied: bool,
     /// Whether the namespaces were looked up since the commands were read.
@@ -142,8 +144,13 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn new(now: Micros, is_cut_off: bool) -> Batch {
-        Batch { silent_since: now, abandoned: is_cut_off.then_some(Failure::CutOff), ..Batch::default() }
+    pub(super) fn new(now: Micros, timeout_micros: u64, is_cut_off: bool) -> Batch {
+        Batch {
+            silent_since: now,
+            timeout_micros,
+            abandoned: is_cut_off.then_some(Failure::CutOff),
+            ..Batch::default()
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -254,7 +261,7 @@ impl Batch {
             self.begin_round(node, out);
         }
         self.note_replies(now);
-        if self.silent_since.plus(ANSWER_MICROS_MAX) <= now {
+        if self.silent_since.plus(self.timeout_micros) <= now {
             self.abandon(now);
         }
         while let Some(request) = self.unsent.pop_front() {
@@ -441,7 +448,7 @@ impl Batch {
 
     /// When to call [`Batch::time_out`], if requests are under way.
     pub(super) fn deadline(&self) -> Option<Micros> {
-        (!self.sent.is_empty()).then(|| self.silent_since.plus(ANSWER_MICROS_MAX))
+        (!self.sent.is_empty()).then(|| self.silent_since.plus(self.timeout_micros))
     }
 
     /// Whether it can go on without another answer.

@@ -107,7 +107,7 @@ const SECTIONS: [&str; 8] =
 pub(super) struct InfoQuery {
     is_wanted: [bool; SECTIONS.len()],
     /// Whether the number of counters has still to be read.
-    lacks_keys: bool,
+    pub(super) lacks_keys: bool,
     /// What `DBSIZE` returns, and how many of these keys expire. Without it the rest is still answered.
     keys: Option<(u64, u64)>,
     statistics: Statistics,

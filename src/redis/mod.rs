@@ -25,7 +25,7 @@
 //!
 //! **No reply may make a library repeat what was counted.** Many libraries send a whole pipeline again after an error
 //! that they know, such as `LOADING`, after some seconds without a reply, or when the connection closes. So plain commands
-//! get errors that no library knows, and a reply comes at least every [`ANSWER_MICROS_MAX`]. A bad command closes the
+//! get errors that no library knows, and the time between two replies is limited. A bad command closes the
 //! connection only if the next one cannot be found. Numbered increments may be sent again, and get `LOADING`.
 //!
 //! **Not a web server.** Any web page can make a browser send a request to this port, with commands in its body. An HTTP
@@ -55,6 +55,7 @@ use std::mem;
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId};
+use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::types::namespace::Namespace;
 use crate::types::operation::Operations;
 use crate::types::user::{LoginError, Right, Token};
@@ -72,10 +73,6 @@ use reply::{Effect, Failure};
 use request::{Call, RequestScratch};
 pub use script::Scripts;
 
-/// How long a client waits for its next reply. Then the unfinished commands get errors, because after a longer silence
-/// some libraries would send them again: after 3 s, which include the client's own round trip. It leaves two round trips of
-/// 300 ms, or two slow syncs, after the longest wait for a leader.
-pub const ANSWER_MICROS_MAX: u64 = 2_600_000;
 /// How many bytes of replies a session writes, or holds for later, before it reads more commands.
 const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
 /// How much work preparing the commands of a batch may take. Then other connections get their turn.
@@ -93,6 +90,10 @@ pub trait Node {
     fn level(&self) -> FormatLevel;
     /// Whether the node has reached no leader for some seconds.
     fn is_cut_off(&self) -> bool;
+    /// How long a request waits for a leader. The default is for a local network.
+    fn leader_wait_micros(&self) -> u64 {
+        LEADER_WAIT_MICROS_MAX
+    }
     /// The statistics of all its stores.
     fn statistics(&self) -> Statistics;
     /// Whether the port is secure, so that clients have to log in.
@@ -109,6 +110,12 @@ pub trait Node {
     /// Whether the connection has a right in a sorted set; `None` stands for the counters. The gateway checks each
     /// request anyway. This serves the commands that would be answered without one.
     fn may(&self, right: Right, set: Option<&str>) -> bool;
+}
+
+/// How long a client waits for its next reply: the wait for a leader, and 30 % more for the request itself. Then the
+/// unfinished commands get errors. On a local network this is 2.6 s, because some libraries send them again after 3 s.
+fn reply_timeout_micros(node: &impl Node) -> u64 {
+    node.leader_wait_micros() / 10 * 13
 }
 
 /// What translating commands needs for a moment. The connections of a store share it.
@@ -187,7 +194,7 @@ enum Running {
     Plain {
         effect: Effect,
         count: usize,
-        since: Micros,
+        deadline: Micros,
     },
     Batch(Box<Batch>),
 }
@@ -247,7 +254,7 @@ impl Session {
                 let count = request.len();
                 progress.commands += count as u64;
                 self.last_request += 1;
-                self.running = Running::Plain { effect, count, since: now };
+                self.running = Running::Plain { effect, count, deadline: now.plus(reply_timeout_micros(node)) };
                 let next = match effect {
                     Effect::Reads => {
                         request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT), &Operations::default())
@@ -330,7 +337,7 @@ impl Session {
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
-        let (mut batch, mut taken, mut steps) = (Batch::new(now, is_cut_off), 0, 0);
+        let (mut batch, mut taken, mut steps) = (Batch::new(now, reply_timeout_micros(node), is_cut_off), 0, 0);
         while self.can_read(&bytes[taken..])
             && progress.replies.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX
             && steps < BATCH_STEPS_MAX
@@ -592,7 +599,7 @@ impl Session {
     pub fn deadline(&self) -> Option<Micros> {
         match &self.running {
             Running::Nothing => None,
-            Running::Plain { since, .. } => Some(since.plus(ANSWER_MICROS_MAX)),
+            Running::Plain { deadline, .. } => Some(*deadline),
             Running::Batch(batch) => batch.deadline(),
         }
     }

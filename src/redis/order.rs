@@ -9,11 +9,14 @@
 //!
 //! ```text
 //! INCR a   GET a   INCR b   ZINCRBY s 1 m   DBSIZE   INCR c   GET b
-//!   0        1       0            0           1        2        1        wave
+//!   0        1       0            0           2        3        3        wave
 //! ```
 //!
 //! Writes of one kind to one key stay in one wave: they travel in one request, and a shard applies its keys in order.
 //! All conditional operations are of one kind. In a batch that has any, increments and deletes become operations, too.
+//!
+//! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an earlier
+//! one would show an older count. Two reads that cover one key share a request, or the later one waits.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +37,8 @@ enum Mode {
     IntentRead,
     /// Writes some keys of the table.
     IntentWrite,
+    /// Depends on whether the node knows the set, and sends no request to it.
+    Name,
     Read,
     Write,
 }
@@ -41,11 +46,39 @@ enum Mode {
 impl Mode {
     fn conflicts(self) -> &'static [Mode] {
         match self {
-            Mode::IntentRead => &[Mode::Write],
+            Mode::Read if mutant!("pipelined-reads-commute") => &[Mode::IntentWrite, Mode::Write],
             Mode::IntentWrite if mutant!("pipelined-writes-pass-table-reads") => &[Mode::Write],
-            Mode::IntentWrite => &[Mode::Read, Mode::Write],
-            Mode::Read => &[Mode::IntentWrite, Mode::Write],
-            Mode::Write => &[Mode::IntentRead, Mode::IntentWrite, Mode::Read, Mode::Write],
+            Mode::IntentRead => &[Mode::Read, Mode::Write],
+            Mode::IntentWrite => &[Mode::Name, Mode::Read, Mode::Write],
+            Mode::Name => &[Mode::IntentWrite, Mode::Write],
+            Mode::Read => &[Mode::IntentRead, Mode::IntentWrite, Mode::Read, Mode::Write],
+            Mode::Write => &MODES,
+        }
+    }
+}
+
+const MODES: [Mode; 5] = [Mode::IntentRead, Mode::IntentWrite, Mode::Name, Mode::Read, Mode::Write];
+
+/// A request that the holders of a lock share if they are in one wave.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SharedRequest {
+    Write(SharedWrite),
+    Get,
+    Size,
+    /// The size of a set for `EXISTS`, which reads it in a later round than `ZCARD` does.
+    SetExists,
+}
+
+impl SharedRequest {
+    /// The request with which a command uses a resource, if other commands can join it.
+    fn of(work: &Work, arguments: &Arguments<'_>, lock: &(Resource<'_>, Mode)) -> Option<SharedRequest> {
+        match (lock, work) {
+            ((Resource::Key(..), Mode::Write), _) => work.shared_write().map(SharedRequest::Write),
+            ((Resource::Key(..), Mode::Read), _) => Some(SharedRequest::Get),
+            ((_, Mode::Read), Work::Size) => Some(SharedRequest::Size),
+            // With several keys, the round of each set depends on the other keys.
+            ((_, Mode::Read), Work::Keyspace(_)) if arguments.keys.len() == 1 => Some(SharedRequest::SetExists),
+            _ => None,
         }
     }
 }
@@ -54,9 +87,9 @@ impl Mode {
 #[derive(Default)]
 struct Holders {
     /// For each mode, the first wave behind all that hold it.
-    free_from: [u32; 4],
-    /// The last write, if equal ones can join its request.
-    joinable: Option<SharedWrite>,
+    free_from: [u32; MODES.len()],
+    /// The request of the last read or write, if other commands can join it.
+    joinable: Option<SharedRequest>,
 }
 
 /// Assigns waves to the commands of a batch, in their order.
@@ -74,8 +107,8 @@ impl<'a> Waves<'a> {
     /// The wave of the next command.
     pub(super) fn assign(&mut self, work: &Work, arguments: &Arguments<'a>) -> u32 {
         self.list_locks(work, arguments);
-        let update = work.shared_write();
-        let mut wave = self.locks.iter().map(|lock| self.first_free(lock, update)).max().unwrap_or(0);
+        let request_of = |lock: &(Resource<'a>, Mode)| SharedRequest::of(work, arguments, lock);
+        let mut wave = self.locks.iter().map(|lock| self.first_free(lock, request_of(lock))).max().unwrap_or(0);
         if work.has_long_reply() {
             // It is sent when all earlier commands have their replies.
             wave = wave.max(self.highest);
@@ -89,8 +122,8 @@ impl<'a> Waves<'a> {
         for (resource, mode) in self.locks.drain(..) {
             let holders = self.holders.entry(resource).or_default();
             holders.free_from[mode as usize] = holders.free_from[mode as usize].max(wave + 1);
-            if mode == Mode::Write && matches!(resource, Resource::Key(..)) {
-                holders.joinable = update;
+            if matches!(mode, Mode::Read | Mode::Write) {
+                holders.joinable = request_of(&(resource, mode));
             }
         }
         self.highest = self.highest.max(wave);
@@ -98,13 +131,11 @@ impl<'a> Waves<'a> {
     }
 
     /// The first wave in which a lock can be held.
-    fn first_free(&self, (resource, mode): &(Resource<'a>, Mode), update: Option<SharedWrite>) -> u32 {
+    fn first_free(&self, (resource, mode): &(Resource<'a>, Mode), request: Option<SharedRequest>) -> u32 {
         let Some(holders) = self.holders.get(resource) else { return 0 };
-        let joins = update.is_some() && (update == holders.joinable || mutant!("pipelined-updates-of-a-key-race"));
-        let free_from = |other: &Mode| {
-            holders.free_from[*other as usize]
-                .saturating_sub(u32::from(joins && (*mode, *other) == (Mode::Write, Mode::Write)))
-        };
+        let joins = request.is_some() && (request == holders.joinable || mutant!("pipelined-updates-of-a-key-race"));
+        let free_from =
+            |other: &Mode| holders.free_from[*other as usize].saturating_sub(u32::from(joins && mode == other));
         mode.conflicts().iter().map(free_from).max().unwrap_or(0)
     }
 
@@ -117,7 +148,7 @@ impl<'a> Waves<'a> {
             }
             Work::Plan(plan) => {
                 let sets = arguments.valid_keys().filter(|_| plan.applies_to_sets());
-                self.locks.extend(sets.map(|name| (Resource::Table(Some(name)), Mode::Read)));
+                self.locks.extend(sets.map(|name| (Resource::Table(Some(name)), Mode::Name)));
                 if plan.writes { (Mode::IntentWrite, Mode::Write) } else { (Mode::IntentRead, Mode::Read) }
             }
             Work::Keyspace(keyspace) => {
@@ -128,6 +159,7 @@ impl<'a> Waves<'a> {
                 modes
             }
             Work::Top { .. } | Work::Size | Work::Range(_) => return self.locks.push((table, Mode::Read)),
+            Work::Info(info) if info.lacks_keys => return self.locks.push((table, Mode::Read)),
             // It decides about an increment of any counter.
             Work::Resolve { .. } => return self.locks.push((table, Mode::Write)),
             Work::OpenSession | Work::Info(_) | Work::Config(_) | Work::Commands(_) => return,

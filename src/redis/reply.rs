@@ -100,9 +100,11 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
         ErrorCode::Overflow => "ERR increment or decrement would overflow",
         ErrorCode::MemoryFull => "OOM the memory limit is reached: there is no room for new keys; raise --memory-max",
         ErrorCode::DiskFull => "MISCONF the log's disk is full; free space and try again",
-        ErrorCode::Forgotten => "UNKNOWN it may have been counted: the session has gone on to much later numbers",
+        ErrorCode::Forgotten => {
+            "UNKNOWN FORGOTTEN it may have been counted: the session has gone on to much later numbers; do not retry"
+        }
         ErrorCode::SessionExpired | ErrorCode::SessionTaken => {
-            "UNKNOWN it may have been counted: the session has ended; DKC.SESSION opens another one"
+            "UNKNOWN FORGOTTEN it may have been counted: the session has ended; DKC.SESSION opens another one"
         }
         ErrorCode::OtherContent => {
             "ERR the session has used this number for another increment; the new increment was not counted"
@@ -226,7 +228,9 @@ pub(super) fn resolution(reply: &ResolveReply, replies: &mut Replies<'_>) {
     let is = |resolution| reply.parts.iter().any(|part| part.resolution == resolution);
     match (is(Resolution::Applied), is(Resolution::Forgotten)) {
         (true, _) => replies.simple("applied"),
-        (false, true) => replies.error("UNKNOWN it may have been counted: a later number has ended the wait for it"),
+        (false, true) => {
+            replies.error("UNKNOWN FORGOTTEN it may have been counted: a later number has ended the wait for it")
+        }
         (false, false) => replies.simple("not applied"),
     }
 }

@@ -6,6 +6,7 @@ const KEYWORDS: [&str; 21] = [
     "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local", "nil", "not", "or",
     "repeat", "return", "then", "true", "until", "while",
 ];
+const SPACES: [char; 6] = [' ', '\t', '\n', '\x0b', '\x0c', '\r'];
 /// Longer ones come first.
 const SYMBOLS: [&str; 26] = [
     "...", "..", "==", "~=", "<=", ">=", "+", "-", "*", "/", "%", "^", "#", "<", ">", "=", "(", ")", "{", "}", "[",
@@ -38,11 +39,21 @@ pub(super) fn tokens(source: &[u8]) -> Result<Vec<(Token<'_>, Line)>, LoadError>
 
 /// A number as Lua reads it, in a script or from a string: decimal, or whole and hexadecimal.
 pub(super) fn number(text: &[u8]) -> Option<f64> {
-    let text = std::str::from_utf8(text).ok()?.trim_matches([' ', '\t', '\n', '\x0b', '\x0c', '\r']);
+    let text = std::str::from_utf8(text).ok()?.trim_matches(SPACES);
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let Some(digits) = unsigned.strip_prefix("0x").or(unsigned.strip_prefix("0X")) else { return text.parse().ok() };
     let magnitude = u128::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))? as f64;
     Some(if text.starts_with('-') { -magnitude } else { magnitude })
+}
+
+/// Whether a text is a hexadecimal float or `nan(...)`. Lua reads these with C's `strtod`, and [`number`] does not.
+pub(super) fn is_c_float(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text).trim_matches(SPACES).to_ascii_lowercase();
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(&text);
+    let Some(float) = unsigned.strip_prefix("0x") else { return unsigned.starts_with("nan(") && text.ends_with(')') };
+    let (mantissa, exponent) = float.split_once('p').unwrap_or((float, "0"));
+    let is_whole = |digits: &str, radix| !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(radix));
+    is_whole(&mantissa.replacen('.', "", 1), 16) && is_whole(exponent.strip_prefix(['-', '+']).unwrap_or(exponent), 10)
 }
 
 struct Lexer<'a> {

@@ -234,7 +234,7 @@ impl<'a> Parser<'a> {
             let values = if self.accept("=") { self.list(Self::expression)? } else { Vec::new() };
             let first = self.variables.len();
             self.variables.extend(names);
-            if self.variables.len() > VARIABLES_MAX {
+            if self.variables.len() > GLOBALS.len() + VARIABLES_MAX {
                 return Err(self.error(format!("it has more than {VARIABLES_MAX} variables")));
             }
             self.slots = self.slots.max(self.variables.len());

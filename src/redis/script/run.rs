@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use super::number::{Number, Step};
 use super::parser::{Comparison, Expression, Function, Kind, Statement};
 use super::value::{Value, refused};
-use super::{Invocation, Line, STEPS_MAX};
+use super::{Invocation, Line, STEPS_MAX, VALUE_BYTES_MAX};
 use crate::redis::command_table;
 use crate::redis::counter::command::Returned;
 use crate::redis::counter::key::{Key, Stop};
@@ -44,7 +44,12 @@ pub(super) fn run(invocation: &Invocation, key: &mut Key, name: &mut Option<Vec<
     let line = run.line;
     let error = |text: &str| Returned::Error(format!("{text} script: {}, on @user_script:{line}.", script.name).into());
     match result {
-        Ok(value) => Ok(value.returned()),
+        Ok(value) => {
+            // Shared lists are copied here, so a few steps can make a reply of many items.
+            let returned = value.returned();
+            run.key.steps += returned.bytes().saturating_sub(VALUE_BYTES_MAX) / BYTES_PER_STEP;
+            Ok(returned)
+        }
         Err(Exit::Lua(text)) => Ok(error(&format!("ERR user_script:{line}: {text}"))),
         Err(Exit::Command(text)) => Ok(error(&text)),
         Err(Exit::Stop(Stop::Refused(why))) => Err(refused(format!("line {line}: {why}"))),
@@ -123,7 +128,7 @@ impl<'a> Run<'a, '_> {
 
     fn apply(&mut self, function: Function, operands: Vec<Value<'a>>) -> Result<Value<'a>, Exit> {
         let (first, second) = (operands.first().unwrap_or(&Value::Nil), operands.get(1).unwrap_or(&Value::Nil));
-        let number = |value: &Value<'_>| value.number().ok_or_else(|| wrong_type("perform arithmetic on", value));
+        let number = |value: &Value<'_>| value.number()?.ok_or_else(|| wrong_type("perform arithmetic on", value));
         Ok(match function {
             Function::Arithmetic(operator) => Value::Number(number(first)?.calculate(operator, number(second)?)),
             Function::Negate => Value::Number(number(first)?.negated()),
@@ -160,7 +165,7 @@ impl<'a> Run<'a, '_> {
                 returned => Value::of(returned),
             },
             Function::ProtectedCall => Value::of(self.call(&operands)?),
-            Function::ToNumber => first.number().map_or(Value::Nil, Value::Number),
+            Function::ToNumber => first.number()?.map_or(Value::Nil, Value::Number),
             Function::ToString => match first {
                 Value::Nil => Value::Text(Cow::Borrowed(b"nil")),
                 Value::Boolean(boolean) => Value::Text(boolean.to_string().into_bytes().into()),
@@ -232,6 +237,10 @@ fn wrong_type(action: &str, value: &Value<'_>) -> Exit {
 /// The text of a status or an error.
 fn message(value: &Value<'_>) -> Result<String, Stop> {
     let Value::Text(text) = value else { return Err(refused("a status or an error is no constant string")) };
+    if text.contains(&0) {
+        // Redis would cut it there.
+        return Err(refused("a status or an error contains a NUL byte"));
+    }
     Ok(String::from_utf8_lossy(text).into_owned())
 }
 

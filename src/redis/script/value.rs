@@ -8,8 +8,8 @@ use super::{DEPTH_MAX, VALUE_BYTES_MAX, lexer};
 use crate::redis::counter::command::Returned;
 use crate::redis::counter::key::{Integer, Stop};
 
-/// Bytes that a value counts for, besides its text and its items.
-const OVERHEAD_BYTES: usize = 32;
+/// The fewest bytes that a value takes in a reply, besides its text and its items: its type and a line break.
+const OVERHEAD_BYTES: usize = 3;
 /// Lua prints whole numbers below this with all their digits.
 const PRINTED_MAX: f64 = 1e14;
 /// Redis passes whole numbers up to this to a command with all their digits.
@@ -115,13 +115,22 @@ impl<'a> Value<'a> {
     }
 
     /// A number, or a string that is one.
-    pub(super) fn number(&self) -> Option<Number> {
-        match self {
+    pub(super) fn number(&self) -> Result<Option<Number>, Stop> {
+        Ok(match self {
             Value::Number(number) => Some(number.clone()),
-            Value::Text(text) => lexer::number(text).map(Number::Known),
+            Value::Text(text) => {
+                // Lua reads it as a C string.
+                let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+                match lexer::number(text) {
+                    None if lexer::is_c_float(text) => {
+                        return Err(refused("a number is a hexadecimal float or `nan(...)`; write it in decimal"));
+                    }
+                    number => number.map(Number::Known),
+                }
+            }
             Value::Digits(count) => Some((*count).into()),
             _ => None,
-        }
+        })
     }
 
     /// A string, or a number as a string. `None` for other types.

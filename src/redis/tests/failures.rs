@@ -1,11 +1,13 @@
 //! Requests that fail or get no answer, and a node that is cut off.
 
 use super::Subject;
-use crate::redis::ANSWER_MICROS_MAX;
 use crate::redis::request::whole;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::wire::frame::FrameKind;
+
+/// The time limit on a local network. Some libraries send a command again after 3 s.
+const ANSWER_MICROS_MAX: u64 = 2_600_000;
 
 fn first_words(replies: &str) -> Vec<&str> {
     replies.lines().map(|line| line.split(' ').next().unwrap_or_default()).collect()
@@ -195,4 +197,27 @@ fn a_node_that_is_cut_off_refuses_at_once() {
     assert!(subject.session.is_dismissed());
     subject.view.is_cut_off = false;
     assert_eq!((subject.say("incr a\n").as_str(), subject.session.is_dismissed()), (":2 ", false));
+}
+
+#[test]
+fn a_number_that_no_retry_can_settle_has_its_own_word() {
+    for code in [ErrorCode::Forgotten, ErrorCode::SessionExpired, ErrorCode::SessionTaken] {
+        let mut subject = Subject::new();
+        subject.failing_key = Some((b"a", code));
+        assert!(subject.ask("incrby a 1 idmp a-1-5 1\n").starts_with("-UNKNOWN FORGOTTEN "), "{code:?}");
+    }
+}
+
+#[test]
+fn the_time_limit_grows_with_the_wait_for_a_leader() {
+    for (commands, replies) in [("incr a\n", ":1 "), ("zincrby s 1 a\n", "$1 1 ")] {
+        let mut subject = Subject::new();
+        subject.view.leader_wait_micros = 5_000_000;
+        subject.ask("ping\n");
+        subject.send(commands);
+        assert_eq!(subject.session.deadline(), Some(Micros(6_500_000)));
+        subject.now = Micros(6_000_000);
+        subject.session.time_out(subject.now, &mut subject.out);
+        assert_eq!(subject.say(""), replies);
+    }
 }

@@ -70,6 +70,74 @@ fn commands_that_overtake_others_are_noticed() {
     }
 }
 
+/// The positive numbers in the replies to a pipeline. Before each request, another client raises the count of `a` and the
+/// number of keys to the same new value, among the counters and in the set `s`. The newest request is served first.
+fn versions_seen(pipeline: &str) -> Vec<u64> {
+    let mut subject = Subject::new();
+    subject.ask("DECR b\nZINCRBY s -1 b\n");
+    subject.send(pipeline);
+    let mut version = 2;
+    while !subject.requests.is_empty() {
+        version += 1;
+        let changes = [(b"a".to_vec(), version), (format!("k{version}").into_bytes(), 0)];
+        subject.counts.extend(changes.clone());
+        subject.set("s").unwrap().extend(changes);
+        subject.requests.rotate_right(1);
+        subject.answer(None);
+        subject.run();
+    }
+    let replies = subject.take().replace("db0:keys=", ":");
+    replies.split(['\r', '\n', ',']).filter_map(|word| word.trim_start_matches(':').parse().ok()).collect()
+}
+
+#[test]
+fn a_later_read_never_shows_an_older_count() {
+    let counters = ["GET a", "DECR b\nMGET a b", "MULTI\nGET a\nEXEC", "DKC.TOP 1", "DBSIZE", "INFO keyspace"];
+    let members = ["ZSCORE s a", "ZINCRBY s -1 b\nZMSCORE s a b", "ZREVRANGE s 0 0 WITHSCORES", "ZCARD s"];
+    for reads in [&counters[..], &members] {
+        for choice in 0..reads.len().pow(3) {
+            let pipeline =
+                [0, 1, 2].map(|place| reads[choice / reads.len().pow(place) % reads.len()]).join("\n") + "\n";
+            let versions = versions_seen(&pipeline);
+            assert!(versions.len() == 3 && versions.is_sorted(), "{pipeline}{versions:?}");
+        }
+    }
+}
+
+#[test]
+fn a_set_that_was_seen_is_not_missing_in_a_later_read() {
+    for later in ["EXISTS s", "EXISTS missing s", "ZCARD s"] {
+        for requests_before in 0..6 {
+            let mut subject = Subject::new();
+            subject.ask("ZINCRBY s 1 m\nZREM s m\nZINCRBY t 1 m\n");
+            subject.send(format!("EXISTS s t\n{later}\n"));
+            for _ in 0..requests_before {
+                subject.answer(None);
+                subject.run();
+            }
+            subject.set("s").unwrap().insert(b"m".to_vec(), 1);
+            assert_ne!(subject.say(""), ":2 :0 ", "{later}");
+        }
+    }
+}
+
+#[test]
+fn reads_that_overtake_others_are_noticed() {
+    crate::mutant::assert_caught("pipelined-reads-commute", a_later_read_never_shows_an_older_count);
+    crate::mutant::assert_caught("pipelined-reads-commute", a_set_that_was_seen_is_not_missing_in_a_later_read);
+}
+
+#[test]
+fn reads_of_one_kind_share_a_request() {
+    for reads in ["GET a\nMGET a b\nTTL a\nEXISTS a\n", "DBSIZE\n"] {
+        let mut subject = Subject::new();
+        subject.ask("INCR a\n");
+        subject.send(reads.repeat(10));
+        subject.answer(None);
+        assert!(!subject.session.is_waiting(), "{reads}");
+    }
+}
+
 /// The log writes of a pipeline, if all requests that are under way together share one.
 fn log_writes(commands: impl Iterator<Item = String>) -> usize {
     let mut subject = Subject::new();
@@ -98,6 +166,7 @@ fn commands_on_different_keys_share_log_writes() {
         (&["INCR k#", "ZINCRBY s 1 m#"], 3),
         (&["ZINCRBY s 1 m#", "ZINCRBY t 1 m#"], 2),
         (&["INCR k#", "GET k#"], 1),
+        (&["MGET limit k#", "INCR k#"], 1),
         (&["DEL k#"], 1),
         (&["INCR k#", "DEL k# other#"], 2),
         (&["INCR k#", "EXPIRE k# 60", "PING"], 1),

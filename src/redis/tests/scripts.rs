@@ -63,6 +63,32 @@ fn values_are_those_of_lua() {
     }
 }
 
+#[test]
+fn a_string_becomes_the_number_of_lua_or_is_refused() {
+    for (texts, reply) in [
+        (&["5\0", "5 \0x", " 0X5 "][..], ":5"),
+        (&["\0", "0x", "0xg", "0x1p", "0x+1", "5x"], "$-1"),
+        (&["0x1p4", "-0X.8", "0x1.P-1\0", "0x100000000000000000000000000000000", "nan(1)"], "-UNSUPPORTED"),
+    ] {
+        for text in texts {
+            assert!(Subject::new().eval("return tonumber(ARGV[1])", &[text]).starts_with(reply), "{text:?}");
+        }
+    }
+    for script in ["return '0x1p4' + 1", "return 0x1p4", "return {ok = 'a\\0b'}"] {
+        assert!(Subject::new().eval(script, &[]).starts_with("-UNSUPPORTED"), "{script}");
+    }
+}
+
+#[test]
+fn a_script_may_reach_its_stated_limits() {
+    let mut subject = Subject::new();
+    assert_eq!(subject.eval(&format!("{}return a", "local a = 7 ".repeat(64)), &[]), ":7");
+    for script in [format!("return {{{}}}", "1,".repeat(1_022)), format!("return '{}'", "x".repeat(4_086))] {
+        assert_eq!(subject.ask(array(&["EVAL", &script, "0"])).len(), 4_095);
+    }
+    assert!(subject.eval("return ARGV[1]", &[&"x".repeat(4_097)]).contains("more than 4096 bytes"));
+}
+
 /// Above 2^53, several counts are the same number in Lua.
 #[test]
 fn comparisons_round_as_lua_does() {
@@ -118,7 +144,7 @@ fn what_the_language_lacks_is_refused_at_load_by_name_and_line() {
         (format!("return 1{}", "+1".repeat(500)), "nested more than 32"),
         ("do ".repeat(500), "nested more than 32"),
         ("local a ".repeat(1_100), "more than 2048"),
-        ("local a ".repeat(100), "more than 64 variables"),
+        ("local a ".repeat(65), "more than 64 variables"),
         (" ".repeat(20_000), "more than 16384 bytes"),
     ] {
         let reply = Subject::new().ask(array(&["SCRIPT", "LOAD", &script]));
