@@ -10,6 +10,7 @@
 //! | [`types`] | ids, limits, error codes and other plain values that all modules share |
 //! | [`wire`] | frames, and the protocol between clients and servers |
 //! | `tls` (feature `tls`) | TLS without I/O, and the certificate authority of a cluster |
+//! | [`output_file`] | writes backups and secrets: private, complete and durable |
 //! | [`client`] | the client library, for applications |
 //! | [`wal`] | the write-ahead log: one stream for all shards of a store |
 //! | [`raft`] | consensus: elections and replication for one shard |
@@ -44,6 +45,7 @@ pub mod gateway;
 pub mod mutant;
 #[cfg(feature = "node-file")]
 pub mod node_file;
+pub mod output_file;
 #[cfg(feature = "engine")]
 pub mod peer_wire;
 #[cfg(feature = "engine")]
@@ -69,10 +71,13 @@ pub use types::{error, ids, limits};
 pub mod runtime;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[cfg(any(test, feature = "sim"))]
+#[doc(hidden)]
+pub mod skip;
 
 /// Compiles the examples of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../USAGE.md")]
+#[doc = include_str!("../docs/counting.md")]
 struct Usage;
 
 /// Module paths of an earlier release, for programs that still use them.

@@ -45,7 +45,7 @@ fn a_small_disk_is_not_filled_by_starts() {
     let options = std::ffi::CString::new(format!("size={DISK_BYTES}")).expect("no zero");
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     if let Err(error) = mount("none", folder.path(), "tmpfs", flags, Some(options.as_c_str())) {
-        return eprintln!("SKIPPED: cannot mount a small disk ({error}); this needs root");
+        return dkc::skip::skip(format!("cannot mount a small disk ({error}); this needs root"));
     }
     serves_after_each_kill(&SmallDisk::hide(folder.path()).expect("it was mounted"), 10);
 }

@@ -53,7 +53,7 @@ impl FaultyDisk {
         match serve(path, Arc::clone(&shared)) {
             Ok(root) => Some(FaultyDisk { shared, root }),
             Err(error) => {
-                eprintln!("SKIPPED: cannot mount disks with faults ({error}); this needs root and /dev/fuse");
+                dkc::skip::skip(format!("cannot mount disks with faults ({error}); this needs root and /dev/fuse"));
                 None
             }
         }

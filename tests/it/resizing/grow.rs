@@ -128,7 +128,7 @@ impl Operator {
             // On a busy machine the cluster may be faster than this test.
             Err(error) => {
                 assert_eq!(self.await_status("it answers", |_| true).nodes[node].state, NodeState::Removed, "{error}");
-                println!("  SKIPPED: the node was removed before the cancel; another one joins");
+                println!("  the node was removed before the cancel; another one joins");
                 await_that("its process ends", || self.cluster.has_left(node));
                 self.cluster.join(0, None);
             }

@@ -39,8 +39,10 @@ fn an_invitation_gives_the_secret_to_one_node() {
     let [first, second] = ["first.toml", "second.toml"].map(|name| cluster.save(name, &cluster.run(0, &["invite"])));
     let data_dir = cluster.data_dir(1);
     fs::create_dir(&data_dir).unwrap();
-    // Only root can, and only where that user exists.
     let has_other_owner = chown(&data_dir, Some(OWNER), Some(OWNER)).is_ok();
+    if !has_other_owner {
+        dkc::skip::skip("cannot give the data directory to another user; this part needs root");
+    }
     stdout(&join(&mut cluster, 1, &first, &["--format-only"]).output().unwrap());
     assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 1));
 

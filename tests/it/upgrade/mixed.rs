@@ -46,7 +46,7 @@ fn upgrade(cluster: &mut Cluster) {
 fn snapshots_move_between_the_versions_in_both_directions() {
     let mut cluster = Cluster::start(Setup { shards: SHARDS / 2, checkpoints: true, older: true, ..Setup::default() });
     if !is_at_newest_level(&cluster) {
-        return println!("SKIPPED: the older version has a lower format level");
+        return println!("not applicable: the older version has a lower format level");
     }
     let (mut client, mut prng) = (cluster.client(TEST_TIMEOUT), Prng::new(1));
     let mut key = || (0..512).map(|_| prng.below(256) as u8).collect();

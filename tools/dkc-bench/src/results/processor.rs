@@ -99,7 +99,10 @@ mod tests {
     #[test]
     fn the_process_that_listens_is_found_and_its_time_rises() {
         for ip in ["127.0.0.1:0", "[::1]:0", "0.0.0.0:0"] {
-            let Ok(listener) = TcpListener::bind(ip) else { continue };
+            let Ok(listener) = TcpListener::bind(ip) else {
+                dkc::skip::skip(format!("cannot listen on {ip}"));
+                continue;
+            };
             let port = listener.local_addr().expect("it has one").port();
             let endpoint = if ip.starts_with('[') { format!("[::1]:{port}") } else { format!("127.0.0.1:{port}") };
             let processes = listening_at(std::slice::from_ref(&endpoint));
