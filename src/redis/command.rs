@@ -1,29 +1,13 @@
-//! What the words of a command mean. A command has a standard name only if its standard meaning holds in full.
+//! A parsed command.
 
-use std::borrow::Cow;
-
-use super::command_table::{self, CommandEntry, CommandQuery};
+use super::command_table::CommandEntry;
 use super::counter::command::Returned;
 use super::counter::plan::Plan;
-use super::facts::{ConfigQuery, InfoQuery};
-use super::keyspace::Keyspace;
-use super::local::Local;
 use super::login::Login;
-use super::reply::ReadKind;
 use super::request::Size;
-use super::task::Work;
-use super::{sorted_set, unsupported};
-use crate::types::ids::{SessionEpoch, SessionId, SessionToken};
-use crate::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, NUMBER_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
-use crate::types::session::Credentials;
-use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX, RespVersion, Skip, WordsOf, number};
-
-/// The longest name of a command or an option.
-pub(super) const NAME_BYTES_MAX: usize = 24;
-
-pub(super) const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
-pub(super) const SYNTAX: &str = "ERR syntax error";
-pub(super) const UNBALANCED: &str = "ERR Protocol error: unbalanced quotes in request";
+use super::words::Refusal;
+use super::work::Work;
+use crate::wire::resp::{RespVersion, WordsOf};
 
 /// A command.
 #[derive(Debug)]
@@ -55,24 +39,7 @@ pub(super) enum Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// The command with these words.
-    #[inline]
-    pub(super) fn of(mut words: WordsOf<'a>) -> Command<'a> {
-        let Some(name) = words.next() else { return Command::Nothing };
-        parse(name, words).unwrap_or_else(Command::Refused)
-    }
-
-    /// The same within `MULTI`.
-    pub(super) fn in_transaction(words: WordsOf<'a>) -> Command<'a> {
-        match Command::of(words.clone()) {
-            at_once @ Command::Local(Local::Exec | Local::Discard | Local::Multi | Local::Reset | Local::Quit) => {
-                at_once
-            }
-            _ => Command::Queued(words),
-        }
-    }
-
-    /// What it takes of a request, at most. `None` if it needs none.
+    /// Maximum size in a request. `None` if it needs no request.
     pub(super) fn size(&self) -> Option<Size> {
         match self {
             Command::Add { key, .. } => Some(Size::of_keys([*key].into_iter())),
@@ -105,245 +72,44 @@ impl<'a> Command<'a> {
     }
 }
 
-/// The key of a `GET`, if it is one that can exist.
-#[inline]
-pub(super) fn plain_get(mut words: WordsOf<'_>) -> Option<&[u8]> {
-    let is_get = words.len() == 2 && is(words.next()?, "GET");
-    if is_get { words.next().filter(|key| is_valid_key(key)) } else { None }
+/// A command that concerns only the connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Local<'a> {
+    Ping(Option<&'a [u8]>),
+    Echo(&'a [u8]),
+    /// `OK`, for commands without any effect here.
+    NoOp,
+    Auth(Login<'a>),
+    /// Any command that needs a login which the connection lacks.
+    Unauthenticated,
+    Quit,
+    Reset,
+    Select(i64),
+    Multi,
+    Exec,
+    Discard,
+    Hello {
+        version: Option<RespVersion>,
+        name: Option<&'a [u8]>,
+        login: Option<Login<'a>>,
+    },
+    SetName(&'a [u8]),
+    GetName,
+    Id,
 }
 
-/// Whether a line is part of an HTTP request. A browser sends a request line first, and `Host:` before the body.
-pub(super) fn is_http(line: &[u8], mut words: WordsOf<'_>, is_first: bool) -> bool {
-    // The line itself is checked, because its quotes need not match.
-    let begins_with = |start: &str| line.get(..start.len()).is_some_and(|bytes| is(bytes, start));
-    let is_request_line = is_first
-        && words.len() == 3
-        && words.nth(1).is_some_and(|target| target.starts_with(b"/") || target == b"*" || target.starts_with(b"http"))
-        && words.next().is_some_and(|version| version.starts_with(b"HTTP/"));
-    is_request_line || begins_with("POST ") || begins_with("Host:")
-}
-
-/// The error for a command that was skipped.
-pub(super) fn oversized(skip: Skip) -> Refusal {
-    match skip {
-        Skip::Line => format!(
-            "ERR the inline command is too large, and was not applied: the limit is {INLINE_BYTES_MAX} bytes (64 KiB); \
-             send it as an array, or send fewer keys at once"
-        ),
-        Skip::Array { .. } => format!(
-            "ERR the command is too large, and was not applied: the limit is {COMMAND_BYTES_MAX} bytes (1 MiB); send \
-             fewer keys at once"
-        ),
-    }
-    .into()
-}
-
-pub(super) type Refusal = Cow<'static, str>;
-
-/// A name in capitals. Longer ones are no names.
-fn capitals(word: &[u8], buffer: &mut [u8; NAME_BYTES_MAX]) -> usize {
-    let Some(name) = buffer.get_mut(..word.len()) else { return 0 };
-    name.copy_from_slice(word);
-    name.make_ascii_uppercase();
-    word.len()
-}
-
-pub(super) fn is(word: &[u8], name: &str) -> bool {
-    word.eq_ignore_ascii_case(name.as_bytes())
-}
-
-fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal> {
-    let mut buffer = [0; NAME_BYTES_MAX];
-    let length = capitals(name, &mut buffer);
-    if buffer[0] == b'Z'
-        && let Some(command) = sorted_set::parse(&buffer[..length], rest.clone())
-    {
-        return command;
-    }
-    let task = |keys, work| Ok(Command::Task { set: None, keys, work });
-    match (&buffer[..length], rest.len()) {
-        (b"INCR", 1) => Ok(Command::Add { key: key(&mut rest)?, delta: 1 }),
-        (b"DECR", 1) => Ok(Command::Add { key: key(&mut rest)?, delta: -1 }),
-        (b"INCRBY", 2) => Ok(Command::Add { key: key(&mut rest)?, delta: integer(&mut rest)? }),
-        (b"DECRBY", 2) => {
-            let (key, delta) = (key(&mut rest)?, integer(&mut rest)?);
-            let delta = delta.checked_neg().ok_or("ERR decrement would overflow")?;
-            Ok(Command::Add { key, delta })
-        }
-        (b"INCRBY", 5) => {
-            let keys = rest.first_only();
-            let (_, delta) = (key(&mut rest)?, integer(&mut rest)?);
-            if !rest.next().is_some_and(|word| is(word, "IDMP")) {
-                return Err(SYNTAX.into());
-            }
-            let (credentials, number) = numbered(&mut rest)?;
-            task(Some(keys), Work::Numbered { delta, number, credentials })
-        }
-        (b"GET", 1) => task(keys(rest)?, Work::Read(ReadKind::Get)),
-        (b"MGET", 1..) => task(keys(rest)?, Work::Read(ReadKind::MGet)),
-        (b"EXISTS", 1..) => task(keys(rest)?, Work::Keyspace(Keyspace::exists())),
-        (b"DEL" | b"UNLINK", count @ 1..) => task(keys(rest)?, Work::Keyspace(Keyspace::delete(count))),
-        (b"DBSIZE", 0) => task(None, Work::Size),
-        (b"DKC.TOP", 1 | 3) => task(None, top(rest)?),
-        (b"DKC.SESSION", 0) => task(None, Work::OpenSession),
-        (b"DKC.RESOLVE", 2) => {
-            let (credentials, number) = numbered(&mut rest)?;
-            task(None, Work::Resolve { number, credentials })
-        }
-        (b"CONFIG", 2..) if rest.next().is_some_and(|word| is(word, "GET")) => {
-            task(None, Work::Config(ConfigQuery::matching(&rest)))
-        }
-        (b"CONFIG", _) => Err("ERR only CONFIG GET is supported; `dkc-server --help` shows all settings".into()),
-        (b"INFO", _) => task(None, Work::Info(Box::new(InfoQuery::of_sections(rest)))),
-        (b"COMMAND", _) => task(None, Work::Commands(CommandQuery::parse(rest)?)),
-        (known, _) => local(known, rest.clone())?.map_or_else(|| other(name, rest), |local| Ok(Command::Local(local))),
-    }
-}
-
-/// A command for `prepare`, or the refusal of one that is unknown or has the wrong number of arguments.
-fn other<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<Command<'a>, Refusal> {
-    let entry = command_table::find(name).ok_or_else(|| unsupported::refusal(name))?;
-    let needs_preparing = entry.is_about_counters() || entry.is_about_scripts();
-    if needs_preparing && entry.takes(1 + rest.len()) {
-        Ok(Command::Unprepared(entry, rest))
-    } else {
-        Err(wrong_arity(name))
-    }
-}
-
-pub(super) fn wrong_arity(name: &[u8]) -> Refusal {
-    format!("ERR wrong number of arguments for '{}' command", readable(name).to_lowercase()).into()
-}
-
-/// A command that concerns only the connection. `None` for other commands, and for a wrong number of arguments.
-fn local<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Option<Local<'a>>, Refusal> {
-    Ok(Some(match (name, rest.len()) {
-        (b"PING", 0 | 1) => Local::Ping(rest.next()),
-        (b"ECHO", 1) => Local::Echo(rest.next().unwrap_or_default()),
-        (b"QUIT", _) => Local::Quit,
-        (b"RESET", 0) => Local::Reset,
-        (b"SELECT", 1) => Local::Select(integer(&mut rest)?),
-        (b"READONLY" | b"READWRITE" | b"ASKING", 0) => Local::Fine,
-        (b"MULTI", 0) => Local::Multi,
-        (b"EXEC", 0) => Local::Exec,
-        (b"DISCARD", 0) => Local::Discard,
-        (b"HELLO", _) => hello(rest)?,
-        (b"AUTH", 1) => Local::Auth(Login::new(None, rest.next().unwrap_or_default())),
-        (b"AUTH", 2) => Local::Auth(Login::new(rest.next(), rest.next().unwrap_or_default())),
-        (b"CLIENT", 1..) => client(rest)?,
-        _ => return Ok(None),
-    }))
-}
-
-/// A word as text for an error.
-pub(super) fn readable(word: &[u8]) -> String {
-    word.iter().take(2 * NAME_BYTES_MAX).flat_map(|byte| byte.escape_ascii()).map(char::from).collect()
-}
-
-/// Whether a key can exist. Reads and deletes treat any other as missing.
-pub(super) fn is_valid_key(key: &[u8]) -> bool {
-    (1..=KEY_BYTES_MAX).contains(&key.len())
-}
-
-/// The next word, as a key to count.
-pub(super) fn key<'a>(words: &mut WordsOf<'a>) -> Result<&'a [u8], Refusal> {
-    checked_key(words.next().unwrap_or_default())
-}
-
-/// A key that can exist.
-#[inline]
-pub(super) fn checked_key(key: &[u8]) -> Result<&[u8], Refusal> {
-    match key {
-        key if is_valid_key(key) => Ok(key),
-        [] => Err("ERR the key is empty".into()),
-        key => Err(format!("ERR the key has {} bytes, at most {KEY_BYTES_MAX} are allowed", key.len()).into()),
-    }
-}
-
-fn integer(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
-    words.next().and_then(number).ok_or(NOT_A_NUMBER.into())
-}
-
-/// All words, as keys to read or delete.
-pub(super) fn keys(words: WordsOf<'_>) -> Result<Option<WordsOf<'_>>, Refusal> {
-    if !Size::of_keys(words.clone()).fits() {
-        return Err(format!("ERR too many keys: a command has at most {BATCH_KEYS_MAX}, with 1 MiB together").into());
-    }
-    Ok(Some(words))
-}
-
-/// `DKC.TOP k [LAST seconds]`.
-fn top(mut rest: WordsOf<'_>) -> Result<Work, Refusal> {
-    let k = integer(&mut rest)?;
-    if !(1..=TOP_KEYS_MAX as i64).contains(&k) {
-        return Err(format!("ERR DKC.TOP takes a number from 1 to {TOP_KEYS_MAX}").into());
-    }
-    let last_seconds = match rest.next() {
-        None => None,
-        Some(word) if is(word, "LAST") => match integer(&mut rest)? {
-            seconds if (1..=i64::from(TOP_RECENT_SECONDS_MAX)).contains(&seconds) => Some(seconds as u32),
-            _ => return Err(format!("ERR LAST takes seconds from 1 to {TOP_RECENT_SECONDS_MAX}").into()),
-        },
-        Some(_) => return Err(SYNTAX.into()),
-    };
-    Ok(Work::Top { k: k as u32, last_seconds })
-}
-
-/// A session, as `DKC.SESSION` returned it, and the number of a request in it.
-fn numbered(words: &mut WordsOf<'_>) -> Result<(Box<Credentials>, u64), Refusal> {
-    let session = words.next().and_then(credentials).ok_or("ERR no session; DKC.SESSION returns one")?;
-    match integer(words)?.try_into() {
-        Ok(number @ 1..=NUMBER_MAX) => Ok((Box::new(session), number)),
-        _ => Err("ERR the numbers of a session begin with 1".into()),
-    }
-}
-
-/// The token of a session.
-pub(super) fn session_word(Credentials { session, epoch, token }: &Credentials) -> String {
-    format!("{:x}-{:x}-{:032x}", session.0, epoch.0, token.0)
-}
-
-fn credentials(word: &[u8]) -> Option<Credentials> {
-    let mut parts = std::str::from_utf8(word).ok()?.splitn(3, '-');
-    let session = u64::from_str_radix(parts.next()?, 16).ok().filter(|session| *session > 0)?;
-    let epoch = u32::from_str_radix(parts.next()?, 16).ok()?;
-    let token = u128::from_str_radix(parts.next()?, 16).ok()?;
-    Some(Credentials { session: SessionId(session), epoch: SessionEpoch(epoch), token: SessionToken(token) })
-}
-
-/// `HELLO [version [AUTH user password] [SETNAME name]]`.
-fn hello(mut rest: WordsOf<'_>) -> Result<Local<'_>, Refusal> {
-    let version = match rest.next() {
-        None => None,
-        Some(b"2") => Some(RespVersion::Two),
-        Some(b"3") => Some(RespVersion::Three),
-        Some(_) => return Err("NOPROTO unsupported protocol version".into()),
-    };
-    let (mut name, mut login) = (None, None);
-    while let Some(option) = rest.next() {
-        match (option, rest.len()) {
-            (word, 2..) if is(word, "AUTH") => login = Some(Login::new(rest.next(), rest.next().unwrap_or_default())),
-            (word, 1..) if is(word, "SETNAME") => name = Some(client_name(&mut rest)?),
-            _ => return Err(SYNTAX.into()),
+impl<'a> Local<'a> {
+    /// The login that it carries.
+    pub(super) fn login(self) -> Option<Login<'a>> {
+        match self {
+            Local::Auth(login) => Some(login),
+            Local::Hello { login, .. } => login,
+            _ => None,
         }
     }
-    Ok(Local::Hello { version, name, login })
-}
 
-fn client_name<'a>(words: &mut WordsOf<'a>) -> Result<&'a [u8], Refusal> {
-    let name = words.next().filter(|name| name.iter().all(u8::is_ascii_graphic));
-    name.ok_or("ERR Client names cannot contain spaces, newlines or special characters.".into())
-}
-
-fn client(mut rest: WordsOf<'_>) -> Result<Local<'_>, Refusal> {
-    let mut buffer = [0; NAME_BYTES_MAX];
-    let word = rest.next().unwrap_or_default();
-    let length = capitals(word, &mut buffer);
-    Ok(match (&buffer[..length], rest.len()) {
-        (b"SETNAME", 1) => Local::SetName(client_name(&mut rest)?),
-        (b"GETNAME", 0) => Local::GetName,
-        (b"ID", 0) => Local::Id,
-        (b"SETINFO", 2) | (b"NO-EVICT" | b"NO-TOUCH", 1) => Local::Fine,
-        _ => return Err(format!("ERR unknown subcommand or wrong number of arguments for '{}'", readable(word)).into()),
-    })
+    /// Whether it may change the user, so that the commands before it have to be finished first.
+    pub(super) fn changes_user(self) -> bool {
+        matches!(self, Local::Reset) || self.login().is_some()
+    }
 }

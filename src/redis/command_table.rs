@@ -1,6 +1,6 @@
 //! The table of all commands, and the replies to `COMMAND`. `redis-cli` takes its help and its hints from them.
 
-use super::command::{Refusal, is};
+use super::words::{Refusal, is};
 use crate::wire::resp::{Replies, WordsOf};
 use Access::{Other, Read, Write};
 use KeyArguments::{All, No, One};

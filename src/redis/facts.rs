@@ -1,14 +1,13 @@
 //! What the server says about itself: `INFO` and `CONFIG GET`.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
 
-use super::Node;
-use super::command::is;
-use super::reply::{Effect, Failure};
+use super::node::Node;
+pub use super::node::Statistics;
+use super::reply::{Effect, Failure, Outcome};
 use super::request::Call;
-use super::task::Outcome;
+use super::words::is;
 use crate::types::ids::NamespaceId;
 use crate::types::status::StoreStatus;
 use crate::wire::client::{Reply, Status};
@@ -16,17 +15,6 @@ use crate::wire::resp::{Replies, WordsOf};
 
 /// Clients choose by this what they may ask for.
 pub const REDIS_VERSION: &str = "7.4.0";
-
-/// What a node has counted since it was started.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Statistics {
-    /// Commands that were read.
-    pub commands: u64,
-    /// Connections that were accepted.
-    pub connections: u64,
-    /// Refused commands, by name.
-    pub refused: BTreeMap<&'static str, u64>,
-}
 
 /// The settings that clients ask for. `maxmemory` has the node's own value.
 const SETTINGS: [(&str, Option<&str>); 7] = [

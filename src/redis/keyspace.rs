@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use super::reply::{self, Effect, Failure};
-use super::request::Call;
-use super::task::{Arguments, Context, KeyResult, Outcome};
+use super::node::Context;
+use super::reply::{self, Effect, Failure, KeyResult, Outcome};
+use super::request::{Arguments, Call};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;

@@ -1,8 +1,8 @@
 //! The state of a connection, and the commands that concern nothing else.
 
-use super::command::Command;
+use super::command::{Command, Local};
 use super::facts::REDIS_VERSION;
-use super::login::{Login, NO_LOGIN};
+use super::login::NO_LOGIN;
 use super::prepare::Transaction;
 use super::reply::{Effect, Failure};
 use crate::types::limits::CLIENT_NAME_BYTES_MAX;
@@ -10,48 +10,6 @@ use crate::wire::resp::{Replies, RespVersion};
 
 const NO_DATABASES: &str =
     "ERR another database was selected, but only 0 exists; send SELECT 0, and use a prefix for your keys instead";
-
-/// A command that concerns only the connection.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Local<'a> {
-    Ping(Option<&'a [u8]>),
-    Echo(&'a [u8]),
-    /// `OK`, for commands without any effect here.
-    Fine,
-    Auth(Login<'a>),
-    /// Any command that needs a login which the connection lacks.
-    Unauthenticated,
-    Quit,
-    Reset,
-    Select(i64),
-    Multi,
-    Exec,
-    Discard,
-    Hello {
-        version: Option<RespVersion>,
-        name: Option<&'a [u8]>,
-        login: Option<Login<'a>>,
-    },
-    SetName(&'a [u8]),
-    GetName,
-    Id,
-}
-
-impl<'a> Local<'a> {
-    /// The login that it carries.
-    pub(super) fn login(self) -> Option<Login<'a>> {
-        match self {
-            Local::Auth(login) => Some(login),
-            Local::Hello { login, .. } => login,
-            _ => None,
-        }
-    }
-
-    /// Whether it may change the user, so that the commands before it have to be finished first.
-    pub(super) fn changes_user(self) -> bool {
-        matches!(self, Local::Reset) || self.login().is_some()
-    }
-}
 
 /// What the commands of a connection have set.
 #[derive(Debug, Default)]
@@ -119,7 +77,7 @@ impl ConnectionState {
             Local::Discard if !was_in_transaction => replies.error("ERR DISCARD without MULTI"),
             Local::Reset => replies.simple("RESET"),
             Local::Unauthenticated => replies.error(NO_LOGIN),
-            Local::Fine
+            Local::NoOp
             | Local::Auth(_)
             | Local::Quit
             | Local::Select(_)

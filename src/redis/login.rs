@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use super::Node;
+use super::node::Node;
 use crate::types::user::{LoginError, Token};
 
 pub(super) const NO_LOGIN: &str = "NOAUTH Authentication required. Send AUTH with the token of a user";

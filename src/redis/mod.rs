@@ -8,15 +8,17 @@
 //!
 //! | file | what it decides |
 //! |---|---|
-//! | `command`, `sorted_set` | what the words of a command mean |
+//! | `parse`, `words` | what the words of a command mean |
+//! | `command`, `work` | the parsed command, and its work in the cluster |
 //! | `command_table`, `unsupported` | which commands are offered, and how the others are refused |
 //! | `prepare`, `counter` | how expiry, `SET` and transactions become conditional operations |
 //! | `script` | what scripts may do |
 //! | `order` | which commands of a pipeline depend on each other |
 //! | `batch` | when requests are sent, and replies written |
-//! | `task`, `keyspace` | which requests a command needs |
+//! | `task`, `keyspace`, `sorted_set` | which requests a command needs |
 //! | `request` | how requests are encoded, and which commands share one |
 //! | `reply` | how results and errors look |
+//! | `node` | what a session may know about its node |
 //! | `login` | what `AUTH` accepts |
 //! | `local`, `facts` | the state of the connection, and what the server says about itself |
 //!
@@ -39,7 +41,9 @@ pub mod facts;
 mod keyspace;
 mod local;
 mod login;
+mod node;
 mod order;
+mod parse;
 mod prepare;
 mod reply;
 mod request;
@@ -49,27 +53,26 @@ mod task;
 #[cfg(test)]
 mod tests;
 pub mod unsupported;
+mod words;
+mod work;
 
 use std::mem;
 
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, NamespaceId};
-use crate::types::limits::LEADER_WAIT_MICROS_MAX;
-use crate::types::namespace::Namespace;
+use crate::types::ids::{Micros, NamespaceId};
 use crate::types::operation::Operations;
-use crate::types::user::{LoginError, Right, Token};
-use crate::wire::client::{IncrementReply, IncrementRequest, NamespacesRequest, Reply, decode_reply};
+use crate::wire::client::{IncrementReply, Reply, decode_reply};
 use crate::wire::frame::Frame;
-use crate::wire::payload::PayloadError;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
 use batch::Batch;
-use command::Command;
-use facts::Statistics;
-use local::{ConnectionState, Local};
+use command::{Command, Local};
+use local::ConnectionState;
 use login::LoginFailure;
+pub use node::Node;
 use prepare::{LargeTransactions, Preparer, Transaction};
 use reply::{Effect, Failure};
+pub use request::Next;
 use request::{Call, RequestScratch};
 pub use script::Scripts;
 
@@ -82,43 +85,13 @@ const NOT_HTTP: &str = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent
                         This port counts, and speaks no HTTP. Metrics and status are on the port for operators, \
                         usually 2000 above this one.\n";
 
-/// What a session needs to know about its node.
-pub trait Node {
-    /// The namespace with this name, as far as the node knows. It knows all that were in earlier answers.
-    fn namespace(&self, name: &str) -> Option<&Namespace>;
-    /// The cluster's format level.
-    fn level(&self) -> FormatLevel;
-    /// Whether the node has reached no leader for some seconds.
-    fn is_cut_off(&self) -> bool;
-    /// How long a request waits for a leader. The default is for a local network.
-    fn leader_wait_micros(&self) -> u64 {
-        LEADER_WAIT_MICROS_MAX
-    }
-    /// The statistics of all its stores.
-    fn statistics(&self) -> Statistics;
-    /// Whether the port is secure, so that clients have to log in.
-    fn requires_login(&self) -> bool;
-    /// Whether a user has this token.
-    fn knows(&self, token: Token) -> bool;
-    /// Logs the connection in. `name` is the user that the client claims to be; `token` is `None` for any other password.
-    ///
-    /// # Errors
-    /// Why the login stays as it was.
-    fn log_in(&mut self, name: Option<&[u8]>, token: Option<Token>) -> Result<(), LoginError>;
-    /// Logs the connection out.
-    fn log_out(&mut self);
-    /// Whether the connection has a right in a sorted set; `None` stands for the counters. The gateway checks each
-    /// request anyway. This serves the commands that would be answered without one.
-    fn may(&self, right: Right, set: Option<&str>) -> bool;
-}
-
 /// How long a client waits for its next reply: the wait for a leader, and 30 % more for the request itself. Then the
 /// unfinished commands get errors. On a local network this is 2.6 s, because some libraries send them again after 3 s.
 fn reply_timeout_micros(node: &impl Node) -> u64 {
     node.leader_wait_micros() / 10 * 13
 }
 
-/// What translating commands needs for a moment. The connections of a store share it.
+/// Scratch buffers. The connections of a store share them.
 #[derive(Debug, Default)]
 pub struct Scratch {
     words: Words,
@@ -144,25 +117,6 @@ pub struct Progress {
     pub commands: u64,
     /// The name of each refused command in lower case, or [`unsupported::UNKNOWN_NAME`].
     pub refused: Vec<&'static str>,
-}
-
-/// What a session does next.
-#[derive(Debug)]
-pub enum Next<'a> {
-    /// Give this request to the gateway, and call [`Session::next`] again.
-    Request(Frame<'a>),
-    /// The same for plain increments, which need no frame, with the id of their request.
-    Increments(u64, Result<IncrementRequest<'a>, PayloadError>),
-    /// The same for a request about namespaces. Its answer need not list them.
-    Namespaces(u64, NamespacesRequest),
-    /// Call [`Session::next`] again, if there is room for more replies.
-    Again,
-    /// It waits for bytes from the client.
-    Bytes,
-    /// It waits for an answer of the gateway.
-    Answer,
-    /// Close the connection once all replies are sent, and read nothing more from it.
-    Close,
 }
 
 /// The session of one connection.
@@ -308,9 +262,11 @@ impl Session {
                 Ok(Parsed::Incomplete(wanted)) => break wanted,
                 _ => return None,
             };
-            let (effect, key, delta) = match command::plain_get(words.of(rest)) {
+            let (effect, key, delta) = match parse::plain_get(words.of(rest)) {
                 Some(key) => (Effect::Reads, key, 0),
-                None if let Command::Add { key, delta } = Command::of(words.of(rest)) => (Effect::Counts, key, delta),
+                None if let Command::Add { key, delta } = parse::command(words.of(rest)) => {
+                    (Effect::Counts, key, delta)
+                }
                 None => return None,
             };
             if *shared.get_or_insert(effect) != effect {
@@ -398,7 +354,7 @@ impl Session {
         let version = self.connection.version;
         match command {
             Command::Nothing | Command::Unprepared(..) | Command::Queued(_) => {}
-            Command::Add { key, delta } => batch.push(None, [key].into_iter(), task::Work::Add(delta), version),
+            Command::Add { key, delta } => batch.push(None, [key].into_iter(), work::Work::Add(delta), version),
             Command::Task { set, keys, work } => batch.push(set, keys.into_iter().flatten(), work, version),
             Command::Plan(plan) => batch.push_plan(plan, version),
             Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies { out, version })),
@@ -474,17 +430,17 @@ impl Session {
             Err(error) => return self.fail(error),
         };
         let words: &'a Words = words;
-        if words.is_inline && command::is_http(bytes, words.of(bytes), !self.has_commands) {
+        if words.is_inline && parse::is_http(bytes, words.of(bytes), !self.has_commands) {
             self.farewell = Some(NOT_HTTP.into());
             return Read::Nothing;
         }
         let name = words.of(bytes).next().unwrap_or_default();
         match parsed {
             Parsed::Command(length) if self.connection.transaction.is_some() => {
-                Read::Command(Command::in_transaction(words.of(bytes)), name, length)
+                Read::Command(parse::command_in_transaction(words.of(bytes)), name, length)
             }
-            Parsed::Command(length) => Read::Command(Command::of(words.of(bytes)), name, length),
-            Parsed::Unbalanced(length) => Read::Command(Command::Refused(command::UNBALANCED.into()), name, length),
+            Parsed::Command(length) => Read::Command(parse::command(words.of(bytes)), name, length),
+            Parsed::Unbalanced(length) => Read::Command(Command::Refused(parse::UNBALANCED.into()), name, length),
             Parsed::Oversized(length, skip) => {
                 (self.skipping, self.wanted) = (Some((skip, unsupported::known_name(name))), 1);
                 Read::Skipped(length)
@@ -498,7 +454,7 @@ impl Session {
         match skip.advance(bytes) {
             Ok((length, true)) => {
                 self.skipping = None;
-                Read::Command(Command::Refused(command::oversized(skip)), name.as_bytes(), length)
+                Read::Command(Command::Refused(parse::oversized(skip)), name.as_bytes(), length)
             }
             Ok((length, false)) => {
                 (self.skipping, self.wanted) = (Some((skip, name)), bytes.len() - length + 1);

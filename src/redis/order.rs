@@ -20,8 +20,8 @@
 
 use std::collections::BTreeMap;
 
-use super::request::NUMBERED_MAX;
-use super::task::{Arguments, SharedWrite, Work};
+use super::request::{Arguments, NUMBERED_MAX};
+use super::work::{SharedWrite, Work};
 use crate::mutant::mutant;
 
 /// What a command locks. A table is named by its sorted set; `None` is the table of counters.

@@ -5,17 +5,18 @@
 
 use std::sync::Arc;
 
-use super::Node;
-use super::command::{Command, Refusal, readable, wrong_arity};
+use super::command::Command;
 use super::command_table::{self, CommandEntry};
 use super::counter::command::{KeyCommand, Renewal, Returned};
 use super::counter::plan::Plan;
 use super::counter::syntax::{self, ONE_KEY, Rejection};
+use super::node::Node;
 use super::reply::{Effect, Failure};
 use super::request::Size;
 use super::script::{Invocation, STEPS_MAX, Scripts};
-use super::task::Work;
 use super::unsupported;
+use super::words::{Refusal, readable, wrong_arity};
+use super::work::Work;
 use crate::types::ids::FormatLevel;
 use crate::types::limits::REQUEST_BYTES_MAX;
 use crate::types::update::Update;

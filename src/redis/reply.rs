@@ -1,15 +1,50 @@
-//! How results and errors look in the Redis protocol.
+//! The results and errors of requests, and how they look in the Redis protocol.
 
 use std::borrow::Cow;
 
-use super::task::KeyResult;
 use crate::types::error::ErrorCode;
+use crate::types::ids::UnixMillis;
+use crate::types::namespace::Limit;
+use crate::types::operation::KeyState;
 use crate::types::update::Update;
 use crate::types::user::Right;
-use crate::wire::client::{GetReply, IncrementReply, Resolution, ResolveReply, TopKReply};
+use crate::wire::client::{GetReply, IncrementReply, Reply, Resolution, ResolveReply, TopKReply};
 use crate::wire::resp::{Replies, RespVersion};
 
 pub(super) const NO_TOTALS: &str = "ERR some node has an older program, which does not know the number of keys";
+
+/// The result of a request for one key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyResult {
+    pub(super) code: ErrorCode,
+    /// The count. For an operation, the count before it.
+    pub(super) value: i64,
+    pub(super) deadline: Option<UnixMillis>,
+    /// The time of the operation, or of a read that has found a deadline.
+    pub(super) time: UnixMillis,
+}
+
+impl KeyResult {
+    pub(super) const MISSING: KeyResult = KeyResult::of(ErrorCode::NoKey, 0);
+
+    pub(super) const fn of(code: ErrorCode, value: i64) -> KeyResult {
+        KeyResult { code, value, deadline: None, time: UnixMillis(0) }
+    }
+
+    /// The key as a read or an operation has found it.
+    pub(super) fn state(&self) -> Option<KeyState> {
+        (self.code == ErrorCode::Ok).then_some(KeyState { count: self.value, deadline: self.deadline })
+    }
+}
+
+/// A task's share of the gateway's reply.
+#[derive(Clone, Copy)]
+pub(super) enum Outcome<'a> {
+    /// A result for each of its keys, and the namespace's limit if that refused any.
+    Keys(&'a [KeyResult], Option<Limit>),
+    Reply(&'a Reply),
+    Failed(&'a Failure),
+}
 
 /// Why a call has failed as a whole.
 #[derive(Clone, Debug)]

@@ -2,8 +2,7 @@
 
 use std::ops::Range;
 
-use super::Next;
-use super::command::is_valid_key;
+use super::words::{Refusal, is_valid_key};
 use crate::types::consistency::ReadConsistency::Linearizable;
 use crate::types::ids::{NamespaceId, Sequence};
 use crate::types::keys::PackedKeys;
@@ -16,6 +15,8 @@ use crate::wire::client::{
     Encoder, Hello, IncrementRequest, NamespacesRequest, OperateOptions, PROTOCOL_VERSION, SessionStamp,
 };
 use crate::wire::frame::Frame;
+use crate::wire::payload::PayloadError;
+use crate::wire::resp::WordsOf;
 
 /// How many numbered increments of a session can be under way. A repeated one that is older may get `UNKNOWN`.
 pub(super) const NUMBERED_MAX: usize = 64;
@@ -26,7 +27,50 @@ const KEY_OVERHEAD_BYTES: usize = 12;
 /// The cases of `INCRBY` as an operation: for a missing key, and for one that exists.
 const INCREMENT_CASES: usize = 2;
 
-/// What commands take of a request.
+/// The next step of a session.
+#[derive(Debug)]
+pub enum Next<'a> {
+    /// Give this request to the gateway, and call [`Session::next`] again.
+    Request(Frame<'a>),
+    /// The same for plain increments, which need no frame, with the id of their request.
+    Increments(u64, Result<IncrementRequest<'a>, PayloadError>),
+    /// The same for a request about namespaces. Its reply need not list them.
+    Namespaces(u64, NamespacesRequest),
+    /// Call [`Session::next`] again, if there is room for more replies.
+    Again,
+    /// It waits for bytes from the client.
+    Bytes,
+    /// It waits for a reply of the gateway.
+    Answer,
+    /// Close the connection once all replies are sent, and read nothing more from it.
+    Close,
+}
+
+/// The set and the keys of a command. A name or key that cannot exist is empty.
+pub(super) struct Arguments<'a> {
+    pub(super) set: Option<&'a [u8]>,
+    pub(super) words: &'a PackedKeys,
+    /// Where the keys are in `words`.
+    pub(super) keys: Range<u32>,
+}
+
+impl<'a> Arguments<'a> {
+    pub(super) fn key(&self, position: usize) -> &'a [u8] {
+        self.words.key(self.keys.start as usize + position)
+    }
+
+    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        let words = self.words;
+        self.keys.clone().map(move |at| words.key(at as usize))
+    }
+
+    /// The keys that requests carry.
+    pub(super) fn valid_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.keys().filter(|key| !key.is_empty())
+    }
+}
+
+/// The size of commands in a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
     pub(super) keys: usize,
@@ -53,6 +97,14 @@ impl Size {
         let Size { keys, bytes } = self;
         keys <= BATCH_KEYS_MAX && bytes + keys * KEY_OVERHEAD_BYTES + REQUEST_OVERHEAD_BYTES <= REQUEST_BYTES_MAX
     }
+}
+
+/// All words, as keys to read or delete.
+pub(super) fn checked_keys(words: WordsOf<'_>) -> Result<Option<WordsOf<'_>>, Refusal> {
+    if !Size::of_keys(words.clone()).fits() {
+        return Err(format!("ERR too many keys: a command has at most {BATCH_KEYS_MAX}, with 1 MiB together").into());
+    }
+    Ok(Some(words))
 }
 
 /// A request without its keys. Commands with equal calls can share a request.

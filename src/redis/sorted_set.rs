@@ -4,12 +4,9 @@
 //! the last of its equal scores before it is turned around; see [`RankRange`]. Only if these are not all among the 10,000 highest,
 //! they stay in ascending order.
 
-use super::command::{Command, NOT_A_NUMBER, Refusal, SYNTAX, is, key, keys, readable};
-use super::reply::{NO_TOTALS, ReadKind};
-use super::task::Work;
-use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, TOP_KEYS_MAX};
+use super::reply::NO_TOTALS;
+use crate::types::limits::TOP_KEYS_MAX;
 use crate::wire::client::TopKReply;
-use crate::wire::resp::{WordsOf, number};
 
 /// Extra rows to fetch, for ties.
 const TIES_EXPECTED: usize = 32;
@@ -25,8 +22,8 @@ pub(super) struct RankRange {
     start: i64,
     stop: i64,
     pub(super) with_scores: bool,
-    /// How many of the highest counts to ask for.
-    pub(super) asked: u32,
+    /// How many of the highest counts to fetch.
+    pub(super) rows: u32,
 }
 
 /// What an answer says about a range.
@@ -34,7 +31,7 @@ pub(super) struct RankRange {
 pub(super) enum Ranked<'a> {
     /// These members, with their scores.
     Members(Vec<(&'a [u8], i64)>),
-    /// More counts have to be asked for.
+    /// More counts have to be fetched.
     Wider(RankRange),
     /// There is no answer.
     Refused(&'static str),
@@ -43,14 +40,14 @@ pub(super) enum Ranked<'a> {
 impl RankRange {
     pub(super) fn new(start: i64, stop: i64, with_scores: bool) -> RankRange {
         let last = usize::try_from(stop).ok().filter(|last| start >= 0 && *last < TOP_KEYS_MAX);
-        let asked = last.map_or(OPEN_RANGE_ROWS, rows_up_to);
-        RankRange { start, stop, with_scores, asked }
+        let rows = last.map_or(OPEN_RANGE_ROWS, rows_up_to);
+        RankRange { start, stop, with_scores, rows }
     }
 
     /// The part of the highest counts that it is about.
     pub(super) fn of(self, top: &TopKReply) -> Ranked<'_> {
         let found = top.counts.len();
-        let is_whole = found < self.asked as usize || top.totals.is_some_and(|totals| totals.keys == found as u64);
+        let is_whole = found < self.rows as usize || top.totals.is_some_and(|totals| totals.keys == found as u64);
         let members = match (is_whole, top.totals) {
             (true, _) => found as i64,
             (false, Some(totals)) => i64::try_from(totals.keys).unwrap_or(i64::MAX),
@@ -64,15 +61,15 @@ impl RankRange {
         let (start, stop) = (start as usize, stop as usize);
         // Members with the last score may follow those that were found.
         let is_complete = is_whole || (stop < found && top.counts[stop] > top.counts[found - 1]);
-        match (is_complete, self.asked as usize) {
+        match (is_complete, self.rows as usize) {
             (true, _) => {}
             (false, TOP_KEYS_MAX) if stop < found => {}
             (false, TOP_KEYS_MAX) => {
                 return Ranked::Refused("ERR only the 10,000 highest scores can be read by position");
             }
             (false, _) => {
-                let asked = (WIDENING_FACTOR * self.asked).max(rows_up_to(stop)).min(TOP_KEYS_MAX as u32);
-                return Ranked::Wider(RankRange { asked, ..self });
+                let rows = (WIDENING_FACTOR * self.rows).max(rows_up_to(stop)).min(TOP_KEYS_MAX as u32);
+                return Ranked::Wider(RankRange { rows, ..self });
             }
         }
         let end = stop + top.counts[stop..].partition_point(|count| *count == top.counts[stop]);
@@ -94,73 +91,6 @@ fn rows_up_to(last: usize) -> u32 {
     last.saturating_add(1 + TIES_EXPECTED).min(TOP_KEYS_MAX) as u32
 }
 
-/// Parses a sorted-set command. Its name is in capitals. `None` for other commands, and for a wrong number of arguments.
-pub(super) fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Option<Result<Command<'a>, Refusal>> {
-    let (words, set) = (rest.len(), rest.next().unwrap_or_default());
-    let parsed = match (name, words) {
-        (b"ZINCRBY", 3) => increment(set, rest),
-        (b"ZSCORE", 2) => keys(rest).map(|keys| (keys, Work::Read(ReadKind::Score))),
-        (b"ZMSCORE", 2..) => keys(rest).map(|keys| (keys, Work::Read(ReadKind::Scores))),
-        (b"ZREM", 2..) => keys(rest).map(|keys| (keys, Work::Remove)),
-        (b"ZCARD", 1) => Ok((None, Work::Size)),
-        (b"ZREVRANGE", 3..) => range(rest, true).map(|range| (None, Work::Range(range))),
-        (b"ZRANGE", 3..) => range(rest, false).map(|range| (None, Work::Range(range))),
-        _ => return None,
-    };
-    Some(parsed.map(|(keys, work)| Command::Task { set: Some(set), keys, work }))
-}
-
-/// `increment member`. The set is created if need be, so its name has to be one that a namespace can have.
-fn increment<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Result<(Option<WordsOf<'a>>, Work), Refusal> {
-    let delta = score(&mut rest)?;
-    key(&mut rest.clone())?;
-    if !(1..=NAMESPACE_NAME_BYTES_MAX).contains(&set.len()) {
-        let bytes = set.len();
-        return Err(format!(
-            "ERR the name of a sorted set has from 1 to {NAMESPACE_NAME_BYTES_MAX} bytes, not {bytes}"
-        )
-        .into());
-    }
-    std::str::from_utf8(set).map_err(|_| "ERR the name of a sorted set has to be UTF-8")?;
-    Ok((Some(rest), Work::Add(delta)))
-}
-
-/// `start stop [REV] [WITHSCORES]`. The options come first, because they decide what `start` and `stop` are.
-fn range(mut rest: WordsOf<'_>, mut is_reverse: bool) -> Result<RankRange, Refusal> {
-    let (start, stop) = (rest.next().and_then(number), rest.next().and_then(number));
-    let mut with_scores = false;
-    for option in rest {
-        match option {
-            word if is(word, "WITHSCORES") => with_scores = true,
-            word if is(word, "REV") && !is_reverse => is_reverse = true,
-            word if ["BYSCORE", "BYLEX", "LIMIT"].iter().any(|name| is(word, name)) => {
-                let option = readable(word);
-                return Err(format!("UNSUPPORTED {option} is not supported: members are read by position").into());
-            }
-            _ => return Err(SYNTAX.into()),
-        }
-    }
-    let (start, stop) = start.zip(stop).ok_or(NOT_A_NUMBER)?;
-    if !is_reverse {
-        return Err("UNSUPPORTED members are read from the highest score on: use ZREVRANGE, or ZRANGE with REV".into());
-    }
-    Ok(RankRange::new(start, stop, with_scores))
-}
-
-/// A whole number. Libraries write `2.0` and `1e17`, too; these are read as Redis reads them, as floating-point numbers.
-fn score(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
-    let word = words.next().unwrap_or_default();
-    let float = || std::str::from_utf8(word).ok()?.parse::<f64>().ok().filter(|float| !float.is_nan());
-    match number(word) {
-        Some(whole) => Ok(whole),
-        None => match float() {
-            Some(float) if float.fract() == 0.0 && float.abs() < -(i64::MIN as f64) => Ok(float as i64),
-            Some(_) => Err("ERR scores are whole numbers from -2^63 to 2^63 - 1".into()),
-            None => Err("ERR value is not a valid float".into()),
-        },
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{RankRange, Ranked, TOP_KEYS_MAX, TopKReply};
@@ -170,10 +100,10 @@ mod tests {
     fn read(members: u32, start: i64, stop: i64) -> (Vec<u32>, Option<usize>) {
         let (mut range, mut requests) = (RankRange::new(start, stop, false), Vec::new());
         loop {
-            requests.push(range.asked);
+            requests.push(range.rows);
             let totals = Some(Totals { keys: members.into(), sum: 0 });
             let mut top = TopKReply { totals, ..TopKReply::default() };
-            for rank in 0..members.min(range.asked) {
+            for rank in 0..members.min(range.rows) {
                 top.keys.push(&rank.to_be_bytes());
                 top.counts.push(-i64::from(rank));
             }

@@ -5,24 +5,17 @@
 //! namespace, as Redis would create the set. If a shard says that the namespace was dropped, nothing was applied, and the
 //! task starts again with a lookup.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 
-use super::Node;
-use super::command::session_word;
-use super::command_table::CommandQuery;
-use super::counter::command::KeyCommand;
-use super::counter::plan::Plan;
-use super::facts::{ConfigQuery, InfoQuery};
-use super::keyspace::Keyspace;
-use super::reply::{self, Effect, Failure, ReadKind};
-use super::request::Call;
-use super::sorted_set::{RankRange, Ranked};
+use super::node::Context;
+use super::reply::{self, Effect, Failure, KeyResult, Outcome};
+use super::request::{Arguments, Call};
+use super::sorted_set::Ranked;
+use super::words::session_word;
+use super::work::Work;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixMillis};
-use crate::types::keys::PackedKeys;
-use crate::types::namespace::{Limit, Namespace};
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, Operations};
-use crate::types::session::Credentials;
+use crate::types::ids::NamespaceId;
+use crate::types::operation::Case;
 use crate::types::update::Update;
 use crate::types::user::Right;
 use crate::wire::client::Reply;
@@ -30,210 +23,6 @@ use crate::wire::resp::Replies;
 
 /// How often a command starts again because its set was dropped or created meanwhile.
 const RESTARTS_MAX: u8 = 3;
-
-/// What a command does with its keys, or with their table.
-#[derive(Debug)]
-pub(super) enum Work {
-    /// Adds to a count or a score.
-    Add(i64),
-    /// Conditional operations on one counter.
-    Plan(Box<Plan>),
-    /// `INCREX` below the format level that has operations.
-    Bounded {
-        delta: i64,
-        update: Update,
-    },
-    /// Adds to a count, exactly once however often it is sent.
-    Numbered {
-        delta: i64,
-        number: u64,
-        credentials: Box<Credentials>,
-    },
-    Read(ReadKind),
-    /// `ZREM`.
-    Remove,
-    /// `DEL` and `EXISTS`.
-    Keyspace(Keyspace),
-    /// Reads the highest counts, or the trending keys of the last seconds.
-    Top {
-        k: u32,
-        last_seconds: Option<u32>,
-    },
-    /// Reads the number of keys.
-    Size,
-    /// Reads the highest scores from one position to another.
-    Range(RankRange),
-    /// Opens a session for numbered increments.
-    OpenSession,
-    /// Finds out whether a numbered increment was applied, and cancels it if not.
-    Resolve {
-        number: u64,
-        credentials: Box<Credentials>,
-    },
-    Info(Box<InfoQuery>),
-    Config(ConfigQuery),
-    Commands(CommandQuery),
-}
-
-/// A kind of write. Those of one kind in a wave share a request, so they are applied in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SharedWrite {
-    Update(Update),
-    Operation,
-}
-
-impl Work {
-    pub(super) fn delta(&self) -> i64 {
-        match self {
-            Work::Add(delta) | Work::Bounded { delta, .. } | Work::Numbered { delta, .. } => *delta,
-            _ => 0,
-        }
-    }
-
-    /// The kind of write that its first request is, if others can share that request.
-    pub(super) fn shared_write(&self) -> Option<SharedWrite> {
-        match self {
-            Work::Add(_) => Some(SharedWrite::Update(Update::Add)),
-            Work::Bounded { update, .. } => Some(SharedWrite::Update(*update)),
-            Work::Remove => Some(SharedWrite::Update(Update::Delete)),
-            Work::Plan(plan) if plan.writes => Some(SharedWrite::Operation),
-            Work::Keyspace(keyspace) if keyspace.is_operation => Some(SharedWrite::Operation),
-            _ => None,
-        }
-    }
-
-    /// Whether both can be in one wave, whatever their keys are.
-    pub(super) fn never_conflicts_with(&self, other: &Work) -> bool {
-        match (self, other) {
-            (Work::Read(_), Work::Read(_)) => true,
-            // It may go on to drop a set.
-            (Work::Keyspace(_), _) | (_, Work::Keyspace(_)) => false,
-            _ => self.shared_write().is_some_and(|write| other.shared_write() == Some(write)),
-        }
-    }
-
-    /// Lets an increment or a delete of one counter share a request with operations.
-    pub(super) fn become_operation(&mut self, key: &[u8]) {
-        match self {
-            Work::Add(delta) => *self = Work::Plan(Box::new(Plan::command(key, KeyCommand::Add(*delta), &mut 0))),
-            Work::Keyspace(keyspace) => keyspace.is_operation = keyspace.deletes,
-            _ => {}
-        }
-    }
-
-    /// Adds its share of a [`Call::Operate`].
-    pub(super) fn push_operations(&self, key: &[u8], operations: &mut Operations) {
-        match self {
-            Work::Plan(plan) => plan.operations().for_each(|cases| operations.push(key, cases)),
-            _ => operations.push(key, &[Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)]),
-        }
-    }
-
-    /// How many results a request has for each of its keys.
-    pub(super) fn results_per_key(&self) -> usize {
-        match self {
-            Work::Plan(plan) if plan.writes => plan.operations().len(),
-            _ => 1,
-        }
-    }
-
-    /// Whether the reply can be much longer than the command.
-    pub(super) fn has_long_reply(&self) -> bool {
-        matches!(self, Work::Top { .. } | Work::Range(_) | Work::Info(_) | Work::Commands(_))
-    }
-
-    /// Whether it is about this node alone.
-    pub(super) fn is_about_node(&self) -> bool {
-        matches!(self, Work::Info(_) | Work::Config(_) | Work::Commands(_))
-    }
-
-    fn effect(&self) -> Effect {
-        match self {
-            Work::Add(_) | Work::Bounded { .. } => Effect::Counts,
-            Work::Plan(plan) => plan.effect(),
-            Work::Numbered { .. } => Effect::CountsOnce,
-            Work::Remove => Effect::Deletes,
-            Work::Resolve { .. } => Effect::Resolves,
-            _ => Effect::Reads,
-        }
-    }
-}
-
-/// The set and the keys of a command. A name or key that cannot exist is empty.
-pub(super) struct Arguments<'a> {
-    pub(super) set: Option<&'a [u8]>,
-    pub(super) words: &'a PackedKeys,
-    /// Where the keys are in `words`.
-    pub(super) keys: Range<u32>,
-}
-
-impl<'a> Arguments<'a> {
-    pub(super) fn key(&self, position: usize) -> &'a [u8] {
-        self.words.key(self.keys.start as usize + position)
-    }
-
-    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
-        let words = self.words;
-        self.keys.clone().map(move |at| words.key(at as usize))
-    }
-
-    /// The keys that requests carry.
-    pub(super) fn valid_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.keys().filter(|key| !key.is_empty())
-    }
-}
-
-/// What a task knows when it makes a call.
-pub(super) struct Context<'a> {
-    pub(super) node: &'a dyn Node,
-    /// Whether the node knows all namespaces that existed when the command came.
-    pub(super) has_looked_up: bool,
-}
-
-impl Context<'_> {
-    /// The set with this name, if the user may read it.
-    pub(super) fn set(&self, name: &[u8]) -> Option<&Namespace> {
-        self.node.namespace(std::str::from_utf8(name).ok()?).filter(|_| self.may(Right::Read, name))
-    }
-
-    /// Whether the user has a right in the set with this name.
-    pub(super) fn may(&self, right: Right, name: &[u8]) -> bool {
-        self.node.may(right, Some(&String::from_utf8_lossy(name)))
-    }
-}
-
-/// What a request has done with one key.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct KeyResult {
-    pub(super) code: ErrorCode,
-    /// The count. For an operation, that before it.
-    pub(super) value: i64,
-    pub(super) deadline: Option<UnixMillis>,
-    /// The time of the operation, or of a read that has found a deadline.
-    pub(super) time: UnixMillis,
-}
-
-impl KeyResult {
-    pub(super) const MISSING: KeyResult = KeyResult::of(ErrorCode::NoKey, 0);
-
-    pub(super) const fn of(code: ErrorCode, value: i64) -> KeyResult {
-        KeyResult { code, value, deadline: None, time: UnixMillis(0) }
-    }
-
-    /// The key as a read or an operation has found it.
-    pub(super) fn state(&self) -> Option<KeyState> {
-        (self.code == ErrorCode::Ok).then_some(KeyState { count: self.value, deadline: self.deadline })
-    }
-}
-
-/// A task's share of an answer.
-#[derive(Clone, Copy)]
-pub(super) enum Outcome<'a> {
-    /// A result for each of its keys, and the namespace's limit if that refused any.
-    Keys(&'a [KeyResult], Option<Limit>),
-    Reply(&'a Reply),
-    Failed(&'a Failure),
-}
 
 /// A command that needs the gateway.
 #[derive(Debug)]
@@ -296,7 +85,7 @@ impl Task {
             Work::Keyspace(keyspace) => return keyspace.call(arguments, context, replies),
             Work::Top { k, last_seconds } => Call::Top { namespace, k: *k, last_seconds: *last_seconds },
             Work::Size => Call::size_of(namespace),
-            Work::Range(range) => Call::Top { namespace, k: range.asked, last_seconds: None },
+            Work::Range(range) => Call::Top { namespace, k: range.rows, last_seconds: None },
             Work::OpenSession => Call::OpenSession,
             Work::Resolve { number, credentials } => Call::Resolve(**credentials, *number),
             Work::Info(info) => info.call(context.node),

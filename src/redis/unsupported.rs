@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use super::command::{NAME_BYTES_MAX, Refusal, readable};
 use super::command_table;
+use super::words::{NAME_BYTES_MAX, Refusal, readable};
 
 /// Stands for all unknown names in metrics. Otherwise clients could create labels without limit.
 pub const UNKNOWN_NAME: &str = "unknown";

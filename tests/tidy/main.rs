@@ -35,10 +35,11 @@ const UNSAFE: &[(&str, &str)] = &[
     (GENERATED[1], "written by flatc; every frame is verified before it is read"),
     ("src/counters/index_memory.rs", "puts the indexes of pages on the pool's huge pages: a fifth of a lookup"),
     ("src/counters/prefetch.rs", "prefetch instructions: increments of a batch take half as long"),
+    ("src/client/epoll_wait.rs", "rustix has either epoll_pwait2 or epoll_wait, and old kernels need the second"),
     ("src/client/process.rs", "maps the page that the kernel clears in forked children, to notice a fork by one load"),
     ("src/runtime/commands/doctor/machine.rs", "rustix has no adjtimex, which tells whether the clock is synchronized"),
-    ("src/runtime/disk", "hands buffers to io_uring and takes them back when it is done with them"),
-    ("src/runtime/os/tasks.rs", "glommio takes a socket or file that is open already only as a raw descriptor"),
+    ("src/runtime/disk", "hands buffers to io_uring or to threads, and takes them back when they are done"),
+    ("src/runtime/os/task_io.rs", "glommio takes a socket or file that is open already only as a raw descriptor"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),
     ("benches/capacity/callgrind.rs", "valgrind takes requests only as a sequence of instructions"),
     ("benches/raw.rs", "measures the bare ring that src/runtime/disk is compared with"),
@@ -254,6 +255,11 @@ fn no_files_of_the_runtime_import_each_other_in_a_circle() {
     check_no_circle(&imports::file_imports(&sources(), "src/runtime/"));
 }
 
+#[test]
+fn no_files_of_the_redis_protocol_import_each_other_in_a_circle() {
+    check_no_circle(&imports::file_imports(&sources(), "src/redis/"));
+}
+
 /// Its files add methods to `Gateway`, so they may import their parents.
 #[test]
 fn no_files_of_the_gateway_import_each_other_in_a_circle() {
@@ -376,13 +382,14 @@ fn texts_use_words_that_people_search_for() {
 
 #[test]
 fn the_top_level_stays_small() {
-    // Git lists only tracked files, so a user's own files at the top level are allowed. Without git there is nothing to
-    // check.
+    // Git lists only tracked files, so a user's own files at the top level are allowed.
     if !root().join(".git").exists() {
-        return;
+        return dkc::skip::skip("the sources are not a git clone");
     }
     let list = ["-c", "safe.directory=*", "ls-files", "-z"];
-    let Ok(listing) = Command::new("git").args(list).current_dir(root()).output() else { return };
+    let Ok(listing) = Command::new("git").args(list).current_dir(root()).output() else {
+        return dkc::skip::skip("git is not installed");
+    };
     assert!(listing.status.success(), "{listing:?}");
     let listing = String::from_utf8_lossy(&listing.stdout);
     let top: BTreeSet<&str> = listing.split('\0').filter_map(|path| path.split('/').next()).collect();

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use super::key::{Expiry, Integer, Key, Stop};
-use crate::redis::command::Refusal;
+use crate::redis::words::Refusal;
 use crate::types::update::Bounds;
 use crate::wire::resp::Replies;
 

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use crate::redis::command::Refusal;
+use crate::redis::words::Refusal;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::DEADLINE_MILLIS_MAX;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState};

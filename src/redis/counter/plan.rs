@@ -2,11 +2,10 @@
 
 use super::command::{KeyCommand, NO_RESULT, Returned};
 use super::key::{Key, Region, Stop};
-use crate::redis::command::Refusal;
-use crate::redis::reply::{Effect, Failure};
+use crate::redis::reply::{Effect, Failure, KeyResult};
 use crate::redis::request::Size;
 use crate::redis::script::{self, HeldScripts, Invocation, STEPS_MAX};
-use crate::redis::task::KeyResult;
+use crate::redis::words::Refusal;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::OPERATION_CASES_MAX;

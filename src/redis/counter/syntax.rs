@@ -2,7 +2,7 @@
 
 use super::command::{ExpireIf, KeyCommand, Renewal, SetReply};
 use super::key::Expiry;
-use crate::redis::command::{NOT_A_NUMBER, Refusal, SYNTAX, checked_key, is, readable, wrong_arity};
+use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, checked_key, is, readable, wrong_arity};
 use crate::types::limits::DEADLINE_MILLIS_MAX;
 use crate::types::update::Bounds;
 use crate::wire::resp::number;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Script;
+use super::parser::Script;
 
 /// How many scripts a node keeps. With the limits of a script, they take less than 64 MiB.
 const SCRIPTS_MAX: usize = 256;

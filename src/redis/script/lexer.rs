@@ -1,6 +1,6 @@
 //! Splits the source of a script into tokens, as Lua 5.1 does.
 
-use super::{Line, LoadError, TOKENS_MAX};
+use super::limits::{Line, LoadError, TOKENS_MAX};
 
 const KEYWORDS: [&str; 21] = [
     "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local", "nil", "not", "or",

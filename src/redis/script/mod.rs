@@ -12,10 +12,12 @@
 //! | `lexer`, `parser` | source to syntax tree |
 //! | `run` | the interpreter |
 //! | `value`, `number` | values, some of them unknown |
+//! | `limits` | the limits of a script, and its refusals |
 //! | `cache` | the scripts of a node |
 
 mod cache;
 mod lexer;
+mod limits;
 mod number;
 mod parser;
 mod run;
@@ -25,63 +27,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sha1::{Digest, Sha1};
 
-use super::command::{NOT_A_NUMBER, Refusal, is, readable};
 use super::counter::command::Returned;
 use super::counter::key::{Key, Stop};
 use super::counter::syntax::{Rejection, canonical};
+use super::words::{NOT_A_NUMBER, Refusal, is, readable};
 use crate::types::keys::PackedKeys;
 use cache::ScriptCache;
+use limits::{ARGUMENTS_MAX, LoadError, SOURCE_BYTES_MAX};
+pub(super) use limits::{STEPS_MAX, refusal, too_long};
+use parser::Script;
 
-/// Maximum size of the source, with comments.
-const SOURCE_BYTES_MAX: usize = 16 << 10;
-const TOKENS_MAX: usize = 2_048;
 /// About how much memory the syntax tree takes for each token.
 const TOKEN_BYTES: usize = 96;
-/// How many variables may be in scope.
-const VARIABLES_MAX: usize = 64;
-/// How deep blocks, expressions and lists may be nested. It bounds all recursion.
-const DEPTH_MAX: usize = 32;
-/// Maximum size of a string or a list that a script makes or returns.
-const VALUE_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of keys and arguments of a call, and of names in `SCRIPT EXISTS`.
-const ARGUMENTS_MAX: usize = 256;
-/// How much work all paths of a call may take together. A step is about one evaluated expression.
-pub(super) const STEPS_MAX: usize = 32_768;
 /// Hexadecimal digits of a SHA-1.
 const NAME_BYTES: usize = 40;
-
-type Line = u32;
-
-/// Why a script cannot be loaded.
-struct LoadError {
-    line: Line,
-    what: String,
-}
-
-/// The error for a script that is not supported.
-pub(super) fn refusal(why: &str) -> Refusal {
-    format!("UNSUPPORTED the script was not run: {why}").into()
-}
-
-pub(super) fn too_long() -> String {
-    format!("its paths take more than {STEPS_MAX} steps together")
-}
-
-fn no_command(name: &[u8]) -> String {
-    format!("`{}` is not supported in a script, which can only count, set and expire one key", readable(name))
-}
-
-/// A script that was parsed.
-#[derive(Debug)]
-struct Script {
-    /// The SHA-1 of its source.
-    name: String,
-    body: Vec<parser::Statement>,
-    /// About how much memory it takes.
-    bytes: usize,
-    /// How many variables it needs.
-    slots: usize,
-}
 
 /// A script with its keys and arguments.
 #[derive(Debug)]
@@ -120,7 +79,7 @@ impl Invocation {
 
     /// Runs the script once. `name` is the key that it has used so far.
     pub(super) fn run(&self, key: &mut Key, name: &mut Option<Vec<u8>>) -> Result<Returned, Stop> {
-        run::run(self, key, name)
+        run::run(&self.script, &self.words, self.key_count, key, name)
     }
 
     /// Size of its keys and arguments.

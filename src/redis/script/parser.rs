@@ -1,15 +1,27 @@
 //! Turns tokens into a syntax tree, by recursive descent. It knows only what scripts may use, and refuses the rest.
 
 use super::lexer::Token;
-use super::{DEPTH_MAX, Line, LoadError, VARIABLES_MAX};
-use crate::redis::command::readable;
+use super::limits::{DEPTH_MAX, Line, LoadError, VARIABLES_MAX, no_command};
 use crate::redis::command_table::{self, CommandEntry};
+use crate::redis::words::readable;
 
 /// Where the value of a variable is kept during a run.
 pub(super) type Slot = usize;
 
 /// The variables that every script has. They take the first slots.
 pub(super) const GLOBALS: [&str; 2] = ["KEYS", "ARGV"];
+
+/// A script that was parsed.
+#[derive(Debug)]
+pub(super) struct Script {
+    /// The SHA-1 of its source.
+    pub(super) name: String,
+    pub(super) body: Vec<Statement>,
+    /// About how much memory it takes.
+    pub(super) bytes: usize,
+    /// How many variables it needs.
+    pub(super) slots: usize,
+}
 
 #[derive(Debug)]
 pub(super) enum Statement {
@@ -383,7 +395,7 @@ impl<'a> Parser<'a> {
             (Function::Call | Function::ProtectedCall, Kind::Text(command))
                 if !command_table::find(command).is_some_and(CommandEntry::is_about_counters) =>
             {
-                return Err(LoadError { line, what: super::no_command(command) });
+                return Err(LoadError { line, what: no_command(command) });
             }
             (Function::Call | Function::ProtectedCall | Function::Min | Function::Max, _) => {}
             _ if arguments.len() > 1 => return Err(self.error(format!("`{name}` takes only one argument"))),

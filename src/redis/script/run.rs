@@ -3,14 +3,15 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use super::limits::{Line, STEPS_MAX, VALUE_BYTES_MAX, no_command, too_long};
 use super::number::{Number, Step};
-use super::parser::{Comparison, Expression, Function, Kind, Statement};
+use super::parser::{Comparison, Expression, Function, Kind, Script, Statement};
 use super::value::{Value, refused};
-use super::{Invocation, Line, STEPS_MAX, VALUE_BYTES_MAX};
 use crate::redis::command_table;
 use crate::redis::counter::command::Returned;
 use crate::redis::counter::key::{Key, Stop};
 use crate::redis::counter::syntax::{self, ONE_KEY, Rejection};
+use crate::types::keys::PackedKeys;
 
 /// A value of this many bytes counts as one more step, because it may be copied or searched.
 const BYTES_PER_STEP: usize = 64;
@@ -32,13 +33,19 @@ impl From<Stop> for Exit {
     }
 }
 
-/// Runs a script. `name` is the key that it has used so far, in this run or in others.
-pub(super) fn run(invocation: &Invocation, key: &mut Key, name: &mut Option<Vec<u8>>) -> Result<Returned, Stop> {
-    let Invocation { script, words, key_count } = invocation;
+/// Runs a script. The first `key_count` words are its `KEYS`, and the rest its `ARGV`.
+/// `name` is the key that it has used so far, in this run or in others.
+pub(super) fn run(
+    script: &Script,
+    words: &PackedKeys,
+    key_count: usize,
+    key: &mut Key,
+    name: &mut Option<Vec<u8>>,
+) -> Result<Returned, Stop> {
+    key.steps += script.slots + words.len();
     let mut words = words.iter().map(|word| Value::Text(word.into()));
-    let mut variables = vec![Value::list(words.by_ref().take(*key_count).collect()), Value::list(words.collect())];
+    let mut variables = vec![Value::list(words.by_ref().take(key_count).collect()), Value::list(words.collect())];
     variables.resize(script.slots, Value::Nil);
-    key.steps += script.slots + invocation.words.len();
     let mut run = Run { key, name, variables, line: 1 };
     let result = run.block(&script.body).and_then(|value| Ok(value.unwrap_or(Value::Nil).limited()?));
     let line = run.line;
@@ -123,7 +130,7 @@ impl<'a> Run<'a, '_> {
         };
         // A list is shared, and not copied.
         self.key.steps += 1 + if matches!(value, Value::List(_)) { 0 } else { value.bytes() / BYTES_PER_STEP };
-        if self.key.steps > STEPS_MAX { Err(refused(super::too_long()).into()) } else { Ok(value) }
+        if self.key.steps > STEPS_MAX { Err(refused(too_long()).into()) } else { Ok(value) }
     }
 
     fn apply(&mut self, function: Function, operands: Vec<Value<'a>>) -> Result<Value<'a>, Exit> {
@@ -216,7 +223,7 @@ impl<'a> Run<'a, '_> {
         };
         let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
         let entry = command_table::find(words[0]).filter(|entry| entry.is_about_counters());
-        let entry = entry.ok_or_else(|| refused(super::no_command(words[0])))?;
+        let entry = entry.ok_or_else(|| refused(no_command(words[0])))?;
         if !entry.takes(words.len()) {
             return error("ERR Wrong number of args calling Redis command from script");
         }

@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
+use super::lexer;
+use super::limits::{DEPTH_MAX, VALUE_BYTES_MAX};
 use super::number::Number;
-use super::{DEPTH_MAX, VALUE_BYTES_MAX, lexer};
 use crate::redis::counter::command::Returned;
 use crate::redis::counter::key::{Integer, Stop};
 

@@ -1,0 +1,68 @@
+//! A session's view of its node.
+
+use std::collections::BTreeMap;
+
+use crate::types::ids::FormatLevel;
+use crate::types::limits::LEADER_WAIT_MICROS_MAX;
+use crate::types::namespace::Namespace;
+use crate::types::user::{LoginError, Right, Token};
+
+/// The node that a session runs on.
+pub trait Node {
+    /// The namespace with this name, as far as the node knows. It knows all that were in earlier replies.
+    fn namespace(&self, name: &str) -> Option<&Namespace>;
+    /// The cluster's format level.
+    fn level(&self) -> FormatLevel;
+    /// Whether the node has reached no leader for some seconds.
+    fn is_cut_off(&self) -> bool;
+    /// How long a request waits for a leader. The default is for a local network.
+    fn leader_wait_micros(&self) -> u64 {
+        LEADER_WAIT_MICROS_MAX
+    }
+    /// The statistics of all its stores.
+    fn statistics(&self) -> Statistics;
+    /// Whether the port is secure, so that clients have to log in.
+    fn requires_login(&self) -> bool;
+    /// Whether a user has this token.
+    fn knows(&self, token: Token) -> bool;
+    /// Logs the connection in. `name` is the user that the client claims to be; `token` is `None` for any other password.
+    ///
+    /// # Errors
+    /// Why the login stays as it was.
+    fn log_in(&mut self, name: Option<&[u8]>, token: Option<Token>) -> Result<(), LoginError>;
+    /// Logs the connection out.
+    fn log_out(&mut self);
+    /// Whether the connection has a right in a sorted set; `None` stands for the counters. The gateway checks each
+    /// request anyway. This serves the commands that would be answered without one.
+    fn may(&self, right: Right, set: Option<&str>) -> bool;
+}
+
+/// The statistics of a node since its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Statistics {
+    /// Commands that were read.
+    pub commands: u64,
+    /// Connections that were accepted.
+    pub connections: u64,
+    /// Refused commands, by name.
+    pub refused: BTreeMap<&'static str, u64>,
+}
+
+/// The node, as a task sees it when it makes a call.
+pub(super) struct Context<'a> {
+    pub(super) node: &'a dyn Node,
+    /// Whether the node knows all namespaces that existed when the command came.
+    pub(super) has_looked_up: bool,
+}
+
+impl Context<'_> {
+    /// The set with this name, if the user may read it.
+    pub(super) fn set(&self, name: &[u8]) -> Option<&Namespace> {
+        self.node.namespace(std::str::from_utf8(name).ok()?).filter(|_| self.may(Right::Read, name))
+    }
+
+    /// Whether the user has a right in the set with this name.
+    pub(super) fn may(&self, right: Right, name: &[u8]) -> bool {
+        self.node.may(right, Some(&String::from_utf8_lossy(name)))
+    }
+}

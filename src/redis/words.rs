@@ -1,0 +1,65 @@
+//! Single words of a command: names, keys and session tokens, and the errors about them.
+
+use std::borrow::Cow;
+
+use crate::types::ids::{SessionEpoch, SessionId, SessionToken};
+use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::session::Credentials;
+use crate::wire::resp::WordsOf;
+
+/// The longest name of a command or an option.
+pub(super) const NAME_BYTES_MAX: usize = 24;
+
+pub(super) const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
+pub(super) const SYNTAX: &str = "ERR syntax error";
+
+/// The error text of a refused command.
+pub(super) type Refusal = Cow<'static, str>;
+
+/// Whether a word is this name, in any case.
+pub(super) fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
+}
+
+pub(super) fn wrong_arity(name: &[u8]) -> Refusal {
+    format!("ERR wrong number of arguments for '{}' command", readable(name).to_lowercase()).into()
+}
+
+/// A word as text for an error.
+pub(super) fn readable(word: &[u8]) -> String {
+    word.iter().take(2 * NAME_BYTES_MAX).flat_map(|byte| byte.escape_ascii()).map(char::from).collect()
+}
+
+/// Whether a key can exist. Reads and deletes treat any other as missing.
+pub(super) fn is_valid_key(key: &[u8]) -> bool {
+    (1..=KEY_BYTES_MAX).contains(&key.len())
+}
+
+/// The next word, as a key to count.
+pub(super) fn key<'a>(words: &mut WordsOf<'a>) -> Result<&'a [u8], Refusal> {
+    checked_key(words.next().unwrap_or_default())
+}
+
+/// A key that can exist.
+#[inline]
+pub(super) fn checked_key(key: &[u8]) -> Result<&[u8], Refusal> {
+    match key {
+        key if is_valid_key(key) => Ok(key),
+        [] => Err("ERR the key is empty".into()),
+        key => Err(format!("ERR the key has {} bytes, at most {KEY_BYTES_MAX} are allowed", key.len()).into()),
+    }
+}
+
+/// The token of a session.
+pub(super) fn session_word(Credentials { session, epoch, token }: &Credentials) -> String {
+    format!("{:x}-{:x}-{:032x}", session.0, epoch.0, token.0)
+}
+
+/// Parses the token of a session.
+pub(super) fn credentials(word: &[u8]) -> Option<Credentials> {
+    let mut parts = std::str::from_utf8(word).ok()?.splitn(3, '-');
+    let session = u64::from_str_radix(parts.next()?, 16).ok().filter(|session| *session > 0)?;
+    let epoch = u32::from_str_radix(parts.next()?, 16).ok()?;
+    let token = u128::from_str_radix(parts.next()?, 16).ok()?;
+    Some(Credentials { session: SessionId(session), epoch: SessionEpoch(epoch), token: SessionToken(token) })
+}

@@ -1,0 +1,140 @@
+//! The work of a command in the cluster, and which commands can share a request.
+
+use super::command_table::CommandQuery;
+use super::counter::command::KeyCommand;
+use super::counter::plan::Plan;
+use super::facts::{ConfigQuery, InfoQuery};
+use super::keyspace::Keyspace;
+use super::reply::{Effect, ReadKind};
+use super::sorted_set::RankRange;
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
+use crate::types::session::Credentials;
+use crate::types::update::Update;
+
+/// The work of a command on its keys, or on their table.
+#[derive(Debug)]
+pub(super) enum Work {
+    /// Adds to a count or a score.
+    Add(i64),
+    /// Conditional operations on one counter.
+    Plan(Box<Plan>),
+    /// `INCREX` below the format level that has operations.
+    Bounded {
+        delta: i64,
+        update: Update,
+    },
+    /// Adds to a count, exactly once however often it is sent.
+    Numbered {
+        delta: i64,
+        number: u64,
+        credentials: Box<Credentials>,
+    },
+    Read(ReadKind),
+    /// `ZREM`.
+    Remove,
+    /// `DEL` and `EXISTS`.
+    Keyspace(Keyspace),
+    /// Reads the highest counts, or the trending keys of the last seconds.
+    Top {
+        k: u32,
+        last_seconds: Option<u32>,
+    },
+    /// Reads the number of keys.
+    Size,
+    /// Reads the highest scores from one position to another.
+    Range(RankRange),
+    /// Opens a session for numbered increments.
+    OpenSession,
+    /// Finds out whether a numbered increment was applied, and cancels it if not.
+    Resolve {
+        number: u64,
+        credentials: Box<Credentials>,
+    },
+    Info(Box<InfoQuery>),
+    Config(ConfigQuery),
+    Commands(CommandQuery),
+}
+
+/// A kind of write. Writes of one kind in a wave share a request, so they are applied in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SharedWrite {
+    Update(Update),
+    Operation,
+}
+
+impl Work {
+    pub(super) fn delta(&self) -> i64 {
+        match self {
+            Work::Add(delta) | Work::Bounded { delta, .. } | Work::Numbered { delta, .. } => *delta,
+            _ => 0,
+        }
+    }
+
+    /// The kind of write that its first request is, if other commands can share that request.
+    pub(super) fn shared_write(&self) -> Option<SharedWrite> {
+        match self {
+            Work::Add(_) => Some(SharedWrite::Update(Update::Add)),
+            Work::Bounded { update, .. } => Some(SharedWrite::Update(*update)),
+            Work::Remove => Some(SharedWrite::Update(Update::Delete)),
+            Work::Plan(plan) if plan.writes => Some(SharedWrite::Operation),
+            Work::Keyspace(keyspace) if keyspace.is_operation => Some(SharedWrite::Operation),
+            _ => None,
+        }
+    }
+
+    /// Whether both can be in one wave, whatever their keys are.
+    pub(super) fn never_conflicts_with(&self, other: &Work) -> bool {
+        match (self, other) {
+            (Work::Read(_), Work::Read(_)) => true,
+            // It may go on to drop a set.
+            (Work::Keyspace(_), _) | (_, Work::Keyspace(_)) => false,
+            _ => self.shared_write().is_some_and(|write| other.shared_write() == Some(write)),
+        }
+    }
+
+    /// Lets an increment or a delete of one counter share a request with operations.
+    pub(super) fn become_operation(&mut self, key: &[u8]) {
+        match self {
+            Work::Add(delta) => *self = Work::Plan(Box::new(Plan::command(key, KeyCommand::Add(*delta), &mut 0))),
+            Work::Keyspace(keyspace) => keyspace.is_operation = keyspace.deletes,
+            _ => {}
+        }
+    }
+
+    /// Adds its share of a [`Call::Operate`].
+    pub(super) fn push_operations(&self, key: &[u8], operations: &mut Operations) {
+        match self {
+            Work::Plan(plan) => plan.operations().for_each(|cases| operations.push(key, cases)),
+            _ => operations.push(key, &[Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)]),
+        }
+    }
+
+    /// How many results a request has for each of its keys.
+    pub(super) fn results_per_key(&self) -> usize {
+        match self {
+            Work::Plan(plan) if plan.writes => plan.operations().len(),
+            _ => 1,
+        }
+    }
+
+    /// Whether the reply can be much longer than the command.
+    pub(super) fn has_long_reply(&self) -> bool {
+        matches!(self, Work::Top { .. } | Work::Range(_) | Work::Info(_) | Work::Commands(_))
+    }
+
+    /// Whether it is about this node alone.
+    pub(super) fn is_about_node(&self) -> bool {
+        matches!(self, Work::Info(_) | Work::Config(_) | Work::Commands(_))
+    }
+
+    pub(super) fn effect(&self) -> Effect {
+        match self {
+            Work::Add(_) | Work::Bounded { .. } => Effect::Counts,
+            Work::Plan(plan) => plan.effect(),
+            Work::Numbered { .. } => Effect::CountsOnce,
+            Work::Remove => Effect::Deletes,
+            Work::Resolve { .. } => Effect::Resolves,
+            _ => Effect::Reads,
+        }
+    }
+}
