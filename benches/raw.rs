@@ -41,7 +41,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use dkc::runtime::disk::Disk;
+use dkc::runtime::disk::back_end::BackEnd;
 use dkc::runtime::disk::segment_dir::LogDirectory;
+use dkc::types::disk_io::DiskIo;
 use dkc::types::ids::{SegmentEpoch, StoreId};
 use dkc::wal::{AlignedBuffer, DiskAction, DiskDone, DiskOp, DiskOpId, segment_file_name};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
@@ -52,7 +54,6 @@ use hdrhistogram::Histogram;
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, types};
 use mode::is_measuring;
-use rustix::event::{PollFd, PollFlags, poll};
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -203,7 +204,7 @@ struct Rig {
 impl Rig {
     async fn new(directory: &LogDirectory, segment_bytes: u64) -> Result<Rig, Failure> {
         let path = |epoch| directory.path().join(segment_file_name(epoch));
-        let disk = Disk::open(directory)?;
+        let disk = Disk::open(directory, BackEnd::new(DiskIo::Uring)?)?;
         let flags = if disk.direct_io() { rustix::fs::OFlags::DIRECT } else { rustix::fs::OFlags::empty() };
         for epoch in [RING_EPOCH, DMA_EPOCH] {
             make_zeros(&path(epoch), segment_bytes)?;
@@ -284,7 +285,7 @@ impl Rig {
             match load {
                 Load::Working => load.work(),
                 Load::Idle | Load::Contended => {
-                    poll(&mut [PollFd::from_borrowed_fd(self.disk.ring(), PollFlags::IN)], None)?;
+                    self.disk.wait(Duration::from_secs(1));
                 }
             }
             self.disk.reap(&mut ended);

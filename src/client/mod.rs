@@ -42,7 +42,10 @@ pub mod blocking;
 pub mod core;
 #[cfg(feature = "tls")]
 mod credentials;
+#[doc(hidden)]
+pub mod epoll_wait;
 pub mod expiry;
+mod increment;
 mod options;
 mod pipeline;
 mod process;
@@ -59,6 +62,7 @@ pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Sc
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
 pub use expiry::{ExpiringCount, TimeToLive};
+pub use increment::{IncrementOptions, Incremented};
 pub use options::{Options, parse_endpoint};
 pub use transport::Transport;
 
@@ -310,7 +314,7 @@ fn check_top_k(k: u32) -> Result<(), ClientError> {
 
 /// A length of time in whole seconds, rounded up.
 fn whole_seconds(time: Duration) -> u32 {
-    let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
+    let seconds = time.as_secs().saturating_add((time.subsec_nanos() > 0).into());
     u32::try_from(seconds).unwrap_or(u32::MAX)
 }
 

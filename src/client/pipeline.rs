@@ -9,13 +9,14 @@ use super::batch::Batch;
 use super::options::Options;
 use super::transport::Transport;
 use crate::types::consistency::ReadConsistency;
+use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, NodeId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Scope;
 use crate::types::update::Update;
 use crate::wire::client::{
-    Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, SessionStamp, decode_reply,
+    Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, SessionStamp, decode_disk_io, decode_reply,
 };
 use crate::wire::frame::FrameKind;
 use std::collections::{BTreeMap, VecDeque};
@@ -103,6 +104,8 @@ pub(super) struct Pipeline {
     has_received_frame: bool,
     /// The first bytes received were not a frame.
     is_other_protocol: bool,
+    /// From the last status reply.
+    pub(super) disk_io: Option<DiskIo>,
 }
 
 impl Pipeline {
@@ -116,6 +119,7 @@ impl Pipeline {
             map_changed: false,
             has_received_frame: false,
             is_other_protocol: false,
+            disk_io: None,
         }
     }
 
@@ -135,13 +139,16 @@ impl Pipeline {
         Some(self.request(expected, |encoder, out, id| encoder.operate(out, id, operations, options)))
     }
 
-    pub(super) fn increment(&mut self, batch: &Batch, want_values: bool) -> u64 {
-        if let Some(id) = self.operate(batch, None, 0) {
+    pub(super) fn increment(&mut self, batch: &Batch, want_values: bool, stamp: Option<&SessionStamp>) -> u64 {
+        if let Some(id) = self.operate(batch, stamp, 0) {
             return id;
         }
-        let expected = Expected::Increments { count: batch.len(), values: want_values };
-        self.request(expected, |encoder, out, id| {
-            encoder.increment(out, id, batch.keys(), batch.deltas(), want_values, None);
+        // The reply to an update always has counts.
+        let expected =
+            Expected::Increments { count: batch.len(), values: want_values || batch.update() != Update::Add };
+        self.request(expected, |encoder, out, id| match batch.update() {
+            Update::Add => encoder.increment(out, id, batch.keys(), batch.deltas(), want_values, stamp),
+            update => encoder.update(out, id, (batch.keys(), batch.deltas()), update, stamp),
         })
     }
 
@@ -238,6 +245,9 @@ impl Pipeline {
             };
             if !waiting.expected.fits(&reply) {
                 return Err(violation(format!("the reply to request {} does not fit the request", frame.request_id)));
+            }
+            if matches!(reply, Reply::Status(_)) {
+                self.disk_io = decode_disk_io(frame.payload);
             }
             self.waiting.remove(&frame.request_id);
             self.replies.push_back((frame.request_id, reply));
@@ -342,7 +352,7 @@ mod tests {
     #[test]
     fn replies_may_overtake_each_other() {
         let mut pipeline = Pipeline::new(Transport::plain());
-        let (first, second) = (pipeline.increment(&batch(2), false), pipeline.increment(&batch(3), false));
+        let (first, second) = (pipeline.increment(&batch(2), false, None), pipeline.increment(&batch(3), false, None));
         let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
         let bytes = pipeline.unsent();
         decoder.space(bytes.len())[..bytes.len()].copy_from_slice(bytes);
@@ -365,9 +375,9 @@ mod tests {
     fn replies_that_do_not_fit_are_refused() {
         let refused = |write: fn(&mut Encoder, &mut Vec<u8>)| {
             let mut pipeline = Pipeline::new(Transport::plain());
-            assert_eq!(pipeline.increment(&batch(2), false), 1);
+            assert_eq!(pipeline.increment(&batch(2), false, None), 1);
             assert_eq!(pipeline.top_k(5, ReadConsistency::Linearizable), 2);
-            assert_eq!(pipeline.increment(&batch(1), true), 3);
+            assert_eq!(pipeline.increment(&batch(1), true, None), 3);
             send_all(&mut pipeline);
             answer(&mut pipeline, write).is_err()
         };
@@ -385,9 +395,9 @@ mod tests {
     fn only_increments_that_left_completely_are_unknown() {
         let mut pipeline = Pipeline::new(Transport::plain());
         pipeline.get(batch(1).keys(), ReadConsistency::Linearizable);
-        pipeline.increment(&batch(2), false);
+        pipeline.increment(&batch(2), false, None);
         let both = pipeline.unsent().len();
-        let third = pipeline.increment(&batch(30), false);
+        let third = pipeline.increment(&batch(30), false, None);
         pipeline.note_sent(both - 1);
         assert_eq!(pipeline.unknown_increments(), 0);
         pipeline.note_sent(1);

@@ -65,7 +65,7 @@ impl Gateway {
             let text = match &answer {
                 ReplyBuilder::Register { registered, .. } => registry_refusal_text(*registered, code),
                 ReplyBuilder::Cluster { .. } => operators::refusal_text(code),
-                _ => code.advice(),
+                _ => asked.wait.refusal_text(code),
             };
             return self.reply_error(connection, id, code, text, false);
         }
@@ -136,7 +136,8 @@ impl Gateway {
                     level_newest: FormatLevel::NEWEST,
                     stores,
                 };
-                self.reply(connection, false, |encoder, out| encoder.status_reply(out, id, &status));
+                let disk_io = self.disk_io;
+                self.reply(connection, false, |encoder, out| encoder.status_reply_with(out, id, &status, disk_io));
             }
         }
     }

@@ -57,6 +57,7 @@ use crate::mutant::mutant;
 use crate::sessions::token::SessionSecret;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::types::clock::WallClock;
+use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::{
@@ -130,6 +131,8 @@ pub struct ConnectionId(pub u64);
 
 /// The gateway of one store.
 pub struct Gateway {
+    /// The node's disk back end, for its status. A simulated node has none.
+    pub disk_io: Option<DiskIo>,
     config: GatewayConfig,
     /// The cluster state. Empty below format level 1.
     cluster: Arc<ClusterState>,
@@ -252,6 +255,7 @@ impl Gateway {
         let here = StoreLocation { node: config.node, store: config.store };
         let all_stores = config.addresses.iter().map(|at| StoreLocation { node: at.node, store: at.store }).collect();
         Gateway {
+            disk_io: None,
             routes: Routes::new(&config.founding_map, all_stores, here),
             timing: Timing::default(),
             throttle: Throttle::new(),
@@ -764,8 +768,8 @@ impl Gateway {
         self.in_flight -= 1;
         self.in_flight_bytes -= pending.bytes;
         if let ReplyBuilder::Increment { reply, refused, .. } = &pending.answer {
-            // A refusal, or a wait for a leader, says nothing about the queues.
-            if refused.parts < reply.parts.len() && pending.asked.wait != Wait::Leader {
+            // A refusal, or a wait for a leader or the clock, says nothing about the queues.
+            if refused.parts < reply.parts.len() && !matches!(pending.asked.wait, Wait::Leader | Wait::Clock) {
                 let latency_micros = self.now.0.saturating_sub(pending.started.0);
                 self.throttle.measured(pending.window_bytes, latency_micros, self.timing.transit_micros());
             }

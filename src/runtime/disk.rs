@@ -1,38 +1,38 @@
 //! Performs a store's disk operations, on its log and on the files of its checkpoints, without blocking the store.
 //!
-//! Each store's [`Disk`] has an io_uring of its own beside glommio's, because glommio cannot link entries. A durable
-//! append is a linked pair, *write, then sync the data*: one system call submits both, and the kernel runs them in order.
-//! A write that syncs by itself (`RWF_DSYNC`) is one entry instead of two. But the kernel finishes it in a work queue of
-//! the core that submitted it, and if the store keeps that core busy, this waits for a scheduler tick (4 ms). So such
-//! writes are used for small appends only, and only while they prove faster (`sync_method`). `benches/raw.rs` measures
-//! all this.
+//! ```text
+//! Disk ─► steps (log_ops, checkpoint_ops, freeing) ─► Syscall ─► BackEnd: ring or threads
+//! ```
+//!
+//! The order of the steps and the meaning of their errors exist once, above the [`BackEnd`]. A durable append is a
+//! linked pair, *write, then sync the data*. Small appends may sync by themselves instead (`RWF_DSYNC`), while that proves
+//! faster (`sync_method`). `benches/raw.rs` measures both.
 //!
 //! # How a driver uses it
 //!
-//! [`Disk::submit`] starts an operation. [`Disk::reap`] collects what has ended, by looking at memory shared with the
-//! kernel. While there is something to collect, the descriptor of the ring is readable ([`Disk::ring`]), so the driver
-//! can sleep until then. Results that do not come from the kernel, such as refusals, do not wake it: before it sleeps, it
-//! asks [`Disk::has_ended`].
+//! [`Disk::submit`] starts an operation, and [`Disk::reap`] collects what has ended. A new completion wakes the driver's
+//! epoll ([`Disk::register`]). Refusals and completions that are left over do not, so before the driver sleeps, it asks
+//! [`Disk::has_ended`].
 //!
 //! # Limits
 //!
-//! At most [`DISK_OPERATIONS_MAX`] operations are under way. Each has at most two entries in the kernel (a
-//! log write), and the ring has room for all of them. If it is full nevertheless, the log has broken its
-//! promise, and the operation is refused and not queued. One more entry frees the disk space of removed files (`freeing`).
+//! At most [`DISK_OPERATIONS_MAX`] operations are under way, each in a slot. One more is refused and not queued: the log
+//! has broken its promise. A further slot frees the disk space of removed files (`freeing`).
 //!
-//! # Memory that the kernel uses
+//! # Memory that the back end uses
 //!
-//! Every entry points to memory that its operation's slot owns: the buffer, the file names, the open file.
+//! Every call points to memory that its operation's slot owns: the buffer, the file names, the open file.
 //! Only the last completion of an operation empties its slot; an error or a drop does not. When a `Disk` is
-//! dropped, it waits until the kernel has finished, for `DISK_CLOSE_MICROS_MAX` at most, and then leaks
+//! dropped, it waits until the back end has finished, for `DISK_CLOSE_MICROS_MAX` at most, and then leaks
 //! what is still in use. If that were freed, a stuck device could later write freed memory into the log.
 //!
 //! # Errors
 //!
-//! Errors of the disk are returned in [`DiskDone`]. If the ring itself fails, every operation under way is
+//! Errors of the disk are returned in [`DiskDone`]. If the back end itself fails, every operation under way is
 //! reported as failed, although its outcome is unknown, every later one is refused, and nothing is retried.
 
 pub(crate) mod advice;
+pub mod back_end;
 pub mod checkpoint_dir;
 mod checkpoint_ops;
 mod fill_pace;
@@ -40,9 +40,12 @@ mod freeing;
 mod log_ops;
 pub(crate) mod read_only;
 pub(crate) mod recovery_progress;
+mod ring;
 pub mod scrubber;
 pub mod segment_dir;
 mod sync_method;
+mod syscall;
+mod threads;
 
 #[cfg(test)]
 mod tests;
@@ -51,23 +54,24 @@ use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::AsFd;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use io_uring::{IoUring, Probe, opcode, types};
 use rustix::fs::OFlags;
-use rustix::io::Errno;
 
+use self::back_end::BackEnd;
 use self::fill_pace::FillPace;
 use self::freeing::{FreeStep, Freeing};
 use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, answer, opened};
 use self::sync_method::{SyncMethod, SyncMethodChooser};
+use self::syscall::{Completion, Submission, Syscall};
 use crate::runtime::os::file_system::FileSystem;
+use crate::runtime::reactor::epoll::Epoll;
 use crate::runtime::reactor::metrics::DurationHistogram;
 use crate::store::checkpoint::{FileDone, FileOp, FileOpId};
 use crate::types::ids::SegmentEpoch;
-use crate::types::limits::{DISK_OPERATIONS_MAX, WAL_WRITE_BYTES_MAX, WAL_ZERO_BYTES_MAX};
+use crate::types::limits::{DISK_OPERATIONS_MAX, WAL_WRITE_BYTES_MAX};
 use crate::wal::{
     AlignedBuffer, DiskAction, DiskDone, DiskError, DiskOp, DiskOpId, segment_file_name, unfinished_file_name,
 };
@@ -81,65 +85,38 @@ const APPEND_SYNCED_BYTES_MAX: usize = 64 << 10;
 /// then are leaked.
 const DISK_CLOSE_MICROS_MAX: u64 = 2_000_000;
 
-/// Maximum number of entries of an operation: a write and its sync.
-const ENTRIES_PER_OPERATION: usize = 2;
 /// The slot that frees the disk space of removed files. It comes after those of the store's operations.
 const FREEING_SLOT: usize = DISK_OPERATIONS_MAX;
-/// Room for all of them. The kernel makes the completion queue twice as long, so that it cannot overflow.
-const RING_ENTRIES: u32 = (DISK_OPERATIONS_MAX * ENTRIES_PER_OPERATION + 1).next_power_of_two() as u32;
-/// How often a submission is retried that was interrupted or refused for the moment, before the ring counts
-/// as failed.
-const ENTER_ATTEMPTS_MAX: usize = 1_000;
-
-const _: () = {
-    // The lengths in entries have 32 bits.
-    assert!(WAL_WRITE_BYTES_MAX <= u32::MAX as usize);
-    assert!(WAL_ZERO_BYTES_MAX <= u32::MAX as usize);
-};
-
-/// Why a [`Disk`] cannot be used on this machine.
-#[derive(Debug, thiserror::Error)]
-pub enum DiskOpenError {
-    /// io_uring is disabled, or a seccomp filter blocks it.
-    #[error(
-        "the kernel refuses io_uring ({0}); allow it: set sysctl kernel.io_uring_disabled=0, \
-         and in a container use a seccomp profile that permits io_uring_setup, io_uring_enter and io_uring_register"
-    )]
-    Refused(io::Error),
-    /// io_uring lacks an operation.
-    #[error("the kernel is too old: its io_uring has no {0} (Linux 5.11 or later has)")]
-    TooOld(&'static str),
-    /// Another error.
-    #[error("cannot {0}: {1}")]
-    Failed(&'static str, io::Error),
-}
+/// Completions that one [`Disk::reap`] handles: all that can be pending. Each may start a step that ends at once, so
+/// without a limit a whole segment could be filled between two turns.
+const REAP_COMPLETIONS_MAX: usize = 2 * DISK_OPERATIONS_MAX + 1;
 
 /// The disk of one store: performs [`DiskOp`]s in the directory of its log. Stays on the thread that opened
 /// it.
 pub struct Disk {
-    ring: IoUring,
+    back_end: BackEnd,
     site: LogDirHandle,
     /// For the files of checkpoints, once [`Disk::attach`] was called.
     checkpoints: Option<checkpoint_ops::CheckpointDirHandle>,
     /// Segments that this `Disk` made and that may still be written, by epoch: the current one and the
     /// prepared one.
     files: BTreeMap<SegmentEpoch, Rc<File>>,
-    /// The operations under way. An operation's position here is its id in the ring.
+    /// The operations under way.
     slots: [Option<Slot>; FREEING_SLOT + 1],
     /// Removed files that still have disk space.
     freeing: Freeing,
-    /// Results that do not come from the kernel: refusals, and operations that were under way when the ring
+    /// Results that do not come from the kernel: refusals, and operations that were under way when the back end
     /// failed.
     refused: Vec<DiskDone>,
     /// Results of operations on the files of checkpoints.
     files_ended: Vec<FileDone>,
-    /// Set when the ring fails or the disk is closed. After that no operation starts.
+    /// Set when the back end fails or the disk is closed. After that no operation starts.
     closed: Option<String>,
     /// How long all appends have taken.
     append_times: DurationHistogram,
     /// The longest of them since [`Disk::take_longest_append_micros`].
     longest_append_micros: u64,
-    /// How often entries were submitted to the kernel.
+    /// How often calls were submitted to the back end.
     submissions: u64,
     /// Chooses how small appends are synced.
     sync_method: SyncMethodChooser,
@@ -148,7 +125,7 @@ pub struct Disk {
 
 /// An operation under way.
 struct Slot {
-    /// `None` if the store has not asked for it, or if the result was already reported because the ring failed. The
+    /// `None` if the store has not asked for it, or if the result was already reported because the back end failed. The
     /// kernel may still be working on it.
     id: Option<OperationId>,
     work: Operation,
@@ -177,26 +154,19 @@ enum Operation {
 }
 
 impl Disk {
-    /// Sets up the ring for a log directory.
+    /// The disk of a log directory.
     ///
     /// # Errors
-    /// If the kernel does not allow what is needed of io_uring. The text says what to do.
-    pub fn open(directory: &LogDirectory) -> Result<Disk, DiskOpenError> {
-        let ring = IoUring::new(RING_ENTRIES);
-        let refused = matches!(errno(&ring), Some(Errno::NOSYS | Errno::PERM | Errno::ACCESS));
-        let ring = ring.map_err(|e| {
-            if refused { DiskOpenError::Refused(e) } else { DiskOpenError::Failed("set up an io_uring", e) }
-        })?;
-        require_operations(&ring)?;
-        let handle = directory.handle().try_clone();
+    /// If the process cannot open another file.
+    pub fn open(directory: &LogDirectory, back_end: BackEnd) -> io::Result<Disk> {
         let site = LogDirHandle {
-            directory: Rc::new(handle.map_err(|e| DiskOpenError::Failed("duplicate the directory's handle", e))?),
+            directory: Rc::new(directory.handle().try_clone()?),
             direct_flag: directory.direct_flag(),
-            zeros: Rc::new(AlignedBuffer::zeroed(WAL_ZERO_BYTES_MAX)),
+            zeros: Rc::new(AlignedBuffer::zeroed(fill_pace::PIECE_BYTES_MAX)),
             pace: FillPace::default(),
         };
         Ok(Disk {
-            ring,
+            back_end,
             site,
             checkpoints: None,
             files: BTreeMap::new(),
@@ -245,7 +215,7 @@ impl Disk {
         std::mem::take(&mut self.longest_append_micros)
     }
 
-    /// How many system calls have submitted entries.
+    /// How many submissions there were. With io_uring, each is a system call.
     #[must_use]
     pub fn submissions(&self) -> u64 {
         self.submissions
@@ -303,12 +273,11 @@ impl Disk {
         ended.append(&mut self.files_ended);
     }
 
-    /// Adds the results of all operations that have ended since the last call to `ended`. Never waits.
+    /// Adds the results of operations that have ended to `ended`. Never waits.
     pub fn reap(&mut self, ended: &mut Vec<DiskDone>) {
-        loop {
-            let next = self.ring.completion().next();
-            let Some(completion) = next else { break };
-            self.complete(completion.user_data(), completion.result(), ended);
+        for _ in 0..REAP_COMPLETIONS_MAX {
+            let Some(completion) = self.back_end.take_completion() else { break };
+            self.complete(completion, ended);
         }
         ended.append(&mut self.refused);
     }
@@ -316,22 +285,20 @@ impl Disk {
     /// Whether there are results to collect.
     #[must_use]
     pub fn has_ended(&mut self) -> bool {
-        !self.refused.is_empty() || !self.files_ended.is_empty() || !self.ring.completion().is_empty()
+        !self.refused.is_empty() || !self.files_ended.is_empty() || self.back_end.has_completion()
     }
 
     /// Sleeps until the kernel has finished something, or for this time.
-    pub fn wait(&self, patience: Duration) {
-        let timeout = types::Timespec::from(patience);
-        // An error, such as an interruption, is treated like a timeout: the caller checks everything again.
-        let _ = self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&timeout));
+    pub fn wait(&mut self, patience: Duration) {
+        self.back_end.wait(patience);
     }
 
-    /// The descriptor of the ring, which is readable when there are completions.
-    #[must_use]
-    pub fn ring(&self) -> BorrowedFd<'_> {
-        // SAFETY: the descriptor belongs to the ring, which keeps it open for as long as it lives, and is
-        // borrowed here.
-        unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) }
+    /// Lets new completions end the waits of `epoll`.
+    ///
+    /// # Errors
+    /// If the user's limit of watched descriptors is reached.
+    pub fn register(&self, epoll: &Epoll) -> io::Result<()> {
+        self.back_end.register(epoll)
     }
 
     /// The first step of an action. The error is why it cannot be done, and the buffer that it brought.
@@ -397,84 +364,36 @@ impl Disk {
         }))
     }
 
-    /// Puts an operation into an empty slot, and submits its entries to the kernel.
+    /// Puts an operation into an empty slot, and submits its calls.
     fn start(&mut self, index: usize, slot: Slot) {
-        // The lowest bit distinguishes a write (0) from its sync (1).
-        let user_data = (index as u64) << 1;
-        let slot = self.slots[index].insert(slot);
-        let pushed = match &mut slot.work {
-            Operation::Append(append) => {
-                let (write, sync) = append.entries();
-                let write = write.user_data(user_data);
-                let sync = sync.map(|sync| sync.user_data(user_data | 1));
-                // SAFETY: the entries point to the append's buffer and name its file. Both belong to the
-                // slot that was just filled. The buffer's bytes stay where they are when the slot moves,
-                // and nothing else can reach them. The slot is emptied only when all of its completions
-                // have arrived (`complete`), or it is leaked (`drop`).
-                unsafe {
-                    match sync {
-                        Some(sync) => self.ring.submission().push_multiple(&[write, sync]),
-                        None => self.ring.submission().push(&write),
-                    }
-                }
-            }
-            Operation::Chain(step) => {
-                let entry = step.entry(&self.site).user_data(user_data);
-                // SAFETY: the entry points to the step's names, time or zeros, on the heap, and names its file or
-                // the directory. They belong to the slot that was just filled, or to the site. The slot is
-                // emptied only when this entry's completion has arrived, or it is leaked. The site is
-                // dropped only with the ring, or is leaked, too.
-                unsafe { self.ring.submission().push(&entry) }
-            }
+        let submission = match &mut self.slots[index].insert(slot).work {
+            Operation::Append(append) => append.submission(self.file_system),
+            Operation::Chain(step) => Submission::Background(step.syscall(&self.site)),
             Operation::File(step) => {
-                let site = self.checkpoints.as_ref().expect("the step was planned by it");
-                let entry = step.entry(site).user_data(user_data);
-                // SAFETY: as above. The entry points to the step's names or buffer, on the heap, and names
-                // its file or the directory. The slot that owns them is emptied only when this entry's
-                // completion has arrived, or it is leaked.
-                unsafe { self.ring.submission().push(&entry) }
+                Submission::Background(step.syscall(self.checkpoints.as_ref().expect("the step was planned by it")))
             }
             Operation::BeforeRemoval { directory, name, .. } => {
                 let flags = OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-                let open = opcode::OpenAt::new(types::Fd(directory.as_raw_fd()), name.as_ptr());
-                let entry = open.flags(flags.bits() as i32).build().user_data(user_data);
-                // SAFETY: as above. The slot owns the name, on the heap, and shares the directory.
-                unsafe { self.ring.submission().push(&entry) }
+                Submission::Background(Syscall::Open { directory: File::as_fd(directory), name, flags })
             }
-            // SAFETY: as above. The slot owns the step's file, and its time, on the heap.
-            Operation::Free(step) => unsafe { self.ring.submission().push(&step.entry().user_data(user_data)) },
+            Operation::Free(step) => Submission::Background(step.syscall()),
         };
-        if let Err(reason) = pushed.map_err(|e| e.to_string()).and_then(|()| self.enter()) {
-            self.close(format!("io_uring failed: {reason}"));
+        self.submissions += 1;
+        // SAFETY: the calls borrow descriptors, and names and buffers on the heap, which stay where they are when a slot
+        // moves. They belong to the slot that was just filled, or are the directories. Nothing touches the slot's bytes
+        // until all its completions were taken (`complete`). If they never come, slot and directories are leaked (`drop`).
+        if let Err(error) = unsafe { self.back_end.submit(index, submission) } {
+            self.close(format!("{} failed: {error}", self.back_end.disk_io()));
         }
-    }
-
-    /// Submits the queued entries to the kernel, all of them in one call. If a pair were split, it would no
-    /// longer be linked, and the sync could run before the write.
-    fn enter(&mut self) -> Result<(), String> {
-        let queued = self.ring.submission().len();
-        for _ in 0..ENTER_ATTEMPTS_MAX {
-            self.submissions += 1;
-            let submitted = self.ring.submit();
-            match (&submitted, errno(&submitted)) {
-                (Ok(taken), _) if *taken == queued => return Ok(()),
-                (Ok(taken), _) if *taken > 0 => return Err(format!("the kernel took {taken} of {queued} entries")),
-                (Ok(_), _) | (Err(_), Some(Errno::INTR | Errno::AGAIN | Errno::BUSY)) => std::thread::yield_now(),
-                (Err(e), _) => return Err(e.to_string()),
-            }
-        }
-        Err(format!("the kernel took no entry in {ENTER_ATTEMPTS_MAX} attempts"))
     }
 
     /// Handles one completion.
-    fn complete(&mut self, user_data: u64, result: i32, ended: &mut Vec<DiskDone>) {
-        let index = (user_data >> 1) as usize;
-        let Slot { id, work, mut removed } = self.slots[index]
-            .take()
-            .expect("the kernel completes each of our entries once, and a slot is emptied by its last completion");
+    fn complete(&mut self, Completion { slot: index, is_sync, result }: Completion, ended: &mut Vec<DiskDone>) {
+        let Slot { id, work, mut removed } =
+            self.slots[index].take().expect("each call completes once, and a slot is emptied by its last completion");
         let (result, buffer) = match work {
             Operation::Append(mut append) => {
-                append.answered(user_data & 1 == 1, result);
+                append.answered(is_sync, result);
                 match append.outcome() {
                     Some(outcome) => {
                         let time = append.since.elapsed();
@@ -590,12 +509,7 @@ impl Drop for Disk {
             if self.is_idle() || left.is_zero() {
                 break;
             }
-            let timeout = types::Timespec::from(left);
-            let waited = self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&timeout));
-            // The loop handles timeouts and interruptions. Any other error would repeat itself.
-            if !matches!(errno(&waited), None | Some(Errno::TIME | Errno::INTR)) {
-                break;
-            }
+            self.wait(left);
         }
         if !self.is_idle() {
             // The kernel still has pointers into the slots, and uses the directory's descriptor.
@@ -606,34 +520,10 @@ impl Drop for Disk {
     }
 }
 
-/// Refuses kernels whose io_uring lacks an operation that the steps need.
-fn require_operations(ring: &IoUring) -> Result<(), DiskOpenError> {
-    let mut probe = Probe::new();
-    ring.submitter().register_probe(&mut probe).map_err(|e| DiskOpenError::Failed("probe the io_uring", e))?;
-    let needed = [
-        (opcode::Write::CODE, "write"),
-        (opcode::Fsync::CODE, "fsync"),
-        (opcode::OpenAt::CODE, "openat"),
-        (opcode::RenameAt::CODE, "renameat"),
-        (opcode::UnlinkAt::CODE, "unlinkat"),
-        (opcode::Fallocate::CODE, "fallocate"),
-        (opcode::Timeout::CODE, "timeout"),
-    ];
-    match needed.iter().find(|(code, _)| !probe.is_supported(*code)) {
-        Some((_, name)) => Err(DiskOpenError::TooOld(name)),
-        None => Ok(()),
-    }
-}
-
 /// The buffer that an action brought, to be returned with the error.
 fn buffer_of(action: DiskAction) -> Option<AlignedBuffer> {
     match action {
         DiskAction::Write { buffer, .. } => Some(buffer),
         _ => None,
     }
-}
-
-/// The error number of a failed system call.
-fn errno<T>(result: &io::Result<T>) -> Option<Errno> {
-    result.as_ref().err().and_then(Errno::from_io_error)
 }

@@ -134,7 +134,7 @@ impl Driver {
     /// # Errors
     /// If the user's limit of watched descriptors is reached.
     pub fn run(mut self, core: &mut Core) -> std::io::Result<()> {
-        self.inbox.epoll().add_ring(self.disk.ring())?;
+        self.disk.register(self.inbox.epoll())?;
         self.inbox.epoll().add_eventfd(self.mailbox.eventfd())?;
         self.state.slow_log = SlowLog::new(self.slow_request_micros);
         self.state.mail.phase = Some(self.lifecycle.phase());
@@ -260,7 +260,7 @@ impl Driver {
             self.state.listeners().filter_map(Listener::deadline).min(),
         ];
         self.state.wake_at = deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min);
-        self.state.warnings.check(now, self.id, &core.store);
+        self.state.warnings.check(now, self.id, &core.store, &self.security);
         self.report_to_main_thread(core);
     }
 
@@ -445,6 +445,7 @@ impl Driver {
         status.log_write_latency = self.disk.append_times().coarse();
         status.connections = self.clients.count() as u32;
         status.ports = self.security.status();
+        status.warnings.extend(self.security.warning());
         status.secret_fingerprints = self.security.tls.fingerprints().iter().map(ToString::to_string).collect();
         status.direct_io = self.disk.direct_io();
         status.log_in_memory = self.disk.is_in_memory();
@@ -482,6 +483,7 @@ impl Driver {
         report.metrics.anonymous_connections = self.clients.anonymous(&core.gateway) as u64;
         report.metrics.anonymous_connections_closed = self.security.anonymous_connections();
         report.metrics.certificate_seconds_left = self.security.certificate_seconds_left();
+        report.metrics.chain_seconds_left = self.security.chain_seconds_left();
         report.metrics.wakeups = self.mailbox.wakeups();
         report.metrics.refused_commands = self.clients.refused_commands();
         askers.iter().for_each(|reply_to| reply_to.send(report.clone()));

@@ -1,6 +1,6 @@
 //! The runtime: everything in the server that does I/O. It decides nothing; that is the engine's work.
 //!
-//! There is one thread per store, with one glommio executor and one [`driver`] on it. If there are enough stores, each
+//! There is one thread per store, with one [`driver`] on it ([`os::executors`]). If there are enough stores, each
 //! thread is pinned to a core. Stores share nothing. Each has a [mailbox](reactor::mailbox), through which the other stores of the node
 //! send it messages ([`reactor::mesh`]), the main thread tells it to serve, to drain or to stop ([`reactor::lifecycle`]), and tasks
 //! of the [background executor](os::tasks) ask it for its status ([`admin`]).
@@ -33,7 +33,7 @@
 //! | `server` | start, join and shutdown of a node |
 //! | `commands` | the other commands of `dkc-server` |
 //!
-//! Absent on purpose: a thread pool, and a second source of the time that the engine sees.
+//! Absent on purpose: a thread pool for requests, and a second source of the time that the engine sees.
 //!
 //! If a store's log fails, the whole process ends at once ([`config::logs::fatal`]); a panic aborts it, too. The next start
 //! recovers what was acknowledged. There is no other way to recover from a failure, so this one is tested by every

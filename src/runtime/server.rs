@@ -49,10 +49,11 @@ use crate::runtime::links::{PeerAddresses, PeerIdentities};
 use crate::runtime::net::{RedisShared, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
+use crate::runtime::os::executors::{self, IoMode};
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
-use crate::runtime::os::{executors, tasks};
+use crate::runtime::os::tasks;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::store::StoreConfig;
@@ -63,6 +64,7 @@ use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
 use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
 use admission::pause_until_signal;
+use checks::BackEnds;
 use network_wait::NetworkWait;
 use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
 use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
@@ -123,7 +125,8 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         return Ok(());
     }
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
-    let Prepared { node, nodes, limits, ports, admin_listener, bound, told, description, security } = prepared;
+    let Prepared { node, nodes, back_ends, limits, ports, admin_listener, bound, told, description, security } =
+        prepared;
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let has_peer_port = ports.peers.iter().any(Option::is_some);
     let (peer_identities, peers_file) = peer_identities(config, &node, &nodes, has_peer_port)?;
@@ -133,6 +136,8 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let adopted = Arc::new(AdoptedLevel::new(node.level));
     let logins = Arc::new(Logins::new(node.secrets()?.accepted().cloned().collect(), adopted.clone(), nodes.clone()));
     let mut server = Server {
+        executors: if back_ends.fallback.is_some() { IoMode::Threads } else { config.io },
+        back_ends,
         manager,
         clock: Clock::start(),
         lifecycle: Arc::new(Lifecycle::new(phase, mailboxes.clone())),
@@ -171,7 +176,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         tracing::warn!(%data, "formatted a new, empty data directory; if this node had data before, stop it and check that its disk is mounted");
     }
     let addresses = ListenAddresses { clients: &bound, admin };
-    print_startup_message(config, &server.node, &server.nodes, is_new, &addresses);
+    print_startup_message(config, &server.node, &server.nodes, is_new, server.back_ends.disk_io, &addresses);
     server.manager.notify_ready();
     server.serve()?;
     server.drain()
@@ -182,6 +187,7 @@ struct Prepared {
     node: Node,
     /// The nodes of the cluster.
     nodes: Arc<ClusterState>,
+    back_ends: BackEnds,
     limits: ClientLimits,
     ports: Ports,
     admin_listener: Option<TcpListener>,
@@ -213,7 +219,11 @@ impl Prepared {
             return Err(NodeError::Removed { directory: data_dir.clone() }.into());
         }
         let connections =
-            checks::run(node.shape.stores, other_stores(config, &node, &nodes), config.clients.connections)?;
+            checks::open_files(node.shape.stores, other_stores(config, &node, &nodes), config.clients.connections)?;
+        let back_ends = checks::back_ends(config.io, node.shape.stores)?;
+        if let Some(why) = &back_ends.fallback {
+            tracing::info!(%why, "using threads for disk I/O, which are as durable as io_uring");
+        }
         let limits = ClientLimits { connections, ..config.clients };
         let network = NetworkWait { micros_max: config.network_wait_micros, events, manager };
         let Some(ports) = network.retry(|| Ports::bind(config, &node))? else { return Ok(None) };
@@ -243,6 +253,7 @@ impl Prepared {
         Ok(Some(Prepared {
             node,
             nodes: Arc::new(nodes),
+            back_ends,
             limits,
             ports,
             admin_listener,
@@ -311,6 +322,10 @@ fn open_node(config: &Config) -> Result<(Node, bool), ServeError> {
 
 /// What the main thread knows of the server.
 struct Server {
+    /// Whether threads run on glommio.
+    executors: IoMode,
+    /// The stores take theirs when they start.
+    back_ends: BackEnds,
     manager: ServiceManager,
     clock: Clock,
     lifecycle: Arc<Lifecycle>,
@@ -354,6 +369,7 @@ impl Server {
             security: self.security.clone(),
             logins: self.logins.clone(),
             disk: self.disk_watch.clone(),
+            disk_io: self.back_ends.disk_io,
             has_old_metric_names: config.monitoring.old_metric_names,
             stores: self.mailboxes.clone(),
         };
@@ -379,7 +395,8 @@ impl Server {
                 tasks::spawn(scrubber.run(replies));
             }
         };
-        tasks::start_executor(start).map_err(|error| ServeError::Process("start the background executor", error))
+        tasks::start_executor(self.executors, start)
+            .map_err(|error| ServeError::Process("start the background executor", error))
     }
 
     fn start_stores(
@@ -401,8 +418,9 @@ impl Server {
             Arc::new(PeerAddresses::new(node.nodes.iter().flat_map(ClusterMember::peer_addresses).collect()));
         peer_addresses.learn_cluster(&self.nodes);
         let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
+        let back_ends = std::mem::take(&mut self.back_ends.of_stores);
         let listeners = ports.clients.into_iter().zip(ports.peers);
-        for (number, (listener, peer_listener)) in listeners.enumerate() {
+        for (number, ((listener, peer_listener), back_end)) in listeners.zip(back_ends).enumerate() {
             let id = StoreId(number as u16);
             let here = StoreLocation { node: node.node, store: id };
             let hello = PeerHello::new(node.cluster, here, node.incarnation, map_digest);
@@ -424,6 +442,7 @@ impl Server {
                 events: events.clone(),
                 log_format: config.log_format,
                 disk_watch: self.disk_watch.clone(),
+                back_end,
                 slow_request_micros: config.monitoring.slow_request,
                 huge_pages: config.huge_pages,
                 clients,
@@ -440,6 +459,7 @@ impl Server {
             let failed = events.clone();
             let thread = executors::spawn(
                 id,
+                self.executors,
                 &cores,
                 async move || setup.open_and_run(),
                 move |text| {

@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod cluster;
 pub mod consistency;
+pub mod disk_io;
 pub mod error;
 pub mod escape;
 pub mod ids;

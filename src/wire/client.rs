@@ -26,6 +26,7 @@ pub use crate::types::session::{Credentials, InputProgress, NamedSession, NamedS
 pub use crate::wire::payload::{Keys, PayloadError};
 pub use encode::Encoder;
 pub use operations::{OperateOptions, OperateRequest};
+pub(crate) use reply::decode_disk_io;
 pub use reply::{
     AttachReply, FinalizeReply, GetReply, IncrementReply, NodeReadiness, Part, Readiness, Reply, Resolution,
     ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,
@@ -46,7 +47,7 @@ use crate::types::limits::{
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{Invitation, OperatorKey, PlannedNode};
 use crate::types::prng::mix;
-use crate::types::update::{Bounds, Update};
+use crate::types::update::{Bounds, OwnBound, Update};
 use crate::types::user::{LoginError, Token};
 use crate::wire::calls::{AnyCall, Payload as _, PlanCluster};
 use crate::wire::frame::FrameKind;
@@ -294,7 +295,8 @@ impl<'a> IncrementRequest<'a> {
                 Update::Add => u64::from(self.want_values),
                 update => {
                     let bounds = update.bounds().unwrap_or(Bounds::NONE);
-                    let words = [update_kind(update).0.into(), bounds.minimum, bounds.maximum];
+                    let kind = u16::from_le_bytes([update_kind(update).0, own_side(update).0]);
+                    let words = [kind.into(), bounds.minimum, bounds.maximum];
                     xxhash_rust::xxh3::xxh3_64(words.map(i64::to_le_bytes).as_flattened())
                 }
             };
@@ -494,9 +496,13 @@ fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadErr
     let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
     let request = increments(keys, elements(table.deltas()), table.stamp())?;
     let bounds = Bounds { minimum: table.minimum(), maximum: table.maximum() };
+    let side = table.own_bound();
+    let own = OwnBound::of_numbers(side.0, if side == fb::OwnBound::Minimum { bounds.minimum } else { bounds.maximum });
     let update = match table.kind() {
         fb::UpdateKind::AddWithin => Update::AddWithin(bounds),
         fb::UpdateKind::Saturate => Update::Saturate(bounds),
+        fb::UpdateKind::AddInheriting if let Some(own) = own => Update::AddInheriting(own),
+        fb::UpdateKind::SaturateInheriting if let Some(own) = own => Update::SaturateInheriting(own),
         fb::UpdateKind::Delete if request.deltas().all(|delta| delta == 0) => Update::Delete,
         fb::UpdateKind::Delete => return Err(PayloadError::malformed("a delete has a delta other than 0")),
         _ => {
@@ -533,7 +539,14 @@ fn update_kind(update: Update) -> fb::UpdateKind {
         Update::Add | Update::AddWithin(_) => fb::UpdateKind::AddWithin,
         Update::Saturate(_) => fb::UpdateKind::Saturate,
         Update::Delete => fb::UpdateKind::Delete,
+        Update::AddInheriting(_) => fb::UpdateKind::AddInheriting,
+        Update::SaturateInheriting(_) => fb::UpdateKind::SaturateInheriting,
     }
+}
+
+/// Which bound an update names, if it inherits the other.
+fn own_side(update: Update) -> fb::OwnBound {
+    fb::OwnBound(update.own_bound().map_or(0, |own| own.numbers().0))
 }
 
 fn decode_open(table: fb::OpenSessionRequest<'_>) -> Result<Request<'_>, PayloadError> {

@@ -230,13 +230,15 @@ impl ::flatbuffers::SimpleToVerifyInSlice for ErrorCode {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_UPDATE_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_UPDATE_KIND: u8 = 2;
+pub const ENUM_MAX_UPDATE_KIND: u8 = 4;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_UPDATE_KIND: [UpdateKind; 3] = [
+pub const ENUM_VALUES_UPDATE_KIND: [UpdateKind; 5] = [
   UpdateKind::AddWithin,
   UpdateKind::Saturate,
   UpdateKind::Delete,
+  UpdateKind::AddInheriting,
+  UpdateKind::SaturateInheriting,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -250,13 +252,21 @@ impl UpdateKind {
   pub const Saturate: Self = Self(1);
   /// Delete the key. The delta has to be 0.
   pub const Delete: Self = Self(2);
+  /// As AddWithin and Saturate, but only the bound that `own_bound` names is the request's. The shard takes the rest from
+  /// the namespace. They need format level 7.
+  pub const AddInheriting: Self = Self(3);
+  /// If the bounds cross, the namespace's bound wins. The reply has the bounds of one shard, and shards can differ while
+  /// the namespace is changed. So send one key if you need the count at which it was capped.
+  pub const SaturateInheriting: Self = Self(4);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 2;
+  pub const ENUM_MAX: u8 = 4;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::AddWithin,
     Self::Saturate,
     Self::Delete,
+    Self::AddInheriting,
+    Self::SaturateInheriting,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -264,6 +274,8 @@ impl UpdateKind {
       Self::AddWithin => Some("AddWithin"),
       Self::Saturate => Some("Saturate"),
       Self::Delete => Some("Delete"),
+      Self::AddInheriting => Some("AddInheriting"),
+      Self::SaturateInheriting => Some("SaturateInheriting"),
       _ => None,
     }
   }
@@ -318,6 +330,94 @@ impl<'a> ::flatbuffers::Verifiable for UpdateKind {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for UpdateKind {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_OWN_BOUND: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_OWN_BOUND: u8 = 2;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_OWN_BOUND: [OwnBound; 3] = [
+  OwnBound::Neither,
+  OwnBound::Minimum,
+  OwnBound::Maximum,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct OwnBound(pub u8);
+#[allow(non_upper_case_globals)]
+impl OwnBound {
+  pub const Neither: Self = Self(0);
+  pub const Minimum: Self = Self(1);
+  pub const Maximum: Self = Self(2);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 2;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Neither,
+    Self::Minimum,
+    Self::Maximum,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Neither => Some("Neither"),
+      Self::Minimum => Some("Minimum"),
+      Self::Maximum => Some("Maximum"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for OwnBound {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for OwnBound {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for OwnBound {
+    type Output = OwnBound;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for OwnBound {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for OwnBound {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for OwnBound {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_GUARD: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
@@ -5541,6 +5641,7 @@ impl<'a> UpdateRequest<'a> {
   pub const VT_STAMP: ::flatbuffers::VOffsetT = 16;
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 18;
   pub const VT_AT: ::flatbuffers::VOffsetT = 20;
+  pub const VT_OWN_BOUND: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -5560,6 +5661,7 @@ impl<'a> UpdateRequest<'a> {
     if let Some(x) = args.deltas { builder.add_deltas(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_own_bound(args.own_bound);
     builder.add_kind(args.kind);
     builder.finish()
   }
@@ -5632,6 +5734,14 @@ impl<'a> UpdateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UpdateRequest::VT_AT, Some(0)).unwrap()}
   }
+  /// For AddInheriting and SaturateInheriting.
+  #[inline]
+  pub fn own_bound(&self) -> OwnBound {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<OwnBound>(UpdateRequest::VT_OWN_BOUND, Some(OwnBound::Neither)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for UpdateRequest<'_> {
@@ -5649,6 +5759,7 @@ impl ::flatbuffers::Verifiable for UpdateRequest<'_> {
      .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
      .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .visit_field::<u64>("at", Self::VT_AT, false)?
+     .visit_field::<OwnBound>("own_bound", Self::VT_OWN_BOUND, false)?
      .finish();
     Ok(())
   }
@@ -5663,6 +5774,7 @@ pub struct UpdateRequestArgs<'a> {
     pub stamp: Option<&'a SessionStamp>,
     pub namespace: u32,
     pub at: u64,
+    pub own_bound: OwnBound,
 }
 impl<'a> Default for UpdateRequestArgs<'a> {
   #[inline]
@@ -5677,6 +5789,7 @@ impl<'a> Default for UpdateRequestArgs<'a> {
       stamp: None,
       namespace: 0,
       at: 0,
+      own_bound: OwnBound::Neither,
     }
   }
 }
@@ -5723,6 +5836,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UpdateRequestBuilder<'a, 'b, 
     self.fbb_.push_slot::<u64>(UpdateRequest::VT_AT, at, 0);
   }
   #[inline]
+  pub fn add_own_bound(&mut self, own_bound: OwnBound) {
+    self.fbb_.push_slot::<OwnBound>(UpdateRequest::VT_OWN_BOUND, own_bound, OwnBound::Neither);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UpdateRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     UpdateRequestBuilder {
@@ -5752,6 +5869,7 @@ impl ::core::fmt::Debug for UpdateRequest<'_> {
       ds.field("stamp", &self.stamp());
       ds.field("namespace", &self.namespace());
       ds.field("at", &self.at());
+      ds.field("own_bound", &self.own_bound());
       ds.finish()
   }
 }
@@ -11364,6 +11482,7 @@ impl<'a> StatusReply<'a> {
   pub const VT_MAP_EPOCH: ::flatbuffers::VOffsetT = 12;
   pub const VT_STORES: ::flatbuffers::VOffsetT = 14;
   pub const VT_LEVEL_NEWEST: ::flatbuffers::VOffsetT = 16;
+  pub const VT_DISK_IO: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -11382,6 +11501,7 @@ impl<'a> StatusReply<'a> {
     if let Some(x) = args.stores { builder.add_stores(x); }
     if let Some(x) = args.cluster_id { builder.add_cluster_id(x); }
     if let Some(x) = args.server_version { builder.add_server_version(x); }
+    builder.add_disk_io(args.disk_io);
     builder.finish()
   }
 
@@ -11437,6 +11557,14 @@ impl<'a> StatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(StatusReply::VT_LEVEL_NEWEST, Some(0)).unwrap()}
   }
+  /// The node's disk back end: 1 for io_uring, 2 for threads. Servers before 0.2.0 send 0.
+  #[inline]
+  pub fn disk_io(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(StatusReply::VT_DISK_IO, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for StatusReply<'_> {
@@ -11452,6 +11580,7 @@ impl ::flatbuffers::Verifiable for StatusReply<'_> {
      .visit_field::<u64>("map_epoch", Self::VT_MAP_EPOCH, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<StoreStatus>>>>("stores", Self::VT_STORES, false)?
      .visit_field::<u32>("level_newest", Self::VT_LEVEL_NEWEST, false)?
+     .visit_field::<u8>("disk_io", Self::VT_DISK_IO, false)?
      .finish();
     Ok(())
   }
@@ -11464,6 +11593,7 @@ pub struct StatusReplyArgs<'a> {
     pub map_epoch: u64,
     pub stores: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<StoreStatus<'a>>>>>,
     pub level_newest: u32,
+    pub disk_io: u8,
 }
 impl<'a> Default for StatusReplyArgs<'a> {
   #[inline]
@@ -11476,6 +11606,7 @@ impl<'a> Default for StatusReplyArgs<'a> {
       map_epoch: 0,
       stores: None,
       level_newest: 0,
+      disk_io: 0,
     }
   }
 }
@@ -11514,6 +11645,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StatusReplyBuilder<'a, 'b, A>
     self.fbb_.push_slot::<u32>(StatusReply::VT_LEVEL_NEWEST, level_newest, 0);
   }
   #[inline]
+  pub fn add_disk_io(&mut self, disk_io: u8) {
+    self.fbb_.push_slot::<u8>(StatusReply::VT_DISK_IO, disk_io, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StatusReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     StatusReplyBuilder {
@@ -11538,6 +11673,7 @@ impl ::core::fmt::Debug for StatusReply<'_> {
       ds.field("map_epoch", &self.map_epoch());
       ds.field("stores", &self.stores());
       ds.field("level_newest", &self.level_newest());
+      ds.field("disk_io", &self.disk_io());
       ds.finish()
   }
 }

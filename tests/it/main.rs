@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes and read clocks")]
 
 mod admin;
+mod back_ends;
 mod clients;
 mod console;
 mod disasters;

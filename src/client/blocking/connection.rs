@@ -8,6 +8,7 @@
 //! arrived before can still be received.
 
 use super::dial::dial;
+use super::fork_safe::ForkSafe;
 use crate::client::batch::Batch;
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::process::Process;
@@ -16,6 +17,7 @@ use crate::client::{
 };
 use crate::types::cluster::{ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
+use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, NodeNumber};
 use crate::types::keys::PackedKeys;
@@ -38,7 +40,7 @@ const CLIENT_FLUSH_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub struct Connection {
     process: Process,
-    stream: TcpStream,
+    stream: ForkSafe<TcpStream>,
     endpoint: String,
     timeout: Duration,
     pipeline: Pipeline,
@@ -85,7 +87,7 @@ impl Connection {
     }
 
     fn greet(options: &Options, endpoint: &str, deadline: Instant) -> Result<Connection, ClientError> {
-        let stream = dial(endpoint, deadline)?;
+        let stream = ForkSafe::new(dial(endpoint, deadline)?);
         let mut connection = Connection {
             process: Process::current(),
             stream,
@@ -127,7 +129,7 @@ impl Connection {
     /// Hands the socket and its buffers to a program that has an event loop of its own, such as a load generator.
     #[must_use]
     pub fn into_parts(self) -> (TcpStream, Transport) {
-        (self.stream, self.pipeline.into_transport())
+        (self.stream.into_inner(), self.pipeline.into_transport())
     }
 
     /// Adds deltas to counts, in order, and returns the new counts. Each increment succeeds or fails by itself: see
@@ -185,6 +187,12 @@ impl Connection {
             Reply::Error { code, text } => Err(ClientError::from_code(code, text, 0)),
             _ => Err(unexpected_reply()),
         }
+    }
+
+    /// The server's disk back end, once [`status`](Self::status) has succeeded. Servers before 0.2.0 do not tell.
+    #[must_use]
+    pub fn disk_io(&self) -> Option<DiskIo> {
+        self.pipeline.disk_io
     }
 
     /// Reads the nodes of the cluster, its settings and its problems.
@@ -271,7 +279,7 @@ impl Connection {
     pub fn send_increment(&mut self, batch: &Batch, want_values: bool) -> Result<u64, ClientError> {
         refuse_empty(batch.len())?;
         self.ready_to_send()?;
-        Ok(self.pipeline.increment(batch, want_values))
+        Ok(self.pipeline.increment(batch, want_values, None))
     }
 
     /// Queues a read, like [`send_increment`](Self::send_increment). The keys must be within the limits of a batch.

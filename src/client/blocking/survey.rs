@@ -3,6 +3,7 @@
 use super::Connection;
 use crate::client::{ClientError, Options};
 use crate::types::cluster::ClusterStatus;
+use crate::types::disk_io::DiskIo;
 use crate::types::ids::{ClusterId, NodeId, NodeNumber, ShardId};
 use crate::wire::client::Status;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,13 +57,20 @@ pub fn survey_with(options: &Options) -> Result<Survey, ClientError> {
 pub struct Surveyor {
     options: Options,
     connections: BTreeMap<NodeId, Connection>,
+    disk_io: BTreeMap<NodeId, DiskIo>,
 }
 
 impl Surveyor {
     /// It connects at the first survey.
     #[must_use]
     pub fn new(options: Options) -> Surveyor {
-        Surveyor { options, connections: BTreeMap::new() }
+        Surveyor { options, connections: BTreeMap::new(), disk_io: BTreeMap::new() }
+    }
+
+    /// The disk back end of each node that has named it in the last survey.
+    #[must_use]
+    pub fn disk_io(&self) -> &BTreeMap<NodeId, DiskIo> {
+        &self.disk_io
     }
 
     /// Like [`survey`]. Reports a node as unreachable if its connection has broken since the last call.
@@ -108,6 +116,8 @@ impl Surveyor {
                 replies.push((node, address, reply.map(keep)));
             }
         });
+        let connections = self.connections.iter().chain([(&welcome.node, &first)]);
+        self.disk_io = connections.filter_map(|(node, connection)| Some((*node, connection.disk_io()?))).collect();
         let numbered = status.as_ref().map_or(&[][..], |status| &status.nodes);
         let number_of = |node: NodeId| {
             let known = numbered.iter().find(|known| known.description.node == node).map(|known| known.number);

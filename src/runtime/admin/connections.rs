@@ -4,15 +4,12 @@
 //! its client. So idle connections cannot make a health check fail.
 
 use std::cell::Cell;
-use std::net::Shutdown;
+use std::net::TcpListener;
 use std::rc::Rc;
 
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use glommio::Task;
-use glommio::net::{TcpListener, TcpStream};
-
 use super::http::{self, HttpRequest, REQUEST_BYTES_MAX, Response};
-use crate::runtime::os::tasks::{sleep, timeout};
+use crate::runtime::os::task_io::{Listener, Stream};
+use crate::runtime::os::tasks::{TaskGuard, sleep, spawn_guarded, timeout};
 use crate::tls::{Acceptor, Tunnel, is_tls};
 use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_CONNECTIONS_MAX};
 
@@ -54,9 +51,13 @@ pub(super) async fn serve(
     acceptor: Acceptor,
     answer: impl AsyncFn(&HttpRequest, &Client) -> Response + 'static,
 ) {
+    let listener = match Listener::adopt(listener) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(%error, "cannot serve the admin port; raise fs.epoll.max_user_watches"),
+    };
     let answer = Rc::new(answer);
     // Oldest first. Dropping a task closes its connection.
-    let mut open: Vec<(Rc<Cell<Stage>>, Task<()>)> = Vec::new();
+    let mut open: Vec<(Rc<Cell<Stage>>, TaskGuard)> = Vec::new();
     loop {
         let Ok(stream) = listener.accept().await else {
             sleep(ACCEPT_RETRY_MICROS).await;
@@ -72,7 +73,7 @@ pub(super) async fn serve(
             let stage = Rc::new(Cell::new(Stage::Idle));
             let (shared, answer) = (Rc::clone(&stage), Rc::clone(&answer));
             let connection = Connection { stream, acceptor: acceptor.clone(), tunnel: None, received_bytes: 0 };
-            let task = glommio::spawn_local(async move {
+            let task = spawn_guarded(async move {
                 timeout(CONNECTION_MICROS_MAX, connection.serve(&shared, &*answer)).await;
                 shared.set(Stage::Closed);
             });
@@ -90,7 +91,7 @@ fn to_replace(stages: impl Iterator<Item = Stage>) -> Option<usize> {
 
 /// One connection. Its methods return `None` if the client is gone, or its TLS has failed.
 struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     acceptor: Acceptor,
     tunnel: Option<Tunnel>,
     received_bytes: usize,
@@ -163,7 +164,7 @@ impl Connection {
 
     /// Waits for the client to close. With unread bytes, the kernel would reset the connection and discard the response.
     async fn close(mut self) -> Option<()> {
-        self.stream.shutdown(Shutdown::Write).await.ok()?;
+        self.stream.shutdown().await.ok()?;
         while self.read(&mut Vec::new()).await.is_some() {}
         Some(())
     }

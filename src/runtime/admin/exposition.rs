@@ -9,6 +9,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write};
 
+use crate::redis::unsupported::is_probe;
 use crate::runtime::os::disk_space::DiskSpace;
 use crate::runtime::os::process_usage::ProcessUsage;
 use crate::runtime::reactor::metrics::{DurationHistogram, StoreReport};
@@ -110,7 +111,7 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_socket_sends_total", "System calls that sent to clients and other nodes.", |report| {
         report.metrics.sends as f64
     }),
-    ("dkc_disk_submissions_total", "System calls that submitted disk operations to io_uring.", |report| {
+    ("dkc_disk_submissions_total", "Submissions of disk operations; system calls with io_uring.", |report| {
         report.metrics.submissions as f64
     }),
     ("dkc_event_loop_busy_seconds_total", "Time that the store's event loop was busy.", |report| {
@@ -244,6 +245,7 @@ pub(super) struct NodeMetrics {
     /// Number of its stores, with those that have not answered.
     pub(super) stores: usize,
     pub(super) disk: Option<DiskSpace>,
+    pub(super) uses_uring: bool,
     pub(super) process: Option<ProcessUsage>,
 }
 
@@ -293,7 +295,7 @@ impl Exposition {
             "dkc_warning",
             "1 if something of this kind needs an operator; `dkc status` and the log say what to do.",
         );
-        for kind in WarningKind::ALL {
+        for kind in WarningKind::known() {
             let is_present = reports.iter().flat_map(|report| &report.status.warnings).any(|one| one.kind == kind);
             self.sample(format_args!("{{kind=\"{}\"}} {}", kind.name(), u8::from(is_present)));
         }
@@ -332,9 +334,14 @@ impl Exposition {
             "dkc_redis_commands_refused_total",
             "Redis commands refused as unsupported or malformed, by name. Libraries may hide these errors.",
         );
-        for (command, count) in reports.first().into_iter().flat_map(|report| &report.metrics.refused_commands) {
+        let Some(report) = reports.first() else { return };
+        for (command, count) in &report.metrics.refused_commands {
             self.sample(format_args!("{{command=\"{command}\"}} {count}"));
         }
+        // `increase()` misses the first sample of a series, so alerts need a series that begins with 0.
+        self.metric("dkc_redis_refusals_total", "Redis commands refused, except probes and unknown names.");
+        let refusals = report.metrics.refused_commands.iter().filter(|(command, _)| !is_probe(command));
+        self.sample(format_args!(" {}", refusals.map(|(_, count)| count).sum::<u64>()));
     }
 
     /// Adds the metrics about TLS. Each store reports those of the whole node.
@@ -349,6 +356,15 @@ impl Exposition {
             self.metric("dkc_certificate_expires_seconds", "Time until the certificate of --tls-certificate expires.");
             self.sample(format_args!(" {seconds}"));
         }
+        if let Some(seconds) = report.metrics.chain_seconds_left {
+            self.metric(
+                "dkc_certificate_chain_expires_seconds",
+                "Time until any certificate in the chain of --tls-certificate expires.",
+            );
+            self.sample(format_args!(" {seconds}"));
+        }
+        self.metric("dkc_secrets", "Cluster secrets that this node accepts: 2 during a rotation, otherwise 1.");
+        self.sample(format_args!(" {}", report.status.secret_fingerprints.len()));
     }
 
     fn durations(&mut self, labels: &str, durations: &DurationHistogram) {
@@ -389,13 +405,15 @@ fn write_metric(text: &mut String, name: &str, help: &str, samples: &[String]) {
 
 /// All metrics of a node, with the reports of the stores that have answered.
 pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: bool) -> String {
-    let NodeMetrics { node, cluster, uptime, stores, disk, process } = node;
+    let NodeMetrics { node, cluster, uptime, stores, disk, uses_uring, process } = node;
     let mut metrics = Exposition(Vec::new());
     metrics.metric("dkc_build_info", "Version, cluster id and node id; the value is always 1.");
     let version = env!("CARGO_PKG_VERSION");
     metrics.sample(format_args!("{{version=\"{version}\",cluster=\"{:032x}\",node=\"{node}\"}} 1", cluster.0));
     metrics.metric("dkc_uptime_seconds", "Time since the server started.");
     metrics.sample(format_args!(" {}", seconds(uptime.0)));
+    metrics.metric("dkc_io_uring", "1 if disk I/O uses io_uring, 0 if it uses threads.");
+    metrics.sample(format_args!(" {}", u8::from(*uses_uring)));
     metrics.metric("dkc_stores", "Number of stores on this node.");
     metrics.sample(format_args!(" {stores}"));
     metrics.metric(
@@ -447,6 +465,11 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     let shards = || reports.iter().flat_map(|report| &report.status.shards);
     let labelled: Vec<_> = shards().map(|shard| (format!("shard=\"{}\"", shard.shard), shard)).collect();
     metrics.numbers(SHARDS, &labelled);
+    metrics.metric(
+        "dkc_shards_under_replicated",
+        "Shards led by this node with a replica that is unreachable or has lost its data.",
+    );
+    metrics.sample(format_args!(" {}", shards().filter(|shard| shard.is_under_replicated()).count()));
     metrics.peers(reports);
     metrics.round_trips(reports);
     metrics.text(has_old_names)
@@ -461,7 +484,7 @@ mod tests {
 
     #[test]
     fn every_sample_stands_behind_its_metric_and_none_twice() {
-        let peer = PeerStatus { matched_index: Index(3), ..PeerStatus::default() };
+        let peer = PeerStatus { matched_index: Index(3), silent_micros: 2_000_000, ..PeerStatus::default() };
         let shard = ShardStatus { last_index: Index(7), peers: vec![peer], ..ShardStatus::default() };
         let report = |store| {
             let status = StoreStatus { store: StoreId(store), shards: vec![], ..StoreStatus::default() };
@@ -477,9 +500,18 @@ mod tests {
         reports[0].status.shards.push(shard);
         reports[1].status.warnings.push(Warning { kind: WarningKind::Zones, text: String::new() });
         reports[0].metrics.log_writes.record(100);
+        reports[0].metrics.refused_commands = [("hincrby", 50), ("script", 1), ("unknown", 7), ("client", 2)].into();
         let disk = Some(DiskSpace { free_bytes: 7, total_bytes: 9 });
         let (node, cluster, uptime) = (NodeId(5), ClusterId(1), Micros(1_500_000));
-        let node = NodeMetrics { node, cluster, uptime, stores: 3, disk, process: Some(ProcessUsage::default()) };
+        let node = NodeMetrics {
+            node,
+            cluster,
+            uptime,
+            stores: 3,
+            uses_uring: true,
+            disk,
+            process: Some(ProcessUsage::default()),
+        };
         let (text, without_old) = (write(&node, &reports, true), write(&node, &reports, false));
         let (mut metric, mut metrics, mut samples) = (String::new(), BTreeSet::new(), BTreeSet::new());
         for line in text.lines() {
@@ -492,6 +524,7 @@ mod tests {
                 assert!(samples.insert(sample.to_owned()), "{sample} comes twice");
             }
         }
+        assert!(write(&node, &reports[1..], false).contains("\ndkc_redis_refusals_total 0\n"));
         for (old, new) in OLD_NAMES {
             assert!(metrics.contains(*old) && metrics.contains(*new), "{old} and {new}");
             let has = |name| without_old.contains(&format!("# TYPE {name} "));
@@ -502,6 +535,8 @@ mod tests {
             "dkc_disk_free_bytes 7",
             "dkc_stores_unresponsive 1",
             "dkc_stores_silent 1",
+            "dkc_shards_under_replicated 1",
+            "dkc_redis_refusals_total 51",
             "dkc_warning{kind=\"zones\"} 1",
             "dkc_warning{kind=\"memory_full\"} 0",
             "dkc_log_write_duration_seconds_bucket{store=\"0\",le=\"0.000064\"} 0",

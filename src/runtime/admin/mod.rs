@@ -23,6 +23,7 @@ use crate::runtime::os::tasks::{self, Replies};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
 use crate::runtime::reactor::mailbox::Mailbox;
 use crate::runtime::reactor::metrics::StoreReport;
+use crate::types::disk_io::DiskIo;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 use crate::types::limits::ADMIN_ANSWER_MICROS_MAX;
 use crate::wire::client::Status;
@@ -54,6 +55,8 @@ pub struct Admin {
     pub logins: Arc<Logins>,
     /// The space of the data directory's file system.
     pub disk: DiskWatch,
+    /// The back end of the disks.
+    pub disk_io: DiskIo,
     /// Whether renamed metrics also have their old names.
     pub has_old_metric_names: bool,
     /// How to ask each store.
@@ -82,7 +85,7 @@ impl Admin {
                     Err(refusal) => refusal,
                 }
             };
-            tasks::spawn(connections::serve(tasks::adopt_listener(listener), acceptor, answer));
+            tasks::spawn(connections::serve(listener, acceptor, answer));
         }
         let replies = replies.clone();
         tasks::spawn(async move { admin.log_readiness(&replies).await });
@@ -138,6 +141,7 @@ impl Admin {
             uptime: self.clock.now(),
             stores: self.stores.len(),
             disk: self.disk.space(),
+            uses_uring: self.disk_io == DiskIo::Uring,
             process: ProcessUsage::read(),
         };
         exposition::write(&node, &reports, self.has_old_metric_names)

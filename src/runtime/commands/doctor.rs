@@ -37,9 +37,10 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     let others = node.and_then(|node| other_stores(config, node, &nodes));
     let has_log = node.is_some_and(|node| node.opened);
 
-    report("kernel", machine::kernel());
-    report("locked memory", machine::locked_memory(shape.stores));
+    report("kernel", machine::kernel(config.io));
+    report("locked memory", machine::locked_memory(config.io, shape.stores));
     report("open files", machine::open_files(shape.stores, others, config.clients.connections));
+    report("disk I/O", machine::disk_io(config.io, shape.stores));
     report("memory", machine::memory(config.memory_bytes_for(shape.stores)));
     report("huge pages", machine::huge_pages(config.huge_pages));
     report("clock", machine::clock());

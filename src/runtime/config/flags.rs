@@ -12,6 +12,7 @@ use super::values::{
     Advertise, Listen, parse_advertise, parse_checkpoint_log, parse_checkpoint_rate, parse_duration, parse_filter,
     parse_listen, parse_memory, parse_segment_size, parse_zone,
 };
+use crate::runtime::os::executors::IoMode;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{
     CONNECTION_TIMEOUT_MICROS_MAX, CONNECTION_TIMEOUT_MICROS_MIN, SESSION_AGE_MICROS_MAX, SESSION_AGE_MICROS_MIN,
@@ -131,6 +132,10 @@ pub(super) struct Flags {
         require_equals = true, action = clap::ArgAction::Set
     )]
     compress_keys: bool,
+
+    /// How disk I/O is done. It changes no file, and may differ between nodes and between starts
+    #[arg(long, value_name = "MODE", value_enum, default_value_t = IoMode::Auto)]
+    io: IoMode,
 
     /// Size of a log segment file, fixed when the data directory is formatted [default: 64MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
@@ -261,6 +266,7 @@ impl From<Flags> for Config {
             shape: RequestedShape { stores: flags.stores, shards: flags.shards, segment_bytes: flags.wal_segment },
             memory_bytes_max: flags.memory_max,
             huge_pages: flags.huge_pages,
+            io: flags.io,
             compress_keys: flags.compress_keys,
             checkpoints: CheckpointConfig { log_bytes: flags.checkpoint_log, bytes_per_second: flags.checkpoint_rate },
             keep_log: flags.keep_log,

@@ -10,6 +10,7 @@ use super::monitoring::MonitoringSettings;
 use super::security::SecuritySettings;
 use super::values::{Advertise, Listen};
 use crate::node_file::Shape;
+use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::{executors, memory};
 use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{STORES_MAX, WAL_SEGMENT_BYTES_DEFAULT};
@@ -44,6 +45,8 @@ pub struct Config {
     pub memory_bytes_max: Option<u64>,
     /// Whether to ask the kernel for huge pages for the counters.
     pub huge_pages: bool,
+    /// Whether to use io_uring.
+    pub io: IoMode,
     /// Whether keys are compressed in memory.
     pub compress_keys: bool,
     /// When to make checkpoints, and at which rate.
@@ -101,6 +104,8 @@ pub struct JoinSettings {
     pub peers: Option<String>,
     /// Whether to end once the data directory is formatted.
     pub format_only: bool,
+    /// The file with the new secret, during a rotation.
+    pub secret: Option<PathBuf>,
 }
 
 /// Limits for the clients of a store that can be configured. The others are in [`crate::types::limits`].

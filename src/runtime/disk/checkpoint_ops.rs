@@ -1,5 +1,5 @@
-//! Operations on the files of checkpoints, as steps for io_uring. As in [`super::log_ops`], no I/O happens here,
-//! and each step owns all memory that its entry points to.
+//! Operations on the files of checkpoints, as steps for a back end. As in [`super::log_ops`], no I/O happens here,
+//! and each step owns all memory that its call points to.
 //!
 //! ```text
 //! Reserve          OpenReserve ──► Allocate ──► done          (if it is too large: Free ──► Allocate)
@@ -16,18 +16,18 @@ use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 
-use io_uring::squeue::{Entry, Flags};
-use io_uring::{opcode, types};
-use rustix::fs::{FallocateFlags, OFlags};
+use rustix::fs::{FallocateFlags, OFlags, RenameFlags};
+use rustix::io::ReadWriteFlags;
 
 use super::freeing::Freeing;
 use super::log_ops::{answer, has_room, is_gone, opened};
+use super::syscall::Syscall;
 use crate::runtime::disk::checkpoint_dir::CheckpointDirectory;
-use crate::runtime::disk::segment_dir::{FILE_MODE, disk_error};
+use crate::runtime::disk::segment_dir::disk_error;
 use crate::store::checkpoint::{FileAction, RESERVE_FILE_NAME};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, CheckpointFile, DiskError};
@@ -151,50 +151,36 @@ impl CheckpointStep {
         }
     }
 
-    /// The entry for the kernel. It points only to memory that `self` owns.
-    pub(super) fn entry(&mut self, site: &CheckpointDirHandle) -> Entry {
-        let directory = types::Fd(site.directory.as_raw_fd());
-        let open = |name: &CString, flags: OFlags| {
+    /// The system call of this step.
+    pub(super) fn syscall<'a>(&'a mut self, site: &'a CheckpointDirHandle) -> Syscall<'a> {
+        let directory = site.directory.as_fd();
+        let open = |name: &'a CString, flags: OFlags| {
             let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-            opcode::OpenAt::new(directory, name.as_ptr()).flags(flags.bits() as i32).mode(FILE_MODE).build()
+            Syscall::Open { directory, name, flags }
         };
         let make = OFlags::WRONLY | OFlags::CREATE;
         match self {
             CheckpointStep::OpenReserve { name, .. } => open(name, make),
             CheckpointStep::OpenToRead { name, .. } => open(name, OFlags::RDONLY | site.direct_flag),
             CheckpointStep::Allocate { file, bytes, .. } => {
-                opcode::Fallocate::new(types::Fd(file.as_raw_fd()), *bytes).offset(0).build()
+                Syscall::Allocate { file: File::as_fd(file), offset: 0, bytes: *bytes, flags: FallocateFlags::empty() }
             }
-            CheckpointStep::Free { file, from, bytes, .. } => {
-                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                opcode::Fallocate::new(types::Fd(file.as_raw_fd()), *bytes)
-                    .offset(*from)
-                    .mode(flags.bits() as i32)
-                    .build()
-            }
+            CheckpointStep::Free { file, from, bytes, .. } => Syscall::punch_hole(File::as_fd(file), *from, *bytes),
             CheckpointStep::Clear { name, .. } | CheckpointStep::Replace { name, .. } => {
-                opcode::UnlinkAt::new(directory, name.as_ptr()).build()
+                Syscall::Unlink { directory, name }
             }
             CheckpointStep::Take { from, to, .. } | CheckpointStep::Retire { from, to } => {
-                opcode::RenameAt::new(directory, from.as_ptr(), directory, to.as_ptr()).build()
+                Syscall::Rename { directory, from, to, flags: RenameFlags::empty() }
             }
             CheckpointStep::Open { name, .. } => open(name, make | site.direct_flag),
             CheckpointStep::Write { file, offset, buffer, done } => {
-                let rest = &buffer[*done..];
-                let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), rest.as_ptr(), rest.len() as u32)
-                    .offset(*offset + *done as u64)
-                    .build();
-                // A buffered write would copy into the page cache at once, on the thread of the store.
-                entry.flags(if site.direct_flag.is_empty() { Flags::ASYNC } else { Flags::empty() })
+                let (offset, bytes) = (*offset + *done as u64, &buffer[*done..]);
+                Syscall::Write { file: File::as_fd(file), offset, bytes, flags: ReadWriteFlags::empty() }
             }
             CheckpointStep::Read { file, offset, buffer, done } => {
-                let rest = &mut buffer[*done..];
-                let entry = opcode::Read::new(types::Fd(file.as_raw_fd()), rest.as_mut_ptr(), rest.len() as u32)
-                    .offset(*offset + *done as u64)
-                    .build();
-                entry.flags(if site.direct_flag.is_empty() { Flags::ASYNC } else { Flags::empty() })
+                Syscall::Read { file: File::as_fd(file), offset: *offset + *done as u64, into: &mut buffer[*done..] }
             }
-            CheckpointStep::Sync { file, .. } => opcode::Fsync::new(types::Fd(file.as_raw_fd())).build(),
+            CheckpointStep::Sync { file, .. } => Syscall::Sync { file: File::as_fd(file), data_only: false },
         }
     }
 

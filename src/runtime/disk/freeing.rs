@@ -14,16 +14,13 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use io_uring::squeue::Entry;
-use io_uring::{opcode, types};
-use rustix::fs::FallocateFlags;
-
 use super::fill_pace::IDLE_AFTER;
 use super::log_ops::has_room;
+use super::syscall::Syscall;
 
 /// This many files wait to be freed, at most. Further ones are freed at once.
 const WAITING_FILES_MAX: usize = 32;
@@ -82,19 +79,15 @@ pub(super) enum FreeStep {
     /// Free the next bytes.
     Piece { removed: RemovedFile, bytes: u64, since: Instant },
     /// Wait before the next piece.
-    Pause { time: Box<types::Timespec> },
+    Pause { time: Duration },
 }
 
 impl FreeStep {
-    /// The entry for the kernel. It points only to memory that `self` owns.
-    pub(super) fn entry(&self) -> Entry {
+    /// The system call of this step.
+    pub(super) fn syscall(&self) -> Syscall<'_> {
         match self {
-            FreeStep::Piece { removed, bytes, .. } => {
-                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                let entry = opcode::Fallocate::new(types::Fd(removed.file.as_raw_fd()), *bytes);
-                entry.offset(removed.freed).mode(flags.bits() as i32).build()
-            }
-            FreeStep::Pause { time } => opcode::Timeout::new(&raw const **time).build(),
+            FreeStep::Piece { removed, bytes, .. } => Syscall::punch_hole(removed.file.as_fd(), removed.freed, *bytes),
+            FreeStep::Pause { time } => Syscall::Sleep(*time),
         }
     }
 }
@@ -157,7 +150,7 @@ impl Freeing {
         self.bytes -= bytes;
         self.waiting.push_front(removed);
         match self.pace.pause(Instant::now(), since.elapsed()) {
-            Some(time) => Some(FreeStep::Pause { time: Box::new(time.into()) }),
+            Some(time) => Some(FreeStep::Pause { time }),
             None => self.next_piece(),
         }
     }

@@ -1,7 +1,7 @@
-//! Operations on the log, as steps for io_uring. No I/O happens here.
+//! Operations on the log, as steps for a back end. No I/O happens here.
 //!
-//! A log write is two linked entries, or one that syncs by itself. Everything else is a chain of single
-//! [`LogStep`]s. Each step owns all memory that its entry points to, and turns the kernel's result into the next
+//! A log write is two linked calls, or one that syncs by itself. Everything else is a chain of single
+//! [`LogStep`]s. Each step owns all memory that its call points to, and turns the kernel's result into the next
 //! step or the end:
 //!
 //! ```text
@@ -19,18 +19,18 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 use std::rc::Rc;
 use std::time::Instant;
 
-use io_uring::squeue::{Entry, Flags};
-use io_uring::{opcode, types};
 use rustix::fs::{OFlags, RenameFlags, fstatvfs};
 use rustix::io::ReadWriteFlags;
 
 use super::fill_pace::{FillPace, PAUSE};
 use super::sync_method::SyncMethod;
-use crate::runtime::disk::segment_dir::{FILE_MODE, disk_error};
+use super::syscall::{Submission, Syscall};
+use crate::runtime::disk::segment_dir::disk_error;
+use crate::runtime::os::file_system::FileSystem;
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, DiskError, segment_file_name, unfinished_file_name};
@@ -65,18 +65,15 @@ pub(super) struct Append {
 }
 
 impl Append {
-    /// The write, and the sync linked to it unless the write syncs by itself. The kernel cancels the sync if
-    /// the write fails or is short.
-    pub(super) fn entries(&self) -> (Entry, Option<Entry>) {
-        let fd = types::Fd(self.file.as_raw_fd());
-        let write = opcode::Write::new(fd, self.buffer.as_ptr(), self.buffer.len() as u32).offset(self.offset);
-        match self.method {
-            SyncMethod::SyncedWrite => (write.rw_flags(ReadWriteFlags::DSYNC.bits() as i32).build(), None),
-            SyncMethod::LinkedSync => {
-                let sync = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build();
-                (write.build().flags(Flags::IO_LINK), Some(sync))
-            }
-        }
+    /// The write, and the sync linked to it unless the write syncs by itself.
+    pub(super) fn submission(&self, file_system: FileSystem) -> Submission<'_> {
+        let file = self.file.as_fd();
+        let (flags, sync) = match self.method {
+            SyncMethod::SyncedWrite => (ReadWriteFlags::DSYNC, None),
+            SyncMethod::LinkedSync => (ReadWriteFlags::empty(), Some(Syscall::Sync { file, data_only: true })),
+        };
+        let write = Syscall::Write { file, offset: self.offset, bytes: &self.buffer, flags };
+        Submission::Append { write, sync, may_block: file_system == FileSystem::Other }
     }
 
     /// Takes the result of the write or of the sync. A write that syncs by itself has one result for both.
@@ -122,7 +119,7 @@ pub(super) enum LogStep {
     /// Write zeros at an offset.
     Fill { file: Rc<File>, offset: u64, bytes: u32, zeros: Rc<AlignedBuffer>, blank: NewSegment },
     /// Wait before zeros are written at an offset.
-    Pause { file: Rc<File>, offset: u64, time: Box<types::Timespec>, blank: NewSegment },
+    Pause { file: Rc<File>, offset: u64, blank: NewSegment },
     /// Sync a file or the directory, data and metadata.
     Sync { file: Rc<File>, name: String },
     /// Rename the unfinished file to its final name.
@@ -169,36 +166,28 @@ impl LogStep {
                 let bytes = (blank.bytes - offset).min(piece.min(site.zeros.len()) as u64) as u32;
                 LogStep::Fill { file, offset, bytes, zeros: site.zeros.clone(), blank }
             }
-            None => LogStep::Pause { file, offset, time: Box::new(PAUSE.into()), blank },
+            None => LogStep::Pause { file, offset, blank },
         }
     }
 
-    /// The entry for the kernel. It points only to memory that `self` owns.
-    pub(super) fn entry(&self, site: &LogDirHandle) -> Entry {
-        let directory = types::Fd(site.directory.as_raw_fd());
+    /// The system call of this step.
+    pub(super) fn syscall<'a>(&'a self, site: &'a LogDirHandle) -> Syscall<'a> {
+        let directory = site.directory.as_fd();
         match self {
-            LogStep::Recycle { from, to, .. } => {
-                opcode::RenameAt::new(directory, from.as_ptr(), directory, to.as_ptr()).build()
-            }
-            LogStep::Clear { name, .. } | LogStep::Discard { name } => {
-                opcode::UnlinkAt::new(directory, name.as_ptr()).build()
-            }
+            LogStep::Recycle { from, to, .. } => Syscall::Rename { directory, from, to, flags: RenameFlags::empty() },
+            LogStep::Clear { name, .. } | LogStep::Discard { name } => Syscall::Unlink { directory, name },
             LogStep::Open { name, create, .. } => {
                 let creation = if *create { OFlags::CREATE | OFlags::EXCL } else { OFlags::empty() };
                 let flags = OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | site.direct_flag | creation;
-                opcode::OpenAt::new(directory, name.as_ptr()).flags(flags.bits() as i32).mode(FILE_MODE).build()
+                Syscall::Open { directory, name, flags }
             }
-            LogStep::Pause { time, .. } => opcode::Timeout::new(&raw const **time).build(),
+            LogStep::Pause { .. } => Syscall::Sleep(PAUSE),
             LogStep::Fill { file, offset, bytes, zeros, .. } => {
-                let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), zeros.as_ptr(), *bytes).offset(*offset);
-                // A buffered write would copy into the page cache at once, on the thread of the store.
-                entry.build().flags(if site.direct_flag.is_empty() { Flags::ASYNC } else { Flags::empty() })
+                let bytes = &zeros[..*bytes as usize];
+                Syscall::Write { file: file.as_fd(), offset: *offset, bytes, flags: ReadWriteFlags::empty() }
             }
-            LogStep::Sync { file, .. } => opcode::Fsync::new(types::Fd(file.as_raw_fd())).build(),
-            LogStep::Publish { from, to, flags } => {
-                let rename = opcode::RenameAt::new(directory, from.as_ptr(), directory, to.as_ptr());
-                rename.flags(flags.bits()).build()
-            }
+            LogStep::Sync { file, .. } => Syscall::Sync { file: file.as_fd(), data_only: false },
+            LogStep::Publish { from, to, flags } => Syscall::Rename { directory, from, to, flags: *flags },
         }
     }
 
@@ -230,7 +219,7 @@ impl LogStep {
                     Err(e) => LogProgress::Done(Err(disk_error(what, &e))),
                 }
             }
-            // The kernel reports the end of a timeout as an error.
+            // io_uring reports the end of a sleep as an error.
             (LogStep::Pause { file, offset, blank, .. }, _) => {
                 LogProgress::Next(LogStep::fill(file, offset, blank, site))
             }

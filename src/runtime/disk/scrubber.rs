@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use glommio::io::BufferedFile;
 use rustix::fs::{Advice, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -18,6 +17,7 @@ use crate::node_file::checksum::strip_checksum;
 use crate::runtime::data_dir::node::log_path;
 use crate::runtime::disk::checkpoint_dir::path_beside;
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::task_io::FileReader;
 use crate::runtime::os::tasks::{self, Replies};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, ScrubList};
@@ -158,32 +158,26 @@ fn from_random_start<T>(mut items: Vec<T>) -> Vec<T> {
 
 async fn check_target(path: PathBuf, target: &ScrubTarget, direct_io: bool) -> Result<(), Failure> {
     let (file, bytes) = tasks::blocking(move || open_uncached(&path, direct_io)).await?;
-    let file = tasks::adopt_file(file);
+    let file = FileReader::adopt(file);
     let result = match target.begin_check(bytes) {
         Ok(check) => read_into(&file, check).await,
         Err(what) => Err(Failure::Damaged(what)),
     };
-    // The file was only read, so a failure to close it loses nothing.
-    let _ = file.close().await;
+    file.close().await;
     result
 }
 
-async fn read_into(file: &BufferedFile, mut check: FileCheck) -> Result<(), Failure> {
+async fn read_into(file: &FileReader, mut check: FileCheck) -> Result<(), Failure> {
     let mut offset = 0;
     loop {
-        let chunk = file.read_at(offset, CHUNK_BYTES).await.map_err(os_error)?;
-        offset += chunk.len() as u64;
-        let checked = check.feed(&chunk);
-        tasks::sleep(chunk.len() as u64 * 1_000_000 / BYTES_PER_SECOND).await;
+        let feed = |chunk: &[u8]| (chunk.len() as u64, check.feed(chunk));
+        let (bytes, checked) = file.read_at(offset, CHUNK_BYTES, feed).await?;
+        offset += bytes;
+        tasks::sleep(bytes * 1_000_000 / BYTES_PER_SECOND).await;
         if checked.map_err(Failure::Damaged)? {
             return Ok(());
         }
     }
-}
-
-/// The error with its number, which glommio's own conversion drops.
-fn os_error(error: glommio::GlommioError<()>) -> io::Error {
-    error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
 }
 
 /// Opens a file so that reads come from the disk, and returns its length. Without direct I/O the kernel is asked to drop
@@ -216,6 +210,7 @@ mod tests {
 
     use crate::runtime::disk::scrubber::*;
     use crate::runtime::disk::segment_dir::LogDirectory;
+    use crate::runtime::os::executors::IoMode;
     use crate::sim::host::MemoryDir;
     use crate::types::ids::{ClusterId, Index, Micros, NodeId, ReplicaId, ShardId, Term};
     use crate::wal::{Record, Wal, WalConfig, WalIdentity, recover};
@@ -238,6 +233,10 @@ mod tests {
 
     #[test]
     fn damage_is_found_with_and_without_direct_io() {
+        [IoMode::Auto, IoMode::Threads].into_iter().for_each(damage_is_found);
+    }
+
+    fn damage_is_found(mode: IoMode) {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let has_direct_io = LogDirectory::open(folder.path(), StoreId(0)).expect("a directory").direct_io();
         let (target, intact, last_write) = segment();
@@ -255,7 +254,7 @@ mod tests {
                 }
             }
         };
-        tasks::start_executor(move |_| tasks::spawn(async move { task().await })).expect("it starts");
+        tasks::start_executor(mode, move |_| tasks::spawn(async move { task().await })).expect("it starts");
         for _ in 0..8 {
             let (name, result) = results.recv().expect("the task runs");
             assert!(

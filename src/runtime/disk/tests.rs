@@ -1,16 +1,15 @@
-//! Tests of the disk with the real kernel and file system.
+//! Tests of the disk with the real kernel and file system. They use io_uring if it works, unless `DKC_IO` is `threads`.
 
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::fs::{Mode, OFlags, fcntl_setfl};
+use rustix::fs::{MemfdFlags, Mode, SealFlags, fcntl_add_seals, memfd_create};
 
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
 use crate::runtime::disk::*;
 use crate::runtime::os::file_system::FileSystem;
 use crate::store::checkpoint::{CheckpointDir, FileAction, RESERVE_FILE_NAME};
+use crate::types::disk_io::DiskIo;
 use crate::types::ids::{CheckpointNumber, ShardId, StoreId};
 use crate::types::limits::{APPEND_TRIAL_EVERY_MIN, WAL_BLOCK_BYTES, WAL_SEGMENT_BYTES_MIN, WAL_WRITE_BYTES_MAX};
 use crate::wal::{CheckpointFile, SegmentDir};
@@ -20,13 +19,19 @@ const SEGMENT_BYTES: u64 = WAL_SEGMENT_BYTES_MIN + WAL_BLOCK_BYTES as u64;
 /// A disk, and results that no test has asked for yet.
 struct Bench {
     disk: Disk,
+    epoll: Epoll,
     ended: Vec<DiskDone>,
     next_id: u64,
 }
 
 impl Bench {
     fn new(directory: &LogDirectory) -> Bench {
-        Bench { disk: Disk::open(directory).expect("io_uring works here"), ended: Vec::new(), next_id: 0 }
+        let wants_threads = std::env::var("DKC_IO").is_ok_and(|io| io == "threads");
+        let ring = BackEnd::new(DiskIo::Uring).ok().filter(|_| !wants_threads);
+        let back_end = ring.unwrap_or_else(|| BackEnd::new(DiskIo::Threads).expect("threads start"));
+        let (disk, epoll) = (Disk::open(directory, back_end).expect("a handle"), Epoll::new().expect("a descriptor"));
+        disk.register(&epoll).expect("room");
+        Bench { disk, epoll, ended: Vec::new(), next_id: 0 }
     }
 
     fn submit(&mut self, action: DiskAction) -> DiskOpId {
@@ -39,7 +44,7 @@ impl Bench {
     /// Waits as a driver does until there is something to collect.
     fn sleep(&mut self) {
         if !self.disk.has_ended() {
-            poll(&mut [PollFd::from_borrowed_fd(self.disk.ring(), PollFlags::IN)], None).expect("it can be waited for");
+            self.epoll.wait(Duration::from_secs(3_600), drop);
         }
     }
 
@@ -141,7 +146,7 @@ fn a_segment_is_made_written_and_read_back_where_direct_io_is_refused() {
     let data = tempfile::tempdir().expect("a temporary directory");
     let mut directory = log_directory(data.path());
     directory.pretend_buffered();
-    assert!(!Disk::open(&directory).expect("io_uring works here").direct_io());
+    assert!(!Bench::new(&directory).disk.direct_io());
     segment_from_zeros_to_recovery(directory);
 }
 
@@ -150,8 +155,7 @@ fn a_segment_is_made_written_and_read_back_in_memory() {
     let is_tmpfs = File::open("/dev/shm").is_ok_and(|folder| FileSystem::of(folder) == FileSystem::Memory);
     let data = is_tmpfs.then(|| tempfile::tempdir_in("/dev/shm").ok()).flatten();
     let Some(data) = data else {
-        eprintln!("SKIPPED: /dev/shm is no tmpfs that we may write to");
-        return;
+        return crate::skip::skip("/dev/shm is no tmpfs that we may write to");
     };
     segment_from_zeros_to_recovery(log_directory(data.path()));
 }
@@ -240,14 +244,16 @@ fn a_full_disk_is_told_from_a_broken_one() {
 }
 
 #[test]
-fn a_short_write_is_a_failure_and_its_sync_is_cancelled() {
+fn a_short_write_is_a_failure() {
     let data = tempfile::tempdir().expect("a temporary directory");
     let mut bench = Bench::new(&log_directory(data.path()));
-    // A pipe takes only what fits.
-    let (_reader, writer) = io::pipe().expect("a pipe");
-    let writer = OwnedFd::from(writer);
-    fcntl_setfl(&writer, OFlags::NONBLOCK).expect("a pipe can be made non-blocking");
-    let done = bench.write_to(File::from(writer), WAL_WRITE_BYTES_MAX);
+    // Half of the write is beyond the end of a file that cannot grow.
+    let file = File::from(memfd_create("log", MemfdFlags::ALLOW_SEALING).expect("a file in memory"));
+    file.set_len(WAL_WRITE_BYTES_MAX as u64).expect("room");
+    fcntl_add_seals(&file, SealFlags::GROW).expect("it allows seals");
+    let (epoch, offset) = (SegmentEpoch(1), WAL_WRITE_BYTES_MAX as u64 / 2);
+    bench.disk.files.insert(epoch, Rc::new(file));
+    let done = bench.perform(DiskAction::Write { epoch, offset, buffer: filled(WAL_WRITE_BYTES_MAX, 7) });
     assert!(matches!(&done.result, Err(DiskError::Failed(text)) if text.contains("were written")), "{done:?}");
 }
 
@@ -312,7 +318,7 @@ fn a_dropped_disk_finishes_what_the_kernel_holds() {
 }
 
 #[test]
-fn a_failed_ring_reports_everything_and_starts_nothing() {
+fn a_failed_back_end_reports_everything_and_starts_nothing() {
     let data = tempfile::tempdir().expect("a temporary directory");
     let mut bench = Bench::new(&log_directory(data.path()));
     let id = bench.submit(DiskAction::Zero { epoch: SegmentEpoch(1), recycle: None, bytes: SEGMENT_BYTES });

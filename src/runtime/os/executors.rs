@@ -3,6 +3,8 @@
 //! The store's driver is the one task of its executor, and sleeps in epoll itself (`epoll.rs`). Waking up through
 //! glommio 0.9 takes a dozen system calls more, and a wake-up may come seconds late there: its loop can go to sleep
 //! although a task is ready. The work that does wait in glommio has an executor of its own (`tasks.rs`).
+//!
+//! glommio needs io_uring. Without it, the driver runs on the plain thread.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -16,6 +18,17 @@ use crate::types::limits::EXECUTOR_IO_BYTES;
 
 /// When the preemption timer of an executor fires: practically never. It is the main cause of late wake-ups.
 pub(super) const PREEMPT_AFTER: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// Whether a server uses io_uring, for its disks and for glommio.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum IoMode {
+    /// Use io_uring if it works, or else threads.
+    Auto,
+    /// Use io_uring, or do not start.
+    Uring,
+    /// Use ordinary system calls on threads.
+    Threads,
+}
 
 /// The cores that this process may run on. Empty if the kernel does not tell.
 #[must_use]
@@ -44,6 +57,7 @@ pub fn cores_for(stores: usize) -> Vec<usize> {
 /// If the thread cannot be started.
 pub fn spawn<F>(
     store: StoreId,
+    mode: IoMode,
     cores: &[usize],
     body: F,
     failed: impl FnOnce(String) + Send + 'static,
@@ -53,26 +67,41 @@ where
 {
     let core = cores.get(usize::from(store.0) % cores.len().max(1)).copied();
     std::thread::Builder::new().name(format!("store-{store}")).spawn(move || {
-        if let Err(text) = run(core, body) {
+        if let Err(text) = run(mode, core, body) {
             failed(text);
         }
     })
 }
 
-fn run<F: AsyncFnOnce() -> Result<(), String>>(core: Option<usize>, body: F) -> Result<(), String> {
+fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, core: Option<usize>, body: F) -> Result<(), String> {
     if let Some(core) = core {
         pin(core);
     }
-    let executor = executor(PREEMPT_AFTER).map_err(|error| format!("cannot start an executor: {error}"))?;
-    executor.run(body())
+    match executor(mode, PREEMPT_AFTER).map_err(|error| format!("cannot start an executor: {error}"))? {
+        Some(executor) => executor.run(body()),
+        None => futures_lite::future::block_on(body()),
+    }
 }
 
+/// A glommio executor for this thread, or `None` if it runs without.
+///
 /// The thread is pinned here and not by glommio, which needs a complete /sys, and sandboxes often lack
 /// that. glommio would register 10 MiB of memory by default, more than an ordinary user may lock, and
 /// nothing here uses registered buffers.
-pub(super) fn executor(preempt_after: Duration) -> glommio::Result<LocalExecutor, ()> {
-    let builder = LocalExecutorBuilder::new(Placement::Unbound);
-    builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(preempt_after).make()
+pub(super) fn executor(mode: IoMode, preempt_after: Duration) -> io::Result<Option<LocalExecutor>> {
+    let make = || {
+        // glommio panics if it cannot probe io_uring.
+        io_uring::IoUring::new(2)?;
+        let builder = LocalExecutorBuilder::new(Placement::Unbound);
+        let made = builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(preempt_after).make();
+        made.map_err(|error| io::Error::other(error.to_string()))
+    };
+    match mode {
+        IoMode::Uring => make().map(Some),
+        // Other executors or processes may have used up the locked memory since the checks. The disks keep their rings.
+        IoMode::Auto => Ok(make().inspect_err(|error| tracing::debug!(%error, "a thread runs without glommio")).ok()),
+        IoMode::Threads => Ok(None),
+    }
 }
 
 /// Pins this thread to a core. If that fails, the store is only slower.
@@ -101,7 +130,7 @@ mod tests {
                     .expect("the test listens");
                 Ok(())
             };
-            let thread = spawn(StoreId(store), &cores, body, |text| panic!("{text}")).expect("a thread");
+            let thread = spawn(StoreId(store), IoMode::Auto, &cores, body, |text| panic!("{text}")).expect("a thread");
             thread.join().expect("it ends");
             let (pinned, name) = receiver.recv().expect("it ran");
             assert_eq!(pinned, [cores[usize::from(store) % cores.len()]]);
@@ -113,7 +142,7 @@ mod tests {
     fn a_failure_is_told() {
         let (sender, receiver) = mpsc::channel();
         let failed = move |text| sender.send(text).expect("the test listens");
-        let thread = spawn(StoreId(0), &[], async || Err("no disk".into()), failed).expect("a thread");
+        let thread = spawn(StoreId(0), IoMode::Threads, &[], async || Err("no disk".into()), failed).expect("a thread");
         thread.join().expect("it ends");
         assert_eq!(receiver.recv(), Ok("no disk".into()));
     }

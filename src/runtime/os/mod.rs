@@ -12,4 +12,5 @@ pub mod process_usage;
 pub(crate) mod read_ahead;
 pub(crate) mod sd_notify;
 pub(crate) mod signals;
+pub(crate) mod task_io;
 pub mod tasks;

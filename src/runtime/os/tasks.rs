@@ -1,5 +1,6 @@
-//! The background executor: one glommio executor for the work of a node that is no store's, such as the admin port and
-//! scrubbing. Its tasks share one thread, so none of them may block.
+//! The background executor: one executor for the work of a node that is no store's, such as the admin port and
+//! scrubbing. Its tasks share one thread, so none of them may block. It is glommio's, or tokio's without io_uring.
+//! Only this file and `task_io.rs` know which.
 //!
 //! This file works around three faults of glommio 0.9:
 //!
@@ -8,14 +9,13 @@
 //!   cure, because the task that sets it again can be the one that waits. So a heartbeat thread wakes the executor.
 //! - **Wakers on other threads.** Dropping one races with the end of its task. So other threads get only the waker of the
 //!   root task, which never ends, and which passes the wake-up on ([`Replies`]).
-//! - **`DmaFile::open` panics** if the file is removed meanwhile, or if /sys is incomplete. So files are opened here.
+//! - **`DmaFile::open` panics** if the file is removed meanwhile, or if /sys is incomplete. So it gets open files.
 //!
 //! The executor looks for I/O only when no task is ready. So a task with much to do must [`sleep`], not just yield.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::{FromRawFd, IntoRawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Sender, TryRecvError};
@@ -24,10 +24,8 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use futures_lite::future;
-use glommio::io::BufferedFile;
-use glommio::net::TcpListener;
 
-use crate::runtime::os::executors;
+use crate::runtime::os::executors::{self, IoMode};
 
 /// The interval of the heartbeat, which is the longest delay of a wake-up.
 const HEARTBEAT: Duration = Duration::from_millis(250);
@@ -36,22 +34,22 @@ const HEARTBEAT: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// If the executor or one of its threads cannot be started.
-pub fn start_executor(start: impl FnOnce(Replies) + Send + 'static) -> io::Result<()> {
-    start_with_preemption(executors::PREEMPT_AFTER, start)
+pub fn start_executor(mode: IoMode, start: impl FnOnce(Replies) + Send + 'static) -> io::Result<()> {
+    start_with_preemption(mode, executors::PREEMPT_AFTER, start)
 }
 
-fn start_with_preemption(preempt_after: Duration, start: impl FnOnce(Replies) + Send + 'static) -> io::Result<()> {
+fn start_with_preemption(
+    mode: IoMode,
+    preempt_after: Duration,
+    start: impl FnOnce(Replies) + Send + 'static,
+) -> io::Result<()> {
     let (started, result) = mpsc::channel();
     Builder::new().name("background".into()).spawn(move || {
-        // The receiver waits for this one message.
-        let report = |result| drop(started.send(result));
-        let executor = match executors::executor(preempt_after) {
-            Ok(executor) => executor,
-            Err(error) => return report(Err(io::Error::other(error.to_string()))),
-        };
-        executor.run(async {
+        // The receiver waits for one message, so sending cannot fail.
+        let failed = started.clone();
+        let root_task = async move {
             let root = Arc::new(poll_fn(|context| Poll::Ready(context.waker().clone())).await);
-            report(Ok(Arc::clone(&root)));
+            let _ = started.send(Ok(Arc::clone(&root)));
             let replies = Replies { root, waiting: Rc::default() };
             start(replies.clone());
             poll_fn(|_| {
@@ -59,7 +57,10 @@ fn start_with_preemption(preempt_after: Duration, start: impl FnOnce(Replies) + 
                 Poll::<()>::Pending
             })
             .await;
-        });
+        };
+        if let Err(error) = run_executor(mode, preempt_after, root_task) {
+            let _ = failed.send(Err(error));
+        }
     })?;
     let root = result.recv().map_err(io::Error::other)??;
     Builder::new().name("heartbeat".into()).spawn(move || {
@@ -69,6 +70,27 @@ fn start_with_preemption(preempt_after: Duration, start: impl FnOnce(Replies) + 
         }
     })?;
     Ok(())
+}
+
+fn run_executor(
+    mode: IoMode,
+    preempt_after: Duration,
+    root_task: impl Future<Output = ()> + 'static,
+) -> io::Result<()> {
+    if let Some(executor) = executors::executor(mode, preempt_after)? {
+        executor.run(root_task);
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build()?;
+    let tasks = tokio::task::LocalSet::new();
+    // As the future of `block_on`, the root would be polled whenever a task runs, and would wake that task again.
+    tasks.spawn_local(root_task);
+    runtime.block_on(tasks);
+    Ok(())
+}
+
+pub(super) fn is_on_tokio() -> bool {
+    tokio::runtime::Handle::try_current().is_ok()
 }
 
 /// Makes channels by which other threads reply to tasks.
@@ -119,12 +141,33 @@ impl<T> ReplyTo<T> {
 
 /// Runs a task until it ends.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
-    glommio::spawn_local(task).detach();
+    match is_on_tokio() {
+        true => drop(tokio::task::spawn_local(task)),
+        false => drop(glommio::spawn_local(task).detach()),
+    }
+}
+
+/// Cancels its task when it is dropped.
+#[derive(Debug)]
+pub struct TaskGuard {
+    _cancel: tokio::sync::oneshot::Sender<()>,
+}
+
+/// Runs a task until it ends, or the guard is dropped.
+#[must_use]
+pub fn spawn_guarded(task: impl Future<Output = ()> + 'static) -> TaskGuard {
+    let (_cancel, cancelled) = tokio::sync::oneshot::channel();
+    spawn(future::or(async { cancelled.await.unwrap_or_default() }, task));
+    TaskGuard { _cancel }
 }
 
 /// Lets the other tasks run for this time.
 pub async fn sleep(micros: u64) {
-    glommio::timer::sleep(Duration::from_micros(micros)).await;
+    let time = Duration::from_micros(micros);
+    match is_on_tokio() {
+        true => tokio::time::sleep(time).await,
+        false => glommio::timer::sleep(time).await,
+    }
 }
 
 /// The result of `work`, or `None` if it takes longer than this. Work that is complete counts even if no time is left.
@@ -138,23 +181,10 @@ pub async fn timeout<T>(micros: u64, work: impl Future<Output = Option<T>>) -> O
 
 /// Runs a call that may block on the executor's helper thread.
 pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
-    glommio::executor().spawn_blocking(call).await
-}
-
-/// Hands a bound socket to the executor. glommio's own `bind` would share the port with a second server
-/// (`SO_REUSEPORT`).
-#[must_use]
-pub fn adopt_listener(listener: std::net::TcpListener) -> TcpListener {
-    // SAFETY: the descriptor is an open socket, and `into_raw_fd` gives up its ownership.
-    unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) }
-}
-
-/// Hands an open file to the executor. It may have `O_DIRECT`: reads of more than 64 KiB go into buffers that are aligned
-/// to 4 KiB.
-#[must_use]
-pub fn adopt_file(file: std::fs::File) -> BufferedFile {
-    // SAFETY: the descriptor is an open file, and `into_raw_fd` gives up its ownership.
-    unsafe { BufferedFile::from_raw_fd(file.into_raw_fd()) }
+    match is_on_tokio() {
+        true => tokio::task::spawn_blocking(call).await.expect("nothing cancels it, and a panic ends the process"),
+        false => glommio::executor().spawn_blocking(call).await,
+    }
 }
 
 #[cfg(test)]
@@ -167,12 +197,16 @@ mod tests {
     /// With so short a timer, glommio's loop sleeps beside a ready task about once in 10,000 wake-ups on a busy machine.
     const PREEMPT_AFTER: Duration = Duration::from_micros(300);
 
-    /// Runs a task on a new executor, and returns its result.
-    fn run<T: Send + 'static>(task: impl AsyncFnOnce(Replies) -> T + Send + 'static) -> T {
-        let (done, result) = mpsc::channel();
-        start_with_preemption(PREEMPT_AFTER, move |replies| spawn(async move { drop(done.send(task(replies).await)) }))
-            .expect("it starts");
-        result.recv_timeout(PATIENCE).expect("a task was not woken")
+    /// Runs a task on a new executor of each kind, and returns the result, which must be the same.
+    fn run<T: PartialEq + Send + 'static>(task: impl AsyncFnOnce(Replies) -> T + Clone + Send + 'static) -> T {
+        let [first, second] = [IoMode::Auto, IoMode::Threads].map(|mode| {
+            let ((done, result), task) = (mpsc::channel(), task.clone());
+            let start = move |replies| spawn(async move { drop(done.send(task(replies).await)) });
+            start_with_preemption(mode, PREEMPT_AFTER, start).expect("it starts");
+            result.recv_timeout(PATIENCE).expect("a task was not woken")
+        });
+        assert!(first == second, "the executors differ");
+        first
     }
 
     /// Dropping the sender wakes no task, and no timer or I/O is pending: only the heartbeat ends the sleep.

@@ -1,4 +1,4 @@
-//! Where a store sleeps: epoll, with its sockets, the io_uring of its log, and its mailbox.
+//! Where a store sleeps: epoll, with its sockets, its disk, and its mailbox.
 //!
 //! Sockets are edge-triggered: each is reported once when something changes. So what was reported is remembered until a
 //! call shows that nothing is left ([`EpollRegistration::has_bytes`]), and bytes that are left unread, because a limit
@@ -11,9 +11,9 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use hashbrown::HashTable;
-use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 
+use crate::client::epoll_wait::epoll_wait;
 use crate::runtime::reactor::source::Source;
 use crate::types::prng::mix;
 
@@ -62,12 +62,12 @@ impl Epoll {
     /// An empty instance.
     ///
     /// # Errors
-    /// If the process cannot open another file descriptor, or the kernel refuses `epoll_pwait2`.
+    /// If the process cannot open another file descriptor, or the kernel refuses epoll.
     pub fn new() -> io::Result<Epoll> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut events = Vec::with_capacity(EPOLL_EVENTS_MAX);
         // Tried here, because errors are ignored later.
-        epoll::wait(&epoll, spare_capacity(&mut events), Some(&Timespec::default()))?;
+        epoll_wait(&epoll, &mut events, Some(&Timespec::default()))?;
         let (sockets, events) = (RefCell::default(), RefCell::new(events));
         Ok(Epoll { epoll, sockets, last_id: Cell::new(NO_SOURCE), events, calls: SocketCalls::default() })
     }
@@ -113,7 +113,7 @@ impl Epoll {
         events.clear();
         self.calls.waits.update(|calls| calls + 1);
         // An error, such as an interruption, is treated like a timeout: the caller checks everything again.
-        let _ = epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&timeout));
+        let _ = epoll_wait(&self.epoll, &mut events, Some(&timeout));
         let sockets = self.sockets.borrow();
         for event in events.iter() {
             let (id, flags) = (event.data.u64(), event.flags);

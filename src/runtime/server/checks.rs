@@ -1,4 +1,5 @@
-//! Checks before a server starts: io_uring, epoll, and the limits of this process. Each error says how to fix it.
+//! Checks before a server starts: the limits of this process, and which disk back end it can use. Each error
+//! says how to fix it.
 
 use std::io;
 
@@ -6,7 +7,9 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
-use crate::runtime::reactor::epoll::Epoll;
+use crate::runtime::disk::back_end::BackEnd;
+use crate::runtime::os::executors::IoMode;
+use crate::types::disk_io::DiskIo;
 use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, LINGERING_CONNECTIONS_MAX};
 
 /// Maximum number of connections between two stores: each side opens one for each lane.
@@ -16,6 +19,8 @@ const STORE_FILES: usize = 64;
 /// The limit of open files is only raised when the server starts. So there is room for links to as many stores again as
 /// the other nodes have now, and to no fewer than these.
 const JOINING_STORES_MIN: usize = 64;
+/// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and panics if that fails.
+const SPARE_LOCKED_BYTES: u64 = 256 << 10;
 
 /// Why this machine or this process cannot run a server.
 #[derive(Debug, Error)]
@@ -35,10 +40,10 @@ pub enum CheckError {
     UringHidden(String),
     #[error("io_uring cannot be set up: {0}")]
     UringFailed(io::Error),
-    #[error(
-        "the kernel refuses epoll_pwait2 ({0}); use Linux 5.11 or later, and in a container a seccomp profile that permits it"
-    )]
-    Epoll(io::Error),
+    #[error("io_uring cannot be set up ({0}); raise `ulimit -l`, which all processes of a user share")]
+    UringMemory(io::Error),
+    #[error("cannot start the threads for disk I/O ({0}); raise `ulimit -u`, or the container's limit of processes")]
+    Threads(io::Error),
     #[error(
         "this process may lock {allowed} bytes of memory and needs {needed}; raise the limit with `ulimit -l {kib}`, \
          LimitMEMLOCK={needed} in a systemd unit, or --ulimit memlock={needed} of a container; all processes of a user share this limit",
@@ -52,32 +57,54 @@ pub enum CheckError {
     Files { allowed: u64, needed: u64, suggested: u64 },
 }
 
-/// Checks everything for a server with this many stores, which connect to `others` stores of other nodes; `None` if no
-/// other node can connect to it. Raises the soft limits as far as allowed. Returns how many of the wanted connections of
-/// clients each store can have.
-///
-/// # Errors
-/// The first check that fails.
-pub fn run(stores: u16, others: Option<usize>, connections: usize) -> Result<usize, CheckError> {
-    locked_memory(u64::from(stores))?;
-    let connections = open_files(stores, others, connections)?;
-    kernel()?;
-    Ok(connections)
+/// The disk back ends of a node.
+pub(crate) struct BackEnds {
+    pub(crate) disk_io: DiskIo,
+    /// One for each store.
+    pub(crate) of_stores: Vec<BackEnd>,
+    /// Why `--io auto` has fallen back to threads.
+    pub(crate) fallback: Option<CheckError>,
 }
 
-/// The part of [`run`] about the limit of open files.
+/// Sets up the back ends of all stores at once, so that they are of one kind, and none can fail later.
+pub(crate) fn back_ends(mode: IoMode, stores: u16) -> Result<BackEnds, CheckError> {
+    let fallback = match (mode != IoMode::Threads).then(|| uring_back_ends(stores)) {
+        Some(Ok(of_stores)) => return Ok(BackEnds { disk_io: DiskIo::Uring, of_stores, fallback: None }),
+        Some(Err(error)) if mode == IoMode::Uring => return Err(error),
+        tried => tried.and_then(Result::err),
+    };
+    let of_stores = (0..stores).map(|_| BackEnd::new(DiskIo::Threads)).collect::<io::Result<_>>();
+    Ok(BackEnds { disk_io: DiskIo::Threads, of_stores: of_stores.map_err(CheckError::Threads)?, fallback })
+}
+
+/// A ring for each store.
+///
+/// # Errors
+/// If the kernel refuses io_uring, or too little memory may be locked.
+pub fn uring_back_ends(stores: u16) -> Result<Vec<BackEnd>, CheckError> {
+    let has_memory = locked_memory(stores.into());
+    // The kernel does not tell how much a user has locked. A lower limit shows whether enough is left.
+    let limit = getrlimit(Resource::Memlock);
+    if has_memory.is_ok() {
+        let current = limit.current.map(|bytes| bytes.saturating_sub(SPARE_LOCKED_BYTES));
+        // A soft limit can be set to anything below the hard one.
+        let _ = setrlimit(Resource::Memlock, Rlimit { current, ..limit });
+    }
+    let rings: Result<Vec<_>, _> = (0..stores).map(|_| ring()).collect();
+    let _ = setrlimit(Resource::Memlock, limit);
+    match rings {
+        Ok(_) | Err(CheckError::UringMemory(_)) => has_memory.and(rings),
+        refused => refused,
+    }
+}
+
+/// Checks the limit of open files for a server with this many stores, which connect to `others` stores of other nodes;
+/// `None` if no other node can connect to it. Raises the soft limit as far as allowed. Returns how many of the wanted
+/// connections of clients each store can have.
 pub(crate) fn open_files(stores: u16, others: Option<usize>, connections: usize) -> Result<usize, CheckError> {
     let own = STORE_FILES + LINK_FILES * others.unwrap_or_default();
     let room = others.map_or(0, |others| LINK_FILES * others.max(JOINING_STORES_MIN));
     Ok(files(u64::from(stores), own as u64, room as u64, connections as u64)? as usize)
-}
-
-/// Checks the system calls that stores need.
-pub(crate) fn kernel() -> Result<(), CheckError> {
-    io_uring()?;
-    // Waits once, with the system call that stores wait with.
-    Epoll::new().map_err(CheckError::Epoll)?;
-    Ok(())
 }
 
 /// Executors register buffers with io_uring. These count as locked memory, and an executor does not start with less
@@ -134,9 +161,9 @@ fn raise(resource: Resource, wanted: u64) -> u64 {
     getrlimit(resource).current.unwrap_or(u64::MAX)
 }
 
-fn io_uring() -> Result<(), CheckError> {
-    let Err(error) = io_uring::IoUring::new(8) else { return Ok(()) };
-    Err(refusal(error, &rustix::system::uname().release().to_string_lossy()))
+/// Sets up one ring, or explains why the kernel refuses.
+pub(crate) fn ring() -> Result<BackEnd, CheckError> {
+    BackEnd::new(DiskIo::Uring).map_err(|error| refusal(error, &rustix::system::uname().release().to_string_lossy()))
 }
 
 /// Explains an error of io_uring's setup, for a kernel of this release.
@@ -147,6 +174,7 @@ fn refusal(error: io::Error, release: &str) -> CheckError {
         Some(Errno::PERM | Errno::ACCESS) => CheckError::UringRefused(error),
         Some(Errno::NOSYS) if version >= (5, 11) => CheckError::UringHidden(release.into()),
         Some(Errno::NOSYS) => CheckError::UringAbsent,
+        Some(Errno::NOMEM) => CheckError::UringMemory(error),
         _ => CheckError::UringFailed(error),
     }
 }
@@ -157,7 +185,8 @@ mod tests {
 
     #[test]
     fn this_machine_can_run_a_small_server() {
-        run(2, Some(4), 100).expect("the tests need io_uring and 512 KiB of locked memory");
+        open_files(2, Some(4), 100).expect("enough files");
+        assert_eq!(back_ends(IoMode::Auto, 2).expect("it falls back").of_stores.len(), 2);
     }
 
     #[test]

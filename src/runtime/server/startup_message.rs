@@ -15,6 +15,7 @@ use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::Node;
 use crate::store::peer::admission::PortSecurity;
 use crate::types::cluster::NodeState;
+use crate::types::disk_io::DiskIo;
 use crate::types::limits::CLIENT_PORT_DEFAULT;
 
 /// How the line with the address of the console begins.
@@ -32,6 +33,7 @@ pub(crate) fn print_startup_message(
     node: &Node,
     nodes: &ClusterState,
     is_new: bool,
+    disk_io: DiskIo,
     listening: &ListenAddresses<'_>,
 ) {
     let first = listening.clients[0];
@@ -56,7 +58,8 @@ pub(crate) fn print_startup_message(
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     let shards = node.shape.shards as usize + nodes.splits().len();
     print_to_stdout(&format!(
-        "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  stores   {stores}, shards {shards}\n{member}  \
+        "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  disk I/O {disk_io}\n  \
+         stores   {stores}, shards {shards}\n{member}  \
          admin    {admin}\n{try_it}ready {first}\n",
         version = env!("CARGO_PKG_VERSION"),
         data = Path::display(&data_dir),
@@ -64,7 +67,7 @@ pub(crate) fn print_startup_message(
         stores = node.shape.stores,
         try_it = first_commands(&[first], config.security.of_port(first), &config.data_dir),
     ));
-    tracing::info!(address = %first, stores = node.shape.stores, shards, "serving");
+    tracing::info!(address = %first, stores = node.shape.stores, shards, %disk_io, "serving");
 }
 
 /// The number of this node, and how many nodes the cluster has, as far as this one knows.
@@ -105,10 +108,10 @@ fn tool(server: &Path, here: &Path, search_path: &OsStr) -> String {
     let checkout = server.ancestors().nth(3).filter(|root| root.join("tools/dkc/Cargo.toml").is_file());
     let beside = server.with_file_name("dkc");
     match checkout {
-        Some(root) if here.starts_with(root) => "cargo run --release -p dkc --".into(),
+        Some(root) if here.starts_with(root) => "cargo run --release --bin dkc --".into(),
         _ if std::env::split_paths(search_path).any(|folder| folder.join("dkc").is_file()) => "dkc".into(),
         _ if beside.is_file() => quoted(&beside),
-        Some(root) => format!("cargo run --release --manifest-path {} -p dkc --", quoted(&root.join("Cargo.toml"))),
+        Some(root) => format!("cargo run --release --manifest-path {} --bin dkc --", quoted(&root.join("Cargo.toml"))),
         None => "dkc".into(),
     }
 }
@@ -162,9 +165,9 @@ mod tests {
         let nothing = OsStr::new("");
         let built = write("checkout/target/release/dkc-server");
         write("checkout/tools/dkc/Cargo.toml");
-        assert_eq!(tool(&built, &root.join("checkout/src"), nothing), "cargo run --release -p dkc --");
+        assert_eq!(tool(&built, &root.join("checkout/src"), nothing), "cargo run --release --bin dkc --");
         let manifest = root.join("checkout/Cargo.toml");
-        let elsewhere = format!("cargo run --release --manifest-path {} -p dkc --", manifest.display());
+        let elsewhere = format!("cargo run --release --manifest-path {} --bin dkc --", manifest.display());
         assert_eq!(tool(&built, root, nothing), elsewhere);
         let installed = write("home/.cargo/bin/dkc-server");
         assert_eq!(tool(&installed, root, nothing), "dkc", "it is not there; this is its name");

@@ -11,6 +11,7 @@ use crate::runtime::config::{ClientLimits, LogFormat};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
 use crate::runtime::disk::advice;
+use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
 use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
 use crate::runtime::driver::{Driver, LoopState};
@@ -47,6 +48,7 @@ pub(super) struct StoreSetup {
     pub(super) events: Sender<ServerEvent>,
     pub(super) log_format: LogFormat,
     pub(super) disk_watch: DiskWatch,
+    pub(super) back_end: BackEnd,
     pub(super) slow_request_micros: u64,
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
@@ -108,9 +110,10 @@ impl StoreSetup {
             // Must be durable before other nodes learn of this start.
             (starts, hello.start) = starts_file::begin(&self.data_dir, id, self.start_id, found.log.lsn)?;
         }
-        let mut disk = Disk::open(&directory.log).map_err(|error| error.to_string())?;
-        disk.attach(&directory.checkpoints)
-            .map_err(|error| format!("cannot duplicate the descriptor of a directory: {error}"))?;
+        let disk_io = self.back_end.disk_io();
+        let no_handle = |error| format!("cannot duplicate the descriptor of a directory: {error}");
+        let mut disk = Disk::open(&directory.log, self.back_end).map_err(no_handle)?;
+        disk.attach(&directory.checkpoints).map_err(no_handle)?;
         // Closes the files that recovery read last. While they are open, deleting them frees no disk space.
         drop(directory);
         let no_epoll = |error| format!("cannot set up epoll: {error}");
@@ -123,6 +126,7 @@ impl StoreSetup {
         };
         let links = Links::new(greeter, self.store.description.clone(), self.peer_addresses, inbox.clone());
         let mut gateway = Gateway::new(gateway, self.clock.now());
+        gateway.disk_io = Some(disk_io);
         gateway.cluster_changed(&self.store.cluster_state);
         let mut core = Core::new(store, gateway, self.clock.now());
         let driver = Driver {

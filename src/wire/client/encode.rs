@@ -6,6 +6,7 @@ use super::{
     Part, ResolveReply, ScanReply, ScanRequest, SessionList, SessionStamp, Status, TopKReply, Welcome, fb, update_kind,
 };
 use crate::types::consistency::ReadConsistency;
+use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, NameVersion, NodeId, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
@@ -129,6 +130,7 @@ impl Encoder {
             key_ends: Some(self.builder.create_vector(&keys.ends)),
             keys: Some(create_bytes(&mut self.builder, &keys.bytes)),
             kind: update_kind(update),
+            own_bound: super::own_side(update),
             minimum: bounds.minimum,
             maximum: bounds.maximum,
             stamp: stamp.as_ref(),
@@ -409,8 +411,14 @@ impl Encoder {
 
     /// Answers a status request.
     pub fn status_reply(&mut self, out: &mut Vec<u8>, request_id: u64, status: &Status) {
+        self.status_reply_with(out, request_id, status, None);
+    }
+
+    /// Answers a request for the status, and names the node's disk back end.
+    pub fn status_reply_with(&mut self, out: &mut Vec<u8>, request_id: u64, status: &Status, disk_io: Option<DiskIo>) {
         let stores: Vec<_> = status.stores.iter().map(|store| self.store_status(store)).collect();
         let args = fb::StatusReplyArgs {
+            disk_io: disk_io.map_or(0, |disk_io| disk_io as u8),
             server_version: Some(self.builder.create_string(&status.server_version)),
             cluster_id: self.cluster_id(status.cluster_id),
             node: status.node.0,

@@ -5,6 +5,7 @@ use super::{
     Credentials, InputProgress, NamedSession, NamedState, Opened, PayloadError, cluster, credentials, fb, namespaces,
 };
 use crate::types::cluster::ClusterStatus;
+use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     ClusterId, FormatLevel, Index, KeyHash, NameVersion, NodeId, NodeNumber, ReplicaId, Sequence, SessionId, ShardId,
@@ -358,6 +359,12 @@ pub enum Readiness {
     OlderProgram = 2,
     /// It has not answered, or not in a way that this program knows.
     Silent = 3,
+}
+
+/// The disk back end in the payload of a status reply, if the server names one.
+pub(crate) fn decode_disk_io(payload: &[u8]) -> Option<DiskIo> {
+    let number = root::<fb::StatusReply<'_>>(payload, FLATBUFFER_TABLES_MAX).ok()?.disk_io();
+    [DiskIo::Uring, DiskIo::Threads].into_iter().find(|disk_io| *disk_io as u8 == number)
 }
 
 /// The state of a node.

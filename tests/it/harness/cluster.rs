@@ -294,7 +294,7 @@ impl Cluster {
             // A node that joins asks for checkpoints, whatever the other setting.
             command.env("DKC_KEEP_LOG", "true");
         }
-        command.envs(self.variables.iter().copied());
+        command.envs(super::server::io_mode(number)).envs(self.variables.iter().copied());
         let skew = self.faketime.map(|library| (library, 0.1 * (number as f64 - 1.0)));
         if let Some((library, seconds)) = self.wrong_clocks.get(&number).copied().or(skew) {
             assert!(Path::new(library).is_file(), "there is no {library}");

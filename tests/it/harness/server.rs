@@ -82,9 +82,14 @@ pub(crate) fn command_with_default_admin_port(data_dir: &Path, listen: &str) -> 
     command
 }
 
-/// The server's program, without arguments and without `DKC_` variables from the environment.
+/// The server's program, without arguments and without `DKC_` variables from the environment, except [`io_mode`].
 pub(crate) fn bare_command() -> Command {
     bare_command_of(&given_program("dkc-server").unwrap_or_else(|| env!("CARGO_BIN_EXE_dkc-server").into()))
+}
+
+/// The setting `--io` of a node, as a variable. For tests, `DKC_IO` is a list whose items the nodes get in turn.
+pub(crate) fn io_mode(node: usize) -> Option<(&'static str, String)> {
+    Some(("DKC_IO", std::env::var("DKC_IO").ok()?.split(',').cycle().nth(node)?.to_owned()))
 }
 
 /// A program in the folder that the variable `DKC_PROGRAMS` names. It is tested instead of the one that cargo builds.
@@ -112,6 +117,7 @@ pub(crate) fn bare_command_of(program: &Path) -> Command {
     for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DKC_")) {
         command.env_remove(variable);
     }
+    command.envs(io_mode(0));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }

@@ -21,16 +21,16 @@ mod output;
 mod requests;
 mod restore;
 
-use args::{Args, Command, ExpireArgs, Format, SessionCommand, TtlArgs, UsageError};
+use args::{Args, Command, ExpireArgs, Format, ScopeUse, SessionCommand, TtlArgs, UsageError};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{change, cluster, expiry, namespace, operator, programs, read, resolve, session, status, user};
-use dkc::client::blocking::{Client, survey_with};
-use dkc::client::{ClientError, TimeToLive};
+use dkc::client::blocking::{Client, Surveyor};
+use dkc::client::{ClientError, IncrementOptions, TimeToLive};
 use dkc::types::error::ErrorCode;
-use dkc::types::update::Update;
 use dkc_cli::args;
+use interactive::interpreter::Interpreter;
 use interactive::{batch, prompt, usage};
 use interrupt::Interrupt;
 use output::terminal::JsonEscaper;
@@ -50,28 +50,33 @@ const EXIT_REFUSED: u8 = 4;
 const EXIT_UNKNOWN: u8 = 5;
 
 fn main() -> ExitCode {
-    if let Err(error) = programs::run_if_named() {
-        return ExitCode::from(report_result(Err(error)));
-    }
+    ExitCode::from(report_result(start()))
+}
+
+/// Runs what the command line asks for. Returns the exit code.
+fn start() -> anyhow::Result<u8> {
+    programs::run_if_named()?;
     let (args, matches) = read_arguments();
-    let mut client = match connect::options(&args, &matches) {
-        Ok(options) => Client::with_options(&options),
-        Err(error) => return ExitCode::from(report_result(Err(error))),
+    let options = connect::options(&args, &matches)?;
+    let Args { command, scope, output, .. } = args;
+    let mut client = connect::client(&connect::with_operator_login(options.clone(), command.as_ref(), &matches)?);
+    let Some(mut command) = command else {
+        let mut interpreter = Interpreter::new(client, options, scope, output)?;
+        return match (io::stdin().is_terminal(), io::stdout().is_terminal()) {
+            (false, _) => batch::run(&mut interpreter),
+            (true, true) => prompt::run(&mut interpreter),
+            (true, false) => batch::no_command(),
+        };
     };
-    let timeout = args.timeout;
-    client.tell_outages(move |reason| warn(&format!("no server answers yet: {reason}; trying for {timeout:?}")));
-    client.tell_refusals(move |reason| warn(&format!("refused for now: {reason}; trying for {timeout:?}")));
-    if let Err(error) = namespace::select(&mut client, &args.scope, args.command.as_ref()) {
-        return ExitCode::from(report_result(Err(error)));
+    match command.apply_scope(&scope)? {
+        ScopeUse::Selected => namespace::select(&mut client, &scope)?,
+        ScopeUse::Taken => {}
+        ScopeUse::Unrelated => scope.refuse_period()?,
     }
-    let result = match &args.command {
-        Some(command @ Command::Incr { .. }) => return incr(&mut client, args.output, command),
-        Some(command) => run(&mut client, args.output, command),
-        None if !io::stdin().is_terminal() => batch::run(&mut client, args.output),
-        None if io::stdout().is_terminal() => prompt::run(&mut client, args.output),
-        None => batch::no_command(),
-    };
-    ExitCode::from(report_result(result))
+    match command {
+        Command::Incr { .. } => Ok(incr(&mut client, output, &command)),
+        _ => run(&mut client, output, &command),
+    }
 }
 
 /// Empty environment variables count as not set, as for the server: container managers often pass such variables.
@@ -90,23 +95,20 @@ fn read_arguments() -> (Args, ArgMatches) {
             let is_asked = matches.value_source("output") == Some(ValueSource::CommandLine);
             export.output = is_asked.then_some(args.output);
         }
-        if let Some(Command::Restore(restore)) = &mut args.command {
-            restore.scope = std::mem::take(&mut args.scope);
-        }
         Ok((args, matches))
     });
     read.unwrap_or_else(|error| usage::explain(error, &arguments).exit())
 }
 
 /// Runs `incr`. After a signal, it first reports whether the increment may have been applied.
-fn incr(client: &mut Client, format: Format, command: &Command) -> ExitCode {
+fn incr(client: &mut Client, format: Format, command: &Command) -> u8 {
     // If signals cannot be caught, they end the program.
     let interrupt = Interrupt::listen().ok();
     interrupt.iter().for_each(|interrupt| interrupt.stop_calls(client));
     let code = report_result(run(client, format, command));
     let signal = interrupt.as_ref().and_then(Interrupt::signal);
     // An increment that was counted has not been stopped.
-    ExitCode::from(if code == 0 { 0 } else { interrupt::exit_code_after(signal, code) })
+    if code == 0 { 0 } else { interrupt::exit_code_after(signal, code) }
 }
 
 /// Prints the error, if there is one. Returns the exit code.
@@ -132,8 +134,8 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
     match command {
         Command::Incr { key, delta, min, max, saturate, ttl, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
-            let update = change::update_of(*min, *max, *saturate, *delta)?;
-            return increment(client, &mut out, format, (&key, *delta), update, *ttl);
+            let options = IncrementOptions::default().minimum(*min).maximum(*max).saturate(*saturate).ttl(*ttl);
+            return increment(client, &mut out, format, (&key, *delta), options);
         }
         Command::Set { key, count, ttl, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
@@ -233,15 +235,9 @@ fn increment(
     out: &mut impl Write,
     format: Format,
     (key, delta): (&[u8], i64),
-    update: Update,
-    ttl: Option<Duration>,
+    options: IncrementOptions,
 ) -> anyhow::Result<u8> {
-    let lasting = |count| TimeToLive { count, time_left: None };
-    let result = match ttl {
-        Some(ttl) => expiry::increment(client, key, delta, update, ttl),
-        None => change::increment(client, key, delta, update).map(|result| result.map(lasting)),
-    };
-    match result.map_err(not_applied)? {
+    match change::increment(client, key, delta, options)? {
         Ok(state) => expiry::write_count(out, format, key, state)?,
         Err(at_limit) => {
             // The exit code has to say that it was refused, even if nobody reads the output.
@@ -255,13 +251,14 @@ fn increment(
 
 /// Runs `status`. Returns the exit code.
 fn print_status(client: &Client, out: &mut impl Write, format: Format, details: bool) -> anyhow::Result<u8> {
-    let cluster = survey_with(&client.options().clone().timeout(client.timeout().min(STATUS_TIMEOUT)))?;
+    let mut surveyor = Surveyor::new(client.options().clone().timeout(client.timeout().min(STATUS_TIMEOUT)));
+    let cluster = surveyor.survey()?;
     // Without a login, a secure node tells which nodes there are, and no more. They are not unreachable.
     let errors: Option<Vec<_>> = cluster.nodes.iter().map(|node| node.status.as_ref().err()).collect();
     if let Some(refusal) = errors.into_iter().flatten().find(|error| error.code() == Some(ErrorCode::Unauthenticated)) {
         return Err(refusal.clone().into());
     }
-    let is_whole = status::write(out, format, &cluster, details)?;
+    let is_whole = status::write(out, format, &cluster, surveyor.disk_io(), details)?;
     out.flush()?;
     Ok(if is_whole { 0 } else { EXIT_OTHER })
 }

@@ -43,6 +43,9 @@ pub(crate) struct Chaos {
     /// Gives each link between nodes this bandwidth, in Mbit/s.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     mbit: Option<u16>,
+    /// Gives the nodes these disk back ends in turn; `uring,threads` makes a mixed cluster.
+    #[arg(long, value_name = "MODE,...", value_delimiter = ',', default_value = "auto", value_parser = ["auto", "uring", "threads"])]
+    io: Vec<String>,
 }
 
 /// Measures how long clients wait when the leader is killed, partitioned or stopped, or its disk hangs.
@@ -63,6 +66,8 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     variables.extend([("DKC_CHAOS_ROUND_TRIP_MILLIS", &round_trip[..]), ("DKC_CHAOS_MBIT", &mbit)]);
     let programs = flags.programs.as_deref().map(upgrade::absolute).transpose()?;
     variables.extend(programs.as_deref().map(|folder| ("DKC_PROGRAMS", folder)));
+    let io = flags.io.join(",");
+    variables.push(("DKC_IO", &io));
     let faketime = faketime();
     match &faketime {
         Some(library) => variables.push(("DKC_FAKETIME", library)),

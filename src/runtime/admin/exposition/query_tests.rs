@@ -27,6 +27,7 @@ pub(super) fn all_samples() -> String {
     report.namespaces.push(NamespaceSize { name: "views".into(), keys: 1, memory_bytes: 1 });
     report.metrics.round_trip_micros.insert(NodeId(2), 1);
     report.metrics.certificate_seconds_left = Some(1);
+    report.metrics.chain_seconds_left = Some(1);
     report.metrics.refused_commands.insert("lpush", 1);
     for (kind, _) in KINDS {
         let reply = |refused| ReplyFrame {
@@ -43,7 +44,15 @@ pub(super) fn all_samples() -> String {
         report.metrics.answered(Micros(1), &replies);
     }
     let (disk, process) = (Some(DiskSpace { free_bytes: 1, total_bytes: 1 }), Some(ProcessUsage::default()));
-    let node = NodeMetrics { node: NodeId(1), cluster: ClusterId(1), uptime: Micros(1), stores: 1, disk, process };
+    let node = NodeMetrics {
+        node: NodeId(1),
+        cluster: ClusterId(1),
+        uptime: Micros(1),
+        stores: 1,
+        uses_uring: true,
+        disk,
+        process,
+    };
     write(&node, &[report], false)
 }
 
@@ -134,7 +143,7 @@ fn wrong_metrics_labels_and_values_are_found() {
 fn alerts_use_what_is_exported_and_have_a_command_and_a_test() {
     let exported = Exported::by_a_node();
     let alerts: Vec<_> = ALERTS.split("- alert: ").skip(1).collect();
-    assert!(alerts.len() > WarningKind::ALL.len());
+    assert!(alerts.len() > WarningKind::known().count());
     for alert in alerts {
         let name = split_word(alert).0;
         let (rule, annotations) = alert.split_once("labels:").expect("a severity");
@@ -146,7 +155,7 @@ fn alerts_use_what_is_exported_and_have_a_command_and_a_test() {
         assert!(annotations.contains('`'), "{name} has no command");
         assert!(ALERT_TESTS.contains(&format!("alertname=\"{name}\"")), "{name} has no test");
     }
-    for kind in WarningKind::ALL.map(WarningKind::name) {
+    for kind in WarningKind::known().map(WarningKind::name) {
         assert!(ALERTS.contains(&format!("dkc_warning{{kind=\"{kind}\"}}")), "the warning {kind} has no alert");
     }
 }

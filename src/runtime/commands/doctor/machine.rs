@@ -6,8 +6,9 @@ use std::{fs, io};
 use rustix::process::{Resource, getrlimit};
 
 use super::finding::{Finding, show_bytes};
+use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::memory::process_limit;
-use crate::runtime::server::checks;
+use crate::runtime::server::checks::{self, BackEnds, CheckError};
 
 const HUGE_PAGES_FILE: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 const CLOCK_SOURCE_FILE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
@@ -16,15 +17,32 @@ const SLOW_CLOCK_SOURCES: [&str; 2] = ["acpi_pm", "hpet"];
 /// What `adjtimex` returns for a clock that is not synchronized.
 const TIME_ERROR: c_int = 5;
 
-pub(super) fn kernel() -> Finding {
+pub(super) fn kernel(mode: IoMode) -> Finding {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    checks::kernel().map_or_else(Finding::failed, |()| Finding::Passed(format!("Linux {release} allows io_uring")))
+    judge_for_uring(mode, || checks::ring().map(|_| format!("Linux {release} allows io_uring")))
 }
 
-pub(super) fn locked_memory(stores: u16) -> Finding {
-    match checks::locked_memory(stores.into()).map(|()| getrlimit(Resource::Memlock).current) {
-        Ok(Some(bytes)) => Finding::Passed(format!("the limit of {} KiB is enough", bytes >> 10)),
-        Ok(None) => Finding::Passed("unlimited".into()),
+pub(super) fn locked_memory(mode: IoMode, stores: u16) -> Finding {
+    judge_for_uring(mode, || {
+        checks::locked_memory(stores.into())?;
+        let limit = getrlimit(Resource::Memlock).current;
+        Ok(limit.map_or("unlimited".into(), |bytes| format!("the limit of {} KiB is enough", bytes >> 10)))
+    })
+}
+
+/// Checks something that only io_uring needs.
+fn judge_for_uring(mode: IoMode, check: impl FnOnce() -> Result<String, CheckError>) -> Finding {
+    match mode {
+        IoMode::Auto => check().map_or_else(|error| Finding::Warning(error.to_string()), Finding::Passed),
+        IoMode::Uring => check().map_or_else(Finding::failed, Finding::Passed),
+        IoMode::Threads => Finding::Passed("does not matter with --io threads".into()),
+    }
+}
+
+pub(super) fn disk_io(mode: IoMode, stores: u16) -> Finding {
+    match checks::back_ends(mode, stores) {
+        Ok(BackEnds { fallback: None, disk_io, .. }) => Finding::Passed(disk_io.to_string()),
+        Ok(BackEnds { fallback: Some(why), .. }) => Finding::Warning(format!("threads, because {why}")),
         Err(error) => Finding::failed(error),
     }
 }

@@ -4,7 +4,7 @@
 //! Each connection may have one small request in flight. The answer is a number in the Redis protocol.
 
 use super::baseline::DurableFile;
-use rustix::buffer::spare_capacity;
+use dkc::client::epoll_wait::epoll_wait;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::retry_on_intr;
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ fn serve(listener: &TcpListener, stopped: &UnixStream, mut file: DurableFile) ->
     let (mut connections, mut last_id) = (BTreeMap::<u64, TcpStream>::new(), LISTENER);
     let (mut events, mut waiting) = (Vec::with_capacity(EVENTS_MAX), Vec::new());
     loop {
-        retry_on_intr(|| epoll::wait(&epoll, spare_capacity(&mut events), None))?;
+        retry_on_intr(|| epoll_wait(&epoll, &mut events, None))?;
         for event in events.drain(..) {
             match event.data.u64() {
                 STOP => return Ok(()),

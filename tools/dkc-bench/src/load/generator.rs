@@ -13,8 +13,8 @@ use crate::load::socket::{TIMED_OUT, timespec};
 use crate::load::tally::{Tallies, histogram, record};
 use crate::plan::{LoopKind, Plan, Until};
 use crate::protocol::Protocol;
+use dkc::client::epoll_wait::epoll_wait;
 use hdrhistogram::Histogram;
-use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 use std::num::NonZeroU64;
@@ -315,7 +315,7 @@ impl<'a, P: Protocol> Generator<'a, P> {
 
     /// Waits until connections are readable or writable, or until the time is over. Also checks for timeouts.
     fn wait(&mut self, events: &mut Vec<Event>, time: Duration) {
-        match epoll::wait(&self.epoll, spare_capacity(events), Some(&timespec(time))) {
+        match epoll_wait(&self.epoll, events, Some(&timespec(time))) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => (0..self.connections.len()).for_each(|position| self.fail(position, error.to_string())),
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod change;
 pub(crate) mod cluster;
+mod disk_io;
 pub(crate) mod expiry;
 pub(crate) mod namespace;
 mod open_nodes;

@@ -5,10 +5,12 @@ use super::rotation::Rotation;
 use super::status_shards;
 use crate::args::Format;
 use crate::output::csv_field;
+use crate::output::health::HealthReport;
 use crate::output::nodes::write_splits;
-use dkc::client::blocking::health::Health;
+use dkc::client::blocking::health::Severity;
 use dkc::client::blocking::{NodeReport, Survey};
-use dkc::types::ids::ShardId;
+use dkc::types::disk_io::DiskIo;
+use dkc::types::ids::{NodeId, ShardId};
 use dkc::types::status::{CheckpointStatus, ShardStatus, StoreStatus};
 use dkc::wire::client::Status;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
@@ -23,19 +25,32 @@ const NODES_LISTED_MAX: usize = 12;
 /// Explains shard 0 to people who look for keys in it.
 const SHARD_0: &str = "shard 0 has no keys: it stores the cluster map and the sessions";
 
-/// Prints the status of all nodes. Returns whether the cluster is [healthy](Health).
-pub(crate) fn write(out: &mut impl Write, format: Format, cluster: &Survey, details: bool) -> io::Result<bool> {
-    let (nodes, health) = (&cluster.nodes, Health::of(cluster));
+/// Prints the status of all nodes. Returns whether the cluster is healthy.
+pub(crate) fn write(
+    out: &mut impl Write,
+    format: Format,
+    cluster: &Survey,
+    disk_io: &BTreeMap<NodeId, DiskIo>,
+    details: bool,
+) -> io::Result<bool> {
+    let (nodes, health) = (&cluster.nodes, HealthReport::of(cluster));
     match format {
-        Format::Text => write_text(out, cluster, &health, details)?,
+        Format::Text => write_text(out, cluster, disk_io, &health, details)?,
         Format::Json => {
-            let nodes: Value = nodes.iter().map(json_of).collect();
+            let with_disk_io = |node: &NodeReport| {
+                let mut json = json_of(node);
+                if let Some(disk_io) = disk_io.get(&node.node) {
+                    json["disk_io"] = disk_io.to_string().into();
+                }
+                json
+            };
+            let nodes: Value = nodes.iter().map(with_disk_io).collect();
             let splits_pending = cluster.status.as_ref().map(|status| status.splits_pending);
-            writeln!(out, "{}", json!({ "nodes": nodes, "splits_pending": splits_pending }))?;
+            writeln!(out, "{}", json!({ "health": health, "nodes": nodes, "splits_pending": splits_pending }))?;
         }
         Format::Csv => statuses(nodes).try_for_each(|status| write_csv(out, status))?,
     }
-    Ok(health.is_healthy())
+    Ok(health.healthy)
 }
 
 /// The status of every node that answered.
@@ -43,22 +58,32 @@ fn statuses(nodes: &[NodeReport]) -> impl Iterator<Item = &Status> {
     nodes.iter().filter_map(|node| node.status.as_ref().ok())
 }
 
-fn write_text(out: &mut impl Write, cluster: &Survey, health: &Health, details: bool) -> io::Result<()> {
+fn write_text(
+    out: &mut impl Write,
+    cluster: &Survey,
+    disk_io: &BTreeMap<NodeId, DiskIo>,
+    health: &HealthReport,
+    details: bool,
+) -> io::Result<()> {
     let nodes = &cluster.nodes[..];
     if let Some(status) = statuses(nodes).next() {
         writeln!(out, "cluster    {:032x}, map epoch {}", status.cluster_id.0, status.map_epoch)?;
     }
     writeln!(out, "health     {}", health.summary)?;
-    if let Some(finding) = health.findings.first().filter(|finding| !health.is_healthy() && !finding.remedy.is_empty())
-    {
+    if let Some(finding) = health.findings.first().filter(|finding| !health.healthy && !finding.remedy.is_empty()) {
         writeln!(out, "to do      {} {}", finding.text, finding.remedy)?;
     }
     OpenNodes::of(nodes).write(out)?;
     Rotation::of(nodes).write(out)?;
+    let reachable = nodes.iter().filter(|node| node.status.is_ok());
+    if let Some(text) = super::disk_io::describe(reachable.map(|node| (node.number, disk_io.get(&node.node).copied())))
+    {
+        writeln!(out, "disk I/O   {text}")?;
+    }
     write_level(out, cluster)?;
     write_sessions(out, cluster)?;
     cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
-    write_warnings(out, nodes)?;
+    write_warnings(out, cluster)?;
     let lists_all = details || nodes.len() <= NODES_LISTED_MAX;
     if !lists_all {
         write_totals(out, nodes)?;
@@ -128,17 +153,19 @@ fn write_level(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
 
 /// Prints the warnings of all stores. In a small cluster each node has its own lines. In a large one, equal warnings of
 /// several nodes are one line.
-fn write_warnings(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
+fn write_warnings(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
+    let nodes = &cluster.nodes;
     for group in nodes.chunks(if nodes.len() <= NODES_LISTED_MAX { 1 } else { nodes.len() }) {
-        let mut warned = BTreeMap::<String, BTreeSet<_>>::new();
+        let mut warned = BTreeMap::<_, BTreeSet<_>>::new();
         for node in group {
             for warning in node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings) {
-                warned.entry(printable(&warning.text)).or_default().insert(node.number);
+                warned.entry((printable(&warning.text), warning.kind)).or_default().insert(node.number);
             }
         }
-        for (text, numbers) in warned {
+        for ((text, kind), numbers) in warned {
+            let title = if cluster.severity_of(kind) == Severity::Notice { "note" } else { "WARNING" };
             let more = if numbers.len() > 1 { format!(" and {} more", numbers.len() - 1) } else { String::new() };
-            writeln!(out, "WARNING from node {}{more}: {text}", numbers.first().copied().unwrap_or_default())?;
+            writeln!(out, "{title} from node {}{more}: {text}", numbers.first().copied().unwrap_or_default())?;
         }
     }
     Ok(())
@@ -305,7 +332,7 @@ pub(crate) fn printable(text: &str) -> String {
 mod tests {
     use super::*;
     use dkc::client::ClientError;
-    use dkc::types::cluster::ClusterStatus;
+    use dkc::types::cluster::{ClusterStatus, NodeDescription, NodeStatus};
     use dkc::types::ids::{FormatLevel, Index, NodeId, NodeNumber, Term};
     use dkc::types::location::StoreLocation;
     use dkc::types::status::PeerStatus;
@@ -315,12 +342,12 @@ mod tests {
     const TOO_LATE_MICROS: u64 = 2_000_000;
 
     fn is_healthy(cluster: &Survey) -> bool {
-        write(&mut Vec::new(), Format::Text, cluster, false).expect("a Vec takes everything")
+        write(&mut Vec::new(), Format::Text, cluster, &BTreeMap::new(), false).expect("a Vec takes everything")
     }
 
     fn printed(format: Format, cluster: &Survey) -> String {
         let mut out = Vec::new();
-        write(&mut out, format, cluster, false).expect("a Vec takes everything");
+        write(&mut out, format, cluster, &BTreeMap::new(), false).expect("a Vec takes everything");
         String::from_utf8(out).expect("text")
     }
 
@@ -479,6 +506,8 @@ mod tests {
         }
         let parsed: Value = serde_json::from_str(&printed(Format::Json, &cluster)).expect("JSON");
         assert!(parsed["nodes"][2]["error"].is_string() && parsed["nodes"][2]["status"].is_null());
+        let counts = ["nodes_unreachable", "shards_without_leader", "shards_under_replicated"];
+        assert_eq!(counts.map(|name| parsed["health"][name].as_u64()), [1, 3, 1].map(Some));
     }
 
     #[test]
@@ -528,5 +557,25 @@ mod tests {
         assert!(!is_healthy(store(PeerStatus { is_lost: true, ..PeerStatus::default() }), 1));
         assert!(!is_healthy(StoreStatus { disk_full: true, ..healthy.clone() }, 1));
         assert!(!is_healthy(StoreStatus { log_waits_micros: TOO_LATE_MICROS, ..healthy }, 1));
+    }
+
+    #[test]
+    fn a_zone_with_a_majority_is_a_note_unless_a_better_placement_exists() {
+        for (zones, factor, is_note) in
+            [("aab", 3, true), ("aabb", 3, true), ("aabc", 3, false), ("aaabc", 5, true), ("aaabbc", 5, false)]
+        {
+            let node = |zone: char| NodeStatus {
+                description: NodeDescription { zone: zone.into(), ..NodeDescription::default() },
+                ..NodeStatus::default()
+            };
+            let mut status = ClusterStatus { nodes: zones.chars().map(node).collect(), ..ClusterStatus::default() };
+            status.settings.copies = factor;
+            let warnings = vec![Warning { kind: WarningKind::Zones, text: "zone a".into() }];
+            let nodes = vec![report_of(1, StoreStatus { warnings, ..StoreStatus::default() })];
+            let cluster = Survey { nodes, shards: vec![], status: Some(status) };
+            let in_text = printed(Format::Text, &cluster).contains("note from node 1: zone a");
+            let in_json = printed(Format::Json, &cluster).contains(r#""healthy":true"#);
+            assert_eq!([is_healthy(&cluster), in_text, in_json], [is_note; 3], "{zones}");
+        }
     }
 }

@@ -1,0 +1,146 @@
+//! The disk back end with ordinary system calls on threads.
+//!
+//! ```text
+//! store ─┬─ appends ─────► 1 thread  ─┬─► completions, eventfd ─► store
+//!        └─ other calls ─► 3 threads ─┘
+//! ```
+//!
+//! The queues are short, because a disk submits one call per slot at a time. The threads end when the back end is
+//! dropped. They are not joined, because a hung disk may hold one for ever.
+
+use std::io::{self, IoSlice};
+use std::os::fd::{AsFd, BorrowedFd, IntoRawFd, OwnedFd};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rustix::event::{EventfdFlags, eventfd};
+use rustix::fs::{self, AtFlags, Mode};
+use rustix::io::{Errno, pread, pwrite, pwritev2, retry_on_intr};
+
+use super::segment_dir::FILE_MODE;
+use super::syscall::{Completion, Submission, Syscall};
+
+/// One each for the next log segment, for checkpoints, and for freeing disk space.
+const BACKGROUND_THREADS: usize = 3;
+
+/// A submission and its slot.
+type Job = (usize, Submission<'static>);
+
+pub(super) struct Threads {
+    appends: Sender<Job>,
+    background: Sender<Job>,
+    completions: Receiver<Completion>,
+    /// Received, but not taken yet.
+    peeked: Option<Completion>,
+    eventfd: Arc<OwnedFd>,
+}
+
+impl Threads {
+    /// The threads may use the same cores as the calling thread.
+    pub(super) fn start() -> io::Result<Threads> {
+        let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let (completed, completions) = mpsc::channel();
+        let start_pool = |name: &str, threads: usize| {
+            let (queue, jobs) = mpsc::channel();
+            let jobs = Arc::new(Mutex::new(jobs));
+            for _ in 0..threads {
+                let worker = Worker { jobs: jobs.clone(), completed: completed.clone(), eventfd: eventfd.clone() };
+                std::thread::Builder::new().name(name.into()).spawn(move || worker.run())?;
+            }
+            io::Result::Ok(queue)
+        };
+        let (appends, background) = (start_pool("disk-log", 1)?, start_pool("disk-background", BACKGROUND_THREADS)?);
+        Ok(Threads { appends, background, completions, peeked: None, eventfd })
+    }
+
+    /// # Safety
+    /// What `submission` borrows must stay valid and unchanged until all its completions were taken.
+    pub(super) unsafe fn submit(&self, slot: usize, submission: Submission<'_>) -> io::Result<()> {
+        let queue = if matches!(submission, Submission::Append { .. }) { &self.appends } else { &self.background };
+        // SAFETY: only the lifetime changes. A worker has dropped the submission when it sends the first completion.
+        let submission = unsafe { std::mem::transmute::<Submission<'_>, Submission<'static>>(submission) };
+        queue.send((slot, submission)).map_err(|_| io::Error::other("a thread has ended"))
+    }
+
+    pub(super) fn take_completion(&mut self) -> Option<Completion> {
+        self.peeked.take().or_else(|| self.completions.try_recv().ok())
+    }
+
+    pub(super) fn has_completion(&mut self) -> bool {
+        self.peeked = self.take_completion();
+        self.peeked.is_some()
+    }
+
+    pub(super) fn wait(&mut self, patience: Duration) {
+        self.peeked = self.peeked.or_else(|| self.completions.recv_timeout(patience).ok());
+    }
+
+    /// Written to after the completions of each submission, and never read.
+    pub(super) fn eventfd(&self) -> BorrowedFd<'_> {
+        self.eventfd.as_fd()
+    }
+}
+
+struct Worker {
+    jobs: Arc<Mutex<Receiver<Job>>>,
+    completed: Sender<Completion>,
+    eventfd: Arc<OwnedFd>,
+}
+
+impl Worker {
+    fn run(&self) {
+        while let Some((slot, submission)) = self.next_job() {
+            let (result, synced) = perform(submission);
+            let sync = synced.map(|result| Completion { slot, is_sync: true, result });
+            for completion in [Completion { slot, is_sync: false, result }].into_iter().chain(sync) {
+                // Fails only if the disk was dropped.
+                let _ = self.completed.send(completion);
+            }
+            // Fails only if the counter of 64 bits is full.
+            let _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
+        }
+    }
+
+    fn next_job(&self) -> Option<Job> {
+        self.jobs.lock().ok()?.recv().ok()
+    }
+}
+
+/// Returns the result of the first call, and of the sync if there is one.
+fn perform(submission: Submission<'_>) -> (i32, Option<i32>) {
+    match submission {
+        Submission::Background(mut call) => (result_of(&mut call), None),
+        Submission::Append { mut write, sync, .. } => {
+            let written = result_of(&mut write);
+            let is_whole = matches!(write, Syscall::Write { bytes, .. } if usize::try_from(written) == Ok(bytes.len()));
+            (
+                written,
+                sync.map(|mut sync| if is_whole { result_of(&mut sync) } else { -Errno::CANCELED.raw_os_error() }),
+            )
+        }
+    }
+}
+
+/// Makes a call, and encodes its result as io_uring does. Linux reads and writes less than 2 GiB at a time.
+fn result_of(call: &mut Syscall<'_>) -> i32 {
+    retry_on_intr(|| invoke(call)).map_or_else(|errno| -errno.raw_os_error(), |count| count as i32)
+}
+
+fn invoke(call: &mut Syscall<'_>) -> Result<usize, Errno> {
+    match *call {
+        Syscall::Open { directory, name, flags } => {
+            return Ok(fs::openat(directory, name, flags, Mode::from_raw_mode(FILE_MODE))?.into_raw_fd() as usize);
+        }
+        Syscall::Read { file, offset, ref mut into } => return pread(file, &mut **into, offset),
+        Syscall::Write { file, offset, bytes, flags } if flags.is_empty() => return pwrite(file, bytes, offset),
+        Syscall::Write { file, offset, bytes, flags } => return pwritev2(file, &[IoSlice::new(bytes)], offset, flags),
+        Syscall::Sync { file, data_only: true } => fs::fdatasync(file)?,
+        Syscall::Sync { file, data_only: false } => fs::fsync(file)?,
+        Syscall::Rename { directory, from, to, flags } => fs::renameat_with(directory, from, directory, to, flags)?,
+        Syscall::Unlink { directory, name } => fs::unlinkat(directory, name, AtFlags::empty())?,
+        Syscall::Allocate { file, offset, bytes, flags } => fs::fallocate(file, flags, offset, bytes)?,
+        Syscall::Sleep(time) => std::thread::sleep(time),
+    }
+    Ok(0)
+}

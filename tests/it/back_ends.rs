@@ -1,0 +1,90 @@
+//! `--io`: which disk back end a server uses, also where `tests/restrict` takes features of Linux away.
+
+use std::path::Path;
+use std::process::Command;
+
+use dkc::runtime::server::checks::uring_back_ends;
+
+use crate::admin::metric;
+use crate::harness::server::{Server, await_that, bare_command, bare_command_of, command, run_dkc, stdout};
+
+const FALLBACK: &str = "using threads for disk I/O";
+
+fn restricted(mode: &str, inner: &Command) -> Command {
+    let mut command = bare_command_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/restrict/run"));
+    command.env_remove("DKC_IO").env("TMPDIR", env!("CARGO_TARGET_TMPDIR"));
+    command.arg(mode).arg(inner.get_program()).args(inner.get_args());
+    command
+}
+
+/// Increments a counter. Returns its count, and the back end that `dkc status` and the metric agree on.
+fn count_and_back_end(server: &Server) -> (i64, String) {
+    let mut connection = server.connect();
+    connection.increment(&[("a", 1)]).unwrap();
+    let status = stdout(&run_dkc(server, &["status"]));
+    let name = status.lines().find_map(|line| line.strip_prefix("disk I/O   ")).expect(&status);
+    assert_eq!(metric(server.admin.as_ref().unwrap(), "dkc_io_uring"), f64::from(name == "io_uring"));
+    (connection.get(&["a"]).unwrap()[0].unwrap(), name.into())
+}
+
+#[test]
+fn a_restricted_server_falls_back_to_threads_and_says_so_once() {
+    let folder = tempfile::tempdir().unwrap();
+    for (count, mode) in (1..).zip(["plain-files", "container", "old-kernel", "locked-memory"]) {
+        let flags = ["--stores=1", "--scrub-every=100ms"];
+        let server = Server::await_ready(restricted(mode, &command(folder.path())).args(flags));
+        assert_eq!(count_and_back_end(&server), (count, "threads".into()), "{mode}");
+        await_that("the files are scrubbed", || metric(server.admin.as_ref().unwrap(), "dkc_scrub_passes_total") > 0.0);
+        let log = server.into_log();
+        assert!(log.matches(FALLBACK).count() == 1 && !log.contains("ERROR"), "{mode}: {log}");
+    }
+}
+
+#[test]
+fn a_server_that_must_use_the_ring_refuses_to_start_without_it() {
+    let folder = tempfile::tempdir().unwrap();
+    for mode in ["container", "old-kernel", "locked-memory"] {
+        let started = Server::await_ready_or_end(restricted(mode, &command(folder.path())).arg("--io=uring"));
+        let log = started.err().expect(mode);
+        assert!(log.contains("io_uring") || log.contains("ulimit -l"), "{mode}: {log}");
+    }
+}
+
+#[test]
+fn the_doctor_fails_without_the_ring_only_if_it_is_demanded() {
+    let folder = tempfile::tempdir().unwrap();
+    for (io, verdict) in [("auto", "WARN"), ("uring", "FAIL"), ("threads", "ok  ")] {
+        let mut doctor = restricted("container", &bare_command());
+        let output = doctor.args(["doctor", "--io", io, "--data-dir"]).arg(folder.path()).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        for check in ["kernel", "locked memory", "disk I/O"] {
+            assert!(text.contains(&format!("{verdict}  {check}")), "{io}: {text}");
+        }
+    }
+}
+
+#[test]
+fn each_back_end_opens_what_the_other_wrote_before_it_was_killed() {
+    if let Err(error) = uring_back_ends(1) {
+        return dkc::skip::skip(error);
+    }
+    let folder = tempfile::tempdir().unwrap();
+    for (count, (io, name)) in (1..).zip([("auto", "io_uring"), ("threads", "threads"), ("uring", "io_uring")]) {
+        let server = Server::start(folder.path(), &["--stores=1", "--io", io]);
+        assert_eq!(count_and_back_end(&server), (count, name.into()));
+        assert!(!server.log().contains(FALLBACK));
+    }
+}
+
+/// All processes of a user share the limit, so it runs out at some point of a later start.
+#[test]
+fn servers_start_while_locked_memory_runs_out() {
+    let start = |_| {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = restricted("locked-memory", &command(folder.path()));
+        (Server::await_ready(command.env("LOCKED_KIB", "640").arg("--stores=1")), folder)
+    };
+    for (server, _) in &[(); 4].map(start) {
+        assert_eq!(count_and_back_end(server).0, 1);
+    }
+}
