@@ -1,8 +1,7 @@
 //! Faults in which a node is started from the wrong disk. It must be refused. Then it is started from the right one.
 //!
 //! Only nodes that remember a later start refuse an old image, or a disk that was formatted again
-//! (see docs/operating/recovery.md). So
-//! these two faults are left out unless all others do.
+//! (see docs/operating/recovery.md). So these two faults are left out unless all others do.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
