@@ -76,15 +76,14 @@ fn each_back_end_opens_what_the_other_wrote_before_it_was_killed() {
     }
 }
 
-/// All processes of a user share the limit, so it runs out at some point of a later start.
+/// All processes of a user share the limit of locked memory, so it can run out during a start.
 #[test]
-fn servers_start_while_locked_memory_runs_out() {
-    let start = |_| {
-        let folder = tempfile::tempdir().unwrap();
-        let mut command = restricted("locked-memory", &command(folder.path()));
-        (Server::await_ready(command.env("LOCKED_KIB", "640").arg("--stores=1")), folder)
-    };
-    for (server, _) in &[(); 4].map(start) {
-        assert_eq!(count_and_back_end(server).0, 1);
+fn a_server_starts_if_memory_suffices_only_for_the_rings_of_its_disks() {
+    if let Err(error) = uring_back_ends(1) {
+        return dkc::skip::skip(error);
     }
+    let folder = tempfile::tempdir().unwrap();
+    let start = |io| Server::await_ready_or_end(restricted("small-rings", &command(folder.path())).args(["--io", io]));
+    assert!(start("uring").is_err_and(|log| log.contains("executor")));
+    assert_eq!(count_and_back_end(&start("auto").unwrap()), (1, "io_uring".into()));
 }

@@ -16,6 +16,7 @@
 
 /* These numbers are the same on x86-64 and ARM64. Old headers lack them. */
 enum { URING_SETUP = 425, URING_REGISTER = 427, EPOLL_PWAIT2 = 441 };
+enum { GLOMMIO_RING_ENTRIES = 128 };
 
 static void check(long result, const char *what) {
     if (result != 0) {
@@ -24,12 +25,12 @@ static void check(long result, const char *what) {
     }
 }
 
-/* Makes a system call fail if its third argument has all of these flags. */
-static void refuse(unsigned call, unsigned flags, unsigned error) {
+/* Makes a system call fail if the argument at this position has all of these flags. */
+static void refuse(unsigned call, unsigned position, unsigned flags, unsigned error) {
     struct sock_filter rules[] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, call, 0, 4),
-        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[2])),
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args) + 8 * position),
         BPF_STMT(BPF_ALU | BPF_AND | BPF_K, flags),
         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, flags, 0, 1),
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | error),
@@ -41,13 +42,12 @@ static void refuse(unsigned call, unsigned flags, unsigned error) {
 
 static void refuse_uring(unsigned error) {
     for (unsigned call = URING_SETUP; call <= URING_REGISTER; call++)
-        refuse(call, 0, error);
+        refuse(call, 0, 0, error);
 }
 
 /* Root also loses the rights to ignore the limit and to raise it. */
 static void limit_locked_memory(void) {
-    const char *kib = getenv("LOCKED_KIB");
-    rlim_t bytes = (kib ? strtoul(kib, NULL, 10) : 64) * 1024;
+    const rlim_t bytes = 64 << 10;
     struct rlimit limit;
     check(getrlimit(RLIMIT_MEMLOCK, &limit), "read the limit of locked memory");
     limit.rlim_cur = limit.rlim_max = bytes < limit.rlim_max ? bytes : limit.rlim_max;
@@ -69,15 +69,17 @@ int main(int argc, char **argv) {
         limit_locked_memory();
     } else if (strcmp(mode, "old-kernel") == 0) {
         refuse_uring(ENOSYS);
-        refuse(EPOLL_PWAIT2, 0, ENOSYS);
+        refuse(EPOLL_PWAIT2, 0, 0, ENOSYS);
     } else if (strcmp(mode, "locked-memory") == 0) {
         limit_locked_memory();
+    } else if (strcmp(mode, "small-rings") == 0) {
+        refuse(URING_SETUP, 0, GLOMMIO_RING_ENTRIES, ENOMEM);
     } else if (strcmp(mode, "plain-files") == 0) {
         refuse_uring(EPERM);
-        refuse(SYS_openat, O_DIRECT, EINVAL);
-        refuse(SYS_fallocate, 0, EOPNOTSUPP);
+        refuse(SYS_openat, 2, O_DIRECT, EINVAL);
+        refuse(SYS_fallocate, 0, 0, EOPNOTSUPP);
     } else {
-        fputs("usage: run container|old-kernel|locked-memory|plain-files PROGRAM [ARGUMENT...]\n", stderr);
+        fputs("usage: run container|old-kernel|locked-memory|small-rings|plain-files PROGRAM [ARGUMENT...]\n", stderr);
         return 2;
     }
     check(execvp(argv[2], argv + 2), argv[2]);
