@@ -2,7 +2,10 @@
 
 use crate::harness::server::{Server, bare_command_of, bench, dkc_bench, run_dkc, stdout};
 use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
+use std::thread;
 
 #[test]
 fn every_kind_of_load_is_counted_exactly() {
@@ -78,6 +81,41 @@ fn the_top_ten_are_compared_and_drawn_and_their_set_is_dropped() {
     bench_in(folder.path(), "report top.json -o top.svg");
     let chart = fs::read_to_string(folder.path().join("top.svg")).unwrap();
     assert!(chart.starts_with("<svg") && chart.contains("Top ten by ZREVRANGE, 2 connections"), "{chart}");
+}
+
+/// Starts a proxy that closes a connection when it sends `DEL`. Returns its address.
+fn start_proxy_without_del(server: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let forward = |mut client: &TcpStream, mut server: &TcpStream| {
+        let mut bytes = [0; 4_096];
+        while let Ok(count @ 1..) = client.read(&mut bytes)
+            && !bytes[..count].starts_with(b"*2\r\n$3\r\nDEL")
+            && server.write_all(&bytes[..count]).is_ok()
+        {}
+        server.shutdown(Shutdown::Both)
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(&server).unwrap();
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || forward(&client, &server));
+        }
+    });
+    address
+}
+
+#[test]
+fn a_comparison_is_printed_although_its_clean_up_fails() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
+    let peer = start_proxy_without_del(server.address.clone());
+    let load = ["compare", "--loads", "top", "--keys", "30", "--connections", "2", "--seconds", "0.6", "--rounds", "1"];
+    let output = bench(&server, &[&load[..], &["--dir", folder.path().to_str().unwrap(), "--redis", &peer]].concat());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot delete the sorted set bench-"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("top ten by ZREVRANGE"), "{output:?}");
+    assert_eq!(output.status.code(), Some(1));
 }
 
 #[test]

@@ -26,6 +26,7 @@ use crate::protocol::Protocol;
 use crate::results::environment::Environment;
 use crate::results::processor::{listening_at, time_of, time_of_thread};
 use crate::run::{addresses, measure};
+use crate::warn;
 use anyhow::Context;
 use bare_loop::BareLoop;
 use baseline::{DurableFile, Echo};
@@ -156,9 +157,11 @@ struct Contest<'a> {
     /// Only if shards have replicas.
     copied: Option<Echo>,
     library: Library,
+    /// The servers that may have the sorted set.
+    filled: Vec<Contestant>,
 }
 
-/// Measures and reports.
+/// Measures and reports. Returns whether the clean-up has succeeded, too.
 ///
 /// # Errors
 /// A server cannot be reached, or a request failed or was refused: then there is nothing to compare.
@@ -189,9 +192,12 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         bare_loop: BareLoop::start(&args.dir)?,
         copied: (args.replicas > 1).then(|| Echo::copied(&args.dir, args.replicas)).transpose()?,
         library: Library::connect(&all.options.clone().timeout(args.server.timeout), &prefix, args.keys)?,
+        filled: Vec::new(),
         prefix,
     };
-    let (summary, slice) = contest.run()?;
+    let measured = contest.run();
+    let is_clean = contest.delete_sorted_sets();
+    let (summary, slice) = measured?;
     let report = summary::Report {
         summary: &summary,
         environment: &environment,
@@ -201,7 +207,7 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         slice,
     };
     args.output.write(&report.json(), |out| report.text(out))?;
-    Ok(true)
+    Ok(is_clean)
 }
 
 /// The processes of all nodes, if they run on this machine.
@@ -267,10 +273,11 @@ impl Contest<'_> {
         // The sorted sets come last: a peer that rewrites its log would write them too, and count more slowly.
         if top.slices() > 0 {
             let set = sorted_set(&self.prefix);
-            self.on_each_server(|pipeline| fill(pipeline, &set, args.keys)).context("cannot fill the sorted set")?;
+            for &who in self.servers.keys() {
+                self.filled.push(who);
+                self.send_to(who, |pipeline| fill(pipeline, &set, args.keys)).context("cannot fill the sorted set")?;
+            }
             rounds(self, &mut top)?;
-            self.on_each_server(|pipeline| pipeline.push(&[b"DEL", set.as_bytes()]))
-                .context("cannot delete the sorted set")?;
         }
         increments.append(top);
         Ok((increments, slice))
@@ -290,13 +297,22 @@ impl Contest<'_> {
         summary
     }
 
-    fn on_each_server(&self, send: impl Fn(&mut Pipeline) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        for (&who, server) in &self.servers {
-            let mut pipeline =
-                Pipeline::connect(&options_of(self.args, who), &server.addresses[0], self.args.server.timeout)?;
-            send(&mut pipeline).and_then(|()| pipeline.flush()).context(who.name())?;
+    /// Deletes the sorted set wherever that is possible, and reports the failures. Returns whether there were none.
+    fn delete_sorted_sets(&self) -> bool {
+        let (set, mut is_clean) = (sorted_set(&self.prefix), true);
+        for &who in &self.filled {
+            if let Err(error) = self.send_to(who, |pipeline| pipeline.push(&[b"DEL", set.as_bytes()])) {
+                warn(&format!("cannot delete the sorted set {set}, so remove it by hand: {error:#}"));
+                is_clean = false;
+            }
         }
-        Ok(())
+        is_clean
+    }
+
+    fn send_to(&self, who: Contestant, send: impl Fn(&mut Pipeline) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let (options, address) = (options_of(self.args, who), &self.servers[&who].addresses[0]);
+        let mut pipeline = Pipeline::connect(&options, address, self.args.server.timeout).context(who.name())?;
+        send(&mut pipeline).and_then(|()| pipeline.flush()).context(who.name())
     }
 
     /// Measures one contestant under one load for the time of a slice.
