@@ -187,9 +187,9 @@ fn unknown_outcomes_after_a_server_crash_are_reported_and_resolved() {
     // The lines before that one say that the server cannot be reached.
     let counted = said.lines().find(|line| line.contains(" counted")).and_then(|line| line.strip_prefix("dkc: "));
     let counted = number(counted.and_then(|line| line.split(' ').next()).expect("how many"));
-    let ids = said.split("dkc resolve ").nth(1).and_then(|rest| rest.lines().next()).expect("ids");
+    let ids = ids_to_resolve(&said).expect("ids");
     let server = Server::start_again(folder.path(), &address, &[]);
-    let resolved = stdout(&run_dkc(&server, &["resolve", ids, "-o", "json"]));
+    let resolved = stdout(&run_dkc(&server, &["resolve", &ids, "-o", "json"]));
     let applied = |line: &str| -> i64 {
         let object: serde_json::Value = serde_json::from_str(line).expect("JSON");
         object["decided"].as_i64().expect("a number")
@@ -240,12 +240,18 @@ fn a_count_that_loses_a_suspended_server_counts_no_line_twice_when_it_goes_on() 
     let stopped = said.split("stopped after line ").nth(1).and_then(|rest| rest.split(' ').next()).expect("a line");
     assert_eq!(sum, number(stopped).expect("a number"), "{said}");
     // What was not counted when the outcome is asked for never will be.
-    if let Some(ids) = said.split("dkc resolve ").nth(1).and_then(|rest| rest.lines().next()) {
-        run_dkc(&server, &["resolve", ids]);
+    if let Some(ids) = ids_to_resolve(&said) {
+        run_dkc(&server, &["resolve", &ids]);
     }
     let counted = total() - before;
     let rest = said.split(": dkc count ").nth(1).and_then(|rest| rest.lines().next()).expect("a command");
     assert!(run_dkc(&server, &[&["count"], &rest.split(' ').collect::<Vec<_>>()[..]].concat()).status.success());
     assert_eq!(total() - before, counted + LINES - sum, "{said}");
     assert!(counted <= sum, "{said}");
+}
+
+/// The request ids in the report of a count, separated by commas.
+fn ids_to_resolve(said: &str) -> Option<String> {
+    let (ids, _) = said.split_once("dkc resolve - <<END\n")?.1.split_once("\nEND\n")?;
+    Some(ids.split_whitespace().collect::<Vec<_>>().join(","))
 }

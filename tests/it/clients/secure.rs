@@ -207,3 +207,15 @@ fn a_client_with_credentials_never_sends_plain_text() {
     drop(client);
     Arc::into_inner(server).expect("the last owner").join().expect("each attempt began with TLS");
 }
+
+#[test]
+fn an_import_of_deadlines_needs_no_right_in_the_default_namespace() {
+    let secure = Secure::start();
+    for line in ["namespace create shop", "-n shop incr a 5 --ttl 9d", "export --all folder", "namespace drop shop"] {
+        stdout(&secure.dkc(&format!("--credentials admin.pem {line}")));
+    }
+    secure.create_user("shop", "manage --namespace shop");
+    stdout(&secure.dkc("--credentials shop.pem import --all folder"));
+    assert_eq!(stdout(&secure.dkc("--credentials shop.pem -n shop get a")), "5\n");
+    assert!(stdout(&secure.dkc("--credentials shop.pem -n shop ttl a")).trim().parse::<u64>().is_ok());
+}

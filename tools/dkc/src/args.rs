@@ -12,7 +12,7 @@ pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
-pub use scope::{At, NamespaceCommand, ScopeArgs};
+pub use scope::{At, NamespaceCommand, ScopeArgs, ScopeUse};
 pub use users::UserCommand;
 pub use watch::WatchArgs;
 
@@ -203,7 +203,8 @@ pub enum Command {
     },
     /// Set the count of KEY to COUNT
     ///
-    /// Without --ttl, the key keeps its TTL, if it has one.
+    /// Without --ttl, the key keeps its TTL, if it has one. In the client libraries and in Redis, `set` removes it. In the client libraries and in Redis, a set without a TTL
+    /// removes it; here `dkc expire KEY never` does.
     Set {
         /// The key
         key: OsString,
@@ -295,7 +296,7 @@ pub enum Command {
     Count(CountArgs),
     /// Write all keys and their counts, one line per key
     ///
-    /// The result is a consistent snapshot of each shard; the index of its last log entry goes to standard error.
+    /// The result is a consistent snapshot of each shard. The number of keys goes to standard error.
     /// Increments may continue meanwhile. With -o json, each line is an object. Only JSON has the deadlines of keys
     /// that expire, as "expires_at_millis".
     Export(ExportArgs),
@@ -562,6 +563,9 @@ pub struct ImportArgs {
     /// Read backslashes in keys as plain characters, even if they look like the escapes that `dkc` writes
     #[arg(long)]
     pub plain: bool,
+    /// Leave out the spaces and tabs at the start and the end of each key column
+    #[arg(long, conflicts_with = "all")]
+    pub trim: bool,
     /// Format of the file [default: csv or json if the file's extension says so, else detected]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,

@@ -1,9 +1,11 @@
 //! How `dkc` connects: servers, credentials, and the operator's key.
 
 use crate::args::{Args, Command, KeyArgs, UsageError};
+use crate::warn;
 use anyhow::{Context, anyhow};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use dkc::client::blocking::Client;
 use dkc::client::{Credentials, Options, parse_endpoint};
 use dkc::types::operator::OperatorKey;
 use std::path::{Path, PathBuf};
@@ -14,25 +16,42 @@ const KEY_VARIABLE: &str = "DKC_OPERATOR_KEY";
 /// The client's options, from the command line, the environment and the credentials file.
 ///
 /// # Errors
-/// The credentials or the operator's key cannot be read.
+/// The credentials cannot be read.
 pub(crate) fn options(args: &Args, matches: &ArgMatches) -> anyhow::Result<Options> {
     let options = Options::new(&args.endpoints).timeout(args.timeout);
-    let Some(path) = &args.credentials else {
-        // Users are read and restored only after a login, also on an open port.
-        let is_about_users = matches!(args.command, Some(Command::Backup(_) | Command::Restore(_) | Command::User(_)));
-        return if is_about_users { with_operator_login(options, matches) } else { Ok(options) };
-    };
+    let Some(path) = &args.credentials else { return Ok(options) };
     let credentials = Credentials::read(path)?;
     let mut options = options.credentials(&credentials).with_context(|| path.display().to_string())?;
     if matches.value_source("endpoints") == Some(ValueSource::DefaultValue) && !credentials.endpoints.is_empty() {
         let endpoints: Result<Vec<_>, _> = credentials.endpoints.iter().map(|text| parse_endpoint(text)).collect();
         options = options.with_endpoints(&endpoints.map_err(|why| anyhow!("{}: `endpoints`: {why}", path.display()))?);
     }
-    if credentials.token.is_none() { with_operator_login(options, matches) } else { Ok(options) }
+    Ok(options)
 }
 
-/// Logs in with the operator's key, if there is one.
-fn with_operator_login(options: Options, matches: &ArgMatches) -> anyhow::Result<Options> {
+/// A client that reports outages and refusals while it retries.
+pub(crate) fn client(options: &Options) -> Client {
+    let mut client = Client::with_options(options);
+    let timeout = client.timeout();
+    client.tell_outages(move |reason| warn(&format!("no server answers yet: {reason}; trying for {timeout:?}")));
+    client.tell_refusals(move |reason| warn(&format!("refused for now: {reason}; trying for {timeout:?}")));
+    client
+}
+
+/// Logs in with the operator's key, if there is one, and the command needs a login that the credentials lack.
+///
+/// # Errors
+/// The key cannot be read.
+pub(crate) fn with_operator_login(
+    options: Options,
+    command: Option<&Command>,
+    matches: &ArgMatches,
+) -> anyhow::Result<Options> {
+    // Users are read and restored only after a login, also on an open port.
+    let is_about_users = matches!(command, Some(Command::Backup(_) | Command::Restore(_) | Command::User(_)));
+    if options.login().is_some() || (options.ca().is_none() && !is_about_users) {
+        return Ok(options);
+    }
     Ok(match given_key(key_flag(matches))? {
         Some(key) => options.token(key.into()),
         None => options,

@@ -13,7 +13,6 @@ mod spool;
 
 use crate::args::{ExportArgs, Format};
 use crate::commands::namespace;
-use crate::output::atomic_file::{AtomicFile, is_standard_output};
 use crate::output::backups::counted;
 use crate::output::keys::escape;
 use crate::output::spreadsheet::tsv_key;
@@ -24,7 +23,8 @@ use crate::warn;
 use anyhow::{Context, anyhow};
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
-use dkc::types::ids::{Index, ShardId};
+use dkc::output_file::{AtomicFile, is_standard_output};
+use dkc::types::ids::ShardId;
 use dkc::types::operation::KeyState;
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressStyle};
 use sort::Sorter;
@@ -113,10 +113,9 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     };
     export.progress.finish_and_clear();
     let exported = exported?;
-    let at: Vec<String> = exported.indexes.iter().map(|(shard, index)| format!("shard {shard} at {index}")).collect();
     let time = HumanDuration(started.elapsed());
     let unit = if exported.keys == 1 { "key" } else { "keys" };
-    warn(&format!("{} {unit} exported in {time}: {}", HumanCount(exported.keys), at.join(", ")));
+    warn(&format!("{} {unit} exported in {time}", HumanCount(exported.keys)));
     let has_deadlines = matches!(format, RowFormat::Standard(Format::Json));
     Ok(Written { keys: exported.keys, deadlines_left_out: if has_deadlines { 0 } else { exported.deadlines } })
 }
@@ -160,8 +159,6 @@ struct Exported {
     keys: u64,
     /// How many of them have a deadline.
     deadlines: u64,
-    /// The applied index of each shard's counts.
-    indexes: Vec<(ShardId, Index)>,
 }
 
 impl Export<'_> {
@@ -220,17 +217,16 @@ impl Export<'_> {
 
     /// Scans all shards, and gives each key with its count to `rows`.
     fn scan(&mut self, rows: &mut impl RowSink) -> anyhow::Result<Exported> {
-        let mut exported = Exported { keys: 0, deadlines: 0, indexes: Vec::new() };
+        let mut exported = Exported { keys: 0, deadlines: 0 };
         while let Some(shard) = self.shards.current() {
-            self.progress.set_length((exported.indexes.len() + self.shards.len()) as u64);
+            self.progress.set_length(self.progress.position() + self.shards.len() as u64);
             rows.begin_shard()?;
             let mut tally = None;
             match self.scan_shard(shard, exported.keys, &mut tally, rows) {
-                Ok(index) => {
+                Ok(()) => {
                     let (keys, deadlines) = tally.unwrap_or_default();
                     exported.keys += keys;
                     exported.deadlines += deadlines;
-                    exported.indexes.push((shard, index));
                     self.shards.advance();
                     self.progress.inc(1);
                 }
@@ -250,7 +246,7 @@ impl Export<'_> {
         Ok(exported)
     }
 
-    /// Scans one shard, and returns the applied index of its counts. `before` is the number of keys in earlier shards.
+    /// Scans one shard. `before` is the number of keys in earlier shards.
     /// `tally` counts its own keys and their deadlines, from the first piece on.
     fn scan_shard(
         &mut self,
@@ -258,7 +254,7 @@ impl Export<'_> {
         before: u64,
         tally: &mut Option<(u64, u64)>,
         rows: &mut impl RowSink,
-    ) -> anyhow::Result<Index> {
+    ) -> anyhow::Result<()> {
         let progress = &self.progress;
         scan::read(self.client, shard, &self.prefix, |_, found| {
             found.iter().try_for_each(|(key, state)| rows.add(key, *state))?;

@@ -43,9 +43,12 @@ pub struct FieldArgs {
     ///
     /// A number counts fields as awk does, between runs of spaces. In CSV and TSV it counts columns.
     ///
-    /// A name is a column in the header of a table, a field of JSON lines (nested: request.path), or a part of an
-    /// access log in common or combined format: client, user, time, request, method, url, path (the url without its
-    /// query), protocol, status, bytes, referer, agent.
+    /// A name is a column in the header of a table, a field of a W3C or Zeek log, a field of JSON lines, or a part of an
+    /// access log in common or combined format: host (a virtual host before the client), client, user, time, request,
+    /// method, url, path (the url without its query), protocol, status, bytes, referer, agent.
+    ///
+    /// JSON fields are written as in jq: `request.path`, or `tags[0]` for the first element of an array. An array of one
+    /// value is that value.
     ///
     /// Lines without the field are skipped and reported, and the exit code is 1. Empty fields and JSON nulls are
     /// skipped, too, but are no error.
@@ -68,7 +71,7 @@ pub struct FieldArgs {
 /// The format of lines with fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum FieldFormat {
-    /// A table whose fields may be quoted (RFC 4180)
+    /// A table whose fields may be quoted (RFC 4180). With `--separator space`, a log with quoted fields
     Csv,
     /// One JSON object or array per line
     Json,

@@ -1,7 +1,7 @@
 //! Which counters a command is about.
 
 use super::nodes::whole_time;
-use super::{Command, SessionCommand};
+use super::{Command, ImportArgs, SessionCommand, UsageError, UserCommand};
 use clap::Subcommand;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX};
@@ -92,24 +92,78 @@ pub enum NamespaceCommand {
     },
 }
 
+/// What a command does with `--namespace` and `--at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScopeUse {
+    /// It needs a client that has selected the namespace and the period.
+    Selected,
+    /// It has taken the options as arguments. The namespace need not exist.
+    Taken,
+    /// They cannot change its result.
+    Unrelated,
+}
+
+impl ScopeArgs {
+    /// Checks that no period is given.
+    ///
+    /// # Errors
+    /// There is one.
+    pub fn refuse_period(&self) -> Result<(), UsageError> {
+        match self.at {
+            Some(_) => Err(UsageError("--at is for commands that read or change counts".to_owned())),
+            None => Ok(()),
+        }
+    }
+}
+
 impl Command {
-    /// Whether it reads or changes counters.
-    #[must_use]
-    pub fn is_about_counters(&self) -> bool {
-        matches!(
-            self,
+    /// Gives `--namespace` and `--at` to the command. There is no catch-all arm, so each new command has to choose.
+    ///
+    /// # Errors
+    /// The command would change more than the options name.
+    pub fn apply_scope(&mut self, scope: &ScopeArgs) -> Result<ScopeUse, UsageError> {
+        match self {
+            Command::Import(ImportArgs { all: true, dry_run: false, .. }) if scope.namespace.is_some() => {
+                let text = "import --all adds to every namespace of the export; leave out --namespace, or import a single \
+                            file, which --dry-run lists";
+                Err(UsageError(text.to_owned()))
+            }
             Command::Incr { .. }
-                | Command::Get { .. }
-                | Command::Top { .. }
-                | Command::Set { .. }
-                | Command::Delete { .. }
-                | Command::List { .. }
-                | Command::Count(_)
-                | Command::Export(_)
-                | Command::Import(_)
-                | Command::Backup(_)
-                | Command::Session(SessionCommand::Forget { .. })
-        )
+            | Command::Get { .. }
+            | Command::Top { .. }
+            | Command::Set { .. }
+            | Command::Expire(_)
+            | Command::Ttl(_)
+            | Command::Delete { .. }
+            | Command::List { .. }
+            | Command::Count(_)
+            | Command::Export(_)
+            | Command::Import(_)
+            | Command::Backup(_)
+            | Command::Session(SessionCommand::Forget { .. }) => Ok(ScopeUse::Selected),
+            Command::Restore(restore) => {
+                restore.scope = scope.clone();
+                Ok(ScopeUse::Taken)
+            }
+            Command::User(UserCommand::Create { namespace, .. }) => {
+                if namespace.is_empty() {
+                    namespace.extend(scope.namespace.clone());
+                }
+                scope.refuse_period().map(|()| ScopeUse::Taken)
+            }
+            Command::Namespace(
+                NamespaceCommand::Set { .. } | NamespaceCommand::Clear { .. } | NamespaceCommand::Drop { .. },
+            ) => scope.refuse_period().map(|()| ScopeUse::Unrelated),
+            Command::Resolve { .. }
+            | Command::Namespace(NamespaceCommand::Create { .. } | NamespaceCommand::List)
+            | Command::User(UserCommand::List | UserCommand::Drop { .. })
+            | Command::Session(SessionCommand::List { .. })
+            | Command::Status { .. }
+            | Command::Node(_)
+            | Command::Cluster(_)
+            | Command::Inspect(_)
+            | Command::Completions { .. } => Ok(ScopeUse::Unrelated),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! `dkc namespace`, and the options that say which counters the other commands are about.
 
-use crate::args::{At, Command, Format, NamespaceCommand, ScopeArgs, UsageError};
+use crate::args::{At, Format, NamespaceCommand, ScopeArgs, UsageError};
 use crate::output::csv_field;
 use crate::output::keys::escape;
 use crate::output::shell;
@@ -14,14 +14,6 @@ use dkc::types::update::Bounds;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::sync::OnceLock;
-
-/// The lowest and the highest count of keys in the namespace that this run has selected.
-static BOUNDS: OnceLock<Bounds> = OnceLock::new();
-
-/// The bounds of the namespace that this run has selected, as they were when it began.
-pub(crate) fn bounds() -> Bounds {
-    BOUNDS.get().copied().unwrap_or(Bounds::NONE)
-}
 
 /// The options of this run that name its counters, as they are written in a command.
 static OPTIONS: OnceLock<String> = OnceLock::new();
@@ -42,19 +34,13 @@ pub(crate) fn is_at_relative() -> bool {
 ///
 /// # Errors
 /// There is no such namespace, or it has no periods.
-pub(crate) fn select(client: &mut Client, args: &ScopeArgs, command: Option<&Command>) -> anyhow::Result<()> {
+pub(crate) fn select(client: &mut Client, args: &ScopeArgs) -> anyhow::Result<()> {
     let Some(name) = &args.namespace else {
         return match args.at {
             Some(_) => Err(UsageError("--at needs --namespace: only namespaces have periods".to_owned()).into()),
             None => Ok(()),
         };
     };
-    if command.is_some_and(|command| !command.is_about_counters()) {
-        return match args.at {
-            Some(_) => Err(UsageError("--at is for commands that read or change counts".to_owned()).into()),
-            None => Ok(()),
-        };
-    }
     let namespace = find(client, name)?;
     let scope = match (args.at, namespace.periods) {
         (None, _) => namespace.scope(),
@@ -63,7 +49,6 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs, command: Option<&Com
     };
     // A printed command may be run much later, when `--at 1d` would mean another period.
     let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
-    let _ = BOUNDS.set(namespace.bounds);
     let _ = OPTIONS.set(format!(" -n{}{}{at}", if name.starts_with('-') { '=' } else { ' ' }, shell::quote(name)));
     let _ = IS_AT_RELATIVE.set(matches!(args.at, Some(At::Ago(_))));
     client.select(scope);

@@ -23,6 +23,7 @@ use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use indicatif::{HumanBytes, HumanCount};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -108,6 +109,12 @@ pub(crate) fn field_options(args: &FieldArgs) -> String {
 /// The command that frees the name of a session.
 fn forget_command(name: &str) -> String {
     format!("dkc session forget {}{}", if name.starts_with('-') { "-- " } else { "" }, shell::quote(name))
+}
+
+/// The command that resolves requests, with one id per line. Ids are secret, so they are not its arguments.
+fn resolve_command(ids: &[RequestId]) -> String {
+    let lines: Vec<String> = ids.iter().map(|id| format!("  {id}\n")).collect();
+    format!("dkc resolve - <<END\n{}END", lines.concat())
 }
 
 /// Prints the results of a run.
@@ -236,8 +243,8 @@ impl Report<'_> {
             // With a named session, running it again settles these requests as well. `dkc resolve` could cancel one,
             // and then the session could not continue after it.
             if self.session.is_none() && !unknown.is_empty() {
-                let ids: Vec<String> = unknown.iter().map(RequestId::to_string).collect();
-                warn(&format!("how many of them were counted: dkc resolve {}", ids.join(",")));
+                warn("to find out how many of them were counted, run:");
+                let _ = writeln!(io::stderr(), "{}", resolve_command(unknown));
             }
             code = EXIT_UNKNOWN;
         }
@@ -304,7 +311,10 @@ impl Report<'_> {
                 );
             }
             Difference::Changed { up_to } => {
-                format!("they differ before or in {}, or in the selected columns", position(up_to))
+                format!(
+                    "they differ before or in {}, or in the columns that other options or another version selected",
+                    position(up_to)
+                )
             }
             Difference::Longer => "that was shorter".to_owned(),
             Difference::Shorter => "that was longer".to_owned(),

@@ -45,10 +45,12 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
         warn("the export has passed all checks; nothing was counted");
         return Ok(0);
     }
-    if files.iter().any(|file| file.table.is_json) {
-        check_level_of_deadlines(client).context("nothing was counted")?;
-    }
     let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
+    if let Some(file) = files.iter().find(|file| file.table.is_json && file.summary.rows > 0) {
+        // The user may lack rights in every other namespace.
+        let scope = file.table.namespace.as_ref().map(|exported| namespaces[&exported.name].scope());
+        in_scope(client, scope.unwrap_or_default(), check_level_of_deadlines).context("nothing was counted")?;
+    }
     let mut code = 0;
     for (number, file) in files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0) {
         let name = file.table.file_name(number);

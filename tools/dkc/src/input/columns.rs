@@ -112,23 +112,41 @@ pub(crate) fn separator_name(separator: Separator) -> String {
     }
 }
 
-/// A field of a JSON value. A name may be a path such as `request.path`, also with a leading dot as in jq. A number
-/// selects an element of an array.
+/// A field of a JSON value. A name may be a path as in jq, such as `request.path` or `.tags[0]`. A number selects a
+/// column of a line that is an array. An array of one value stands for that value.
 pub(crate) fn json_field<'a>(value: &'a Value, field: &Column) -> Option<&'a Value> {
-    match value {
+    let found = match value {
         Value::Array(elements) => elements.get(field.index()?),
         _ => at_path(value, &field.0).or_else(|| at_path(value, field.0.strip_prefix('.')?)),
+    };
+    found.map(only_element)
+}
+
+/// The element of an array that has exactly one; otherwise the value itself.
+fn only_element(value: &Value) -> &Value {
+    match value.as_array().map(Vec::as_slice) {
+        Some([element]) => element,
+        _ => value,
     }
 }
 
-/// Names may contain dots themselves, so each dot is tried as the end of the first name.
+/// Names may contain dots and brackets themselves, so each is tried as the end of the first name.
 fn at_path<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     let object = value.as_object()?;
-    let nested = |(dot, _)| match object.get(&path[..dot])? {
-        Value::Null => Some(&Value::Null),
-        inner => at_path(inner, &path[dot + 1..]),
-    };
-    object.get(path).or_else(|| path.match_indices('.').find_map(nested))
+    let nested = |(end, _)| descend(object.get(&path[..end])?, &path[end..]);
+    object.get(path).or_else(|| path.match_indices(['.', '[']).find_map(nested))
+}
+
+/// Follows the rest of a path, which is empty or begins with `.name` or `[index]`.
+fn descend<'a>(value: &'a Value, rest: &str) -> Option<&'a Value> {
+    if rest.is_empty() || value.is_null() {
+        return Some(value);
+    }
+    if let Some(path) = rest.strip_prefix('.') {
+        return at_path(only_element(value), path);
+    }
+    let (index, rest) = rest.strip_prefix('[')?.split_once(']')?;
+    descend(value.get(index.parse::<usize>().ok()?)?, rest)
 }
 
 /// The key for a JSON value. It is empty for null.
@@ -139,7 +157,8 @@ pub(crate) fn json_key(value: &Value) -> Result<Cow<'_, str>, &'static str> {
     match value {
         Value::Null => Ok("".into()),
         Value::String(text) => Ok(text.into()),
-        Value::Array(_) => Err("an array"),
+        Value::Array(elements) if elements.is_empty() => Err("an array without elements"),
+        Value::Array(_) => Err("an array; [0] after a name selects its first element"),
         Value::Object(_) => Err("an object"),
         _ if may_be_rounded(value) => Err("a number that is too large to be read exactly"),
         Value::Bool(_) | Value::Number(_) => Ok(value.to_string().into()),
@@ -158,6 +177,7 @@ pub(crate) fn list_fields(value: &Value) -> String {
             match inner {
                 _ if paths.len() > LISTED_MAX => return,
                 Value::Object(_) => collect(&format!("{prefix}{name}."), inner, paths),
+                Value::Array(elements) if !elements.is_empty() => paths.push(format!("{prefix}{name}[0]")),
                 _ => paths.push(format!("{prefix}{name}")),
             }
         }

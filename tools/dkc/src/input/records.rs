@@ -76,6 +76,8 @@ pub(crate) struct ReadOptions<'a> {
     pub(crate) columns: &'a ColumnArgs,
     /// Backslashes in keys are plain characters, even if they look like escapes.
     pub(crate) plain: bool,
+    /// Spaces around keys are left out. This is no part of the session's name, so a file does not count again with it.
+    pub(crate) trim: bool,
     /// Read as versions before 0.1 did, to continue an import that one of them began.
     pub(crate) legacy: bool,
 }
@@ -83,12 +85,12 @@ pub(crate) struct ReadOptions<'a> {
 impl ReadOptions<'_> {
     /// As the command line says.
     pub(crate) fn of(args: &ImportArgs) -> ReadOptions<'_> {
-        ReadOptions { columns: &args.columns, plain: args.plain, ..ReadOptions::new(args.format()) }
+        ReadOptions { columns: &args.columns, plain: args.plain, trim: args.trim, ..ReadOptions::new(args.format()) }
     }
 
     /// A format without options.
     pub(crate) fn new(format: FileFormat) -> ReadOptions<'static> {
-        ReadOptions { format, columns: ColumnArgs::NONE, plain: false, legacy: false }
+        ReadOptions { format, columns: ColumnArgs::NONE, plain: false, trim: false, legacy: false }
     }
 }
 
@@ -147,8 +149,8 @@ enum Note {
 
 /// Reads all keys and counts, and passes them to a sink.
 pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl Sink) -> Result<Findings, ReadError> {
-    let (plain, findings) = (reading.plain, Findings::default());
-    let mut rows = Rows { sink, plain, record: "line", findings, number: 0, sum: 0, last: None };
+    let (plain, trim, findings) = (reading.plain, reading.trim, Findings::default());
+    let mut rows = Rows { sink, plain, trim, record: "line", findings, number: 0, sum: 0, last: None };
     if reading.legacy {
         legacy::read(io::BufReader::with_capacity(RECORD_BYTES_MAX, source), reading.format, rows.sink)?;
         return Ok(rows.findings);
@@ -207,6 +209,7 @@ impl<'a> Sample<'a> {
 struct Rows<'a, S> {
     sink: &'a mut S,
     plain: bool,
+    trim: bool,
     /// What is numbered, for messages: lines or objects.
     record: &'static str,
     findings: Findings,
@@ -276,7 +279,10 @@ impl<S: Sink> Rows<'_, S> {
         if key.trim_ascii().len() < key.len() {
             let record = self.record;
             self.note(Note::Spaces, || {
-                format!("{record} {line}: {} has spaces at its ends, which are part of the key", excerpt(key))
+                format!(
+                    "{record} {line}: {} has spaces at its ends, which are part of the key; --trim leaves them out",
+                    excerpt(key)
+                )
             });
         }
         self.add_row(line, key, row)

@@ -1,13 +1,12 @@
 //! Reads commands from a pipe or a file, one per line. This is what `dkc` does without arguments if there is no
 //! terminal.
 
-use crate::args::{Args, Format, UsageError};
-use crate::interactive::prompt::{LineResult, run_line};
+use crate::args::{Args, UsageError};
+use crate::interactive::interpreter::{Interpreter, LineResult};
 use crate::interrupt::{self, Interrupt};
 use crate::warn;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
-use dkc::client::blocking::Client;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
@@ -20,7 +19,7 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// A line is too long or not text.
-pub(crate) fn run(client: &mut Client, format: Format) -> anyhow::Result<u8> {
+pub(crate) fn run(interpreter: &mut Interpreter) -> anyhow::Result<u8> {
     let mut is_any = false;
     for number in 1_u64.. {
         let Some(line) = read_line(number)? else { break };
@@ -32,8 +31,7 @@ pub(crate) fn run(client: &mut Client, format: Format) -> anyhow::Result<u8> {
         // Without this, a signal would end the program, and nobody would know the id of a request in flight. If signals
         // cannot be caught, that is what happens.
         let interrupt = Interrupt::listen().ok();
-        interrupt.iter().for_each(|interrupt| interrupt.stop_calls(client));
-        let result = run_line(client, format, &line);
+        let result = interpreter.run_line(&line, interrupt.as_ref());
         let signal = interrupt.as_ref().and_then(Interrupt::signal);
         match result {
             LineResult::Exit => return Ok(0),

@@ -1,15 +1,11 @@
 //! The interactive prompt, with line editing, a history and completion of commands. `dkc` starts it on a terminal if
 //! there are no arguments.
 
-use crate::EXIT_USAGE;
-use crate::args::{Command, Format, PromptLine, UsageError};
-use crate::interactive::usage;
+use crate::args::PromptLine;
+use crate::interactive::interpreter::{Interpreter, LineResult};
 use crate::interrupt::Interrupt;
-use crate::report_result;
-use crate::run as run_command;
 use crate::warn;
-use clap::{CommandFactory, Parser};
-use dkc::client::blocking::Client;
+use clap::CommandFactory;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -23,7 +19,7 @@ use std::path::PathBuf;
 const HISTORY_LINES_MAX: usize = 1_000;
 
 /// Reads and runs commands until the user ends the prompt.
-pub(crate) fn run(client: &mut Client, format: Format) -> anyhow::Result<u8> {
+pub(crate) fn run(interpreter: &mut Interpreter) -> anyhow::Result<u8> {
     let config = Config::builder().max_history_size(HISTORY_LINES_MAX)?.history_ignore_space(true).build();
     let mut editor: Editor<CommandCompleter, FileHistory> = Editor::with_config(config)?;
     editor.set_helper(Some(CommandCompleter::new()));
@@ -33,15 +29,14 @@ pub(crate) fn run(client: &mut Client, format: Format) -> anyhow::Result<u8> {
         let _ = editor.load_history(path);
     }
     let version = env!("CARGO_PKG_VERSION");
-    println!("dkc {version} at {}. `help` lists the commands, Ctrl-D ends.", client.endpoints().join(","));
+    println!("dkc {version} at {}. `help` lists the commands, Ctrl-D ends.", interpreter.endpoints().join(","));
     loop {
         match editor.readline("dkc> ") {
             Ok(line) => {
                 let _ = editor.add_history_entry(line.as_str());
                 // Ctrl-C cancels the command, but does not end the prompt.
                 let interrupt = Interrupt::listen()?;
-                interrupt.stop_calls(client);
-                if matches!(run_line(client, format, &line), LineResult::Exit) {
+                if matches!(interpreter.run_line(&line, Some(&interrupt)), LineResult::Exit) {
                     break;
                 }
             }
@@ -58,82 +53,11 @@ pub(crate) fn run(client: &mut Client, format: Format) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// The result of a line.
-pub(crate) enum LineResult {
-    /// The line was empty.
-    Empty,
-    /// A command was run. This is its exit code.
-    Done(u8),
-    /// The user wants to exit.
-    Exit,
-}
-
-/// Runs one line.
-pub(crate) fn run_line(client: &mut Client, format: Format, line: &str) -> LineResult {
-    let words = match split_words(line) {
-        Ok(words) => words,
-        Err(error) => {
-            warn(&error.to_string());
-            return LineResult::Done(EXIT_USAGE);
-        }
-    };
-    match words.first().map(String::as_str) {
-        None => return LineResult::Empty,
-        Some("exit" | "quit") => return LineResult::Exit,
-        Some(_) => {}
-    }
-    match PromptLine::try_parse_from(&words) {
-        Ok(mut line) => {
-            if let Command::Export(export) = &mut line.command {
-                export.output = line.output;
-            }
-            LineResult::Done(report_result(run_command(client, line.output.unwrap_or(format), &line.command)))
-        }
-        // clap also returns help as an error, and prints it to the right stream. If that is closed, the message is
-        // lost.
-        Err(error) => {
-            let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
-            let _ = usage::explain_line(error).print();
-            LineResult::Done(code)
-        }
-    }
-}
-
 /// The history file in the user's state directory, if that is known.
 fn history_file() -> Option<PathBuf> {
     let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
     Some(state.join("dkc/history"))
-}
-
-/// Splits a line into words at spaces, except within quotes or after a backslash.
-fn split_words(line: &str) -> Result<Vec<String>, UsageError> {
-    let mut words = Vec::new();
-    let mut word: Option<String> = None;
-    let mut quote = None;
-    let mut characters = line.chars();
-    while let Some(character) = characters.next() {
-        match (character, quote) {
-            (mark, Some(open)) if mark == open => quote = None,
-            ('\\', None | Some('"')) => match characters.next() {
-                Some(next) => word.get_or_insert_default().push(next),
-                None => return Err(UsageError("nothing follows the backslash".to_owned())),
-            },
-            ('"' | '\'', None) => {
-                quote = Some(character);
-                word.get_or_insert_default();
-            }
-            (space, None) if space.is_whitespace() => words.extend(word.take()),
-            (other, _) => word.get_or_insert_default().push(other),
-        }
-    }
-    match quote {
-        Some(quote) => Err(UsageError(format!("a quotation mark {quote} is not closed"))),
-        None => {
-            words.extend(word);
-            Ok(words)
-        }
-    }
 }
 
 /// The names of all commands, for completion.
@@ -182,18 +106,8 @@ impl Helper for CommandCompleter {}
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lines_are_split_into_words_as_a_shell_would() {
-        let words = |line: &str| split_words(line).expect("valid");
-        assert_eq!(words("incr  apples 3 "), ["incr", "apples", "3"]);
-        assert_eq!(
-            words(r#"get 'two words' "it's" a\ b "\"" '' '\n'"#),
-            ["get", "two words", "it's", "a b", "\"", "", "\\n"]
-        );
-        assert!(words(" \t").is_empty());
-        assert!(split_words("get 'open").is_err() && split_words("get \\").is_err());
-    }
+    use crate::args::Format;
+    use clap::Parser;
 
     #[test]
     fn commands_are_completed() {

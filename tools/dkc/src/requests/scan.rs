@@ -5,7 +5,7 @@ use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Index, KeyHash, ShardId};
+use dkc::types::ids::{KeyHash, ShardId};
 use dkc::types::operation::KeyState;
 use dkc::wire::client::ScanRequest;
 use std::collections::VecDeque;
@@ -78,8 +78,7 @@ impl Shards {
     }
 }
 
-/// Gives the keys of a shard that begin with `prefix` to `each`, piece by piece, with their counts and deadlines. Returns the applied
-/// index of the counts.
+/// Gives the keys of a shard that begin with `prefix` to `each`, piece by piece, with their counts and deadlines.
 ///
 /// # Errors
 /// Those of the cluster and of `each`. [`Shards::retry`] says whether the scan can begin again.
@@ -88,7 +87,7 @@ pub(crate) fn read(
     shard: ShardId,
     prefix: &[u8],
     mut each: impl FnMut(&mut Client, &[(&[u8], KeyState)]) -> anyhow::Result<()>,
-) -> anyhow::Result<Index> {
+) -> anyhow::Result<()> {
     // A random id, so that concurrent scans do not read from each other.
     let scan = RandomState::new().hash_one(shard.0);
     let mut cursor = 0;
@@ -104,7 +103,7 @@ pub(crate) fn read(
         let found: Vec<(&[u8], KeyState)> = all.filter(|(key, _)| key.starts_with(prefix)).collect();
         each(client, &found)?;
         if reply.last {
-            return Ok(reply.applied_index);
+            return Ok(());
         }
     }
     bail!("a scan does not end")

@@ -305,10 +305,7 @@ fn what_is_exported_can_be_imported_once() {
         let path = file.to_str().expect("UTF-8");
         let exported = dkc(&from.endpoint(), &["export", "-o", format, path]);
         let said = String::from_utf8_lossy(&exported.stderr).into_owned();
-        assert!(
-            exported.status.success() && said.contains("7 keys exported in") && said.contains("shard 1 at "),
-            "{said}"
-        );
+        assert!(exported.status.success() && said.contains("7 keys exported in") && !said.contains("shard"), "{said}");
         let printed_too = dkc(&from.endpoint(), &["export", "-o", format]).stdout;
         assert_eq!(std::fs::read(&file).expect("written"), printed_too);
         for before in [false, true] {
@@ -467,10 +464,13 @@ fn every_request_whose_outcome_is_unknown_is_named_and_can_be_resolved() {
     let output = dkc_with_input(&endpoint, &["--timeout", "2", "count"], "a\n".repeat(3 * 4_096).as_bytes());
     assert_fails(&output, 5, "12,288 lines were sent but not answered");
     let said = String::from_utf8(output.stderr).expect("text");
-    let ids = said.split("dkc resolve ").nth(1).and_then(|rest| rest.lines().next()).expect("ids");
-    assert_eq!(ids.split(',').count(), 3, "{said}");
+    let (lines, _) =
+        said.split("\ndkc resolve - <<END\n").nth(1).and_then(|rest| rest.split_once("\nEND\n")).expect("ids");
+    assert_eq!(lines.lines().count(), 3, "{said}");
+    let ids = &lines.split_whitespace().collect::<Vec<_>>().join(",");
     let count = printed(&endpoint, &["get", "a"]).trim().to_owned();
-    let resolved = printed(&endpoint, &["resolve", ids]);
+    let resolved =
+        String::from_utf8(dkc_with_input(&endpoint, &["resolve", "-"], lines.as_bytes()).stdout).expect("text");
     assert!(resolved.starts_with(&format!("{count} of 12288 increments were counted")), "{count}: {resolved}");
     assert_eq!(printed(&endpoint, &["resolve", ids, "-o", "json"]).lines().count(), 3);
 }

@@ -9,3 +9,4 @@ mod interrupt;
 mod named;
 mod namespaces;
 mod nodes;
+mod options;

@@ -185,3 +185,24 @@ fn messages_have_no_control_characters_of_the_file() {
         assert!(said.contains("1b") && !said.contains('\x1b'), "{said:?}");
     }
 }
+
+#[test]
+fn padding_is_trimmed_on_request() {
+    let padded = " sencha |  14\n assam  |   6\n\n";
+    assert_read("--trim --separator pipe t", padded, &TEAS, &[]);
+    assert_read("--separator pipe t", padded, &[(" sencha ", 14), (" assam  ", 6)], &["--trim"]);
+    assert_read("--trim --key-column 1 --key-column 2 --count-column 3 t.csv", "a , b ,5\n", &[("a,b", 5)], &[]);
+    assert_read("--trim t", "     14  sencha\n      2  \n      6 assam \n", &TEAS, &[]);
+    assert_read("--trim t.json", r#"[{"key":" sencha","count":14},{"key":"assam\t","count":6}]"#, &TEAS, &[]);
+    assert_refused("--trim t.csv", "sencha,14\n  ,6\n", &["line 2: the key is empty"]);
+    let numbers = "    200 |  14\n    404 |   6\n";
+    assert_refused("--trim t", numbers, &["either may be the count"]);
+    assert_read("--trim --separator pipe t", numbers, &[("200", 14), ("404", 6)], &[]);
+}
+
+#[test]
+fn a_part_of_a_quoted_column_is_no_key() {
+    let text = "14 sencha \"very hot water\"\n6 assam \"some cold milk\"\n";
+    assert_refused("--separator space --key-column 4 --count-column 1 t.csv", text, &["line 1", "quoted columns"]);
+    assert_read("--separator space --key-column 2 --count-column 1 t.csv", text, &TEAS, &[]);
+}

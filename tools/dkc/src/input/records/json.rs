@@ -114,19 +114,21 @@ impl Fields<'_> {
         (keys != ["key"] || count != "count").then(|| format!("json key {} count {count}", keys.join("\t")))
     }
 
-    fn key(&self, value: &Value) -> anyhow::Result<Vec<u8>> {
+    fn key(&self, value: &Value, trim: bool) -> anyhow::Result<Vec<u8>> {
+        let bytes = |text: &str| Vec::from(if trim { text.trim_ascii() } else { text });
         if self.keys.is_empty() {
             return match (value["key"].as_str(), value["key_base64"].as_str()) {
-                (Some(key), None) => Ok(key.as_bytes().to_vec()),
+                (Some(key), None) => Ok(bytes(key)),
                 (None, Some(key)) => STANDARD.decode(key).context("key_base64"),
                 _ => Err(with_fields(value, r#"one of "key" and "key_base64" is expected, with a string"#)),
             };
         }
         let part = |field| {
             json_key(required(value, field)?)
+                .map(|text| bytes(&text))
                 .map_err(|what| with_fields(value, &format!("{} is {what}", column_name(field))))
         };
-        Ok(self.keys.iter().map(part).collect::<anyhow::Result<Vec<_>>>()?.join("\t").into_bytes())
+        Ok(self.keys.iter().map(part).collect::<anyhow::Result<Vec<_>>>()?.join(&b'\t'))
     }
 }
 
@@ -150,7 +152,7 @@ fn add(
     if rows.findings.columns.is_none() && value["found"] == Value::Bool(false) {
         return Ok(Ok(()));
     }
-    let key = fields.key(value)?;
+    let key = fields.key(value, rows.trim)?;
     let count = match required(value, &fields.count)? {
         Value::String(count) => {
             rows.note_legacy(LegacyResult::Refused);

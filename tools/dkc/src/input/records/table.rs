@@ -29,10 +29,20 @@ pub(super) fn read(
     rows.select(layout.identity.clone());
     let left = Cell::new(0);
     let mut reader = layout.dialect.rows(source, &left);
-    while let Some(row) = reader.next_row()? {
+    while let Some(mut row) = reader.next_row()? {
         if row.cells.is_empty() || row.line < layout.first_line {
             rows.note_legacy(LegacyResult::Refused);
             continue;
+        }
+        if reading.trim {
+            row.cells.iter_mut().for_each(|cell| *cell = cell.trim_ascii());
+        }
+        if reading.format == FileFormat::Csv && selects_part_of_a_quote(&row, &layout) {
+            let line = row.line;
+            return Err(anyhow!(
+                "line {line}: an import cannot read quoted columns between spaces; separate them by commas or tabs"
+            )
+            .into());
         }
         add(rows, &row, &layout, reading.columns).map_err(|error| match (error, &layout.advice) {
             (ReadError::Input(error), Some(advice)) => anyhow!("{error:#}; {advice}").into(),
@@ -87,6 +97,8 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
         rows.note(Note::Quotes, || {
             let advice = if dialect.has_quotes {
                 "remove the space before them"
+            } else if dialect.separator == Separator::Spaces {
+                "separate quoted columns by commas or tabs"
             } else {
                 "if the fields are quoted, use --format csv"
             };
@@ -99,6 +111,20 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
         });
     }
     rows.add_field(line, &key, count)
+}
+
+/// Whether spaces have split a quoted column, and the key or the count is one of its parts.
+fn selects_part_of_a_quote(row: &Row<&[u8]>, layout: &Layout) -> bool {
+    let Layout { dialect, selection, .. } = layout;
+    if dialect.separator != Separator::Spaces || selection.is_comment(row, *dialect) {
+        return false;
+    }
+    let mut is_open = false;
+    row.cells.iter().enumerate().any(|(index, cell)| {
+        let is_part = is_open || (cell.starts_with(b"\"") && unquote(cell).is_none());
+        is_open = is_part && !cell.ends_with(b"\"");
+        is_part && (index == selection.count || selection.keys.contains(&index))
+    })
 }
 
 /// Whether a cell seems to contain other rows. That happens if a quote is only closed by one in a later row.

@@ -17,6 +17,14 @@ pub(super) fn fits(start: Sample<'_>) -> bool {
     let lines: Vec<&[u8]> = start.lines().filter(|line| !line.trim_ascii().is_empty()).collect();
     let is_padded = lines.iter().any(|line| line.starts_with(b" "));
     let is_first = lines.first().is_some_and(|line| split(line).is_some() && !has_tab(line));
+    // `psql -t` aligns a first column of numbers in the same way.
+    let has_second_column = |line: &&[u8]| {
+        let cell = split(line).and_then(|(_, rest)| rest.trim_ascii_start().strip_prefix(b"| "));
+        cell.is_some_and(|cell| count::strict(cell.trim_ascii()).is_some())
+    };
+    if lines.iter().all(has_second_column) {
+        return false;
+    }
     is_padded && (is_first || (lines.iter().all(|line| split(line).is_some()) && !lines.iter().all(has_tab)))
 }
 
@@ -36,6 +44,7 @@ pub(super) fn read(mut source: impl BufRead, rows: &mut Rows<'_, impl Sink>) -> 
                 anyhow!("line {number}: a count and a line are expected, as uniq -c prints them, not {line}").into()
             );
         };
+        let key = if rows.trim { key.trim_ascii() } else { key };
         // Empty lines are skipped, as in `dkc count`.
         if !key.is_empty() {
             rows.add_raw(number, key, count::parse(count).map_err(|error| anyhow!("line {number}: {error}"))?)?;

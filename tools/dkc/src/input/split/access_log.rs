@@ -4,14 +4,15 @@
 //! client ident user [time] "method url protocol" status bytes "referer" "agent"
 //! ```
 //!
-//! The line may begin with `host:port`, and further fields may follow. Escapes in quoted parts stay as they are.
+//! The line may begin with a virtual host, and further fields may follow. Escapes in quoted parts stay as they are.
 
-use crate::input::columns::split_at_spaces;
 use memchr::{memchr, memmem};
+use std::net::{IpAddr, SocketAddr};
 
 /// A part of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
+    Host,
     Client,
     User,
     Time,
@@ -26,7 +27,7 @@ pub(super) enum Part {
     Agent,
 }
 
-const NAMES: [(&str, Part); 12] = [
+const NAMES: [(&str, Part); 13] = [
     ("client", Part::Client),
     ("user", Part::User),
     ("time", Part::Time),
@@ -39,6 +40,7 @@ const NAMES: [(&str, Part); 12] = [
     ("bytes", Part::Bytes),
     ("referer", Part::Referer),
     ("agent", Part::Agent),
+    ("host", Part::Host),
 ];
 
 impl Part {
@@ -54,8 +56,8 @@ impl Part {
 
 /// A line of the log.
 pub(super) struct Entry<'a> {
-    client: &'a [u8],
-    user: &'a [u8],
+    /// The words before the time.
+    head: &'a [u8],
     time: &'a [u8],
     request: &'a [u8],
     status: &'a [u8],
@@ -68,33 +70,38 @@ impl<'a> Entry<'a> {
     pub(super) fn parse(line: &'a [u8]) -> Option<Entry<'a>> {
         let time_end = memmem::find(line, b"] \"")?;
         let time_start = memmem::rfind(&line[..time_end], b" [")?;
-        let (first, names) = word(&line[..time_start]);
-        let has_host = first.iter().filter(|&&byte| byte == b':').count() == 1 && split_at_spaces(names).count() > 2;
-        let (client, names) = if has_host { word(names) } else { (first, names) };
-        let (_ident, user) = word(names);
+        let head = line[..time_start].trim_ascii_start();
+        let has_three_words = !word(word(head).1).1.is_empty();
         let (request, rest) = quoted(&line[time_end + "] ".len()..])?;
         let (status, rest) = word(rest);
         let (bytes, rest) = word(rest);
-        let is_entry = !user.is_empty() && status.len() == 3 && status.iter().all(u8::is_ascii_digit);
+        let is_entry = has_three_words && status.len() == 3 && status.iter().all(u8::is_ascii_digit);
         let time = &line[time_start + " [".len()..time_end];
-        is_entry.then_some(Entry { client, user, time, request, status, bytes, rest })
+        is_entry.then_some(Entry { head, time, request, status, bytes, rest })
     }
 
-    /// `None` if the log lacks this part. The parts of a request that is not HTTP are empty.
-    pub(super) fn part(&self, part: Part) -> Option<&'a [u8]> {
-        Some(match part {
-            Part::Client => self.client,
-            Part::User => self.user,
+    /// The parts of a request that is not HTTP are empty.
+    ///
+    /// # Errors
+    /// Says why the line lacks this part.
+    pub(super) fn part(&self, part: Part) -> Result<&'a [u8], &'static str> {
+        const UNCLEAR: &str = "the words before the time are not `[host] client ident user`; give --field a number";
+        const NOT_COMBINED: &str = "the format is not combined";
+        let head = || Head::parse(self.head).ok_or(UNCLEAR);
+        Ok(match part {
+            Part::Host => head()?.host.ok_or("the line does not begin with a virtual host")?,
+            Part::Client => head()?.client,
+            Part::User => head()?.user.ok_or(UNCLEAR)?,
             Part::Time => self.time,
             Part::Request => self.request,
             Part::Method => self.request_parts()[0],
             Part::Url => self.request_parts()[1],
-            Part::Path => self.request_parts()[1].split(|&byte| byte == b'?').next()?,
+            Part::Path => self.request_parts()[1].split(|&byte| byte == b'?').next().unwrap_or_default(),
             Part::Protocol => self.request_parts()[2],
             Part::Status => self.status,
             Part::Bytes => self.bytes,
-            Part::Referer => quoted(self.rest)?.0,
-            Part::Agent => quoted(quoted(self.rest)?.1)?.0,
+            Part::Referer => quoted(self.rest).ok_or(NOT_COMBINED)?.0,
+            Part::Agent => quoted(self.rest).and_then(|(_, rest)| quoted(rest)).ok_or(NOT_COMBINED)?.0,
         })
     }
 
@@ -109,6 +116,44 @@ impl<'a> Entry<'a> {
             None => [method, rest, b""],
         }
     }
+}
+
+/// The words before the time. A user's name may have spaces, so their number does not show whether there is a host.
+struct Head<'a> {
+    host: Option<&'a [u8]>,
+    client: &'a [u8],
+    /// `None` if further fields are in its place.
+    user: Option<&'a [u8]>,
+}
+
+impl<'a> Head<'a> {
+    /// `None` if it is not clear which word is the client, as after a prefix of syslog, or in a list of proxies.
+    fn parse(text: &'a [u8]) -> Option<Head<'a>> {
+        let (first, after_first) = word(text);
+        let (second, after_second) = word(after_first);
+        let (third, more) = word(after_second);
+        let has_port = memchr::memchr_iter(b':', first).count() == 1;
+        let has_host = match (is_address(first), is_address(second)) {
+            _ if first.ends_with(b",") || second.ends_with(b",") => return None,
+            (false, true) if more.is_empty() => return None,
+            _ if more.is_empty() => false,
+            (true, true) if !has_port => return None,
+            (_, true) => true,
+            (true, false) => has_port && second != b"-",
+            // Without addresses, the ident shows the position: it is nearly always a dash.
+            (false, false) if third == b"-" => true,
+            (false, false) if second == b"-" => false,
+            (false, false) => return None,
+        };
+        let (client, user) = if has_host { (second, more) } else { (first, after_second) };
+        let is_one_field = !user.contains(&b' ') || user.split(|&byte| byte == b' ').all(|word| word != b"-");
+        Some(Head { host: has_host.then_some(first), client, user: is_one_field.then_some(user) })
+    }
+}
+
+/// Whether a word is an IP address, with or without a port.
+fn is_address(word: &[u8]) -> bool {
+    str::from_utf8(word).is_ok_and(|text| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok())
 }
 
 /// Splits at the first space.

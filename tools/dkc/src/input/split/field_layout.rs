@@ -4,11 +4,11 @@
 //! header. For a number, the line must show its separator beyond doubt.
 
 use super::access_log::{Entry, Part};
+use super::cells::Cells;
 use crate::args::{Column, FieldArgs, FieldFormat, Separator, inner_extension};
 use crate::input::columns::{
     column_name, is_name, list_cells, list_fields, named, separator_name, split_at_spaces, unquote,
 };
-use csv_core::{ReadRecordResult, ReaderBuilder, Terminator};
 use serde_json::Value;
 use std::path::Path;
 
@@ -156,6 +156,7 @@ impl FieldOptions {
     /// A splitter for a table that begins with this line.
     fn cells(&self, separator: Separator, line: &[u8]) -> Cells {
         let has_quotes = match (self.format, separator) {
+            (Some(FieldFormat::Csv), Separator::Spaces) => true,
             (Some(FieldFormat::Text), _) | (_, Separator::Spaces | Separator::Byte(b'"')) => false,
             (Some(FieldFormat::Csv), _) | (_, Separator::COMMA | Separator::SEMICOLON) => true,
             // A quoted header shows that the table has quotes, and so does a row whose cells are all quoted.
@@ -178,91 +179,4 @@ fn parse_json(line: &[u8]) -> Option<Value> {
 /// Says that a JSON value lacks the field.
 pub(super) fn missing_in_json(field: &Column, value: &Value) -> String {
     format!("there is no field {}; the fields are {}", column_name(field), list_fields(value))
-}
-
-/// Splits the rows of a table into cells, one line at a time.
-pub(super) struct Cells {
-    pub(super) separator: Separator,
-    /// `None` if cells cannot be quoted.
-    reader: Option<csv_core::Reader>,
-    /// The cells of the row, one after another.
-    bytes: Vec<u8>,
-    /// Where each cell ends.
-    ends: Vec<usize>,
-    /// Whether the row continues in the next line, within quotes.
-    is_open: bool,
-}
-
-impl Cells {
-    fn new(separator: Separator, has_quotes: bool) -> Cells {
-        let reader = || ReaderBuilder::new().delimiter(separator.byte()).terminator(Terminator::Any(b'\n')).build();
-        Cells { separator, reader: has_quotes.then(reader), bytes: Vec::new(), ends: Vec::new(), is_open: false }
-    }
-
-    pub(super) fn has_quotes(&self) -> bool {
-        self.reader.is_some()
-    }
-
-    pub(super) fn is_open(&self) -> bool {
-        self.is_open
-    }
-
-    /// Bytes of memory that the row takes, about.
-    pub(super) fn size(&self) -> usize {
-        self.bytes.len() + self.ends.len()
-    }
-
-    /// Adds a line without its line ending. Unless a quote is open, it begins a new row, and must not be empty.
-    pub(super) fn push_line(&mut self, line: &[u8]) {
-        if !self.is_open {
-            self.bytes.clear();
-            self.ends.clear();
-        }
-        let mut push = |cell: &[u8]| {
-            self.bytes.extend_from_slice(cell);
-            self.ends.push(self.bytes.len());
-        };
-        match self.separator {
-            Separator::Spaces => split_at_spaces(line).for_each(push),
-            Separator::Byte(byte) if self.reader.is_none() => line.split(|&it| it == byte).for_each(&mut push),
-            Separator::Byte(_) => {
-                self.parse(line);
-                self.parse(b"\n");
-            }
-        }
-    }
-
-    /// Ends a row whose last cell has an open quote.
-    fn close_quote(&mut self) {
-        if std::mem::take(&mut self.is_open) {
-            self.ends.push(self.bytes.len());
-        }
-    }
-
-    fn parse(&mut self, input: &[u8]) {
-        // For the reader, empty input is the end of the file.
-        let Some(reader) = self.reader.as_mut().filter(|_| !input.is_empty()) else { return };
-        let (bytes, ends) = (self.bytes.len(), self.ends.len());
-        let separators = memchr::memchr_iter(self.separator.byte(), input).count();
-        self.bytes.resize(bytes + input.len() + 1, 0);
-        self.ends.resize(ends + separators + 2, 0);
-        let (result, _, new_bytes, new_ends) =
-            reader.read_record(input, &mut self.bytes[bytes..], &mut self.ends[ends..]);
-        self.bytes.truncate(bytes + new_bytes);
-        self.ends.truncate(ends + new_ends);
-        self.is_open = result != ReadRecordResult::Record;
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    pub(super) fn get(&self, index: usize) -> Option<&[u8]> {
-        let end = *self.ends.get(index)?;
-        Some(&self.bytes[index.checked_sub(1).map_or(0, |before| self.ends[before])..end])
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        (0..self.len()).filter_map(|index| self.get(index))
-    }
 }

@@ -1,6 +1,7 @@
 //! Finds the field of `dkc count --field` in the rows of a table, and checks each row against the first one.
 
-use super::field_layout::{Cells, FieldOptions};
+use super::cells::{BROKEN_QUOTE, Cells};
+use super::field_layout::FieldOptions;
 use crate::args::Separator;
 use crate::input::columns::{column_name, is_name, is_total, is_year, list_cells, looks_like_number, named, trim};
 
@@ -50,6 +51,11 @@ impl Table {
 
     /// Finds the field in the complete row that `cells` has. Also returns a note about an earlier row, with its line.
     pub(super) fn find(&mut self, line: u64, options: &FieldOptions) -> (Found<'_>, Option<(u64, String)>) {
+        if self.cells.is_broken() {
+            let is_header = self.has_header && self.first.is_none();
+            let reason = BROKEN_QUOTE.to_owned();
+            return (if is_header { Found::Refused(reason) } else { Found::Bad(reason) }, None);
+        }
         let Some(label) = self.cells.iter().find(|cell| !cell.trim_ascii().is_empty()) else {
             return (Found::Nothing, None);
         };
@@ -85,7 +91,7 @@ impl Table {
         }
         let fields = || list_cells(&cells.iter().collect::<Vec<_>>());
         // In a row with other cells than the table, the field may be in another column. Lines of text differ anyway.
-        let (width, is_table) = (first.cells.len(), self.has_header || cells.has_quotes());
+        let (width, is_table) = (first.cells.len(), self.has_header || cells.is_csv());
         let is_shifted = cells.iter().skip(width).any(|cell| !cell.trim_ascii().is_empty());
         let is_short = cells.len() < width && (cells.len() == 1 || cells.separator == Separator::Spaces);
         if is_table && (is_shifted || is_short) {
@@ -152,8 +158,8 @@ impl FirstData {
 fn is_title(cells: &[Vec<u8>], next: &Cells) -> bool {
     let filled = cells.iter().filter(|cell| !trim(cell).is_empty()).count();
     let has_more = next.iter().filter(|cell| !trim(cell).is_empty()).count() > filled;
-    let is_table = next.has_quotes() || next.separator == Separator::TAB;
-    is_table && has_more && (filled == 1 || (next.has_quotes() && next.len() > cells.len()))
+    let is_table = next.is_csv() || next.separator == Separator::TAB;
+    is_table && has_more && (filled == 1 || (next.is_csv() && next.len() > cells.len()))
 }
 
 /// Whether a row has only names, and one of them is above a number.

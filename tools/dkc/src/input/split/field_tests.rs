@@ -90,12 +90,81 @@ fn the_parts_of_an_access_log_have_names() {
 }
 
 #[test]
+fn the_client_is_found_after_a_virtual_host_or_the_line_is_reported() {
+    let none = "<skipped 2: there is no field";
+    for (head, expected) in [
+        ("tea.example 192.0.2.7 - -", ["tea.example", "192.0.2.7", "-"]),
+        ("_ 2001:db8::1 - ann lee", ["_", "2001:db8::1", "ann lee"]),
+        ("tea.example pc.example - ann", ["tea.example", "pc.example", "ann"]),
+        ("192.0.2.1:80 192.0.2.7 - -", ["192.0.2.1:80", "192.0.2.7", "-"]),
+        ("pc.example - ann lee", [none, "pc.example", "ann lee"]),
+        ("192.0.2.7:50123 - ann lee", [none, "192.0.2.7:50123", "ann lee"]),
+        ("192.0.2.7 tea.example - -", [none, "192.0.2.7", none]),
+        ("192.0.2.1 192.0.2.7 - -", [none; 3]),
+        ("192.0.2.7, 192.0.2.8 - -", [none; 3]),
+        ("tea.example 192.0.2.7 -", [none; 3]),
+        ("Mar 3 09:15:02 web nginx: 192.0.2.7 - -", [none; 3]),
+    ] {
+        let text =
+            ["x x - x", head].map(|head| format!("{head} [03/Mar/2026:09:15:02 +0100] \"GET /tea\" 200 5\n")).concat();
+        for (name, expected) in ["host", "client", "user"].into_iter().zip(expected) {
+            assert_found(&format!("--field {name} -"), &text, &["x", expected]);
+        }
+        assert_found("--field path -", &text, &["/tea", "/tea"]);
+    }
+}
+
+#[test]
+fn directives_name_the_fields_and_are_not_counted() {
+    for text in [
+        "#Software: tea pot 2\n#Fields: time uri agent\n09:15 /a \"Fox 9\"\n#Date: 2026-03-03 09:16\n09:16 /b -\n",
+        "#Version: 1.0\n#Fields: time uri agent\n09:15\t/a\tFox 9\n09:16\t/b\t\"\n",
+        "#Fields: time,uri,agent\n09:15,/a,\"Fox, 9\"\n09:16,/b,\n",
+        "#separator \\x09\n#path\thttp\n#fields\tts\turi\tagent\n#types\ttime\tstring\tstring\n1.5\t/a\tFox 9\n2.5\t/b\t-\n#close\t9\n",
+    ] {
+        for field in ["uri", "2", "2 --header"] {
+            assert_found(&format!("--field {field} -"), text, &["/a", "/b"]);
+        }
+        assert_refused("--field path -", text, r#"2 "uri", 3 "agent""#);
+    }
+    let text = "#Fields: time uri\n09:15 /a\n09:16 GET /x\n#Fields: uri time\n/b 09:17\n/x\n#Fields: time\n09:18\n";
+    let expected = ["/a", "<skipped 3: line 1 names 2 fields", "/b", "<skipped 6", "<skipped 8: line 7 names no field"];
+    assert_found("--field uri -", text, &expected);
+    assert_found("--field uri --skip-lines 4 -", text, &expected[2..]);
+    assert_found("--field 2 -", "09:15 /a\n#Version: 1.0\n09:16 /b\n", &["/a", "<skipped 2", "/b"]);
+    assert_found("--field 1 -", "#fields\t3\n#path\t5\n", &["#fields", "#path"]);
+}
+
+#[test]
+fn fields_between_spaces_may_be_quoted() {
+    let text = r#"1 "GET /a HTTP/1.1"  "Fox 9"
+2 "" "a ""b"" \" c" later
+3 "GET /cut off
+4 "GET /"x" y" z
+5 - 7"
+"#;
+    let expected = ["Fox 9", r#"a "b" \" c"#, "<skipped 3: a quote", "<skipped 4: a quote", "7\""];
+    assert_found("--field 3 --format csv --separator space -", text, &expected);
+    assert_found("--field tea --format csv -", "\"week day\" tea\nMon \"earl grey\"\n", &["earl grey"]);
+}
+
+#[test]
+fn an_array_needs_an_index_unless_it_has_one_value() {
+    let text = "{\"h\":{\"via\":[\"a\"]}}\n{\"h\":[{\"via\":[\"b\",\"c\"]}]}\n{\"h\":{\"via\":[]}}\n";
+    assert_found("--field h.via -", text, &["a", "<skipped 2: field \"h.via\" is an array; [0]", "<skipped 3"]);
+    assert_found("--field h.via[0] -", text, &["a", "b", "<skipped 3"]);
+    assert_found("--field .h[0].via[1] -", text, &["<skipped 1", "c", "<skipped 3"]);
+    assert_found("--field a[0] -", "{\"a\":[1],\"a[0]\":2}\n", &["2"]);
+    assert_refused("--field h.via.0 -", text, "h.via[0]");
+}
+
+#[test]
 fn fields_of_json_lines_may_be_nested() {
     let text = r#"{"req":{"path":"/téa","id":7},"ok":true}
 {"req":{"path":null}}
 {"event":"start"}
 not JSON
-{"req":{"path":["/a"]}}
+{"req":{"path":["/a","/b"]}}
 {"req.path":404}
 "#;
     let missing = r#"<skipped 3: there is no field ".req.path"; the fields are "event""#;
@@ -198,8 +267,8 @@ fn memory_is_bounded_by_a_row() {
 proptest! {
     #[test]
     fn any_chunking_finds_the_same_fields(
-        text in "(a|b|1|,|;|\"| |\t|#|\n|\n|\r|\r\n|\\{\"a\":1\\}|\u{feff}){0,30}",
-        arguments in "--field (1 --no-header|2 --header|a) (-|t\\.csv)",
+        text in "(a|b|1|#Fields: a b|\\\\|,|;|\"| |\t|#|\n|\n|\r|\r\n|\\{\"a\":1\\}|\u{feff}){0,30}",
+        arguments in "--field (1 --no-header|2 --header|a) (-|t\\.csv|--separator space t\\.csv)",
         chunk_bytes in 1_usize..9,
     ) {
         let whole = events(&arguments, &[text.as_bytes()]);

@@ -1,10 +1,11 @@
-//! Finds one field in each line: of text, of a table, of JSON lines, or of an access log.
+//! Finds one field in each line: of text, of a table, of JSON lines, or of a server's log.
 //!
 //! The first lines decide how ([`field_layout`](super::field_layout)). A line that lacks the field is reported and
 //! skipped, because logs have such lines. An input in which no line has it is refused.
 
 use super::SplitEvent;
 use super::access_log::{Entry, Part};
+use super::extended_log::{ExtendedLog, is_w3c_directive};
 use super::field_layout::{FieldOptions, Layout, missing_in_json};
 use super::field_table::{Found, Table};
 use crate::args::Separator;
@@ -96,6 +97,7 @@ enum State {
     Undecided(Vec<(u64, Vec<u8>)>),
     Json,
     AccessLog(Part),
+    ExtendedLog(Box<ExtendedLog>),
     Table(Box<Table>),
 }
 
@@ -139,8 +141,12 @@ impl Rows {
             if text.trim_ascii().is_empty() {
                 return Ok(());
             }
-            let is_decided = !matches!(self.state, State::Undecided(_));
-            let is_wanted = if is_decided { self.line > self.skip } else { self.decide(text, sink)? };
+            let is_wanted = match self.state {
+                State::Undecided(_) => self.decide(text, sink)?,
+                // A skipped directive names the fields of later lines.
+                State::ExtendedLog(_) => true,
+                _ => self.line > self.skip,
+            };
             if !is_wanted {
                 return Ok(());
             }
@@ -162,12 +168,16 @@ impl Rows {
                 key.as_ref().map_or_else(|reason| Found::Bad(reason.clone()), |key| Found::Field(key.as_bytes()))
             }
             State::AccessLog(part) => match Entry::parse(text).map(|entry| entry.part(*part)) {
-                Some(Some(key)) => Found::Field(key),
-                Some(None) => {
-                    Found::Bad(format!("there is no field {}: the format is not combined", column_name(field)))
-                }
+                Some(Ok(key)) => Found::Field(key),
+                Some(Err(reason)) => Found::Bad(format!("there is no field {}: {reason}", column_name(field))),
                 None => Found::Bad(format!("{} is not a line of an access log", excerpt(text))),
             },
+            State::ExtendedLog(log) => log.find(line, text, &self.options),
+            State::Table(table)
+                if self.options.has_header.is_none() && !table.cells.is_csv() && is_w3c_directive(text) =>
+            {
+                Found::Bad(format!("{} is a directive of a log that began without one", excerpt(text)))
+            }
             State::Table(table) => {
                 table.cells.push_line(text);
                 self.open_since = table.cells.is_open().then_some(line);
@@ -192,6 +202,14 @@ impl Rows {
             self.options.separator.get_or_insert(hint);
             return Ok(false);
         }
+        if self.options.has_header != Some(false) && self.options.format != Some(FieldFormat::Json) {
+            if ExtendedLog::begins_with(text) {
+                return self.enter(State::ExtendedLog(Box::default()), sink).map(|()| true);
+            }
+            if is_w3c_directive(text) {
+                return Ok(false);
+            }
+        }
         // The header is needed even if it is skipped, so that a count can continue with `--skip-lines`.
         let is_skipped = line <= self.skip;
         if is_skipped && !is_named && !self.awaits_header {
@@ -215,7 +233,12 @@ impl Rows {
                 State::Table(Box::new(Table::new(*cells, is_named || self.awaits_header, &self.options)))
             }
         };
-        let State::Undecided(titles) = std::mem::replace(&mut self.state, state) else { return Ok(true) };
+        self.enter(state, sink).map(|()| true)
+    }
+
+    /// Settles how the field is found, and reports the lines before.
+    fn enter<E>(&mut self, state: State, sink: Sink<'_, E>) -> Result<(), E> {
+        let State::Undecided(titles) = std::mem::replace(&mut self.state, state) else { return Ok(()) };
         for (line, text) in titles {
             let text = excerpt(&text);
             match self.state {
@@ -225,7 +248,7 @@ impl Rows {
                 }
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Keeps a line that may be a title above the header.
@@ -309,6 +332,7 @@ impl Seen {
             _ if self.odd_key => return Ok(()),
             _ if key.contains(&b'\n') => "has a line break; is a quote missing?",
             _ if unquote(key.trim_ascii()).is_some() => "has quotes, which are part of the key; see --format csv",
+            [b'"', rest @ ..] if !rest.contains(&b'"') => "begins with a quote; if fields are quoted, use --format csv",
             [b' ', ..] if !self.trim => "begins with a space; --trim leaves it out",
             _ => return Ok(()),
         };

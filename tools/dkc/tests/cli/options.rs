@@ -1,0 +1,307 @@
+//! Walks all commands with `-n`, `--at` and `-o`, as arguments and as lines of a script. The prompt runs lines with the
+//! same code as a script.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::process::Command;
+use std::time::Duration;
+
+use dkc::client::blocking::Client;
+use dkc::client::request_id::RequestId;
+use dkc::client::{Namespace, Periods, Scope};
+use dkc::sim::host::Server;
+use dkc::types::ids::{Sequence, SessionId, UnixSeconds};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use Effect::{Changes, ChangesAllPeriods, LimitsRights, Reads, Succeeds, Unrelated};
+use Prints::{Nothing, Results, ShellScript};
+
+/// What `-n` and `--at` must do to a command.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Effect {
+    /// It prints the count of the selected table.
+    Reads,
+    /// It changes the selected table, and no other.
+    Changes,
+    /// It accepts both, and changes no count.
+    Succeeds,
+    /// `-n` limits the new user, and `--at` is refused.
+    LimitsRights,
+    /// It names its own namespace, and `--at` is refused.
+    ChangesAllPeriods,
+    /// `-n` is accepted. So is `--at` in a script, where other lines may need it.
+    Unrelated,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Prints {
+    /// In the format of `-o`.
+    Results,
+    Nothing,
+    ShellScript,
+}
+
+/// Each command, with arguments that work.
+const COMMANDS: &[(&str, &str, Effect, Prints)] = &[
+    ("incr", "k", Changes, Results),
+    ("get", "k", Reads, Results),
+    ("top", "", Reads, Results),
+    ("set", "k 7", Changes, Results),
+    ("expire", "k 9d", Changes, Results),
+    ("ttl", "k", Reads, Results),
+    ("delete", "k", Changes, Results),
+    ("delete", "--prefix k", Changes, Nothing),
+    ("list", "", Reads, Results),
+    ("resolve", "ID", Unrelated, Results),
+    ("count", "lines", Changes, Nothing),
+    ("export", "", Reads, Results),
+    ("export", "--all folder", Succeeds, Nothing),
+    ("import", "counts.csv", Changes, Nothing),
+    ("import", "--dry-run counts.csv", Succeeds, Results),
+    ("backup", "night.dkc", Succeeds, Nothing),
+    ("restore", "--add night.dkc", Changes, Nothing),
+    ("namespace create", "new", Unrelated, Results),
+    ("namespace set", "spare --max 5", ChangesAllPeriods, Results),
+    ("namespace list", "", Unrelated, Results),
+    ("namespace clear", "spare", ChangesAllPeriods, Nothing),
+    ("namespace drop", "spare", ChangesAllPeriods, Nothing),
+    ("user create", "web --may admin", LimitsRights, Nothing),
+    ("user list", "", Unrelated, Results),
+    ("user drop", "web --if-exists", Unrelated, Nothing),
+    ("session list", "", Unrelated, Results),
+    ("session forget", "job", Succeeds, Nothing),
+    ("status", "", Unrelated, Results),
+    ("node list", "", Unrelated, Results),
+    ("node drain", "4 --end", Unrelated, Results),
+    ("node decommission", "4 --no-wait", Unrelated, Results),
+    ("node cancel", "4", Unrelated, Results),
+    ("cluster finalize", "", Unrelated, Results),
+    ("cluster set", "--balance off", Unrelated, Results),
+    ("cluster plan", "", Unrelated, Results),
+    ("inspect wal", "node-1/store-000/wal/0000000000000001.wal", Unrelated, Results),
+    ("inspect checkpoint", "node-1/store-000/checkpoint/00000008-000000000000000a.checkpoint", Unrelated, Results),
+    ("inspect backup", "night.dkc", Unrelated, Results),
+    ("completions", "bash", Unrelated, ShellScript),
+];
+
+/// 2020-06-15T12:00:00Z.
+const NOON: u64 = 1_592_222_400;
+/// The options that select each table, and the count of its key `k`.
+const TABLES: [(&str, i64); 4] = [("", 111), ("-n plain", 222), ("-n daily", 333), ("-n daily --at 1d", 444)];
+const PLAIN: usize = 1;
+const YESTERDAY: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Mode {
+    Arguments,
+    Script,
+}
+
+#[derive(Debug)]
+struct Run {
+    code: Option<i32>,
+    printed: String,
+    said: String,
+}
+
+/// A cluster with [`TABLES`], and the working directory of `dkc`.
+struct Site {
+    client: Client,
+    server: Server,
+    scopes: [Scope; 4],
+    folder: TempDir,
+}
+
+impl Site {
+    fn start(nodes: usize) -> Site {
+        let server = Server::start_cluster(nodes, 1);
+        server.set_time(UnixSeconds(NOON));
+        let mut client = Client::connect(server.endpoints(), Duration::from_secs(60)).unwrap();
+        let days = Some(Periods { seconds: 86_400, kept: 3 });
+        let [plain, daily, _] = [("plain", None), ("daily", days), ("spare", days)].map(|(name, periods)| {
+            client.create_namespace(Namespace { name: name.to_owned(), periods, ..Namespace::default() }).unwrap()
+        });
+        let scopes = [Scope::default(), plain.scope(), daily.scope(), daily.at(NOON - 86_400)];
+        for (scope, (_, count)) in scopes.into_iter().zip(TABLES) {
+            client.select(scope);
+            client.increment("k", count).unwrap();
+        }
+        let site = Site { client, server, scopes, folder: tempfile::tempdir().unwrap() };
+        site.write("lines", "k\n");
+        site.write("counts.csv", "k,5\n");
+        site
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.folder.path().join(name), text).unwrap();
+    }
+
+    /// The count of `k` in each table, and whether it expires.
+    fn state(&mut self) -> [Option<(i64, bool)>; 4] {
+        self.scopes.map(|scope| {
+            self.client.select(scope);
+            self.client.ttl("k").unwrap().map(|key| (key.count, key.time_left.is_some()))
+        })
+    }
+
+    fn run(&self, mode: Mode, options: &str, line: &str) -> Run {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
+        command.args(options.split_whitespace()).current_dir(&self.folder).env("DKC_ENDPOINTS", self.server.endpoint());
+        if !line.contains("--operator-key") {
+            command.env("DKC_OPERATOR_KEY", self.server.operator_key().to_string());
+        }
+        match mode {
+            Mode::Arguments => command.args(line.split_whitespace()),
+            Mode::Script => {
+                self.write("script", line);
+                command.stdin(File::open(self.folder.path().join("script")).unwrap())
+            }
+        };
+        let output = command.output().expect("dkc runs");
+        let [printed, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
+        Run { code: output.status.code(), printed, said }
+    }
+
+    /// Standard output of a script that succeeds.
+    #[track_caller]
+    fn printed(&self, options: &str, script: &str) -> String {
+        let run = self.run(Mode::Script, options, script);
+        assert_eq!(run.code, Some(0), "{script}: {run:?}");
+        run.printed
+    }
+
+    /// Makes what a command needs, and returns its line.
+    fn prepare(&self, options: &str, name: &str, arguments: &str) -> String {
+        match name {
+            "restore" | "inspect backup" => drop(self.printed("", "backup night.dkc")),
+            "session list" | "session forget" => drop(self.printed(options, "count --session job lines")),
+            "node cancel" => {
+                self.server.stop_timers(true);
+                self.printed("", "node decommission 4 --no-wait");
+            }
+            "inspect wal" | "inspect checkpoint" => {
+                let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/b014d5c/three.tar.gz");
+                let mut tar = Command::new("tar");
+                assert!(
+                    tar.args(["xzf", archive, "--occurrence", arguments])
+                        .current_dir(&self.folder)
+                        .status()
+                        .unwrap()
+                        .success()
+                );
+            }
+            "resolve" => {
+                let credentials = self.server.credentials_of(SessionId(1));
+                return format!("resolve {}", RequestId { credentials, sequence: Sequence(4), increments: 1 });
+            }
+            _ => {}
+        }
+        format!("{name} {arguments}")
+    }
+}
+
+/// Runs each command in a new cluster, with the options of one table.
+fn walk(mode: Mode, table: usize, format: &str) {
+    let (options, count) = TABLES[table];
+    for &(name, arguments, effect, prints) in COMMANDS {
+        let mut site = Site::start(if name.starts_with("node") { 4 } else { 1 });
+        let line = site.prepare(options, name, arguments);
+        let before = site.state();
+        let run = site.run(mode, &format!("{options} -o {format}"), &line);
+        let after = site.state();
+        let changed: Vec<usize> = (0..TABLES.len()).filter(|&table| before[table] != after[table]).collect();
+        let context = format!("{line}: {run:?}, {after:?}");
+        let refusal = match (effect, table) {
+            (LimitsRights | ChangesAllPeriods, YESTERDAY) => Some((2, "--at")),
+            (Unrelated, YESTERDAY) if mode == Mode::Arguments => Some((2, "--at")),
+            (LimitsRights, _) => Some((2, "can be limited to namespaces")),
+            (_, YESTERDAY) if name == "expire" => Some((4, "resets")),
+            _ => None,
+        };
+        if let Some((code, reason)) = refusal {
+            assert!(run.code == Some(code) && run.said.contains(reason) && changed.is_empty(), "{context}");
+            continue;
+        }
+        assert_eq!(run.code, Some(0), "{context}");
+        assert_eq!(changed, (effect == Changes).then_some(table).as_slice(), "{context}");
+        if effect == Reads && format == "json" {
+            assert!(run.printed.contains(&format!("\"count\":{count}")), "{context}");
+        }
+        assert_eq!(run.printed.is_empty(), prints == Nothing, "{context}");
+        for line in run.printed.lines().filter(|_| prints == Results) {
+            let is_json = serde_json::from_str(line).is_ok_and(|value: Value| value.is_object() || value.is_array());
+            let is_csv = !is_json
+                && !line.contains('\t')
+                && line.split_once(',').is_some_and(|(_, rest)| !rest.starts_with(' '));
+            assert!(if format == "json" { is_json } else { is_csv }, "{context}");
+        }
+    }
+}
+
+#[test]
+fn the_walk_has_every_command() {
+    fn names(prefix: &str, command: &clap::Command) -> BTreeSet<String> {
+        if !command.has_subcommands() {
+            return BTreeSet::from([prefix.trim().to_owned()]);
+        }
+        command.get_subcommands().flat_map(|inner| names(&format!("{prefix} {}", inner.get_name()), inner)).collect()
+    }
+    assert_eq!(names("", &dkc_cli::command()), COMMANDS.iter().map(|(name, ..)| (*name).to_owned()).collect());
+}
+
+#[test]
+fn each_command_honours_the_namespace() {
+    walk(Mode::Arguments, PLAIN, "json");
+}
+
+#[test]
+fn each_command_honours_the_period_or_refuses_it() {
+    walk(Mode::Arguments, YESTERDAY, "json");
+}
+
+#[test]
+fn each_line_of_a_script_honours_the_namespace() {
+    walk(Mode::Script, PLAIN, "csv");
+}
+
+#[test]
+fn each_line_of_a_script_honours_the_period_or_refuses_it() {
+    walk(Mode::Script, YESTERDAY, "json");
+}
+
+#[test]
+fn a_script_keeps_its_namespace_after_dropping_it() {
+    let site = Site::start(1);
+    assert_eq!(site.printed("-n plain", "backup b\nnamespace drop plain\nrestore --add b\nget k"), "222\n");
+    assert_eq!(site.printed("", "get k"), "111\n");
+}
+
+#[test]
+fn the_operators_key_holds_for_its_line_of_a_script() {
+    let site = Site::start(1);
+    site.write("key", &site.server.operator_key().to_string());
+    site.printed("", "backup --operator-key key first\nbackup second");
+    let lacks_users = |file| site.printed("", &format!("inspect backup {file}")).contains("no users");
+    assert_eq!(["first", "second"].map(lacks_users), [false, true]);
+}
+
+#[test]
+fn an_import_of_all_namespaces_refuses_a_single_namespace() {
+    let mut site = Site::start(1);
+    site.printed("-n plain", "export --all folder\nimport --all --dry-run folder");
+    let before = site.state();
+    for mode in [Mode::Arguments, Mode::Script] {
+        assert_eq!(site.run(mode, "-n plain", "import --all folder").code, Some(2));
+    }
+    assert_eq!(site.state(), before);
+}
+
+#[test]
+fn an_imported_file_does_not_count_again_with_trim() {
+    let site = Site::start(1);
+    site.write("padded.csv", "k ,9\n");
+    site.printed("", "import counts.csv\nimport --trim counts.csv\nimport padded.csv");
+    assert_eq!(site.run(Mode::Arguments, "", "import --trim padded.csv").code, Some(4));
+    assert_eq!(site.printed("", "get k"), "116\n");
+}
