@@ -122,6 +122,7 @@ pub const NODE: &[Mutant] = &[
         what: "a late copy of an ended session's request is taken for a new one (N1)",
     },
     Mutant { name: "salvage-claims-times-after-a-gap", what: "salvage calls counts complete up to after a lost entry" },
+    Mutant { name: "names-outlive-a-clear", what: "a job stays finished after a clear has deleted its counts" },
     Mutant { name: "mark-not-logged", what: "a shard expires sessions without an entry in its own log" },
 ];
 
@@ -403,6 +404,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "rounds-share-a-ticket", what: "a late answer of the first round of a TopK passes for the second" },
     Mutant { name: "top-joins-a-running-round", what: "a TopK is answered by reads that began before it came (T5)" },
     Mutant { name: "steps-towards-bounds-refused", what: "a count that is outside its namespace's bounds is stuck" },
+    Mutant { name: "bounds-not-inherited", what: "one bound of a request removes the namespace's other bound" },
     Mutant { name: "limits-not-recorded", what: "a retry is answered by the bounds that the namespace has now" },
     Mutant { name: "bounds-by-the-gateway", what: "a node that has not heard of new bounds counts without them" },
     Mutant { name: "clears-seen-before-they-are-settled", what: "one shard shows a clear while another has the keys" },
@@ -691,6 +693,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "a drained node counts for the majority when another node is drained",
     },
     Mutant { name: "placed-where-it-does-not-fit", what: "a store gets a replica for which it has no memory" },
+    Mutant { name: "names-opened-during-a-clear", what: "a job keeps its name, and a clear deletes its counts" },
+    Mutant { name: "lost-pages-not-reported", what: "salvage calls hashes complete whose pages were damaged" },
     Mutant { name: "names-listed-only-after", what: "a job that ran during a backup is saved as done" },
     Mutant { name: "names-compared-by-progress", what: "a name that was used again during a backup is saved as done" },
     Mutant { name: "names-in-doubt-restored-as-closed", what: "a job that was open during a backup can run again" },

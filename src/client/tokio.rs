@@ -28,7 +28,7 @@ use super::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
 use super::process::{self, Process};
 use super::request_id::RequestId;
 use super::resolved::Resolved;
-use super::{BoundedCount, ClientError, Options, SaturatedCount, first_address};
+use super::{BoundedCount, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, first_address};
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -176,6 +176,21 @@ impl Client {
         let bounds = bounds.into();
         let batch = super::single(Update::Saturate(bounds), key.as_ref(), delta)?;
         super::saturated_count(&self.update(batch).await?, delta, bounds)
+    }
+
+    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is the
+    /// namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
+    ///
+    /// # Errors
+    /// As for [`Client::increment`].
+    pub async fn increment_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        options: IncrementOptions,
+    ) -> Result<Incremented, ClientError> {
+        let batch = options.batch(self.scope, key.as_ref(), delta)?;
+        options.result(delta, &self.update(batch).await?)
     }
 
     /// Deletes keys, and returns what each had counted; `None` for a key that did not exist. Needs a cluster of format
@@ -345,6 +360,20 @@ impl Client {
         let name = namespace.name.clone();
         let all = self.call(Op::Namespaces(NamespacesRequest::Create(namespace))).await?.into_namespaces()?;
         super::find_namespace(all, &name)
+    }
+
+    /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and keeps
+    /// them. Call this when an application starts: an operator may have changed the settings.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
+    pub async fn ensure_namespace(&self, namespace: Namespace) -> Result<Namespace, ClientError> {
+        match self.create_namespace(namespace.clone()).await {
+            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused, .. }) => {
+                self.namespaces().await?.into_iter().find(|known| known.is_compatible_with(&namespace)).ok_or(refusal)
+            }
+            result => result,
+        }
     }
 
     /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies the

@@ -353,6 +353,9 @@ impl Counters {
                 Update::AddWithin(bounds) => self.add_within(increment, entry_ref, bounds),
                 Update::Saturate(bounds) => self.saturate(increment, entry_ref, bounds),
                 Update::Delete => self.delete(increment, entry_ref),
+                // If the namespace has bounds, the shard has filled them in.
+                Update::AddInheriting(own) => self.add_within(increment, entry_ref, own.or(Bounds::NONE)),
+                Update::SaturateInheriting(own) => self.saturate(increment, entry_ref, own.or(Bounds::NONE)),
             });
         }
     }

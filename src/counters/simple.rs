@@ -125,9 +125,11 @@ pub fn updated(update: Update, count: Option<i64>, delta: i64) -> (Option<i64>, 
     let added = match update {
         Update::Delete => return (None, count.map_or(IncrementOutcome::NoKey, IncrementOutcome::Deleted)),
         Update::Add if !fits => return (count, IncrementOutcome::Overflow),
-        Update::AddWithin(_) if !fits => return (count, IncrementOutcome::OutOfBounds(before as i64)),
-        Update::Saturate(_) if before + wanted > highest => highest - before,
-        Update::Saturate(_) if !fits => lowest - before,
+        Update::AddWithin(_) | Update::AddInheriting(_) if !fits => {
+            return (count, IncrementOutcome::OutOfBounds(before as i64));
+        }
+        _ if update.saturates() && before + wanted > highest => highest - before,
+        _ if update.saturates() && !fits => lowest - before,
         _ => wanted,
     };
     if i64::try_from(added).is_err() && delta != 0 {

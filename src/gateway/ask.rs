@@ -17,7 +17,7 @@ use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
 use crate::types::operator::PlannedNode;
 use crate::types::session::{Credentials, RequestSeq};
-use crate::types::update::{Bounds, Update};
+use crate::types::update::Bounds;
 use crate::wire::calls::{AnyCall, PlanCluster};
 use crate::wire::client::{
     AttachReply, GetReply, GetRequest, IncrementReply, IncrementRequest, Keys, Part, Request, ResolveReply, ScanRequest,
@@ -137,7 +137,7 @@ impl Gateway {
             operations: Vec::new(),
         };
         let (want_values, refused) = (request.want_values, Refusals::default());
-        let deltas = if matches!(update, Update::Saturate(_)) { request.deltas().collect() } else { Vec::new() };
+        let deltas = if update.saturates() { request.deltas().collect() } else { Vec::new() };
         let has_bounds = !request.unbounded && self.was_created_with_bounds(scope.namespace);
         let update = request.update;
         (ReplyBuilder::Increment { reply, ends, update, has_bounds, deltas, want_values, refused }, parts)

@@ -166,6 +166,9 @@ impl Gateway {
     /// What a part does to each key, and whose bounds apply. `bounds` are those of the namespace, as far as this node knows.
     pub(super) fn update_of(&self, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
         let update = request.update;
+        if update.own_bound().is_some() {
+            return (update, BoundsFrom::Namespace);
+        }
         if request.scope.namespace == NamespaceId::DEFAULT {
             let is_level_4 = || self.level() >= FormatLevel::RETENTION;
             let reports_overflows = matches!(update, Update::Saturate(_)) && is_level_4();

@@ -1,8 +1,8 @@
 //! Replays the log: what each entry did, by rules that are implemented a second time and as simply as possible.
 //!
-//! This shares nothing with the engine but the encoding of entries. Its sessions are maps that never forget. So it
-//! still knows what the engine may drop (outcomes that the client has acknowledged, and the deduplication tables of
-//! expired sessions), and notices if such a request is applied a second time.
+//! This shares nothing with the engine but the encoding of entries and the cluster state. Its sessions are maps that
+//! never forget. So it still knows what the engine may drop (outcomes that the client has acknowledged, and the
+//! deduplication tables of expired sessions), and notices if such a request is applied a second time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,19 @@ use super::deadlines::fingerprint;
 use super::tables::{ReplayTables, TableKey};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
+use crate::cluster::state::ClusterCommand;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::name_version;
 use crate::store::command::{self, Batch, BoundsFrom, Command, CommandPart, MetaPart};
+use crate::store::meta::MetaShard;
+use crate::types::cluster::ClusterChange;
 use crate::types::ids::{
-    Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis, UnixSeconds,
+    FormatLevel, Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis, UnixSeconds,
 };
 use crate::types::namespace::NamespaceList;
 use crate::types::operation::Case;
-use crate::types::session::{RequestSeq, SavedName};
-use crate::types::update::{Bounds, Update};
+use crate::types::session::{RequestSeq, SavedName, namespace_of_session};
+use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wal::Record;
 use crate::wire::calls::backups::RestoreNames;
 use crate::wire::calls::{AnyCall, Payload};
@@ -52,11 +55,29 @@ impl AppliedIncrement {
     /// What it does to a key with this count: the bounds of the namespace allow a step towards them.
     pub(super) fn update_of(&self, count: i64) -> Update {
         let Bounds { minimum, maximum } = self.bounds;
+        if let Some(own) = self.update.own_bound() {
+            return self.inheriting(own);
+        }
         match self.bounds {
             Bounds::NONE => self.update,
             _ if count > maximum && self.delta < 0 => Update::AddWithin(Bounds { minimum, maximum: count }),
             _ if count < minimum && self.delta > 0 => Update::AddWithin(Bounds { minimum: count, maximum }),
             bounds => Update::AddWithin(bounds),
+        }
+    }
+
+    /// The update with the bounds that it inherits. It shares no code with the shard.
+    fn inheriting(&self, own: OwnBound) -> Update {
+        let Bounds { minimum, maximum } = self.bounds;
+        let lowest = if self.delta > 0 { i64::MIN } else { minimum };
+        let highest = if self.delta < 0 { i64::MAX } else { maximum };
+        match (own, self.update.saturates()) {
+            (OwnBound::Neither, true) => Update::Saturate(self.bounds),
+            (OwnBound::Minimum(own), true) => Update::Saturate((own.min(maximum)..=maximum).into()),
+            (OwnBound::Maximum(own), true) => Update::Saturate((minimum..=own.max(minimum)).into()),
+            (OwnBound::Neither, false) => Update::AddWithin((lowest..=highest).into()),
+            (OwnBound::Minimum(own), false) => Update::AddWithin((own..=highest).into()),
+            (OwnBound::Maximum(own), false) => Update::AddWithin((lowest..=own).into()),
         }
     }
 }
@@ -189,7 +210,7 @@ impl Replay {
                 CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: lists } => {
                     let request_outcome = ReplayOutcome::Applied { index, first_position: position, increments: count };
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
-                    let lacks_time = lists.is_some() && millis.is_none();
+                    let lacks_time = lists.is_some() && !batch.applies_operations;
                     let is_refused = !was_applied && (lacks_time || !self.tables.admit(scope, bounds_from, batch.time));
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
@@ -313,6 +334,9 @@ const NAME_OPENINGS: usize = 4;
 /// The sessions according to the meta shard's log.
 #[derive(Debug, Default)]
 struct ReplayMeta {
+    /// Only for its cluster state, which tells when a clear begins and ends.
+    engine: MetaShard,
+    clears_end_names: bool,
     /// The last session that was opened.
     last: u64,
     expired_up_to: SessionId,
@@ -377,11 +401,20 @@ impl ReplayMeta {
                         self.remove_name(text);
                     }
                 }
-                MetaPart::Level(_) => self.ends_when_closed = true,
-                MetaPart::Cluster(_) => {}
+                MetaPart::Level(level) => {
+                    self.ends_when_closed = true;
+                    self.clears_end_names |= level >= FormatLevel::CLEAR_ENDS_NAMES;
+                    self.engine.registry.raise_level(level);
+                    self.engine.cluster.raise_level(self.engine.registry.level());
+                }
+                MetaPart::Cluster(bytes) => {
+                    self.change_cluster(&ClusterCommand::decode(bytes).map_err(|error| error.to_string())?)
+                }
                 MetaPart::Call(encoded) => {
                     if let AnyCall::RestoreNames(call) = decode_call(encoded)? {
                         self.restore_names(call);
+                    } else {
+                        _ = self.engine.apply_call(encoded);
                     }
                 }
                 MetaPart::Expire(expired_up_to) => {
@@ -397,6 +430,22 @@ impl ReplayMeta {
             }
         }
         Ok(())
+    }
+
+    /// A clear forgets the names of its namespace. A name that is in use expires.
+    fn change_cluster(&mut self, command: &ClusterCommand) {
+        if let ClusterCommand::Change(ClusterChange::ClearNamespace { id, after }) = *command
+            && self.engine.cluster.namespaces().find(id).is_some_and(|namespace| namespace.cleared == after)
+            && self.clears_end_names
+        {
+            let texts: Vec<_> = self.names.keys().filter(|text| namespace_of_session(text) == id).cloned().collect();
+            for text in texts {
+                if !self.open.remove(&self.names[&text].session) {
+                    self.remove_name(&text);
+                }
+            }
+        }
+        _ = self.engine.cluster.apply(command);
     }
 
     /// A client closes its session, which ends. `complete` says that this was the whole input.
@@ -448,7 +497,9 @@ impl ReplayMeta {
     }
 
     fn open_named(&mut self, text: &[u8], opening: OpeningId, tracks_input: bool) {
-        if self.former_openings.contains(&opening) {
+        let all = self.engine.cluster.namespaces();
+        let is_unsettled = all.find(namespace_of_session(text)).is_some_and(|namespace| all.is_unsettled(namespace));
+        if self.former_openings.contains(&opening) || (self.clears_end_names && is_unsettled) {
             return;
         }
         if let Some(name) = self.names.get_mut(text) {

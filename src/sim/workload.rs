@@ -14,7 +14,7 @@ use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::namespace::Scope;
 use crate::types::operation::{Case, Operations};
 use crate::types::prng::Prng;
-use crate::types::update::{Bounds, Update};
+use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wire::client::{NamespacesRequest, Reply, ScanRequest};
 
 /// A request before it is encoded.
@@ -163,14 +163,22 @@ pub(super) fn reply_of(result: Result<Answer, ClientError>) -> Reply {
     }
 }
 
-/// A delete, or bounds near the counts of the workload.
-fn update(prng: &mut Prng) -> Update {
+/// A delete, or bounds near the counts of the workload. If it `inherits`, a missing bound is the namespace's.
+fn update(prng: &mut Prng, inherits: bool) -> Update {
     let minimum = [0, i64::MIN, -(prng.below(2_000) as i64)][prng.below(3) as usize];
     let maximum = [i64::MAX, prng.below(2_000) as i64][prng.below(2) as usize];
-    match prng.below(3) {
-        0 => Update::Delete,
-        1 => Update::AddWithin(Bounds { minimum, maximum }),
-        _ => Update::Saturate(Bounds { minimum, maximum }),
+    let own = match (minimum, maximum) {
+        (i64::MIN, i64::MAX) => Some(OwnBound::Neither),
+        (_, i64::MAX) => Some(OwnBound::Minimum(minimum)),
+        (i64::MIN, _) => Some(OwnBound::Maximum(maximum)),
+        _ => None,
+    };
+    match (prng.below(3), own.filter(|_| inherits)) {
+        (0, _) => Update::Delete,
+        (1, None) => Update::AddWithin(Bounds { minimum, maximum }),
+        (1, Some(own)) => Update::AddInheriting(own),
+        (_, None) => Update::Saturate(Bounds { minimum, maximum }),
+        (_, Some(own)) => Update::SaturateInheriting(own),
     }
 }
 
@@ -248,8 +256,12 @@ impl Workload {
             0..=6 if self.has_deadlines => self.operate(prng),
             0..=12 => {
                 let count = 1 + prng.below(self.batch_max);
-                let update =
-                    if self.level >= FormatLevel::UPDATES && prng.chance(1, 4) { update(prng) } else { Update::Add };
+                let inherits = self.level >= FormatLevel::INHERITED_BOUNDS && count.is_multiple_of(2);
+                let update = if self.level >= FormatLevel::UPDATES && prng.chance(1, 4) {
+                    update(prng, inherits)
+                } else {
+                    Update::Add
+                };
                 let mut item = || (self.key(prng), if update == Update::Delete { 0 } else { self.delta(prng) });
                 let items = (0..count).map(|_| item()).collect();
                 ClientRequest::Increment { items, update, want_values: update != Update::Add || prng.chance(1, 2) }

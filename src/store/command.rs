@@ -71,6 +71,19 @@
 //! operations case lists │ a limited, scoped, plain or stamped part (command/operations.rs)
 //! ```
 //!
+//! From format level 7 on:
+//!
+//! ```text
+//! untimed    an entry: as batch, but its operations are applied. In a batch or a timed entry they are refused
+//! ```
+//!
+//! From format level 7 on, only in a part with the namespace's bounds:
+//!
+//! ```text
+//! update     u8 what is done (4 add, 5 saturate) │ u8 the request's own bound (0 neither, 1 minimum, 2 maximum)
+//!            │ varint zigzag that bound │ a plain or stamped part
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -107,7 +120,7 @@ pub use meta::{
     open_part,
 };
 
-pub use operations::{CaseLists, CaseListsWriter};
+pub use operations::{CaseLists, CaseListsWriter, has_operations};
 pub use periods::ExpiredPeriods;
 
 use crate::cluster::codec::Encode;
@@ -120,7 +133,7 @@ use crate::types::ids::{
 use crate::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SESSION_RANGES_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::session::RequestSeq;
-use crate::types::update::{Bounds, Update};
+use crate::types::update::{Bounds, OwnBound, Update};
 
 /// Version of the commands. Later versions must read it, or migrate it.
 const COMMAND_FORMAT: u8 = 2;
@@ -167,6 +180,7 @@ const KIND_PERIODS: u8 = 9;
 const KIND_CHECK: u8 = 10;
 const KIND_DIVERGED: u8 = 11;
 const KIND_MILLIS: u8 = 12;
+const KIND_UNTIMED: u8 = 14;
 
 const PART_PLAIN: u8 = 0;
 const PART_STAMPED: u8 = 1;
@@ -184,6 +198,8 @@ const PART_OPERATIONS: u8 = 10;
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
 const DELETE: u8 = 3;
+const ADD_INHERITING: u8 = 4;
+const SATURATE_INHERITING: u8 = 5;
 
 /// The entry of a no-op.
 #[must_use]
@@ -236,6 +252,12 @@ pub fn begin_batch_at(entry: &mut Vec<u8>, epoch: ShardEpoch, time: UnixMillis) 
     push_varint(entry, epoch.0);
 }
 
+/// Starts the entry of a batch that has operations and no time. Needs [`FormatLevel::UNTIMED_OPERATIONS`].
+pub fn begin_untimed_batch(entry: &mut Vec<u8>, epoch: ShardEpoch) {
+    entry.extend_from_slice(&[COMMAND_FORMAT, KIND_UNTIMED]);
+    push_varint(entry, epoch.0);
+}
+
 /// Starts an entry of the meta shard, to which encoded meta parts are appended.
 pub fn begin_meta(entry: &mut Vec<u8>, elapsed_micros: u64) {
     entry.extend_from_slice(&[COMMAND_FORMAT, KIND_META]);
@@ -261,7 +283,7 @@ pub enum BoundsFrom {
     Gateway,
     /// Those of the request, if it has any.
     Request,
-    /// Those that the namespace has when the part is applied. A step towards them is allowed.
+    /// Those that the namespace has when the part is applied, except for an [`OwnBound`]. A step towards them is allowed.
     Namespace,
 }
 
@@ -310,9 +332,14 @@ pub fn begin_part(part: &mut Vec<u8>, update: Update, count: u32, stamped: Optio
         Update::AddWithin(_) => Some(ADD_WITHIN),
         Update::Saturate(_) => Some(SATURATE),
         Update::Delete => Some(DELETE),
+        Update::AddInheriting(_) => Some(ADD_INHERITING),
+        Update::SaturateInheriting(_) => Some(SATURATE_INHERITING),
     };
     part.extend(kind.into_iter().flat_map(|kind| [PART_UPDATE, kind]));
-    if let Some(Bounds { minimum, maximum }) = update.bounds() {
+    if let Some((side, bound)) = update.own_bound().map(OwnBound::numbers) {
+        part.push(side);
+        push_signed(part, bound);
+    } else if let Some(Bounds { minimum, maximum }) = update.bounds() {
         push_signed(part, minimum);
         push_signed(part, maximum);
     }
@@ -343,9 +370,19 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
     match encoded.first() {
         Some(&PART_UPDATE) => FormatLevel::UPDATES,
         Some(&(PART_SCOPED | PART_NAMESPACES)) => FormatLevel::TIMES,
+        Some(&PART_NAMESPACE_BOUNDS) if is_update(&encoded[1..]) => FormatLevel::INHERITED_BOUNDS,
         Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RETENTION,
         Some(&PART_OPERATIONS) => FormatLevel::DEADLINES,
         _ => FormatLevel::FIRST,
+    }
+}
+
+/// Whether a part is an update, with or without a scope.
+fn is_update(encoded: &[u8]) -> bool {
+    let mut reader = CommandReader(encoded);
+    match reader.byte() {
+        Some(PART_SCOPED) => reader.scope().is_ok() && reader.byte() == Some(PART_UPDATE),
+        kind => kind == Some(PART_UPDATE),
     }
 }
 
@@ -425,16 +462,17 @@ pub fn part_bytes_max(count: usize) -> usize {
 pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
     match entry {
         [COMMAND_FORMAT, KIND_NO_OP] => Ok(Command::NoOp),
-        [COMMAND_FORMAT, kind @ (KIND_BATCH | KIND_TIMED), content @ ..] => {
+        [COMMAND_FORMAT, kind @ (KIND_BATCH | KIND_TIMED | KIND_UNTIMED), content @ ..] => {
             let mut rest = CommandReader(content);
             let time = if *kind == KIND_TIMED { Some(UnixSeconds(rest.varint()?)) } else { None };
             let epoch = ShardEpoch(rest.varint()?);
-            Ok(Command::Batch(Batch { epoch, time, millis: None, rest }))
+            Ok(Command::Batch(Batch { epoch, time, millis: None, applies_operations: *kind == KIND_UNTIMED, rest }))
         }
         [COMMAND_FORMAT, KIND_MILLIS, content @ ..] => {
             let mut rest = CommandReader(content);
             let (millis, epoch) = (UnixMillis(rest.varint()?), ShardEpoch(rest.varint()?));
-            Ok(Command::Batch(Batch { epoch, time: Some(UnixSeconds(millis.0 / 1_000)), millis: Some(millis), rest }))
+            let time = Some(UnixSeconds(millis.0 / 1_000));
+            Ok(Command::Batch(Batch { epoch, time, millis: Some(millis), applies_operations: true, rest }))
         }
         [COMMAND_FORMAT, KIND_MAP, map @ ..] => Ok(Command::Map(map)),
         _ if entry == raft::SPLIT => Ok(Command::Split),
@@ -545,6 +583,8 @@ pub struct Batch<'a> {
     pub time: Option<UnixSeconds>,
     /// The same in milliseconds, from format level 6 on.
     pub millis: Option<UnixMillis>,
+    /// If false, its conditional operations are refused.
+    pub applies_operations: bool,
     rest: CommandReader<'a>,
 }
 
@@ -552,7 +592,13 @@ impl<'a> Batch<'a> {
     /// An encoded part that is in no entry yet, and so has no epoch.
     #[must_use]
     pub fn of_part(encoded: &'a [u8]) -> Batch<'a> {
-        Batch { epoch: ShardEpoch(0), time: None, millis: None, rest: CommandReader(encoded) }
+        Batch {
+            epoch: ShardEpoch(0),
+            time: None,
+            millis: None,
+            applies_operations: false,
+            rest: CommandReader(encoded),
+        }
     }
 
     /// The next part, or `None` at the end of the batch. A part's increments must have been read or skipped before the
@@ -579,10 +625,11 @@ impl<'a> Batch<'a> {
             kind => (PartScope::DEFAULT, kind),
         };
         let (update, kind) = match kind {
-            PART_UPDATE if bounds_from == BoundsFrom::Namespace || cases.is_some() => {
-                return Err(CommandError("an update with cases, or with the bounds of its namespace"));
-            }
+            PART_UPDATE if cases.is_some() => return Err(CommandError("an update with cases")),
             PART_UPDATE => match (self.rest.update()?, self.rest.byte()) {
+                (update, _) if update.own_bound().is_some() != (bounds_from == BoundsFrom::Namespace) => {
+                    return Err(CommandError("an update that does not fit the source of its bounds"));
+                }
                 (update, Some(kind @ (PART_PLAIN | PART_STAMPED))) => (update, kind),
                 _ => return Err(CommandError("an update without increments")),
             },
@@ -724,6 +771,15 @@ impl<'a> CommandReader<'a> {
         let kind = self.byte();
         if kind == Some(DELETE) {
             return Ok(Update::Delete);
+        }
+        if let Some(kind @ (ADD_INHERITING | SATURATE_INHERITING)) = kind {
+            let (side, bound) = (self.byte(), self.signed()?);
+            let own = side.and_then(|side| OwnBound::of_numbers(side, bound)).ok_or(CommandError("unknown bound"))?;
+            return Ok(if kind == ADD_INHERITING {
+                Update::AddInheriting(own)
+            } else {
+                Update::SaturateInheriting(own)
+            });
         }
         let bounds = Bounds { minimum: self.signed()?, maximum: self.signed()? };
         match kind {

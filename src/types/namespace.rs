@@ -34,10 +34,23 @@ impl Namespace {
         Scope { namespace: self.id, at: None }
     }
 
-    /// Its counters in the period that this time belongs to, in seconds since 1970.
+    /// Its counters in the period that this time belongs to, in seconds since 1970. Without periods, these are its only
+    /// counters; [`Namespace::checked_at`] refuses that.
     #[must_use]
     pub fn at(&self, unix_seconds: u64) -> Scope {
         Scope { namespace: self.id, at: Some(UnixSeconds(unix_seconds)) }
+    }
+
+    /// Like [`Namespace::at`], but `None` if it has no periods.
+    #[must_use]
+    pub fn checked_at(&self, unix_seconds: u64) -> Option<Scope> {
+        self.periods.map(|_| self.at(unix_seconds))
+    }
+
+    /// Whether it differs from `wanted` only in settings that can be changed: bounds and retention.
+    #[must_use]
+    pub fn is_compatible_with(&self, wanted: &Namespace) -> bool {
+        self.name == wanted.name && Periods::numbers(self.periods).0 == Periods::numbers(wanted.periods).0
     }
 }
 

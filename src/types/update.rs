@@ -16,6 +16,50 @@ pub enum Update {
     Saturate(Bounds),
     /// Deletes the key.
     Delete,
+    /// Like [`Update::AddWithin`], but the shard fills in the other bound from the namespace. That bound allows a step
+    /// towards it. Needs format level 7.
+    AddInheriting(OwnBound),
+    /// Like [`Update::Saturate`], but the shard fills in missing bounds from the namespace. If the bounds cross, the
+    /// namespace's bound wins. Needs format level 7.
+    SaturateInheriting(OwnBound),
+}
+
+/// The bound that a request names, if it inherits the rest from its namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum OwnBound {
+    /// It inherits both bounds.
+    Neither,
+    /// The lowest count.
+    Minimum(i64),
+    /// The highest count.
+    Maximum(i64),
+}
+
+impl OwnBound {
+    /// The bounds of the namespace, with this bound in its place.
+    #[must_use]
+    pub fn or(self, namespace: Bounds) -> Bounds {
+        match self {
+            OwnBound::Neither => namespace,
+            OwnBound::Minimum(minimum) => Bounds { minimum, ..namespace },
+            OwnBound::Maximum(maximum) => Bounds { maximum, ..namespace },
+        }
+    }
+
+    /// The numbers in messages and files: the side (0 neither, 1 minimum, 2 maximum), and the bound.
+    pub(crate) fn numbers(self) -> (u8, i64) {
+        match self {
+            OwnBound::Neither => (0, 0),
+            OwnBound::Minimum(minimum) => (1, minimum),
+            OwnBound::Maximum(maximum) => (2, maximum),
+        }
+    }
+
+    /// The opposite of [`OwnBound::numbers`].
+    pub(crate) fn of_numbers(side: u8, bound: i64) -> Option<OwnBound> {
+        [OwnBound::Neither, OwnBound::Minimum(bound), OwnBound::Maximum(bound)].get(usize::from(side)).copied()
+    }
 }
 
 /// The lowest and the highest count that a request allows.
@@ -82,12 +126,45 @@ impl From<RangeFrom<i64>> for Bounds {
 }
 
 impl Update {
-    /// The bounds, if there are any.
+    /// The bounds that the request itself names, if it is of a kind that has bounds.
     #[must_use]
     pub fn bounds(self) -> Option<Bounds> {
         match self {
             Update::AddWithin(bounds) | Update::Saturate(bounds) => Some(bounds),
+            Update::AddInheriting(own) | Update::SaturateInheriting(own) => Some(own.or(Bounds::NONE)),
             Update::Add | Update::Delete => None,
+        }
+    }
+
+    /// The request's own bound, if it inherits the rest.
+    #[must_use]
+    pub fn own_bound(self) -> Option<OwnBound> {
+        match self {
+            Update::AddInheriting(own) | Update::SaturateInheriting(own) => Some(own),
+            Update::Add | Update::AddWithin(_) | Update::Saturate(_) | Update::Delete => None,
+        }
+    }
+
+    /// Whether it caps a count instead of refusing it.
+    #[must_use]
+    pub fn saturates(self) -> bool {
+        matches!(self, Update::Saturate(_) | Update::SaturateInheriting(_))
+    }
+
+    /// The bounds that apply in a namespace with these bounds.
+    #[must_use]
+    pub fn bounds_in(self, namespace: Bounds) -> Bounds {
+        match self {
+            Update::Add | Update::SaturateInheriting(OwnBound::Neither) => namespace,
+            Update::AddWithin(bounds) | Update::Saturate(bounds) => bounds,
+            Update::AddInheriting(own) => own.or(namespace),
+            Update::SaturateInheriting(OwnBound::Minimum(own)) => {
+                Bounds { minimum: own.min(namespace.maximum), ..namespace }
+            }
+            Update::SaturateInheriting(OwnBound::Maximum(own)) => {
+                Bounds { maximum: own.max(namespace.minimum), ..namespace }
+            }
+            Update::Delete => Bounds::NONE,
         }
     }
 }

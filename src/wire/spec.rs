@@ -167,7 +167,11 @@ impl Request<'_> {
         let session = |route| Spec::write(Access::Cluster(Count), route, first);
         match self {
             Request::Increment(request) => {
-                let level = if request.update == Update::Add { first } else { FormatLevel::UPDATES };
+                let level = match request.update {
+                    Update::Add => first,
+                    Update::AddWithin(_) | Update::Saturate(_) | Update::Delete => FormatLevel::UPDATES,
+                    Update::AddInheriting(_) | Update::SaturateInheriting(_) => FormatLevel::INHERITED_BOUNDS,
+                };
                 let access = Access::Namespace(Count, request.scope.namespace);
                 Spec::write(access, Route::Keys, level.max(level_of(request.scope)))
                     .reply_bytes(request.keys.len() * if request.want_values { 12 } else { 4 })

@@ -2,6 +2,7 @@
 //!
 //! The client never waits on the set. It polls the sockets themselves, and keeps the set up to date for its caller.
 
+use super::fork_safe::ForkSafe;
 use crate::client::core::LinkId;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::time::{
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant};
 
 #[derive(Debug)]
 pub(super) struct Descriptor {
-    epoll: OwnedFd,
-    timer: OwnedFd,
+    epoll: ForkSafe<OwnedFd>,
+    timer: ForkSafe<OwnedFd>,
     /// When the timer expires, or has expired.
     expires: Option<Instant>,
     watched: BTreeMap<LinkId, EventFlags>,
@@ -26,7 +27,12 @@ impl Descriptor {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         epoll::add(&epoll, &timer, EventData::new_u64(0), EventFlags::IN)?;
-        Ok(Descriptor { epoll, timer, expires: None, watched: BTreeMap::new() })
+        Ok(Descriptor {
+            epoll: ForkSafe::new(epoll),
+            timer: ForkSafe::new(timer),
+            expires: None,
+            watched: BTreeMap::new(),
+        })
     }
 
     pub(super) fn file(&self) -> BorrowedFd<'_> {

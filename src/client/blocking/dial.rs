@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Instant;
 
+use super::fork_safe::ForkSafe;
 use super::lookup::{Lookup, Resolver, is_unknown_name, resolve};
 use crate::client::{ClientError, TOO_LATE, first_address};
 
@@ -26,7 +27,7 @@ pub(super) struct Dialling {
     lookup: Option<Lookup>,
     /// Determines which address is tried first.
     attempt: u64,
-    stream: Option<TcpStream>,
+    stream: Option<ForkSafe<TcpStream>>,
     rest: VecDeque<SocketAddr>,
     reason: String,
     is_misdirected: bool,
@@ -94,7 +95,7 @@ impl Dialling {
     }
 
     /// The connection, if it is established. If the attempt has failed, tries the next address.
-    pub(super) fn take(&mut self) -> Option<TcpStream> {
+    pub(super) fn take(&mut self) -> Option<ForkSafe<TcpStream>> {
         let stream = self.stream.take()?;
         match sockopt::socket_error(&stream) {
             Ok(Ok(())) => return Some(stream),
@@ -120,7 +121,7 @@ impl Dialling {
                     self.go_on();
                 }
                 Ok(_) if self.is_looking_up() => self.end_lookup(),
-                Ok(_) if let Some(stream) = self.take() => return Ok(stream),
+                Ok(_) if let Some(stream) = self.take() => return Ok(stream.into_inner()),
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.to_string()),
             }
@@ -132,7 +133,7 @@ impl Dialling {
         while let Some(address) = self.rest.pop_front() {
             match begin(&address) {
                 Ok(stream) => {
-                    self.stream = Some(stream);
+                    self.stream = Some(ForkSafe::new(stream));
                     return;
                 }
                 Err(error) => self.reason = std::io::Error::from(error).to_string(),

@@ -3,6 +3,7 @@
 //! `getaddrinfo` has no timeout, and a name server may not reply for many seconds. Meanwhile a client has to keep its
 //! own timeout, and to try its other endpoints. A lookup that nobody waits for any more ends by itself.
 
+use super::fork_safe::ForkSafe;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -23,7 +24,7 @@ pub(super) struct Lookup {
     /// Not a channel: to drop its receiver can wait for the sender, and a forked child does not have that thread.
     result: Arc<Mutex<Option<io::Result<Vec<SocketAddr>>>>>,
     /// The thread shuts down the other end when it has stored the result.
-    ended: UnixStream,
+    ended: ForkSafe<UnixStream>,
 }
 
 impl Lookup {
@@ -38,7 +39,7 @@ impl Lookup {
             // To close it would not be enough if a forked process has a duplicate.
             let _ = signal.shutdown(std::net::Shutdown::Both);
         })?;
-        Ok(Lookup { result, ended })
+        Ok(Lookup { result, ended: ForkSafe::new(ended) })
     }
 
     /// Becomes readable when there is a result.

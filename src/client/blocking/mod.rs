@@ -45,6 +45,7 @@ mod connection;
 mod descriptor;
 mod dial;
 mod expiry;
+mod fork_safe;
 pub mod health;
 mod interactive;
 mod lookup;
@@ -66,13 +67,12 @@ use super::process::{self, Process};
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{
-    BoundedCount, ClientError, Options, SaturatedCount, batch_of, bounded_count, deleted_counts, deletion_of,
-    find_namespace, pack, saturated_count, single, single_count, whole_seconds,
+    BoundedCount, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, batch_of, bounded_count,
+    deleted_counts, deletion_of, find_namespace, pack, saturated_count, single, single_count, whole_seconds,
 };
 use crate::client::batch::Batch;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
-#[cfg(doc)]
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeNumber, Sequence};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
@@ -209,6 +209,21 @@ impl Client {
         saturated_count(&self.update(batch)?, delta, bounds)
     }
 
+    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is the
+    /// namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
+    ///
+    /// # Errors
+    /// As for [`Client::increment`].
+    pub fn increment_with(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        options: IncrementOptions,
+    ) -> Result<Incremented, ClientError> {
+        let batch = options.batch(self.scope(), key.as_ref(), delta)?;
+        options.result(delta, &self.update(batch)?)
+    }
+
     /// Deletes keys, and returns what each had counted; `None` for a key that did not exist. Needs a cluster of format
     /// level 2.
     ///
@@ -284,7 +299,7 @@ impl Client {
     /// client.increment("page", 1)?;
     /// // The cluster's clock chooses periods. Replies to reads name the present one.
     /// let today = client.top_k(10)?.period.expect("the namespace has periods");
-    /// client.select(views.at(today.0 - 86_400));
+    /// client.select(views.checked_at(today.0 - 86_400).expect("the namespace has periods"));
     /// let top = client.top_k(10)?;
     /// # Ok::<(), dkc::client::ClientError>(())
     /// ```
@@ -322,6 +337,20 @@ impl Client {
     pub fn create_namespace(&mut self, namespace: Namespace) -> Result<Namespace, ClientError> {
         let name = namespace.name.clone();
         find_namespace(self.call(Op::Namespaces(NamespacesRequest::Create(namespace)))?.into_namespaces()?, &name)
+    }
+
+    /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and keeps
+    /// them. Call this when an application starts: an operator may have changed the settings.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
+    pub fn ensure_namespace(&mut self, namespace: Namespace) -> Result<Namespace, ClientError> {
+        match self.create_namespace(namespace.clone()) {
+            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused, .. }) => {
+                self.namespaces()?.into_iter().find(|known| known.is_compatible_with(&namespace)).ok_or(refusal)
+            }
+            result => result,
+        }
     }
 
     /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies the
@@ -556,7 +585,7 @@ impl Client {
     /// Starts over in a forked process: everything here belongs to the parent.
     #[cold]
     fn begin_anew(&mut self) {
-        // This closes only the child's file descriptors. To shut the connections down would end them for the parent,
+        // This closes at most the child's descriptors. To shut the connections down would end them for the parent,
         // too. So would any change of the epoll set.
         self.descriptor = None;
         self.dialling.clear();

@@ -2,6 +2,7 @@
 
 use super::Client;
 use super::dial::Dialling;
+use super::fork_safe::ForkSafe;
 use crate::client::core::{Event, LinkId};
 use crate::types::ids::Micros;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -15,7 +16,7 @@ const READS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Socket {
-    pub(super) stream: TcpStream,
+    pub(super) stream: ForkSafe<TcpStream>,
     /// The socket took less than it was given, so it has to become writable first.
     pub(super) full: bool,
 }

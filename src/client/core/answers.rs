@@ -63,6 +63,10 @@ impl Client {
                 _ => Err(violation("the server did not answer Hello with Welcome".to_owned())),
             };
         }
+        if let Some(probe) = self.probes.remove(&(link_id, request_id)) {
+            self.probed(now, probe, &reply);
+            return Ok(());
+        }
         // The operation may have ended.
         let Some(id) = link.operations.remove(&request_id) else { return Ok(()) };
         let is_cut_off = is_cut_off(&reply);
@@ -100,6 +104,10 @@ impl Client {
         match reply {
             Reply::Increment(reply) => {
                 self.incremented(now, link_id, id, reply);
+                Ok(())
+            }
+            Reply::Error { code: ErrorCode::NoPeriod, text } if pending.may_be_early() => {
+                self.send_probe(now, id, attempt, text);
                 Ok(())
             }
             Reply::Error { code, text } => {

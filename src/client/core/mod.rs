@@ -52,6 +52,7 @@ mod numbers;
 mod operation;
 mod outcome;
 mod pacing;
+mod periods;
 mod rejection;
 mod verdict;
 
@@ -280,6 +281,7 @@ pub struct Client {
     links: Links,
     hedging: HedgePolicy,
     pacer: Pacer,
+    probes: periods::Probes,
     operations: BTreeMap<OpId, Pending>,
     last_operation: u64,
     bytes: usize,
@@ -326,6 +328,7 @@ impl Client {
             links,
             hedging: HedgePolicy::new(),
             pacer: Pacer::new(),
+            probes: periods::Probes::new(),
             operations: BTreeMap::new(),
             last_operation: 0,
             bytes: 0,

@@ -356,13 +356,7 @@ impl Pending {
                     encoder.tracked_increment(out, id, (batch.keys(), batch.deltas()), stamp, tracking);
                 })
             }
-            Request::Increment { batch, want_values, .. } => {
-                let expected = Expected::Increments { count: batch.len(), values: *want_values };
-                pipeline.request(expected, |encoder, out, id| match batch.update() {
-                    Update::Add => encoder.increment(out, id, batch.keys(), batch.deltas(), *want_values, stamp),
-                    update => encoder.update(out, id, (batch.keys(), batch.deltas()), update, stamp),
-                })
-            }
+            Request::Increment { batch, want_values, .. } => pipeline.increment(batch, *want_values, stamp),
             Request::Get { keys, reading } => pipeline.get(keys, *reading),
             Request::TopK { k, reading } => pipeline.top_k(*k, *reading),
             Request::TopRecent { k, last_seconds, reading } => {

@@ -3,6 +3,7 @@
 mod bulk;
 mod cluster;
 mod login;
+mod periods;
 
 use crate::client::core::*;
 use crate::mutant;

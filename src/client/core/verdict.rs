@@ -104,18 +104,28 @@ impl AttemptHistory {
     /// An attempt was refused as a whole.
     pub(super) fn refused(&mut self, code: ErrorCode, text: String) -> Verdict {
         if code.is_definite() {
-            self.in_doubt = self.in_doubt.saturating_sub(1);
+            self.not_applied();
         }
         if code == ErrorCode::Fenced {
             return Verdict::Refused(code, text);
         }
-        self.refusal = Some((code, text));
-        self.hindrance = Some(code).filter(|code| code.is_transient());
+        self.note_refusal(code, text);
         match code {
             code if code.is_transient() => Verdict::Retry,
             ErrorCode::SessionExpired if !self.may_be_applied() || mutant!("expired-sent-again") => Verdict::Expired,
             _ => self.end(),
         }
+    }
+
+    /// An attempt has a definite refusal.
+    pub(super) fn not_applied(&mut self) {
+        self.in_doubt = self.in_doubt.saturating_sub(1);
+    }
+
+    /// Records the last refusal as a whole.
+    pub(super) fn note_refusal(&mut self, code: ErrorCode, text: String) {
+        self.refusal = Some((code, text));
+        self.hindrance = Some(code).filter(|code| code.is_transient());
     }
 
     /// Why the last answer asks to try again. `None` if it does not, or none has come.
@@ -133,7 +143,7 @@ impl AttemptHistory {
         if self.in_doubt > 0 && !mutant!("doubt-forgotten") {
             let last = self.refusal.as_ref().map(|(code, _)| *code);
             // Not the server's message: what it says about the attempt that was refused may be wrong for the others.
-            let said = last.map(|code| format!("; last error: {}", code.cause()));
+            let said = self.refusal.as_ref().map(|(code, text)| format!("; last error: {}", code.cause_in(text)));
             return Verdict::Unknown(format!("no definite answer came{}", said.unwrap_or_default()), last);
         }
         if let Some(reply) = self.partial.take() {
@@ -224,6 +234,15 @@ mod tests {
                 assert_eq!(sent(attempts).answered(reply(&codes)), Verdict::Done(reply(&codes)));
             }
         }
+    }
+
+    #[test]
+    fn an_unknown_outcome_names_the_clock_if_the_last_refusal_did() {
+        let mut history = sent(2);
+        history.refused(ErrorCode::Unavailable, crate::types::error::NO_CLUSTER_TIME.into());
+        assert!(
+            matches!(history.end(), Verdict::Unknown(why, Some(ErrorCode::Unavailable)) if why.contains("clocks must agree"))
+        );
     }
 
     #[test]

@@ -180,6 +180,23 @@ fn new_bounds_hold_on_a_node_that_has_not_heard_of_them() {
 }
 
 #[test]
+fn a_request_inherits_the_bound_that_its_shard_had_at_the_first_attempt() {
+    let mut server = Server::with(None, 0..=100);
+    server.set(1, Some(5), None);
+    let own = crate::types::update::OwnBound::Minimum(-3);
+    let (add, cap) = (Update::AddInheriting(own), Update::SaturateInheriting(own));
+    let stale = server.ask(STALE, |encoder, out| encoder.update(out, 1, (&packed(&keys(1)), &[6]), add, None));
+    assert_eq!(code_of(&stale), ErrorCode::OutOfBounds);
+    assert_eq!(code_of(&server.update(add, -3, None)), ErrorCode::Ok);
+    let capped = server.update(cap, 50, Some(numbered(1)));
+    let Reply::Increment(IncrementReply { values, limit, .. }) = &capped else { panic!("{capped:?}") };
+    assert_eq!((values[0], limit.map(|limit| limit.bounds)), (8, Some((-3..=5).into())));
+    server.set(2, Some(100), None);
+    server.reboot(u64::MAX, START);
+    assert_eq!((server.update(cap, 50, Some(numbered(1))), server.count(OPERATOR)), (capped, Ok(5)));
+}
+
+#[test]
 fn a_retry_across_a_change_of_bounds_gets_its_first_answer() {
     let mut server = Server::with(None, ..=5);
     let (counted, refused) = (server.add(OPERATOR, 5, Some(numbered(1))), server.add(OPERATOR, 1, Some(numbered(2))));
@@ -370,6 +387,7 @@ fn a_change_that_a_shard_has_not_confirmed_is_unknown() {
 #[test]
 fn wrong_changes_of_namespaces_are_noticed() {
     mutant::assert_caught("bounds-by-the-gateway", new_bounds_hold_on_a_node_that_has_not_heard_of_them);
+    mutant::assert_caught("bounds-not-inherited", a_request_inherits_the_bound_that_its_shard_had_at_the_first_attempt);
     mutant::assert_caught("limits-not-recorded", a_retry_across_a_change_of_bounds_gets_its_first_answer);
     mutant::assert_caught("steps-towards-bounds-refused", only_the_bounds_of_a_namespace_allow_steps_towards_them);
     mutant::assert_caught("clears-seen-before-they-are-settled", a_clear_is_not_seen_until_the_stores_have_finished_it);

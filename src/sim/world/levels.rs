@@ -36,8 +36,9 @@ pub(super) struct Levels {
 impl Levels {
     /// Of eight worlds, five begin at the newest level, two are upgraded to it, and one stays below it.
     pub(super) fn new(prng: &mut Prng) -> Levels {
-        // Half of them are at the first level, which differs most.
-        let lower = FormatLevel(prng.below(u64::from(FormatLevel::NEWEST.0) + 1).saturating_sub(1) as u32);
+        // The first level differs most, and most upgrades begin at the previous level. Both are more likely than the others.
+        let previous = FormatLevel::NEWEST.0 - 1;
+        let lower = FormatLevel((prng.below(u64::from(previous) + 4).saturating_sub(1) as u32).min(previous));
         let (present, last) = match prng.below(8) {
             0 => (lower, lower),
             1..=2 => (lower, FormatLevel::NEWEST),
@@ -168,6 +169,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Batch(mut batch) => {
             level = batch.time.map_or(level, |_| FormatLevel::TIMES);
             level = batch.millis.map_or(level, |_| FormatLevel::DEADLINES);
+            if batch.applies_operations && batch.millis.is_none() {
+                level = FormatLevel::UNTIMED_OPERATIONS;
+            }
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
                     CommandPart::Namespaces(list)
@@ -176,6 +180,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::RETENTION
                     }
                     CommandPart::Increments { cases: Some(_), .. } => FormatLevel::DEADLINES,
+                    CommandPart::Increments { update, .. } if update.own_bound().is_some() => {
+                        FormatLevel::INHERITED_BOUNDS
+                    }
                     CommandPart::Increments { bounds_from, .. } if bounds_from != command::BoundsFrom::Gateway => {
                         FormatLevel::RETENTION
                     }

@@ -94,8 +94,8 @@ impl CountingShard {
             let part_outcome = match part {
                 CommandPart::Increments { scope, update, bounds_from, count, stamped, cases } => {
                     let refusal = match cases {
-                        // The leader lost the cluster's clock after it had queued the part.
-                        Some(_) if batch.millis.is_none() => Some(ErrorCode::Unavailable),
+                        // A leader of format level 6 lost the cluster's clock after it had queued the part.
+                        Some(_) if !batch.applies_operations => Some(ErrorCode::Unavailable),
                         _ => self.tables.refusal(scope, bounds_from, batch.time),
                     };
                     let decision = match &stamped {
@@ -217,12 +217,14 @@ impl CountingShard {
         match bounds {
             _ if chunk.increments.is_empty() => {}
             None => apply(update, &chunk.increments),
+            Some(_) if update != Update::Add && mutant!("bounds-not-inherited") => apply(update, &chunk.increments),
+            Some(bounds) if update.saturates() => apply(Update::Saturate(update.bounds_in(bounds)), &chunk.increments),
             // A step towards the bounds is allowed, so the direction decides which of them applies.
             Some(bounds) => {
                 chunk.increments.chunk_by(|one, next| one.delta.signum() == next.delta.signum()).for_each(|run| {
                     let ahead =
                         if mutant!("steps-towards-bounds-refused") { bounds } else { bounds.ahead_of(run[0].delta) };
-                    apply(Update::AddWithin(ahead), run);
+                    apply(Update::AddWithin(update.bounds_in(ahead)), run);
                 });
             }
         }
@@ -240,7 +242,10 @@ impl CountingShard {
         let bounds = match bounds_from {
             BoundsFrom::Gateway => return None,
             BoundsFrom::Request => update.bounds(),
-            BoundsFrom::Namespace => self.tables.list.settings_of(scope.namespace).map(|settings| settings.bounds),
+            BoundsFrom::Namespace => {
+                let settings = self.tables.list.settings_of(scope.namespace);
+                Some(update.bounds_in(settings.map_or(Bounds::NONE, |settings| settings.bounds)))
+            }
         };
         let resets_at = scope.periods.map(|periods| periods.start(scope.period.saturating_add(1)));
         Some(Limit { bounds: bounds.unwrap_or(Bounds::NONE), resets_at })

@@ -13,7 +13,7 @@ use crate::types::location::StoreLocation;
 use crate::types::namespace::Periods;
 use crate::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
 use crate::types::totals::{TopWindow, Totals};
-use crate::types::update::{Bounds, Update};
+use crate::types::update::{Bounds, OwnBound, Update};
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::client::*;
 use crate::wire::frame::Frame;
@@ -269,7 +269,7 @@ fn every_field_of_a_status_round_trips() {
         ports: crate::types::status::PortsStatus::Insecure,
         has_users: true,
         secret_fingerprints: vec!["0123".into(), "4567".into()],
-        warnings: WarningKind::ALL.map(|kind| Warning { kind, text: "add a node".into() }).into(),
+        warnings: WarningKind::known().map(|kind| Warning { kind, text: "add a node".into() }).collect(),
         connections: 16,
         memory_bytes: 17,
         memory_bytes_max: 18,
@@ -698,6 +698,10 @@ fn other_bounds_are_another_request() {
         Update::Saturate(bounds),
         Update::AddWithin(Bounds { minimum: -4, ..bounds }),
         Update::AddWithin(Bounds { maximum: 99, ..bounds }),
+        Update::AddInheriting(OwnBound::Minimum(-5)),
+        Update::AddInheriting(OwnBound::Maximum(-5)),
+        Update::SaturateInheriting(OwnBound::Maximum(i64::MAX)),
+        Update::SaturateInheriting(OwnBound::Neither),
     ];
     let mut digests: Vec<u64> = updates.into_iter().map(|update| digest(update, true)).collect();
     digests.push(digest(Update::Add, false));

@@ -2,19 +2,16 @@
 
 use crate::args::{Format, UsageError};
 use crate::commands::expiry::{TTL_FIELD, whole_seconds};
-use crate::commands::namespace;
 use crate::output::{Row, add_bytes};
 use crate::requests;
-use crate::requests::periods::{at_option, in_each_period, in_one_period};
+use crate::requests::periods::{at_option, in_each_period, in_one_period, selected_namespace};
 use crate::requests::scan::{self, Shards};
-use crate::warn;
+use crate::{not_applied, warn};
 use anyhow::Context;
-use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;
-use dkc::client::core::{Answer, Delivery, Op};
-use dkc::client::{BoundedCount, ClientError, Limit};
+use dkc::client::{BoundedCount, ClientError, IncrementOptions, Incremented, Limit, TimeToLive};
 use dkc::types::error::ErrorCode;
-use dkc::types::update::{Bounds, Update};
+use dkc::types::update::Bounds;
 use indicatif::HumanCount;
 use jiff::Timestamp;
 use serde_json::json;
@@ -37,19 +34,15 @@ pub(crate) struct AtLimit {
 }
 
 impl AtLimit {
-    pub(crate) fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit) -> AtLimit {
+    fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit, time_left: Option<Duration>) -> AtLimit {
         let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
         let resets_at = resets_at.and_then(|end| Timestamp::from_second(end.0.try_into().ok()?).ok());
         AtLimit {
             count,
             bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
             resets_at,
-            time_left: None,
+            time_left,
         }
-    }
-
-    pub(crate) fn expiring_in(self, time_left: Option<Duration>) -> AtLimit {
-        AtLimit { time_left, ..self }
     }
 
     /// Says why on standard error. Only JSON is printed as well: a script would take a bare number for the new count.
@@ -79,51 +72,45 @@ impl AtLimit {
     }
 }
 
-/// What `dkc incr` does with these options. A bound that is not given is that of the namespace.
-///
-/// # Errors
-/// The bounds contradict each other.
-pub(crate) fn update_of(min: Option<i64>, max: Option<i64>, saturates: bool, delta: i64) -> Result<Update, UsageError> {
-    // The bounds of the namespace allow a step towards them.
-    let inherited = if saturates { namespace::bounds() } else { namespace::bounds().ahead_of(delta) };
-    let bounds = Bounds { minimum: min.unwrap_or(inherited.minimum), maximum: max.unwrap_or(inherited.maximum) };
-    match (min, max) {
-        _ if bounds.minimum > bounds.maximum => Err(UsageError("--min is above --max".to_owned())),
-        _ if saturates => Ok(Update::Saturate(bounds)),
-        // The cluster applies the bounds that the namespace has at that moment.
-        (None, None) => Ok(Update::Add),
-        _ => Ok(Update::AddWithin(bounds)),
-    }
+/// The bounds that the selected namespace has now.
+fn namespace_bounds(client: &mut Client) -> Result<Bounds, ClientError> {
+    Ok(selected_namespace(client)?.map_or(Bounds::NONE, |namespace| namespace.bounds))
 }
 
 /// Adds to a count. Returns the new count, or the limit that has refused it.
 ///
 /// # Errors
-/// Those of the cluster.
+/// Those of the cluster; also if the bounds contradict each other.
 pub(crate) fn increment(
     client: &mut Client,
     key: &[u8],
     delta: i64,
-    update: Update,
-) -> Result<Result<i64, AtLimit>, ClientError> {
-    if let Update::Saturate(bounds) = update {
-        return client.increment_saturating(key, delta, bounds).map(|saturated| Ok(saturated.count));
-    }
-    let mut batch = Batch::of(update);
-    batch.push(key, delta)?;
-    let op = Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce };
-    let Answer::Incremented(reply) = client.call(op)? else {
-        return Err(ClientError::Protocol { reason: "the reply does not fit the request".to_owned() });
+    options: IncrementOptions,
+) -> anyhow::Result<Result<TimeToLive, AtLimit>> {
+    let filled_in = match options.update().own_bound() {
+        Some(_) => options.filled_in(namespace_bounds(client).map_err(not_applied)?, delta),
+        None => options,
     };
-    match (reply.outcome(0), reply.values.first()) {
-        (ErrorCode::Ok, Some(&count)) => Ok(Ok(count)),
-        (ErrorCode::OutOfBounds, Some(&count)) => {
-            // Only namespaces of format level 4 name the limit.
-            let known = Limit { bounds: update.bounds().unwrap_or_else(namespace::bounds), resets_at: None };
-            Ok(Err(AtLimit::new(count, delta, reply.limit.unwrap_or(known))))
-        }
-        (code, _) => Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
+    if filled_in.update().bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
+        return Err(UsageError("--min is above --max".to_owned()).into());
     }
+    let result = match client.increment_with(key, delta, options) {
+        // The shard cannot fill in the bound, as below format level 7. Nothing was applied.
+        Err(ClientError::Refused { code: ErrorCode::Unsupported, .. }) if filled_in != options => {
+            client.increment_with(key, delta, filled_in)
+        }
+        result => result,
+    };
+    let Incremented { count, time_left, limit, .. } = result.map_err(not_applied)?;
+    Ok(match (count, limit) {
+        (BoundedCount::Applied(count), _) => Ok(TimeToLive { count, time_left }),
+        (BoundedCount::OutOfBounds(count), Some(limit)) => Err(AtLimit::new(count, delta, limit, time_left)),
+        // Only namespaces of format level 4 name the limit.
+        (BoundedCount::OutOfBounds(count), None) => {
+            let limit = Limit { bounds: namespace_bounds(client).map_err(not_applied)?, resets_at: None };
+            Err(AtLimit::new(count, delta, limit, time_left))
+        }
+    })
 }
 
 /// Sets a count, and with `ttl` also the TTL. Without, it reads the count and adds the difference, until the count has not
@@ -132,7 +119,7 @@ pub(crate) fn increment(
 /// # Errors
 /// Those of the cluster; also if the count is not within the bounds, or changes all the time.
 pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, ttl: Option<Duration>) -> anyhow::Result<()> {
-    let bounds = namespace::bounds();
+    let bounds = namespace_bounds(client)?;
     if !bounds.contains(count) {
         let (side, bound) = if count < bounds.minimum { ("least", bounds.minimum) } else { ("most", bounds.maximum) };
         let text = format!("the namespace allows counts of at {side} {bound}; `dkc namespace set` changes that");

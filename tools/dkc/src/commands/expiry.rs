@@ -1,43 +1,17 @@
 //! Commands for keys that expire: `incr --ttl`, `set --ttl`, `expire` and `ttl`.
 
 use crate::args::Format;
-use crate::commands::change::AtLimit;
-use crate::commands::namespace;
 use crate::output::spreadsheet::csv_key;
 use crate::output::{Row, json_of, write_one};
 use dkc::client::blocking::Client;
-use dkc::client::{BoundedCount, ClientError, ExpiringCount, Limit, TimeToLive};
+use dkc::client::{ClientError, TimeToLive};
 use dkc::types::error::ErrorCode;
-use dkc::types::update::{Bounds, Update};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
 
 /// The field of a JSON object with the time until its key expires.
 pub(crate) const TTL_FIELD: &str = "ttl_millis";
-
-/// Adds to a count, and gives the key a TTL if it has none. Returns the new count, or the limit that has refused it.
-///
-/// # Errors
-/// Those of the cluster.
-pub(crate) fn increment(
-    client: &mut Client,
-    key: &[u8],
-    delta: i64,
-    update: Update,
-    ttl: Duration,
-) -> Result<Result<TimeToLive, AtLimit>, ClientError> {
-    let bounds = update.bounds();
-    let ExpiringCount { count, time_left } =
-        client.increment_expiring(key, delta, bounds.unwrap_or(Bounds::NONE), ttl)?;
-    Ok(match count {
-        BoundedCount::Applied(count) => Ok(TimeToLive { count, time_left }),
-        BoundedCount::OutOfBounds(count) => {
-            let limit = Limit { bounds: bounds.unwrap_or_else(namespace::bounds), resets_at: None };
-            Err(AtLimit::new(count, delta, limit).expiring_in(time_left))
-        }
-    })
-}
 
 /// Sets or removes the TTL of a key.
 ///

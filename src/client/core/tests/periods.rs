@@ -1,0 +1,52 @@
+//! Requests for a period that the server refuses.
+
+use super::*;
+use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::wire::client::GetReply;
+
+const NOW: u64 = 1_000_000;
+
+/// An increment with a timeout of 10 s was refused. The probe gets a reply only if `replies`.
+fn refused_at(at: u64, replies: bool) -> (Script, LinkId, SessionStamp) {
+    let (mut script, link) = Script::warm();
+    script.client.select(Scope { namespace: NamespaceId(1), at: Some(UnixSeconds(at)) });
+    script.submit("a", 10_000_000).expect("room");
+    let (id, stamp) = script.increment(link);
+    script.write(link, |encoder, out| encoder.error(out, id, ErrorCode::NoPeriod, "no period"));
+    let probe = script.read(link)[0].0;
+    let (parts, time) = (vec![Part { keys: 1, ..Part::default() }], Some(UnixSeconds(NOW)));
+    let reply = GetReply { parts, counts: vec![0], found: vec![0], period: time, time, ..GetReply::default() };
+    if replies {
+        script.write(link, |encoder, out| encoder.get_reply(out, probe, &reply));
+    }
+    (script, link, stamp)
+}
+
+#[test]
+fn a_time_that_comes_before_the_deadline_is_retried_with_the_same_number() {
+    for at in [NOW, NOW + 9] {
+        let (mut script, link, stamp) = refused_at(at, true);
+        script.wait(CLIENT_BACK_OFF_MICROS_MAX);
+        let (id, retried) = script.increment(link);
+        script.acknowledge(link, id);
+        assert!(retried == stamp && matches!(script.done[..], [(_, Ok(_))]), "{:?}", script.done);
+    }
+}
+
+#[test]
+fn any_other_time_is_refused_at_once_with_the_reason() {
+    for (at, reason) in [(NOW - 1, "1 s behind"), (NOW + 10, "10 s ahead"), (u64::MAX, "ahead")] {
+        let done = refused_at(at, true).0.done;
+        let [(_, Err(ClientError::Refused { code: ErrorCode::NoPeriod, text }))] = &done[..] else {
+            panic!("{done:?}")
+        };
+        assert!(text.contains(reason), "{text}");
+    }
+}
+
+#[test]
+fn a_lost_probe_leaves_no_doubt() {
+    let (mut script, ..) = refused_at(NOW + 1, false);
+    script.wait(10_000_000);
+    assert!(matches!(script.done[..], [(_, Err(ClientError::Refused { code: ErrorCode::NoPeriod, .. }))]));
+}
