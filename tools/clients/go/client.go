@@ -1,3 +1,5 @@
+//go:build cgo
+
 // Package dkc is the Go client of DistributedKeyCounter, a durable, linearizable counter service.
 // It wraps the C library libdkc, which routes requests to the leaders and retries them. A write
 // is applied exactly once, however often it is retried.
@@ -14,7 +16,8 @@
 //
 // A call returns as soon as its context ends. If a write was submitted by then, the error is
 // [ErrUnknown]. The write goes on in the background, and [Error.Wait] returns its outcome. Do not
-// repeat it: that could count twice.
+// repeat it: that could count twice. The error has no request id, because to resolve it would
+// fence the whole batch.
 //
 // A request is retried until [Options.Timeout]. If a write was sent and has no reply by then, the
 // error is ErrUnknown too, and has a request id for [Client.Resolve].
@@ -86,7 +89,7 @@ func (c *Client) Namespace(name string) Counters {
 // CreateNamespace creates a namespace, and returns its counters. It succeeds if the namespace
 // exists with the same settings, so it can be repeated after any error.
 //
-// Options: [Min], [Max], [ResetEvery].
+// Options: [Min], [Max], [ResetEvery], [ExistOK].
 func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Option) (Counters, error) {
 	counters := c.Namespace(name)
 	_, err := counters.do(ctx, request{operation: opCreateNamespace}, options)

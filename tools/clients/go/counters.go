@@ -1,3 +1,5 @@
+//go:build cgo
+
 package dkc
 
 import (
@@ -57,6 +59,9 @@ type Reading struct {
 
 // At returns the counters of the period that contains t. By default, and with the zero Time, the
 // cluster's clock chooses the current period.
+//
+// Calls fail with [ErrInvalid] if the namespace has no periods. If the period has not begun, but
+// the cluster's clock reaches t within the timeout, they wait.
 func (c Counters) At(t time.Time) Counters {
 	switch {
 	case t.IsZero():
@@ -72,7 +77,7 @@ func (c Counters) At(t time.Time) Counters {
 // Increment adds delta to the count of a key, exactly once, and returns the new count. With
 // [ErrOutOfBounds] it returns the unchanged count.
 //
-// Options: [Min], [Max], [Saturate], [TTL], [Unshared].
+// Options: [Min], [Max], [InheritBounds], [Saturate], [TTL], [Unshared].
 func (c Counters) Increment(ctx context.Context, key string, delta int64, options ...Option) (int64, error) {
 	r := request{operation: opIncrement, batch: batchOfOne(key, delta)}
 	// An invalid key would fail the whole batch.
@@ -87,7 +92,7 @@ func (c Counters) Increment(ctx context.Context, key string, delta int64, option
 // A batch is not atomic. If only some keys are refused, the error is [ErrPartial]. The results
 // are returned with it, and say which.
 //
-// Options: [Min], [Max], [Saturate], [TTL], [NoCounts].
+// Options: [Min], [Max], [InheritBounds], [Saturate], [TTL], [NoCounts].
 func (c Counters) IncrementMany(ctx context.Context, increments []Increment, options ...Option) ([]Result, error) {
 	if len(increments) == 0 {
 		return nil, nil
@@ -105,7 +110,7 @@ func (c Counters) IncrementMany(ctx context.Context, increments []Increment, opt
 }
 
 // Set replaces the count of a key, and returns the count before; 0 for a new key. Without the
-// option [TTL], the key no longer expires.
+// option [TTL], the key no longer expires; the command "dkc set" keeps the TTL instead.
 //
 // Options: [TTL].
 func (c Counters) Set(ctx context.Context, key string, count int64, options ...Option) (int64, error) {

@@ -1,3 +1,5 @@
+//go:build cgo
+
 package dkc
 
 import (
@@ -50,6 +52,15 @@ const (
 	ErrUnavailable     Code = codeUnavailable     // The shard had no leader until the timeout.
 	ErrMemoryFull      Code = codeMemoryFull      // The server has no memory for a new key.
 	ErrDiskFull        Code = codeDiskFull        // The server's disk is full.
+	ErrWrongShard      Code = codeWrongShard      // The shard was moving until the timeout.
+	ErrShuttingDown    Code = codeShuttingDown    // The server was stopping.
+	ErrForgotten       Code = codeForgotten       // Servers have dropped the outcome.
+	ErrSessionExpired  Code = codeSessionExpired  // The session of the request has ended.
+	ErrOtherContent    Code = codeOtherContent    // The number of the request was used for another request.
+	ErrFenced          Code = codeFenced          // [Client.Resolve] has cancelled the request.
+	ErrSessionTaken    Code = codeSessionTaken    // Another client has the session.
+	ErrBadSession      Code = codeBadSession      // The request id is not of this cluster.
+	ErrSettings        Code = codeRefused         // The namespace exists with other settings, or they are not possible.
 	ErrOutOfBounds     Code = codeOutOfBounds     // The count would leave the bounds of the call or the namespace.
 	ErrNoNamespace     Code = codeNoNamespace     // The namespace does not exist.
 	ErrNoPeriod        Code = codeNoPeriod        // The period is no longer retained, or has not begun.

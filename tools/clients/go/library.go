@@ -51,11 +51,13 @@ const (
 	// A batch with this many keys fits into a request, however long they are.
 	maxSharedKeys = maxBatchBytes / (MaxKeyBytes + C.DKC_KEY_OVERHEAD_BYTES)
 
-	flagMinimum  = C.DKC_MINIMUM
-	flagMaximum  = C.DKC_MAXIMUM
-	flagSaturate = C.DKC_SATURATE
-	flagNoCounts = C.DKC_NO_COUNTS
-	flagLocal    = C.DKC_LOCAL
+	flagMinimum       = C.DKC_MINIMUM
+	flagMaximum       = C.DKC_MAXIMUM
+	flagSaturate      = C.DKC_SATURATE
+	flagNoCounts      = C.DKC_NO_COUNTS
+	flagLocal         = C.DKC_LOCAL
+	flagInheritBounds = C.DKC_INHERIT_BOUNDS
+	flagExistOK       = C.DKC_EXIST_OK
 
 	fateApplied       = C.DKC_FATE_APPLIED
 	fateNotApplied    = C.DKC_FATE_NOT_APPLIED
@@ -71,6 +73,15 @@ const (
 	codeUnavailable     = C.DKC_CODE_UNAVAILABLE
 	codeMemoryFull      = C.DKC_CODE_MEMORY_FULL
 	codeDiskFull        = C.DKC_CODE_DISK_FULL
+	codeWrongShard      = C.DKC_CODE_WRONG_SHARD
+	codeShuttingDown    = C.DKC_CODE_SHUTTING_DOWN
+	codeForgotten       = C.DKC_CODE_FORGOTTEN
+	codeSessionExpired  = C.DKC_CODE_SESSION_EXPIRED
+	codeOtherContent    = C.DKC_CODE_OTHER_CONTENT
+	codeFenced          = C.DKC_CODE_FENCED
+	codeSessionTaken    = C.DKC_CODE_SESSION_TAKEN
+	codeBadSession      = C.DKC_CODE_BAD_SESSION
+	codeRefused         = C.DKC_CODE_REFUSED
 	codeOutOfBounds     = C.DKC_CODE_OUT_OF_BOUNDS
 	codeNoKey           = C.DKC_CODE_NO_KEY
 	codeNoNamespace     = C.DKC_CODE_NO_NAMESPACE

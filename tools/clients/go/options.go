@@ -1,3 +1,5 @@
+//go:build cgo
+
 package dkc
 
 import "time"
@@ -6,7 +8,8 @@ import "time"
 type Option func(*request)
 
 // Min refuses a new count below the minimum, with [ErrOutOfBounds]. A key that does not exist
-// counts as 0. Min or [Max] in a call replaces both bounds of the namespace.
+// counts as 0. Min or [Max] in a call replaces both bounds of the namespace, unless the call has
+// [InheritBounds].
 func Min(minimum int64) Option {
 	return func(r *request) {
 		r.flags |= flagMinimum
@@ -22,7 +25,20 @@ func Max(maximum int64) Option {
 	}
 }
 
-// Saturate caps a count at [Min] or [Max] instead of refusing it. It does not work with [TTL].
+// InheritBounds keeps the namespace's bound where the call gives none. If a bound is inherited, a
+// batch with [Saturate] has one key, and with [TTL] all deltas are positive or all are negative.
+func InheritBounds() Option {
+	return func(r *request) { r.flags |= flagInheritBounds }
+}
+
+// ExistOK accepts an existing namespace with other bounds or another retention, and keeps them.
+// Use it when an application starts: an operator may have changed the settings.
+func ExistOK() Option {
+	return func(r *request) { r.flags |= flagExistOK }
+}
+
+// Saturate caps a count at [Min] or [Max] instead of refusing it. Without either, it implies
+// [InheritBounds]. It does not work with [TTL].
 func Saturate() Option {
 	return func(r *request) { r.flags |= flagSaturate }
 }

@@ -30,6 +30,8 @@ pub(crate) const MAXIMUM: u32 = 2;
 pub(crate) const SATURATE: u32 = 4;
 pub(crate) const NO_COUNTS: u32 = 8;
 pub(crate) const LOCAL: u32 = 16;
+pub(crate) const INHERIT_BOUNDS: u32 = 32;
+pub(crate) const EXIST_OK: u32 = 64;
 
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 12;
 pub(crate) const TTL_KEY_OVERHEAD_BYTES: usize = 256;

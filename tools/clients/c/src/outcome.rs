@@ -4,7 +4,7 @@ use crate::abi::{DkcResult, Fate, Status};
 use dkc::client::core::Answer;
 use dkc::client::expiry::ExpiringIncrement;
 use dkc::client::request_id::RequestId;
-use dkc::client::{BoundedCount, ClientError, Limit, resolved};
+use dkc::client::{BoundedCount, ClientError, IncrementOptions, Limit, Namespace, resolved};
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::BATCH_KEYS_MAX;
@@ -13,7 +13,6 @@ use dkc::types::update::Bounds;
 use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
 use std::ffi::CString;
 use std::ptr::null;
-use std::time::Duration;
 
 const OK: u8 = ErrorCode::Ok as u8;
 const NO_KEY: u8 = ErrorCode::NoKey as u8;
@@ -25,15 +24,17 @@ static ALL_OK: [u8; BATCH_KEYS_MAX] = [OK; BATCH_KEYS_MAX];
 #[derive(Debug)]
 pub(crate) enum Kind {
     /// Increments or deletions.
-    Plain { bounds: Option<Bounds> },
+    Plain { options: IncrementOptions },
     /// Increments that are capped.
-    Saturating { bounds: Bounds, deltas: Vec<i64> },
+    Saturating { options: IncrementOptions, deltas: Vec<i64> },
     /// Increments with a TTL.
-    Expiring { bounds: Option<Bounds>, ttl: Duration, deltas: Vec<i64> },
+    Expiring { options: IncrementOptions, deltas: Vec<i64> },
     /// Operations that replace counts or TTLs.
     Replacing,
     /// The creation of a namespace.
-    Creating { name: String },
+    Creating { wanted: Box<Namespace>, exist_ok: bool },
+    /// The lookup after a refused creation. The refusal stands unless a compatible namespace exists.
+    Finding { wanted: Box<Namespace>, refusal: Box<Failure> },
     /// A request that changes no count.
     Read,
 }
@@ -54,6 +55,11 @@ impl Failure {
 
     pub(crate) fn usage(text: impl Into<String>) -> Failure {
         Failure::new(Status::Usage, text)
+    }
+
+    /// The Rust client has refused the arguments.
+    pub(crate) fn invalid(error: ClientError) -> Failure {
+        Failure::usage(Failure::from(error).text)
     }
 
     pub(crate) fn refused(code: ErrorCode, text: String) -> Failure {
@@ -121,6 +127,12 @@ impl Outcome {
             Ok(Answer::Counts(reply)) => Outcome::of_counts(reply),
             Ok(Answer::Top(reply)) => Outcome::of_top(reply),
             Ok(Answer::Resolved(resolved)) => Outcome::of_fate(resolved.fate),
+            Ok(Answer::Namespaces(all)) => match kind {
+                Kind::Finding { wanted, refusal } if !all.iter().any(|known| known.is_compatible_with(wanted)) => {
+                    Failure::clone(refusal).into()
+                }
+                _ => Outcome::default(),
+            },
             Ok(_) => Outcome::default(),
             Err(error) => Failure::from(error).into(),
         };
@@ -211,26 +223,26 @@ impl Outcome {
         let count = reply.len();
         let IncrementReply { values: counts, outcomes: codes, limit, operations, .. } = reply;
         let mut outcome = Outcome { count, counts, codes, ..Outcome::default() };
-        let bounds = match *kind {
-            Kind::Plain { bounds } => bounds,
-            Kind::Saturating { bounds, ref deltas } => {
-                outcome.read_saturated(bounds, deltas);
-                None
+        let limit = match kind {
+            Kind::Plain { options } => options.limit(limit),
+            Kind::Saturating { options, deltas } => {
+                let limit = options.limit(limit);
+                outcome.read_saturated(limit.bounds, deltas);
+                limit
             }
-            Kind::Expiring { bounds, ttl, ref deltas } => {
+            Kind::Expiring { options, deltas } => {
                 outcome.ttls_ms = vec![0; count];
                 outcome.read_operations(&operations, |position, operation| {
-                    let increment = ExpiringIncrement::new(deltas[position], bounds.unwrap_or(Bounds::NONE), ttl);
-                    read_expiring(&increment, operation)
+                    read_expiring(&options.expiring(deltas[position]).expect("this kind has a TTL"), operation)
                 });
-                bounds
+                options.limit(limit)
             }
-            Kind::Replacing | Kind::Creating { .. } | Kind::Read => {
+            Kind::Replacing | Kind::Creating { .. } | Kind::Finding { .. } | Kind::Read => {
                 outcome.read_operations(&operations, |_, operation| read_replaced(operation));
-                None
+                IncrementOptions::default().limit(limit)
             }
         };
-        outcome.summarize(bounds, limit);
+        outcome.summarize(limit);
         outcome
     }
 
@@ -265,15 +277,14 @@ impl Outcome {
     }
 
     /// Sets the status from the codes, and describes the first refusal.
-    fn summarize(&mut self, request_bounds: Option<Bounds>, limit: Option<Limit>) {
+    fn summarize(&mut self, limit: Limit) {
         let is_refusal = |code: &u8| ![OK, NO_KEY].contains(code);
         let Some(first) = self.codes.iter().position(is_refusal) else { return };
         self.refused = self.codes.iter().filter(|code| is_refusal(code)).count();
         self.status = if self.refused == self.count { Status::Refused } else { Status::Partial };
         self.code = self.codes[first];
         if self.codes.contains(&(ErrorCode::OutOfBounds as u8)) {
-            let resets_at = limit.and_then(|limit| limit.resets_at);
-            self.limit = request_bounds.map(|bounds| Limit { bounds, resets_at }).or(limit);
+            self.limit = Some(limit).filter(|limit| limit.bounds != Bounds::NONE);
         }
         let reason = match (ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused), self.limit) {
             (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => limit.explain(*count),

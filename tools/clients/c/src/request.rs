@@ -1,11 +1,13 @@
 //! Turns the arguments of a function into an operation of the Rust client.
 
-use crate::abi::{KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE, TTL_KEY_OVERHEAD_BYTES};
+use crate::abi::{
+    EXIST_OK, INHERIT_BOUNDS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE, TTL_KEY_OVERHEAD_BYTES,
+};
 use crate::outcome::{Failure, Kind};
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::core::{Delivery, Op};
-use dkc::client::expiry::{ExpiringIncrement, expire_case, set_case};
-use dkc::client::{Namespace, Periods};
+use dkc::client::expiry::{expire_case, set_case};
+use dkc::client::{IncrementOptions, Namespace, Periods};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
@@ -74,46 +76,37 @@ impl Columns<'_> {
 
 impl<'a> Parameters<'a> {
     pub(crate) fn increment(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM | SATURATE | NO_COUNTS, true)?;
-        let bounds = self.bounds()?;
-        let update = match (bounds, self.has(SATURATE)) {
-            (Some(bounds), true) if self.ttl.is_none() => Update::Saturate(bounds),
-            (_, true) => return Err(Failure::usage("saturation needs a minimum or a maximum, and cannot have a TTL")),
-            (Some(bounds), false) => Update::AddWithin(bounds),
-            (None, false) => Update::Add,
+        self.allow(MINIMUM | MAXIMUM | SATURATE | NO_COUNTS | INHERIT_BOUNDS, true)?;
+        let options = self.increment_options();
+        let deltas = || (0..columns.ends.len()).map(|position| columns.delta(position));
+        let update = options.empty_batch(deltas()).map_err(Failure::invalid)?.update();
+        let batch = columns.fill(update, |batch, key, position| match options.expiring(columns.delta(position)) {
+            Some(increment) => batch.push_operation(key, increment.cases()),
+            None => batch.push(key, columns.delta(position)),
+        })?;
+        let kind = match self.ttl {
+            Some(_) => Kind::Expiring { options, deltas: deltas().collect() },
+            None if update.saturates() => Kind::Saturating { options, deltas: deltas().collect() },
+            None => Kind::Plain { options },
         };
-        if let Some(ttl) = self.ttl {
-            return self.increment_expiring(columns, bounds, ttl);
-        }
-        let batch = columns.fill(update, |batch, key, position| batch.push(key, columns.delta(position)))?;
-        let kind = match update {
-            Update::Saturate(bounds) => Kind::Saturating { bounds, deltas: batch.deltas().to_vec() },
-            _ => Kind::Plain { bounds },
-        };
-        // Servers always return the counts of a request with bounds.
-        Ok(self.write(batch, kind, bounds.is_some() || !self.has(NO_COUNTS)))
+        // Servers always return the counts of a request with bounds or a TTL.
+        Ok(self.write(batch, kind, options != IncrementOptions::default() || !self.has(NO_COUNTS)))
     }
 
-    fn increment_expiring(
-        &self,
-        columns: &Columns<'_>,
-        bounds: Option<Bounds>,
-        ttl: Duration,
-    ) -> Result<Request<'a>, Failure> {
-        let deltas: Vec<i64> = (0..columns.ends.len()).map(|position| columns.delta(position)).collect();
-        // The cases have the request's bounds, so those of the namespace are turned off.
-        let update = bounds.map_or(Update::Add, |_| Update::AddWithin(Bounds::NONE));
-        let batch = columns.fill(update, |batch, key, position| {
-            let increment = ExpiringIncrement::new(deltas[position], bounds.unwrap_or(Bounds::NONE), ttl);
-            batch.push_operation(key, increment.cases())
-        })?;
-        Ok(self.write(batch, Kind::Expiring { bounds, ttl, deltas }, true))
+    fn increment_options(&self) -> IncrementOptions {
+        let options = IncrementOptions::default()
+            .minimum(self.has(MINIMUM).then_some(self.minimum))
+            .maximum(self.has(MAXIMUM).then_some(self.maximum))
+            .saturate(self.has(SATURATE))
+            .ttl(self.ttl);
+        let inherits = self.namespace.is_some() && (self.has(INHERIT_BOUNDS) || !self.has(MINIMUM | MAXIMUM));
+        if inherits { options } else { options.filled_in(Bounds::NONE, 0) }
     }
 
     pub(crate) fn delete(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
         self.allow(0, false)?;
         let batch = columns.fill(Update::Delete, |batch, key, _| batch.push(key, 0))?;
-        Ok(self.write(batch, Kind::Plain { bounds: None }, true))
+        Ok(self.write(batch, Kind::Plain { options: IncrementOptions::default() }, true))
     }
 
     pub(crate) fn set(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
@@ -160,17 +153,17 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn create_namespace(&self, period_seconds: u32, periods_kept: u32) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM, false)?;
+        self.allow(MINIMUM | MAXIMUM | EXIST_OK, false)?;
         if period_seconds == 0 && periods_kept > 0 {
             return Err(Failure::usage("a namespace without periods cannot keep any"));
         }
         let namespace = Namespace {
             name: self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?.to_owned(),
             periods: Periods::of_numbers(period_seconds, periods_kept),
-            bounds: self.bounds()?.unwrap_or(Bounds::NONE),
+            bounds: self.bounds()?,
             ..Namespace::default()
         };
-        let kind = Kind::Creating { name: namespace.name.clone() };
+        let kind = Kind::Creating { wanted: Box::new(namespace.clone()), exist_ok: self.has(EXIST_OK) };
         let op = Op::Namespaces(NamespacesRequest::Create(namespace));
         Ok(Request { namespace: None, at: None, ..self.request(op, kind, 0) })
     }
@@ -190,13 +183,13 @@ impl<'a> Parameters<'a> {
         Err(Failure::usage(format!("this function does not take {refused}")))
     }
 
-    fn bounds(&self) -> Result<Option<Bounds>, Failure> {
+    fn bounds(&self) -> Result<Bounds, Failure> {
         let minimum = if self.has(MINIMUM) { self.minimum } else { i64::MIN };
         let maximum = if self.has(MAXIMUM) { self.maximum } else { i64::MAX };
         if minimum > maximum {
             return Err(Failure::usage(format!("the minimum {minimum} is above the maximum {maximum}")));
         }
-        Ok(self.has(MINIMUM | MAXIMUM).then_some(Bounds { minimum, maximum }))
+        Ok(Bounds { minimum, maximum })
     }
 
     fn consistency(&self) -> ReadConsistency {

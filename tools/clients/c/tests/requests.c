@@ -94,7 +94,7 @@ static void a_dropped_namespace_is_looked_up_again(void) {
     snprintf(command, sizeof command, "\"$DKC_TEST_CLI\" %s namespace drop %s", is_secure ? tls : "", test_name());
     CHECK(system(command) == 0);
     EXPECT(DKC_OK, wait_for(other, dkc_create_namespace(other, 366 * 86400, 1, in, 0)));
-    CHECK(CALL(DKC_REFUSED, dkc_increment(client, keys("a", NULL), in, 0))->code == DKC_CODE_NO_NAMESPACE);
+    CHECK(CALL(DKC_OK, dkc_increment(client, keys("a", NULL), in, 0))->counts[0] == 1);
 
     const dkc_request *limit = REQUEST(.namespace_name = test_name(), .flags = DKC_MAXIMUM);
     const uint64_t resets_at = CALL(DKC_REFUSED, dkc_increment(client, keys("a", NULL), limit, 0))->resets_at;
@@ -119,7 +119,7 @@ static void invalid_arguments_are_errors(void) {
     CALL(DKC_USAGE, dkc_get(client, keys("a", NULL), REQUEST(.namespace_name = "\xff"), 0));
     CALL(DKC_USAGE, dkc_set(client, keys("a", NULL), NULL, 0));
     CALL(DKC_USAGE, dkc_increment(client, keys("a", NULL), REQUEST(.flags = 1u << 31), 0));
-    CALL(DKC_USAGE, dkc_increment(client, keys("a", NULL), REQUEST(.flags = DKC_SATURATE), 0));
+    CALL(DKC_USAGE, dkc_increment(client, keys("a", NULL), REQUEST(.flags = DKC_SATURATE, .ttl_ms = 1), 0));
     CALL(DKC_USAGE, dkc_increment(client, keys("a", NULL), REQUEST(.flags = DKC_MINIMUM | DKC_MAXIMUM, .minimum = 1), 0));
     CALL(DKC_USAGE, dkc_resolve(client, "1_2", NULL, 0));
     CALL(DKC_USAGE, dkc_create_namespace(client, 0, 0, NULL, 0));

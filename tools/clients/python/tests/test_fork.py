@@ -2,6 +2,7 @@
 
 import asyncio
 import multiprocessing
+import os
 import socket
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from pathlib import Path
 
+import pytest
 from cluster import PATIENCE, PLAIN, Cluster, in_flight, wait_until
 
 import dkc
@@ -28,6 +30,22 @@ def fork(children: int, work: Callable[[], object]) -> Callable[[], None]:
         assert [process.exitcode for process in processes] == [0] * children
 
     return join
+
+
+@pytest.mark.parametrize("counts", [True, False])
+def test_a_daemon_keeps_its_new_files(client: dkc.Client, key: str, counts: bool) -> None:
+    def daemon() -> None:
+        numbers = [int(path.name) for path in Path("/proc/self/fd").iterdir() if int(path.name) > 2]
+        null = os.open(os.devnull, os.O_RDONLY)
+        for number in numbers:
+            os.dup2(null, number)
+        if counts:
+            assert client.increment(key) == 2
+        client.close()
+        assert all(os.path.sameopenfile(null, number) for number in numbers)
+
+    client.increment(key)
+    fork(1, daemon)()
 
 
 def test_8_children_count_8000_and_the_parent_goes_on(cluster: Cluster, key: str) -> None:

@@ -14,7 +14,8 @@ from cluster import PATIENCE, PLAIN, TLS
 
 import dkc
 import dkc.aio
-from dkc._native import lib
+from dkc._native import Reply, lib
+from dkc._operations import Scope, each_key
 
 
 def test_counts_are_added_read_set_and_deleted(client: dkc.Client, key: str) -> None:
@@ -80,6 +81,20 @@ def test_keys_expire(client: dkc.Client, key: str) -> None:
     assert (client.expire(key, None), client.ttl(key)) == (True, math.inf)
     assert client.set(key, 0, ttl=7200) == 1
     assert 6600 < (client.ttl(key) or 0) <= 7260
+
+
+def test_a_split_batch_stays_in_the_period_in_which_it_began() -> None:
+    scope, keys = Scope(PATIENCE).named("a"), [str(number) for number in range(lib.DKC_BATCH_KEYS_MAX + 1)]
+    operation = each_key(scope.request(lib.dkc_increment, None), keys)
+    assert next(operation).function == lib.dkc_get
+    assert operation.send(Reply(lib.DKC_OK, since=60)).options.at == 60
+    applied = Reply(lib.DKC_OK, counts=[1] * lib.DKC_BATCH_KEYS_MAX, codes=bytes(lib.DKC_BATCH_KEYS_MAX))
+    assert operation.send(applied).options.at == 60
+
+
+def test_every_code_of_the_library_has_a_name() -> None:
+    codes = {name: getattr(lib, name) for name in dir(lib) if name.startswith("DKC_CODE_")}
+    assert codes == {"DKC_CODE_OK": 0} | {f"DKC_CODE_{code.name}": code for code in dkc.Code}
 
 
 def test_a_namespace_has_periods_and_bounds(client: dkc.Client, key: str) -> None:

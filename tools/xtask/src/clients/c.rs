@@ -1,6 +1,6 @@
 //! The C client: its exports, the README's example, the samples, and `tools/clients/c/tests`.
 
-use super::{Fixture, example, install_packages};
+use super::{Fixture, example, install_packages, table};
 use crate::libdkc::{SOURCES, check_exports};
 use anyhow::{Context, Result, ensure};
 use std::fs;
@@ -18,6 +18,8 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
     install_packages(&DEBIAN)?;
     check_exports(&fixture.library.join("lib"))?;
     check_readme(fixture)?;
+    let runner = compile(fixture, C99, &format!("{SOURCES}/tests/table_runner.c"), SHARED)?;
+    table::check_runner(fixture, "c", &mut fixture.command(&runner))?;
     for (source, compiler) in [("quota.c", C99), ("event_loop.cpp", CPP17)] {
         let source = format!("{SOURCES}/examples/{source}");
         fixture.run(&compile(fixture, &format!("{compiler} {SANITIZED}"), &source, SHARED)?, &[], &[])?;

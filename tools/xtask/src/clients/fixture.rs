@@ -39,6 +39,7 @@ pub(super) struct Fixture {
     pub(super) folder: PathBuf,
     /// The prefix of the installed library, as an absolute path.
     pub(super) library: PathBuf,
+    programs: PathBuf,
     variables: Vec<(&'static str, OsString)>,
     clusters: Arc<Clusters>,
 }
@@ -50,7 +51,7 @@ impl Fixture {
             libdkc::install(&folder.join("libdkc"), Profile::Dev).map(|()| folder.join("libdkc"))
         })?;
         let programs = prebuilt_or("DKC_PROGRAMS", || {
-            cargo(&["build", "--locked", "--workspace", "--bin", "dkc-server", "--bin", "dkc", "--test", "tidy"])?;
+            cargo(&["build", "--locked", "--workspace", "--bins", "--test", "tidy"])?;
             Ok(target_folder().join("debug"))
         })?;
         let plain = Cluster::start(&programs, folder.join("plain"), false)?;
@@ -71,7 +72,7 @@ impl Fixture {
         let clusters = Arc::new(Mutex::new(BTreeMap::from([("plain", plain), ("tls", secure)])));
         let shared = Arc::clone(&clusters);
         std::thread::spawn(move || control.incoming().flatten().for_each(|stream| serve(&stream, &shared)));
-        Ok(Fixture { folder, library, variables, clusters })
+        Ok(Fixture { folder, library, programs, variables, clusters })
     }
 
     /// A command with the fixture's variables.
@@ -82,6 +83,11 @@ impl Fixture {
         }
         command.envs(self.variables.iter().cloned()).stdin(Stdio::null());
         command
+    }
+
+    /// The same for one of the workspace's programs.
+    pub(super) fn program(&self, name: &str) -> Command {
+        self.command(&self.programs.join(name).to_string_lossy())
     }
 
     /// Runs a program with these variables and further ones. Any exit code but 0 is an error.

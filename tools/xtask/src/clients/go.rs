@@ -1,6 +1,6 @@
 //! The Go client: lints it, tests it with the race detector, and runs the README's example outside the checkout.
 
-use super::{Fixture, example, install_packages};
+use super::{Fixture, example, install_packages, table};
 use crate::process::output;
 use anyhow::{Context, Result, ensure};
 use std::ffi::OsString;
@@ -27,7 +27,15 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
         ensure!(status.success(), "go {} failed in {folder}: {status}", args[0]);
         Ok(())
     };
-    go(MODULE, &["vet", "."])?;
+    go(MODULE, &["vet", "./..."])?;
+    let in_module = |args: [&str; 2]| {
+        let mut command = fixture.command("go");
+        command.args(args).envs(settings.clone()).current_dir(MODULE);
+        command
+    };
+    table::check_runner(fixture, "go", &mut in_module(["run", "./internal/tablerunner"]))?;
+    let errors = String::from_utf8(in_module(["build", "."]).env("CGO_ENABLED", "0").output()?.stderr)?;
+    ensure!(errors.contains("needs cgo") && !errors.contains("undefined"), "a build without cgo prints: {errors}");
     go(BENCHMARK, &["vet", "."])?;
     go(MODULE, &["test", "-race", "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-v", "."])?;
     let folder = std::env::temp_dir().join(format!("dkc-go-{}", std::process::id()));

@@ -8,6 +8,7 @@ mod cluster;
 mod fixture;
 mod go;
 mod python;
+mod table;
 
 use crate::process::install_packages;
 use anyhow::{Context, Result};
@@ -18,10 +19,12 @@ use std::time::{Duration, Instant};
 
 type Check = fn(&Fixture) -> Result<()>;
 
-const LANGUAGES: &[(&str, Check)] = &[("c", c::run), ("python", python::run), ("go", go::run)];
+const LANGUAGES: &[(&str, Check)] =
+    &[("dkc", table::check_dkc), ("rust", table::check_rust), ("c", c::run), ("python", python::run), ("go", go::run)];
 
 /// Tests the native clients against a plain and a secure cluster, also while leaders are killed. Installs the tools on
-/// Debian. DKC_PROGRAMS can name a folder with `dkc-server` and `dkc`, and DKC_LIBRARY the prefix of an installed libdkc.
+/// Debian. DKC_PROGRAMS can name a folder with `dkc-server`, `dkc` and `dkc-table-runner`, and DKC_LIBRARY
+/// the prefix of an installed libdkc.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Tests only these clients.

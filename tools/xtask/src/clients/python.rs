@@ -1,6 +1,6 @@
 //! The Python client: builds the wheel, installs it in a new virtual environment outside the checkout, and tests it there.
 
-use super::Fixture;
+use super::{Fixture, table};
 use crate::process::run as run_program;
 use anyhow::{Context, Result, ensure};
 use std::fs;
@@ -45,7 +45,7 @@ fn check_in(fixture: &Fixture, folder: &Path) -> Result<()> {
         let status = command.status().with_context(|| format!("cannot run {python}"))?;
         ensure!(status.success(), "{} failed in {PACKAGE}: {status}", check[0]);
     }
-    Ok(())
+    table::check_runner(fixture, "python", fixture.command(&python).arg(format!("{PACKAGE}/tests/table_runner.py")))
 }
 
 /// Creates a virtual environment in `folder` with redis-py and the client, and returns its interpreter. The wheel

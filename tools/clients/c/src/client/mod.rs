@@ -4,6 +4,8 @@
 //! submit ─► deferred, until the id of its namespace is known ─► in flight ─► ready ─► take_result
 //! ```
 //!
+//! If a cached id belongs to a dropped namespace, the request is deferred once more: the name may have a new id.
+//!
 //! Each accepted request is in one of these three until its result is taken, also after a fork or a panic.
 
 mod namespaces;
@@ -13,11 +15,12 @@ use crate::outcome::{Failure, Kind, Outcome};
 use crate::request::Request;
 use dkc::client::blocking::{Polled, Wakeup};
 use dkc::client::core::{Op, OpId, SubmitError};
-use dkc::client::{Options, Scope};
+use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Micros, NamespaceId};
+use dkc::types::ids::Micros;
 use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
-use namespaces::{Deferred, Lookup};
+use dkc::wire::client::NamespacesRequest;
+use namespaces::{Deferred, Lookup, Named, scope_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,7 +43,7 @@ pub(crate) struct Client {
     ready: VecDeque<(u64, Outcome)>,
     /// The result that `call` waits for.
     awaited: Option<Outcome>,
-    namespaces: BTreeMap<String, NamespaceId>,
+    namespaces: BTreeMap<String, Namespace>,
     /// Why the client refuses all requests: its options were invalid, or it has panicked.
     broken: Option<String>,
     /// Whether the descriptor has to be readable until the next `wait`.
@@ -55,7 +58,9 @@ struct Pending {
     tag: Option<u64>,
     kind: Kind,
     bytes: usize,
-    namespace: NamespaceId,
+    deadline: Micros,
+    /// A copy of the request, if it was sent with a cached id.
+    retry: Option<Named>,
 }
 
 /// A result that C may be reading.
@@ -153,7 +158,8 @@ impl Client {
     }
 
     pub(crate) fn shard_of(&self, namespace: Option<&str>, key: &[u8]) -> usize {
-        self.namespace_id(namespace).map_or(0, |namespace| self.polled.shard_of(Scope { namespace, at: None }, key))
+        let scope = namespace.map_or(Some(Scope::default()), |name| self.namespaces.get(name).map(Namespace::scope));
+        scope.map_or(0, |scope| self.polled.shard_of(scope, key))
     }
 
     pub(crate) fn descriptor(&mut self) -> Result<RawFd, Failure> {
@@ -230,25 +236,29 @@ impl Client {
         cancelled
     }
 
-    fn namespace_id(&self, name: Option<&str>) -> Option<NamespaceId> {
-        name.map_or(Some(NamespaceId::DEFAULT), |name| self.namespaces.get(name).copied())
-    }
-
     fn start(&mut self, request: Request<'_>, tag: Option<u64>) -> Result<(), Failure> {
         if let Some(text) = &self.broken {
             return Err(Failure::new(Status::Failed, text.as_str()));
         }
         let Request { op, kind, namespace: name, at, timeout, bytes } = request;
         let deadline = self.polled.deadline(timeout);
-        let pending = Pending { tag, kind, bytes, namespace: NamespaceId::DEFAULT };
-        match self.namespace_id(name) {
-            Some(namespace) => {
-                let id = self.send(op, Scope { namespace, at }, deadline)?;
-                self.in_flight.insert(id, Pending { namespace, ..pending });
-                self.bytes += bytes;
+        let mut pending = Pending { tag, kind, bytes, deadline, retry: None };
+        let scope = match name {
+            None => scope_in(&Namespace::default(), at)?,
+            Some(name) => {
+                // The cache may be stale, so only a lookup can refuse a request.
+                let Some(scope) = self.namespaces.get(name).and_then(|cached| scope_in(cached, at).ok()) else {
+                    self.bytes += bytes;
+                    self.defer(pending, Named { op, name: name.to_owned(), at });
+                    return Ok(());
+                };
+                pending.retry = Some(Named { op: op.clone(), name: name.to_owned(), at });
+                scope
             }
-            None => self.defer(Deferred::new(pending, op, name.unwrap_or_default(), at, deadline)),
-        }
+        };
+        let id = self.send(op, scope, deadline)?;
+        self.in_flight.insert(id, pending);
+        self.bytes += bytes;
         Ok(())
     }
 
@@ -266,20 +276,46 @@ impl Client {
                 self.end_lookup(&lookup, result);
                 continue;
             }
+            if result.as_ref().is_err_and(|error| self.continue_after(id, error)) {
+                continue;
+            }
             // A cancelled lookup is not there, nor is the parent's request.
             // A request stays in the map for now, so that a panic cannot lose it.
             let Some(pending) = self.in_flight.get(&id) else { continue };
             let outcome = Outcome::new(&pending.kind, result);
             let pending = self.in_flight.remove(&id).expect("it was found");
-            if outcome.code == ErrorCode::NoNamespace as u8 {
-                self.namespaces.retain(|_, cached| *cached != pending.namespace);
-            }
-            if let Kind::Creating { name } = &pending.kind {
+            if let Kind::Creating { wanted, .. } | Kind::Finding { wanted, .. } = &pending.kind {
                 // It may replace a dropped one.
-                self.namespaces.remove(name);
+                self.namespaces.remove(&wanted.name);
             }
             self.finish(&pending, outcome);
         }
+    }
+
+    /// Goes on with a request whose refusal need not be final. Returns whether it did. Nothing of it was applied.
+    fn continue_after(&mut self, id: OpId, error: &ClientError) -> bool {
+        let (ClientError::Refused { code, .. }, Some(pending)) = (error, self.in_flight.get_mut(&id)) else {
+            return false;
+        };
+        if let Some(named) = pending.retry.take_if(|_| *code == ErrorCode::NoNamespace) {
+            self.namespaces.remove(&named.name);
+            let pending = self.in_flight.remove(&id).expect("it was found");
+            self.defer(pending, named);
+            return true;
+        }
+        let (ErrorCode::Refused, Kind::Creating { wanted, exist_ok: true }) = (code, &pending.kind) else {
+            return false;
+        };
+        pending.kind = Kind::Finding { wanted: wanted.clone(), refusal: Box::new(error.clone().into()) };
+        let deadline = pending.deadline;
+        let lookup = self.list_namespaces(deadline);
+        let pending = self.in_flight.remove(&id).expect("it was found");
+        self.in_flight.insert(lookup, pending);
+        true
+    }
+
+    fn list_namespaces(&mut self, deadline: Micros) -> OpId {
+        self.send(Op::Namespaces(NamespacesRequest::List), Scope::default(), deadline).expect("it is valid")
     }
 
     fn finish(&mut self, pending: &Pending, outcome: Outcome) {

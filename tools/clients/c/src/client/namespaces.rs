@@ -9,8 +9,14 @@ use dkc::client::core::{Answer, Op, OpId};
 use dkc::client::{ClientError, Namespace, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Micros, UnixSeconds};
-use dkc::wire::client::NamespacesRequest;
 use std::time::Duration;
+
+/// An operation in a namespace that is given by its name.
+pub(super) struct Named {
+    pub(super) op: Op,
+    pub(super) name: String,
+    pub(super) at: Option<UnixSeconds>,
+}
 
 pub(super) struct Deferred {
     pub(super) pending: Pending,
@@ -18,7 +24,6 @@ pub(super) struct Deferred {
     op: Option<Op>,
     name: String,
     at: Option<UnixSeconds>,
-    deadline: Micros,
     /// Whether the lookup began after the request. An earlier one may lack a namespace that the caller knows to exist.
     is_looked_up: bool,
 }
@@ -28,17 +33,16 @@ pub(super) struct Lookup {
     deadline: Micros,
 }
 
-impl Deferred {
-    pub(super) fn new(pending: Pending, op: Op, name: &str, at: Option<UnixSeconds>, deadline: Micros) -> Deferred {
-        Deferred { pending, op: Some(op), name: name.to_owned(), at, deadline, is_looked_up: false }
-    }
+/// The counters of a request. Servers ignore a time if there are no periods, and would use the live counts.
+pub(super) fn scope_in(namespace: &Namespace, at: Option<UnixSeconds>) -> Result<Scope, Failure> {
+    let scope = at.map_or(Some(namespace.scope()), |at| namespace.checked_at(at.0));
+    scope.ok_or_else(|| Failure::usage("the namespace has no periods, so the request cannot have a time (`at`)"))
 }
 
 impl Client {
-    pub(super) fn defer(&mut self, deferred: Deferred) {
-        let is_covered = self.lookup.as_ref().is_some_and(|lookup| lookup.deadline <= deferred.deadline);
-        self.bytes += deferred.pending.bytes;
-        self.deferred.push_back(deferred);
+    pub(super) fn defer(&mut self, pending: Pending, Named { op, name, at }: Named) {
+        let is_covered = self.lookup.as_ref().is_some_and(|lookup| lookup.deadline <= pending.deadline);
+        self.deferred.push_back(Deferred { pending, op: Some(op), name, at, is_looked_up: false });
         if !is_covered {
             self.restart_lookup();
         }
@@ -66,11 +70,13 @@ impl Client {
         for _ in 0..self.deferred.len() {
             let first = &self.deferred[0];
             let decision = match all.as_ref().map(|all| all.iter().find(|namespace| namespace.name == first.name)) {
-                Ok(Some(namespace)) => self.send_first(namespace),
+                Ok(Some(namespace)) if first.is_looked_up || scope_in(namespace, first.at).is_ok() => {
+                    self.send_first(namespace)
+                }
                 Ok(None) if first.is_looked_up => {
                     Err(Failure::refused(ErrorCode::NoNamespace, format!("there is no namespace {:?}", first.name)))
                 }
-                Err(failure) if !has_timed_out || first.deadline <= lookup.deadline => Err(failure.clone()),
+                Err(failure) if !has_timed_out || first.pending.deadline <= lookup.deadline => Err(failure.clone()),
                 _ => {
                     self.deferred.rotate_left(1);
                     continue;
@@ -87,11 +93,12 @@ impl Client {
 
     /// The request stays in the queue, so that a panic cannot lose it.
     fn send_first(&mut self, namespace: &Namespace) -> Result<OpId, Failure> {
-        self.namespaces.insert(namespace.name.clone(), namespace.id);
+        self.namespaces.insert(namespace.name.clone(), namespace.clone());
         let first = &mut self.deferred[0];
-        first.pending.namespace = namespace.id;
-        let (op, scope) = (first.op.take().expect("it is sent once"), Scope { namespace: namespace.id, at: first.at });
-        let deadline = first.deadline;
+        let (op, scope) = (first.op.take().expect("it is sent once"), scope_in(namespace, first.at)?);
+        first.pending.retry =
+            (!first.is_looked_up).then(|| Named { op: op.clone(), name: first.name.clone(), at: first.at });
+        let deadline = first.pending.deadline;
         self.send(op, scope, deadline)
     }
 
@@ -100,9 +107,9 @@ impl Client {
         if let Some(lookup) = self.lookup.take() {
             self.polled.cancel(lookup.id);
         }
-        let Some(deadline) = self.deferred.iter().map(|deferred| deferred.deadline).min() else { return };
+        let Some(deadline) = self.deferred.iter().map(|deferred| deferred.pending.deadline).min() else { return };
         self.deferred.iter_mut().for_each(|deferred| deferred.is_looked_up = true);
-        let id = self.send(Op::Namespaces(NamespacesRequest::List), Scope::default(), deadline).expect("it is valid");
+        let id = self.list_namespaces(deadline);
         self.lookup = Some(Lookup { id, deadline });
     }
 }

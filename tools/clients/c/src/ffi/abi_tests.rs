@@ -90,6 +90,13 @@ fn render() -> Vec<String> {
         CODE_UNAVAILABLE = Code::Unavailable, CODE_MEMORY_FULL = Code::MemoryFull, CODE_DISK_FULL = Code::DiskFull,
         CODE_OUT_OF_BOUNDS = Code::OutOfBounds, CODE_NO_KEY = Code::NoKey, CODE_NO_NAMESPACE = Code::NoNamespace,
         CODE_NO_PERIOD = Code::NoPeriod, CODE_FORBIDDEN = Code::Forbidden, CODE_UNAUTHENTICATED = Code::Unauthenticated,
+        CODE_UNKNOWN = Code::Unknown, CODE_WRONG_SHARD = Code::WrongShard,
+        CODE_SHUTTING_DOWN = Code::ShuttingDown, CODE_FORGOTTEN = Code::Forgotten,
+        CODE_SESSION_EXPIRED = Code::SessionExpired, CODE_OTHER_CONTENT = Code::OtherContent,
+        CODE_FENCED = Code::Fenced, CODE_SESSION_TAKEN = Code::SessionTaken,
+        CODE_BAD_SESSION = Code::BadSession, CODE_SCAN_LOST = Code::ScanLost,
+        CODE_REFUSED = Code::Refused, CODE_NODE_REMOVED = Code::NodeRemoved,
+        INHERIT_BOUNDS = abi::INHERIT_BOUNDS, EXIST_OK = abi::EXIST_OK,
         MINIMUM = abi::MINIMUM, MAXIMUM = abi::MAXIMUM, SATURATE = abi::SATURATE, NO_COUNTS = abi::NO_COUNTS,
         LOCAL = abi::LOCAL, FATE_APPLIED = Fate::Applied, FATE_NOT_APPLIED = Fate::NotApplied,
         FATE_PARTLY_APPLIED = Fate::PartlyApplied, FATE_FORGOTTEN = Fate::Forgotten,
@@ -146,6 +153,14 @@ fn the_header_declares_what_the_library_has() {
     };
     let unlisted: Vec<&str> = names(HEADER).difference(&names(LIST)).copied().collect();
     assert_eq!(unlisted, ["DKC_CREDENTIALS", "DKC_ENDPOINTS", "DKC_H", "DKC_TIMEOUT"]);
+}
+
+#[test]
+fn every_error_code_has_a_name() {
+    for code in (0..=u8::MAX).filter_map(ErrorCode::from_u8) {
+        let value = format!(", {})", code as u8);
+        assert!(LIST.lines().any(|line| line.starts_with("CONSTANT(DKC_CODE_") && line.ends_with(&value)), "{code:?}");
+    }
 }
 
 #[test]

@@ -25,6 +25,9 @@ class Namespace:
     def at(self, when: datetime | date | float) -> "Namespace":
         """Returns the counters of the period that contains this time, to read or to change them.
 
+        Calls raise `ValueError` if the namespace has no periods. If the period has not begun, but the cluster's clock
+        reaches this time within a call's timeout, the call waits.
+
         Args:
             when: A datetime with a time zone, a date (its midnight in UTC), or a Unix time.
         """
@@ -37,6 +40,7 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
+        inherit_bounds: bool = False,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
@@ -45,15 +49,18 @@ class Namespace:
         Args:
             key: The counter. A new one begins at 0.
             delta: What to add; it may be negative.
-            minimum: The lowest allowed new count. Either bound replaces both bounds of the namespace.
+            minimum: The lowest allowed new count.
             maximum: The highest allowed new count.
+            inherit_bounds: Whether a bound that is not given is the namespace's. Otherwise either bound replaces both.
+                With a TTL and an inherited bound, the deltas of a call must be all positive or all negative.
             ttl: The time after which the key is deleted. It is set only if the key has no TTL.
             timeout: How long to retry.
 
         Raises:
             OutOfBounds: The new count would be outside the bounds, so nothing was added.
         """
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
         return self._driver.run(operations.increment(request, key, delta))
 
     def increment_capped(
@@ -63,10 +70,15 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
+        inherit_bounds: bool = False,
         timeout: Duration | None = None,
     ) -> Capped:
-        """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added."""
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
+        """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
+
+        Without bounds, it uses the namespace's. `inherit_bounds` is as in `increment`.
+        """
+        flags = lib.DKC_SATURATE | (lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=flags)
         return self._driver.run(operations.increment_capped(request, key, delta))
 
     def increment_many(
@@ -75,18 +87,20 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
+        inherit_bounds: bool = False,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> dict[K, int]:
         """Adds to many counts, as `increment` does, and returns the new counts.
 
         The batch is not atomic. One of more than 16,384 keys or 1 MiB is sent in several requests, each with the whole
-        timeout.
+        timeout. All of them count in the period in which the call began.
 
         Raises:
             Partial: Only some keys were applied.
         """
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
         return self._driver.run(operations.increment_many(request, deltas))
 
     def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
@@ -114,7 +128,10 @@ class Namespace:
         return self._driver.run(operations.trending(self._scope.request(lib.dkc_top, timeout), k, last))
 
     def set(self, key: Key, count: int, *, ttl: Duration | None = None, timeout: Duration | None = None) -> int | None:
-        """Sets a count, and replaces or removes its TTL. Returns the previous count, or None for a new key."""
+        """Sets a count, and replaces or removes its TTL. Returns the previous count, or None for a new key.
+
+        Unlike this method, `dkc set` without `--ttl` keeps the TTL.
+        """
         return self._driver.run(operations.one_key(self._scope.request(lib.dkc_set, timeout, ttl=ttl), key, count))
 
     def expire(self, key: Key, ttl: Duration | None, *, timeout: Duration | None = None) -> bool:
@@ -195,6 +212,7 @@ class Client(Namespace):
         keep: int | None = None,
         minimum: int | None = None,
         maximum: int | None = None,
+        exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
         """Creates a namespace, and returns it. Succeeds also if it exists with the same settings.
@@ -205,10 +223,12 @@ class Client(Namespace):
             keep: The retention: how many past periods stay readable. The default is 1.
             minimum: The lowest allowed count of each key.
             maximum: The highest allowed count. With `every`, this makes a rate limiter.
+            exist_ok: Whether an existing namespace may have other bounds and another retention. It keeps them.
             timeout: How long to retry.
         """
         scope = self._scope.named(name)
-        request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum)
+        flags = lib.DKC_EXIST_OK if exist_ok else 0
+        request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         self._driver.run(operations.create_namespace(request, every, keep))
         return Namespace(self._driver, scope)
 

@@ -107,6 +107,7 @@ class Reply:
     minimum: int = 0
     maximum: int = 0
     resets_at: int = 0
+    since: int = 0
 
 
 CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
@@ -119,6 +120,7 @@ def copy_result(result: CData) -> Reply:
     if count := result.count:
         reply.counts = ffi.unpack(result.counts, count)
         reply.codes = ffi.buffer(result.codes, count)[:]
+        reply.since = result.since
         if result.ttls_ms:
             reply.ttls_ms = ffi.unpack(result.ttls_ms, count)
         if result.added:

@@ -170,6 +170,15 @@ def split(lengths: list[int], total: int, overhead: int) -> Iterator[tuple[slice
         first, offset = first + len(batch), offset + size
 
 
+def pin_period(request: Request) -> Operation[None]:
+    """Keeps all uses of a request in the present period, even if that ends meanwhile."""
+    options = request.options
+    if options.namespace_name and not options.at:
+        # The server that gets a request chooses the period, so a local read is enough.
+        probe = Scope(request.timeout, options.namespace_name).request(lib.dkc_get, None, flags=lib.DKC_LOCAL)
+        options.at = checked((yield with_key(probe, "?"))).since
+
+
 def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None) -> Operation[dict[K, Any]]:
     """Sends distinct keys in as many requests as they need, one after another. Stops at a request that fails."""
     counts: dict[K, int | None] = {}
@@ -178,10 +187,14 @@ def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None
         return counts
     data, lengths = encode_all(keys)
     overhead = lib.DKC_TTL_KEY_OVERHEAD_BYTES if request.options.ttl_ms else lib.DKC_KEY_OVERHEAD_BYTES
-    for part, part_bytes in split(lengths, len(data), overhead):
+    parts = list(split(lengths, len(data), overhead))
+    if len(parts) > 1:
+        yield from pin_period(request)
+    for part, part_bytes in parts:
         reply = yield with_keys(request, data[part_bytes], lengths[part], None if deltas is None else deltas[part])
         if not reply.codes:
-            error = error_of(reply)
+            # A ValueError would hide that earlier requests were applied.
+            error = Error(reply.text) if counts and reply.status == lib.DKC_USAGE else error_of(reply)
             is_nothing_applied = not counts and not isinstance(error, Unknown)
             if is_nothing_applied or len(lengths[part]) == len(keys):
                 raise error

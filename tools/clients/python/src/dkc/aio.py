@@ -38,6 +38,7 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
+        inherit_bounds: bool = False,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
@@ -45,7 +46,8 @@ class Namespace:
 
         See `dkc.Namespace.increment`.
         """
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
         return await self._driver.run(operations.increment(request, key, delta))
 
     async def increment_capped(
@@ -55,10 +57,15 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
+        inherit_bounds: bool = False,
         timeout: Duration | None = None,
     ) -> Capped:
-        """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added."""
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
+        """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
+
+        Without bounds, it uses the namespace's. `inherit_bounds` is as in `increment`.
+        """
+        flags = lib.DKC_SATURATE | (lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=flags)
         return await self._driver.run(operations.increment_capped(request, key, delta))
 
     async def increment_many(
@@ -67,6 +74,7 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
+        inherit_bounds: bool = False,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> dict[K, int]:
@@ -74,7 +82,8 @@ class Namespace:
 
         See `dkc.Namespace.increment_many`.
         """
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
+        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
         return await self._driver.run(operations.increment_many(request, deltas))
 
     async def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
@@ -104,7 +113,10 @@ class Namespace:
     async def set(
         self, key: Key, count: int, *, ttl: Duration | None = None, timeout: Duration | None = None
     ) -> int | None:
-        """Sets a count, and replaces or removes its TTL. Returns the previous count, or None for a new key."""
+        """Sets a count, and replaces or removes its TTL. Returns the previous count, or None for a new key.
+
+        Unlike this method, `dkc set` without `--ttl` keeps the TTL.
+        """
         return await self._driver.run(
             operations.one_key(self._scope.request(lib.dkc_set, timeout, ttl=ttl), key, count)
         )
@@ -172,6 +184,7 @@ class Client(Namespace):
         keep: int | None = None,
         minimum: int | None = None,
         maximum: int | None = None,
+        exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
         """Creates a namespace, and returns it. Succeeds also if it exists with the same settings.
@@ -179,7 +192,8 @@ class Client(Namespace):
         See `dkc.Client.create_namespace`.
         """
         scope = self._scope.named(name)
-        request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum)
+        flags = lib.DKC_EXIST_OK if exist_ok else 0
+        request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         await self._driver.run(operations.create_namespace(request, every, keep))
         return Namespace(self._driver, scope)
 

@@ -1,0 +1,73 @@
+/* Runs requests.txt with the C client. tools/xtask/src/clients/table.rs describes the input. */
+
+#include <dkc.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+enum { VERB, NAMESPACE, KEY, NUMBER, MIN, MAX, TTL, AT, EVERY, WORDS };
+
+static char words[WORDS][64];
+
+static int is(const char *verb) { return strcmp(words[VERB], verb) == 0; }
+static int has(int word) { return strcmp(words[word], "-") != 0; }
+static int64_t number(int word) { return strtoimax(words[word], NULL, 10); }
+
+static int read_request(void) {
+    for (int word = 0; word < WORDS; word++) {
+        if (scanf("%63s", words[word]) != 1) return 0;
+    }
+    return 1;
+}
+
+static int32_t submit(dkc_client *client) {
+    const uint32_t end = (uint32_t)strlen(words[KEY]);
+    const int64_t delta = number(NUMBER);
+    const dkc_batch batch = {sizeof batch, 1, words[KEY], &end, &delta};
+    dkc_request request = {
+        .size = sizeof request,
+        .namespace_name = has(NAMESPACE) ? words[NAMESPACE] : NULL,
+        .at = (uint64_t)number(AT),
+        .minimum = number(MIN),
+        .maximum = number(MAX),
+        .ttl_ms = (uint64_t)number(TTL) * 1000,
+    };
+    if (has(MIN)) request.flags |= DKC_MINIMUM;
+    if (has(MAX)) request.flags |= DKC_MAXIMUM;
+    if (is("cap")) request.flags |= DKC_SATURATE;
+    if (is("ensure")) request.flags |= DKC_EXIST_OK;
+    if (is("create") || is("ensure")) {
+        return dkc_create_namespace(client, (uint32_t)number(EVERY), has(EVERY) ? 60 : 0, &request, 0);
+    }
+    if (is("get") || is("expires")) return dkc_get(client, &batch, &request, 0);
+    if (is("delete")) return dkc_delete(client, &batch, &request, 0);
+    if (is("set")) return dkc_set(client, &batch, &request, 0);
+    if (is("expire")) return dkc_expire(client, &batch, &request, 0);
+    if (has(MIN) || has(MAX)) request.flags |= DKC_INHERIT_BOUNDS;
+    return dkc_increment(client, &batch, &request, 0);
+}
+
+static void print_result(const dkc_result *result) {
+    if (is("incr") && result->code == DKC_CODE_OUT_OF_BOUNDS) {
+        printf("limit %" PRId64 "\n", result->counts[0]);
+    } else if (result->status != DKC_OK) {
+        puts(result->status == DKC_USAGE ? "invalid" : result->status == DKC_REFUSED ? "refused" : result->text);
+    } else if (is("expires")) {
+        puts(result->ttls_ms != NULL && result->ttls_ms[0] > 0 ? "yes" : "no");
+    } else if (result->count == 0 || is("set") || is("expire")) {
+        puts("ok");
+    } else {
+        printf("%" PRId64 "\n", result->counts[0]);
+    }
+    fflush(stdout);
+}
+
+int main(void) {
+    dkc_client *client;
+    const int32_t status = dkc_open(NULL, &client);
+    while (status == DKC_OK && read_request()) {
+        print_result(submit(client) == DKC_OK ? dkc_next(client, -1) : dkc_error(client));
+    }
+    dkc_close(client);
+    return status;
+}

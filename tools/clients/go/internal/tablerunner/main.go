@@ -1,0 +1,118 @@
+// Tablerunner runs requests.txt with the Go client. tools/xtask/src/clients/table.rs describes the
+// input.
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"dkc.invalid/dkc"
+)
+
+// The words of a request.
+const (
+	verb = iota
+	namespace
+	key
+	number
+	minimum
+	maximum
+	ttl
+	at
+	every
+)
+
+type request []string
+
+func (r request) has(word int) bool { return r[word] != "-" }
+
+func (r request) integer(word int) int64 {
+	value, _ := strconv.ParseInt(r[word], 10, 64) // 0 if it is not set.
+	return value
+}
+
+func (r request) seconds(word int) time.Duration { return time.Duration(r.integer(word)) * time.Second }
+
+func (r request) options(more ...dkc.Option) []dkc.Option {
+	if r.has(minimum) {
+		more = append(more, dkc.Min(r.integer(minimum)))
+	}
+	if r.has(maximum) {
+		more = append(more, dkc.Max(r.integer(maximum)))
+	}
+	if r.has(every) {
+		more = append(more, dkc.ResetEvery(r.seconds(every), 60))
+	}
+	return append(more, dkc.TTL(r.seconds(ttl)))
+}
+
+func (r request) run(ctx context.Context, client *dkc.Client) (result any, err error) {
+	counters := client.Counters
+	if r.has(namespace) {
+		counters = client.Namespace(r[namespace])
+	}
+	if r.has(at) {
+		counters = counters.At(time.Unix(r.integer(at), 0))
+	}
+	switch r[verb] {
+	case "create":
+		_, err = client.CreateNamespace(ctx, r[namespace], r.options()...)
+	case "ensure":
+		_, err = client.CreateNamespace(ctx, r[namespace], r.options(dkc.ExistOK())...)
+	case "incr":
+		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.InheritBounds())...)
+	case "cap":
+		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.InheritBounds(), dkc.Saturate())...)
+	case "get":
+		return counters.Get(ctx, r[key])
+	case "delete":
+		results, err := counters.Delete(ctx, r[key])
+		if err != nil {
+			return nil, err
+		}
+		return results[0].Count, nil
+	case "set":
+		_, err = counters.Set(ctx, r[key], r.integer(number), r.options()...)
+	case "expire":
+		_, err = counters.Expire(ctx, r[key], r.seconds(ttl))
+	case "expires":
+		reading, err := counters.GetMany(ctx, []string{r[key]})
+		if err == nil && reading.Entries[0].TTL > 0 {
+			return "yes", nil
+		}
+		return "no", err
+	default:
+		err = errors.New("no such verb")
+	}
+	return "ok", err
+}
+
+func main() {
+	client, err := dkc.Open(dkc.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		r := request(strings.Fields(lines.Text()))
+		switch result, err := r.run(context.Background(), client); {
+		case err == nil:
+			fmt.Println(result)
+		case r[verb] == "incr" && errors.Is(err, dkc.ErrOutOfBounds):
+			fmt.Println("limit", result)
+		case errors.Is(err, dkc.ErrInvalid):
+			fmt.Println("invalid")
+		case errors.Is(err, dkc.ErrRefused):
+			fmt.Println("refused")
+		default:
+			fmt.Println(err)
+		}
+	}
+}

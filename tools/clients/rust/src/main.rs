@@ -1,0 +1,57 @@
+//! Runs `requests.txt` with the Rust client. `tools/xtask/src/clients/table.rs` describes the input.
+
+#![allow(clippy::disallowed_methods, reason = "a test program reads its environment")]
+
+use anyhow::{Context, Result, bail};
+use dkc::client::blocking::Client;
+use dkc::client::{BoundedCount, ClientError, IncrementOptions, Namespace, Periods};
+use dkc::types::error::ErrorCode;
+use dkc::types::update::Bounds;
+use std::time::Duration;
+
+fn main() -> Result<()> {
+    let endpoints = std::env::var("DKC_ENDPOINTS").context("cannot read DKC_ENDPOINTS")?;
+    let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
+    let mut client = Client::connect(&endpoints, Duration::from_secs(60))?;
+    for line in std::io::stdin().lines() {
+        let result = run(&mut client, &line?).or_else(|error| match error.downcast_ref() {
+            Some(ClientError::Refused { code: ErrorCode::Malformed, .. }) => Ok("invalid".to_owned()),
+            Some(ClientError::Refused { .. }) => Ok("refused".to_owned()),
+            _ => Err(error),
+        });
+        println!("{}", result?);
+    }
+    Ok(())
+}
+
+fn run(client: &mut Client, line: &str) -> Result<String> {
+    let [verb, name, key, number, min, max, ttl, at, every] = line.split(' ').collect::<Vec<_>>()[..] else {
+        bail!("expected nine words: {line}")
+    };
+    let (min, max, ttl) = (min.parse::<i64>().ok(), max.parse::<i64>().ok(), ttl.parse().ok().map(Duration::from_secs));
+    if matches!(verb, "create" | "ensure") {
+        let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
+        let periods = Periods::of_numbers(every.parse().unwrap_or(0), 60);
+        let create = if verb == "create" { Client::create_namespace } else { Client::ensure_namespace };
+        create(client, Namespace { name: name.to_owned(), periods, bounds, ..Namespace::default() })?;
+        return Ok("ok".to_owned());
+    }
+    let namespace = if name == "-" { Namespace::default() } else { client.namespace(name)? };
+    let Some(scope) = at.parse().map_or(Some(namespace.scope()), |at| namespace.checked_at(at)) else {
+        return Ok("invalid".to_owned());
+    };
+    client.select(scope);
+    let options = IncrementOptions::default().minimum(min).maximum(max).ttl(ttl).saturate(verb == "cap");
+    Ok(match verb {
+        "incr" | "cap" => match client.increment_with(key, number.parse()?, options)?.count {
+            BoundedCount::Applied(count) => count.to_string(),
+            BoundedCount::OutOfBounds(count) => format!("limit {count}"),
+        },
+        "get" => client.get(&[key])?[0].unwrap_or(0).to_string(),
+        "delete" => client.delete(&[key])?[0].unwrap_or(0).to_string(),
+        "set" => client.set(key, number.parse()?, ttl).map(|_| "ok")?.to_owned(),
+        "expire" => client.expire(key, ttl).map(|_| "ok")?.to_owned(),
+        "expires" => client.ttl(key)?.and_then(|state| state.time_left).map_or("no", |_| "yes").to_owned(),
+        _ => bail!("there is no verb {verb}"),
+    })
+}

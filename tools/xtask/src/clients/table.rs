@@ -1,0 +1,124 @@
+//! Sends the requests of `tools/clients/requests.txt` through `dkc` or a client, and compares the results.
+//!
+//! Each client has a *runner*: a program that keeps one client, reads a request from each line, and prints its result.
+//! A line has these words, with `-` for one that is not set. `AT` is a Unix time; `TTL` and `EVERY` are seconds.
+//!
+//! ```text
+//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY
+//! ```
+
+use super::Fixture;
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
+
+const TABLE: &str = "tools/clients/requests.txt";
+const POSITIONS: [&str; 4] = ["verb", "namespace", "key", "number"];
+const OPTIONS: [&str; 5] = ["min", "max", "ttl", "at", "every"];
+/// The retention of the namespaces with periods that runners create.
+const PERIODS_KEPT: &str = "60";
+
+/// The words of a request that are set, by their names.
+type Request<'a> = BTreeMap<&'a str, String>;
+
+pub(super) fn check_dkc(fixture: &Fixture) -> Result<()> {
+    check(fixture, "dkc", |request| (request["verb"] != "ensure").then(|| ask_dkc(fixture, request)).transpose())
+}
+
+pub(super) fn check_rust(fixture: &Fixture) -> Result<()> {
+    check_runner(fixture, "rust", &mut fixture.program("dkc-table-runner"))
+}
+
+pub(super) fn check_runner(fixture: &Fixture, client: &str, runner: &mut Command) -> Result<()> {
+    let spawned = runner.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut child = spawned.with_context(|| format!("cannot run {}", runner.get_program().display()))?;
+    let (mut input, output) = child.stdin.take().zip(child.stdout.take()).context("the runner has no pipes")?;
+    let mut results = BufReader::new(output).lines();
+    let checked = check(fixture, client, move |request| {
+        let words = POSITIONS.iter().chain(&OPTIONS).map(|name| request.get(name).map_or("-", String::as_str));
+        writeln!(input, "{}", words.collect::<Vec<_>>().join(" "))?;
+        Ok(Some(results.next().context("the runner has ended")??))
+    });
+    let status = child.wait()?;
+    checked?;
+    ensure!(status.success(), "the runner for {client} failed: {status}");
+    Ok(())
+}
+
+/// `ask` returns `None` for a request that the client does not have. Each client gets its own keys and namespaces.
+fn check(fixture: &Fixture, client: &str, mut ask: impl FnMut(&Request<'_>) -> Result<Option<String>>) -> Result<()> {
+    let table = std::fs::read_to_string(TABLE).with_context(|| format!("cannot read {TABLE}"))?;
+    let (prefix, start) = (format!("table-{client}-"), UNIX_EPOCH.elapsed()?.as_secs());
+    let (mut compared, mut wrong) = (0, Vec::new());
+    for (number, line) in (1..).zip(table.lines()).filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+        let place = || format!("{TABLE}:{number}: {line}");
+        if let ["!", group, verb, name, options @ ..] = &line.split(' ').collect::<Vec<_>>()[..] {
+            let output =
+                fixture.program("dkc").args([group, verb]).arg(format!("{prefix}{name}")).args(options).output()?;
+            ensure!(output.status.success(), "{}: {output:?}", place());
+            continue;
+        }
+        let (request, expected) = line.split_once(" => ").with_context(place)?;
+        if let Some(result) = parse(request, &prefix, start).and_then(|request| ask(&request)).with_context(place)? {
+            compared += 1;
+            wrong.extend((result != expected).then(|| format!("{}, but {client} gives {result}", place())));
+        }
+    }
+    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    println!("{client}: {compared} results are as in {TABLE}");
+    Ok(())
+}
+
+fn parse<'a>(text: &'a str, prefix: &str, start: u64) -> Result<Request<'a>> {
+    let mut request = Request::new();
+    for (position, word) in text.split_whitespace().enumerate().filter(|(_, word)| *word != "-") {
+        let (name, value) = match word.split_once('=') {
+            Some((name, _)) if !OPTIONS.contains(&name) => bail!("there is no option {name}"),
+            Some(option) => option,
+            None => (*POSITIONS.get(position).context("too many words")?, word),
+        };
+        let value = match (name, value) {
+            ("namespace" | "key", _) => format!("{prefix}{value}"),
+            ("at", "soon") => (UNIX_EPOCH.elapsed()?.as_secs() + 1).to_string(),
+            ("at", _) => start.saturating_add_signed(value.parse()?).to_string(),
+            _ => value.to_owned(),
+        };
+        request.insert(name, value);
+    }
+    Ok(request)
+}
+
+fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
+    let (mut command, verb) = (fixture.program("dkc"), request["verb"].as_str());
+    match verb {
+        "create" => command.args(["namespace", "create"]),
+        "cap" => command.args(["incr", "--saturate"]),
+        "expires" => command.arg("ttl"),
+        _ => command.arg(verb),
+    };
+    for (name, value) in POSITIONS[1..].iter().chain(&OPTIONS).filter_map(|name| request.get_key_value(name)) {
+        match (verb, *name) {
+            (_, "key" | "number") | ("create", "namespace") | ("expire", "ttl") => command.arg(value),
+            (_, "every") => command.args(["--every", &format!("{value}s"), "--keep", PERIODS_KEPT]),
+            (_, "at") => {
+                let time = crate::process::output("date", &["--iso-8601=seconds", &format!("--date=@{value}")])?;
+                command.args(["--at", time.trim()])
+            }
+            _ => command.arg(format!("--{name}={value}")),
+        };
+    }
+    let output = command.args(["--output", "json"]).output()?;
+    let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    Ok(match (output.status.code(), verb) {
+        (Some(0), "create" | "set" | "expire") => "ok".to_owned(),
+        (Some(0), "expires") => if printed["ttl_millis"].is_u64() { "yes" } else { "no" }.to_owned(),
+        (Some(0), _) => printed["count"].to_string(),
+        (Some(1 | 2), _) => "invalid".to_owned(),
+        (Some(4), _) if printed["refused"] == "OutOfBounds" => format!("limit {}", printed["count"]),
+        (Some(4), _) => "refused".to_owned(),
+        _ => bail!("{output:?}"),
+    })
+}
