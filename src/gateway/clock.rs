@@ -4,13 +4,10 @@
 use super::parked::Parked;
 use super::{Gateway, Wait};
 use crate::types::clock::WallClock;
-use crate::types::error::ErrorCode;
+use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{Micros, UnixSeconds};
 use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::wire::client::Request;
-
-const NO_CLOCK: &str = "this node does not know the cluster's time yet, so it cannot choose a period or window: most nodes must \
-                        be reachable, and their clocks must agree; nothing was done; see `dkc status`";
 
 impl Gateway {
     /// Sets the cluster's clock. `None` while the store does not know it.
@@ -48,7 +45,7 @@ impl Gateway {
         {
             let arrival = parked.arrival;
             if self.clock.is_none() {
-                self.refuse_parked(&parked, ErrorCode::Unavailable, NO_CLOCK);
+                self.refuse_parked(&parked, ErrorCode::Unavailable, NO_CLUSTER_TIME);
             } else if arrival.is_read || self.throttle.may_start(arrival.connection, arrival.bytes) {
                 self.start_parked(parked);
             } else {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::ConnectionId;
 use super::access::audit::AuditEvent;
 use crate::store::part::PartRequest;
-use crate::types::error::ErrorCode;
+use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;
 use crate::wire::client::{IncrementReply, Reply};
@@ -46,6 +46,13 @@ pub enum Wait {
     Clock,
     /// A reply that did not come in time.
     Timeout,
+}
+
+impl Wait {
+    /// The text of the error for a request that has waited for this.
+    pub(super) fn refusal_text(self, code: ErrorCode) -> &'static str {
+        if (self, code) == (Wait::Clock, ErrorCode::Unavailable) { NO_CLUSTER_TIME } else { code.advice() }
+    }
 }
 
 /// A frame for a client, as a range of [`GatewayOutput::bytes`].

@@ -166,7 +166,7 @@ impl Gateway {
         let TopRound { kind, mut tops, refused, own_k, others } = round;
         let mut merged = BTreeMap::new();
         let mut result = |k: u32| match refused.code {
-            Some(code) => Err(code),
+            Some(code) => Err((code, asked.wait.refusal_text(code))),
             None => Ok(Arc::clone(merged.entry(k).or_insert_with(|| {
                 Arc::new(Reply::TopK(TopKReply { period: kind.scope.period_start(), ..tops.merge_first(k as usize) }))
             }))),
@@ -177,7 +177,7 @@ impl Gateway {
             {
                 self.reply_with_top(other.connection, other.request_id, other.is_framed, result(k));
                 // The slow log shows what the round has waited for.
-                let wait = if asked.wait == Wait::Leader { Wait::Leader } else { other.asked.wait };
+                let wait = if matches!(asked.wait, Wait::Leader | Wait::Clock) { asked.wait } else { other.asked.wait };
                 self.release(other.bytes, RequestInfo { last_shard: asked.last_shard, wait, ..other.asked });
             }
         }
@@ -189,10 +189,10 @@ impl Gateway {
         connection: ConnectionId,
         id: u64,
         is_framed: bool,
-        top: Result<Arc<Reply>, ErrorCode>,
+        top: Result<Arc<Reply>, (ErrorCode, &str)>,
     ) {
         match top {
-            Err(code) => self.reply_error(connection, id, code, code.advice(), false),
+            Err((code, text)) => self.reply_error(connection, id, code, text, false),
             Ok(ref reply) if is_framed && let Reply::TopK(top) = &**reply => {
                 self.reply(connection, false, |encoder, out| encoder.top_k_reply(out, id, top));
             }

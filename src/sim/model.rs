@@ -532,7 +532,7 @@ impl Model {
         windows: &[&ShardWindow],
     ) -> Result<(), String> {
         let ModelTable { counts, deadlines, history } = table;
-        if !is_local(&op.ask) && !matches!(op.ask, ClientRequest::Get { .. }) {
+        if !is_local(&op.ask) && !matches!(op.ask, ClientRequest::Get { .. } | ClientRequest::Scan(_)) {
             check_none_due(deadlines.values().copied(), op.clocks)?;
         }
         match (&op.ask, &op.reply) {

@@ -131,6 +131,15 @@ impl Checkpoints {
         self.next_checkpoint_at_bytes = 0;
     }
 
+    /// Keeps the log read-only while a shard has lost its checkpoints and cannot write another one. The store would not start
+    /// again, so whatever it acknowledged would be lost.
+    pub(super) fn suspend_log_if_lost(&self, wal: &mut Wal, replicas: &[Replica]) {
+        // A replica without a consistent state needs further entries before it can try again.
+        let can_retry = |shard| replicas.iter().any(|replica| replica.shard == shard && replica.is_readable());
+        let is_lost = self.scheduler.unrecoverable().any(can_retry);
+        wal.set_suspended(is_lost.then_some("checkpoints are lost, and new ones cannot be written"));
+    }
+
     /// Appends the record that names a checkpoint whose file is durable.
     fn log_checkpoint(&mut self, wal: &mut Wal) {
         if let Some((shard, kept)) = self.scheduler.to_name() {

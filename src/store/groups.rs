@@ -146,7 +146,7 @@ impl Store {
     /// and for what a group cannot work without: terms, votes, which checkpoints are in force, and the first entry of a
     /// new leader.
     fn has_room_for_entries(&self) -> bool {
-        !self.wal.is_disk_full() || self.wal.accepts(APPEND_BYTES_TARGET) || mutant!("reserve-taken-by-leaders")
+        self.wal.can_grow() || self.wal.accepts(APPEND_BYTES_TARGET) || mutant!("reserve-taken-by-leaders")
     }
 
     /// Begins a replica that the group's leader has added and now writes to. Returns its position.

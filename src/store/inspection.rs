@@ -67,6 +67,11 @@ impl Store {
         over
     }
 
+    /// Whether a scan or a range read has skipped a blocked sweep since the last call.
+    pub fn take_skipped_sweep(&mut self) -> bool {
+        std::mem::take(&mut self.sweeps.was_skipped)
+    }
+
     /// Whether a replica here has the deduplication window of one of these sessions.
     #[must_use]
     pub fn keeps_windows(&self, sessions: &[SessionRange]) -> bool {

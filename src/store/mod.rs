@@ -51,7 +51,7 @@ mod inspection;
 mod latencies;
 mod machine;
 mod maintenance;
-mod meta;
+pub(crate) mod meta;
 pub mod output;
 pub mod part;
 pub mod peer;
@@ -358,7 +358,7 @@ impl Store {
     /// Handles one event. Time never goes back: an earlier `now` counts as the latest one.
     pub fn step(&mut self, now: Micros, input: Input) {
         self.now = self.now.max(now);
-        self.disk_health.observe(self.now, self.wal.is_all_durable(), self.is_disk_full());
+        self.disk_health.observe(self.now, self.wal.is_all_durable(), self.is_disk_full() || self.is_read_only());
         match input {
             Input::Tick => {
                 self.run_timers();
@@ -373,9 +373,13 @@ impl Store {
             Input::Idle => {
                 self.continue_repairs();
                 self.run_checkpoints();
+                self.checkpoints.suspend_log_if_lost(&mut self.wal, &self.replicas);
                 self.maintain_tables();
             }
-            Input::Checkpoint(done) => self.checkpoint_file(done),
+            Input::Checkpoint(done) => {
+                self.checkpoint_file(done);
+                self.checkpoints.suspend_log_if_lost(&mut self.wal, &self.replicas);
+            }
             Input::Part(request) => self.part(request),
             Input::Disk(done) => self.disk(done),
             Input::Cluster(state) => self.learn_cluster(state),
@@ -529,6 +533,12 @@ impl Store {
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         self.wal.is_disk_full() || self.checkpoints.scheduler.is_short_of_room()
+    }
+
+    /// Whether the store writes nothing to its log, because files are lost or cannot be written.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.wal.read_only().is_some()
     }
 
     /// The store's status. The runtime adds what only it knows: connections, and how and where the log is

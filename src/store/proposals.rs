@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 
-use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::Store;
 use crate::store::command;
@@ -11,7 +10,6 @@ use crate::store::counting::CountingShard;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::store::replica::WaitingPart;
 use crate::types::error::ErrorCode;
-use crate::types::ids::FormatLevel;
 use crate::types::limits::ENTRY_BYTES_TARGET;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
@@ -40,11 +38,6 @@ impl Store {
             && self.entry_time().is_none()
         {
             return refused(ErrorCode::Unavailable);
-        }
-        if matches!(&body, PartBody::Increment { encoded, .. } if command::level_of_part(encoded) == FormatLevel::DEADLINES)
-            && self.entry_millis().is_none()
-        {
-            return Err(self.replicas[position].postpone(body));
         }
         if let PartBody::Call(call) = &body
             && let Some(answer) = self.lead_call(position, call)
@@ -101,12 +94,9 @@ impl Store {
                 blocked.push_back(shard);
                 continue;
             }
-            // An entry without milliseconds would add to due keys.
-            if millis.is_none() && !mutant!("deadlines-served-without-a-time") {
-                if self.replicas[position].has_deadlines() {
-                    self.replicas[position].postpone_waiting(&mut self.output.replies);
-                    continue;
-                }
+            if millis.is_none() {
+                let level = self.level();
+                self.replicas[position].postpone_timed_parts(routing_seed, level, &mut self.output.replies);
                 if self.replicas[position].has_waiting() && self.may_get_deadlines(&self.replicas[position]) {
                     blocked.push_back(shard);
                     continue;
@@ -126,7 +116,7 @@ impl Store {
             let needs_memory =
                 |shard: &CountingShard| !shard.needs_no_memory(routing_seed, time, &part.encoded, has_session_reserve);
             let refusal = if !self.wal.accepts(bytes) {
-                if !self.wal.is_disk_full() {
+                if self.wal.can_grow() {
                     blocked.push_back(shard);
                     continue;
                 }

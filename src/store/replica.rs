@@ -375,11 +375,23 @@ impl Replica {
         Some(PartReply { ticket: part.ticket, shard: self.shard, body: self.redirect(part.into_body()) })
     }
 
-    /// Sends all waiting parts back to their gateways, which try again after a pause.
-    pub(super) fn postpone_waiting(&mut self, replies: &mut Vec<PartReply>) {
-        while let Some(part) = self.waiting.pop_front() {
-            self.uncommitted_bytes -= part.encoded.len();
-            replies.push(PartReply { ticket: part.ticket, shard: self.shard, body: self.postpone(part.into_body()) });
+    /// Sends the waiting parts that are chosen back to their gateways, which try again after a pause.
+    pub(super) fn postpone_waiting(
+        &mut self,
+        is_chosen: impl Fn(&Replica, &WaitingPart) -> bool,
+        replies: &mut Vec<PartReply>,
+    ) {
+        for part in std::mem::take(&mut self.waiting) {
+            if is_chosen(self, &part) {
+                self.uncommitted_bytes -= part.encoded.len();
+                replies.push(PartReply {
+                    ticket: part.ticket,
+                    shard: self.shard,
+                    body: self.postpone(part.into_body()),
+                });
+            } else {
+                self.waiting.push_back(part);
+            }
         }
     }
 
@@ -400,6 +412,11 @@ impl Replica {
                     shard.epoch,
                     self.sweeper.stamp(self.group.last().next(), millis),
                 );
+            }
+            (StateMachine::Counters(shard), None)
+                if self.waiting().any(|part| command::has_operations(&part.encoded)) =>
+            {
+                command::begin_untimed_batch(&mut payload, shard.epoch);
             }
             _ => payload = self.begin_entry(now, time),
         }

@@ -15,6 +15,8 @@
 //! | a log segment | two checkpoints of every shard with entries in it or before it (`wal/writer/abandon.rs`) | it has left the log |
 //! | another file | the runtime writes it again | the runtime says so |
 //!
+//! If a repair cannot write its files, the store becomes read-only, and still serves reads and backups (`wal/writer.rs`).
+//!
 //! Nothing about a repair is durable. A store that stops before it is complete finds the damage at its next start.
 
 use std::collections::BTreeMap;
@@ -307,6 +309,16 @@ impl Store {
             (files, _) => format!("damage in {} is not repaired yet: {}", names(files), self.advice_during_repair()),
         };
         Some(Warning { kind: WarningKind::DamagedFile, text })
+    }
+
+    /// A warning while the log is read-only.
+    pub(super) fn read_only_warning(&self) -> Option<Warning> {
+        let (store, why) = (self.config.store, self.wal.read_only()?);
+        let remedy = match self.is_single_server() {
+            true => "run `dkc backup` before you stop the server, and check the disk",
+            false => "check the disk; if files are lost, stop the node and run `dkc-server rebuild`",
+        };
+        Some(Warning { kind: WarningKind::ReadOnly, text: format!("store {store} is read-only ({why}): {remedy}") })
     }
 
     fn advice_during_repair(&self) -> String {

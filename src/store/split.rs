@@ -110,7 +110,7 @@ impl Store {
         };
         is_allowed
             && replica.split_attempts.next_at <= self.now
-            && !(self.shutdown.is_some() || self.is_disk_full())
+            && !(self.shutdown.is_some() || self.is_disk_full() || self.is_read_only())
             && (!replica.knows_mismatch() || mutant!("split-despite-a-mismatch"))
             && replica.group.peers().all(is_ready)
     }

@@ -22,6 +22,7 @@ impl Store {
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
         warnings.extend(self.elections.warning(self.now));
+        warnings.extend(self.read_only_warning());
         warnings.extend(self.damage_warning());
         warnings.extend(self.replicas.iter().filter_map(Replica::check_warning));
         warnings.extend(self.cluster_warnings());
@@ -31,7 +32,7 @@ impl Store {
 
     /// Whether the planner should send this store no replicas.
     pub(crate) fn lacks_disk_for_replicas(&self) -> bool {
-        self.is_disk_full() || self.checkpoints.transfers.lacks_disk_space(self.now)
+        self.is_disk_full() || self.is_read_only() || self.checkpoints.transfers.lacks_disk_space(self.now)
     }
 
     /// The number of each node, by which operators know it. Empty at format level 0.

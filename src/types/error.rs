@@ -4,6 +4,11 @@
 
 use std::fmt;
 
+/// The text of [`ErrorCode::Unavailable`] for a request that needs the cluster's time. Clients recognize it, so it must not
+/// change. Like [`ErrorCode::cause`], it does not say whether anything was applied.
+pub(crate) const NO_CLUSTER_TIME: &str = "the cluster's time is not known, and TTLs, periods and windows need it: most nodes \
+                                          must be reachable, and their clocks must agree (see `dkc status`)";
+
 /// Why a request, or one increment of it, was refused. The numbers are those of `schema/common.fbs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -25,7 +30,7 @@ pub enum ErrorCode {
     Unavailable = 6,
     /// The configured memory is used up.
     MemoryFull = 7,
-    /// The disk is full.
+    /// The disk is full, or the store is read-only because it cannot write its files.
     DiskFull = 8,
     /// No answer in time. The request may have been applied, or may still be.
     Unknown = 9,
@@ -146,7 +151,7 @@ impl ErrorCode {
             ErrorCode::Overloaded => "the server is overloaded",
             ErrorCode::Unavailable => "the shard has no leader that can commit at the moment",
             ErrorCode::MemoryFull => "the server's memory is used up",
-            ErrorCode::DiskFull => "the log's disk is full",
+            ErrorCode::DiskFull => "the log's disk is full or not writable",
             ErrorCode::Unknown => "the server had no answer in time",
             ErrorCode::WrongShard => "the shard does not own the key, or does not exist",
             ErrorCode::ShuttingDown => "the server is stopping",
@@ -168,6 +173,11 @@ impl ErrorCode {
         }
     }
 
+    /// [`ErrorCode::cause`], or the more exact cause that the server's text names.
+    pub(crate) fn cause_in(self, text: &str) -> &'static str {
+        if text.contains(NO_CLUSTER_TIME) { NO_CLUSTER_TIME } else { self.cause() }
+    }
+
     /// One sentence for people: what happened, and what to do. A refusal speaks of one copy of the request, so it must
     /// not say that nothing was applied, unless [`ErrorCode::settles`] is true. Only the client knows whether there were
     /// other copies.
@@ -186,11 +196,15 @@ impl ErrorCode {
             }
             ErrorCode::Overflow => "the count would leave the range of a signed 64-bit integer; it was not changed",
             ErrorCode::Overloaded => "the server is overloaded; try again later",
-            ErrorCode::Unavailable => "the shard has no leader that can commit at the moment; try again",
+            ErrorCode::Unavailable => {
+                "the shard has no leader that can commit at the moment, or waits for the cluster's clock; try again"
+            }
             ErrorCode::MemoryFull => {
                 "the memory limit is reached: there is no room for new keys, or for more sessions; raise --memory-max"
             }
-            ErrorCode::DiskFull => "the log's disk is full; free space and try again",
+            ErrorCode::DiskFull => {
+                "the log's disk is full or not writable; free space and try again, or see `dkc status`"
+            }
             ErrorCode::Unknown => "no answer in time: the request may have been applied, or may still be",
             ErrorCode::WrongShard => "the shard does not own the key, or does not exist; fetch the map again",
             ErrorCode::ShuttingDown => "the server is stopping; try another node or try again later",

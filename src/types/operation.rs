@@ -128,6 +128,12 @@ impl Case {
         matches!(self.deadline, DeadlineEffect::In(_) | DeadlineEffect::At(_))
     }
 
+    /// Whether it depends on the time even for a key without a deadline.
+    #[must_use]
+    pub fn needs_time(&self) -> bool {
+        self.sets_deadline() || self.until.is_some()
+    }
+
     /// Whether it can create a key.
     #[must_use]
     pub fn creates(&self) -> bool {
@@ -192,7 +198,7 @@ pub enum Verdict {
 pub struct Outcome {
     /// The key before the operation. `None` if it was missing or due.
     pub before: Option<KeyState>,
-    /// The time of the log entry.
+    /// The time of the log entry. 0 if the cluster's time was not known; then the operation involved no deadline.
     pub time: UnixMillis,
     /// What became of the operation.
     pub verdict: Verdict,

@@ -1,5 +1,5 @@
-//! Warnings: states that need an operator. Each is a line of `dkc status` and makes its exit code 1, sets the metric
-//! `dkc_warning`, and is logged when it begins and ends.
+//! Warnings: states that need an operator. Each is a line of `dkc status`, sets the metric `dkc_warning`, and is
+//! logged when it begins and ends. The client's `Health` decides how urgent it is.
 
 /// What a warning is about. Alarms use the kind, never the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,15 +27,19 @@ pub enum WarningKind {
     DamagedFile,
     /// The replicas of a shard have different counters.
     ReplicaMismatch,
-    /// Leaders keep timing out although their processes run.
-    FrequentElections,
     /// A kind that only a newer version knows.
     Other,
+    /// Leaders keep timing out although their processes run.
+    FrequentElections,
+    /// The certificate of `--tls-certificate` has expired, or is not valid yet.
+    CertificateInvalid,
+    /// A store refuses all writes, because its files are lost or cannot be written.
+    ReadOnly,
 }
 
 impl WarningKind {
-    /// All kinds that this version reports.
-    pub const ALL: [WarningKind; 12] = [
+    /// The first kinds. The length is part of the public type, so newer kinds are only in [`WarningKind::known`].
+    pub const ALL: [WarningKind; 11] = [
         WarningKind::MemoryFull,
         WarningKind::MemoryLow,
         WarningKind::DiskSpace,
@@ -47,8 +51,16 @@ impl WarningKind {
         WarningKind::DamagedFile,
         WarningKind::RestoreUnfinished,
         WarningKind::ReplicaMismatch,
-        WarningKind::FrequentElections,
     ];
+
+    /// All kinds that this version reports.
+    pub fn known() -> impl Iterator<Item = WarningKind> {
+        WarningKind::ALL.into_iter().chain([
+            WarningKind::FrequentElections,
+            WarningKind::ReadOnly,
+            WarningKind::CertificateInvalid,
+        ])
+    }
 
     /// Its name in metrics, JSON and the protocol. A name never changes.
     #[must_use]
@@ -66,6 +78,8 @@ impl WarningKind {
             WarningKind::DamagedFile => "damaged_file",
             WarningKind::ReplicaMismatch => "replica_mismatch",
             WarningKind::FrequentElections => "frequent_elections",
+            WarningKind::ReadOnly => "read_only",
+            WarningKind::CertificateInvalid => "certificate_invalid",
             WarningKind::Other => "other",
         }
     }
@@ -73,7 +87,7 @@ impl WarningKind {
     /// The kind with this name.
     #[must_use]
     pub fn from_name(name: &str) -> WarningKind {
-        WarningKind::ALL.into_iter().find(|kind| kind.name() == name).unwrap_or(WarningKind::Other)
+        WarningKind::known().find(|kind| kind.name() == name).unwrap_or(WarningKind::Other)
     }
 }
 
@@ -92,4 +106,16 @@ pub struct Warning {
     pub kind: WarningKind,
     /// One line for people: what is wrong, and what to do.
     pub text: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_kinds_change_neither_the_released_array_nor_its_numbers() {
+        let _: [WarningKind; 11] = WarningKind::ALL;
+        assert_eq!(WarningKind::Other as usize, 11, "new kinds come last");
+        assert!(WarningKind::known().all(|kind| WarningKind::from_name(kind.name()) == kind));
+    }
 }

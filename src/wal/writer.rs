@@ -12,6 +12,10 @@
 //!
 //! A full disk is only noticed while a segment is being prepared. The last prepared segment is kept as a reserve:
 //! [`Wal::accepts`] returns false before increments would use it.
+//!
+//! If a spare segment cannot be created or removed for another reason, the directory may be gone, and with it the file that is
+//! being written. The log is then *read-only*: it starts no write, so nothing more is acknowledged. The process goes on, because
+//! its memory may have the last copy. The log tries again with a new file, and continues when that succeeds.
 
 mod abandon;
 mod merge;
@@ -69,6 +73,10 @@ pub struct Wal {
     preparation: Preparation,
     /// Whether the disk was full at the last attempt to prepare a segment.
     disk_full: bool,
+    /// Why the last attempt to prepare or remove a segment has failed, unless that was for lack of room.
+    directory_fault: Option<String>,
+    /// Why the store has made the log read-only.
+    suspended: Option<&'static str>,
     write: Option<WriteUnderWay>,
     /// Whether a segment header that this process wrote is durable.
     has_durable_segment: bool,
@@ -142,8 +150,9 @@ enum Preparation {
     },
     Removing {
         op: DiskOpId,
+        epoch: SegmentEpoch,
     },
-    /// Waiting because the disk was full.
+    /// Waiting after a failure.
     Waiting {
         until: Micros,
     },
@@ -151,7 +160,7 @@ enum Preparation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PrepareStep {
-    Zero,
+    Zero { recycle: Option<SegmentEpoch> },
     SyncFile,
     Publish,
     SyncDir,
@@ -161,7 +170,7 @@ enum PrepareStep {
 impl std::fmt::Display for PrepareStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            PrepareStep::Zero => "cannot write zeros to the file",
+            PrepareStep::Zero { .. } => "cannot write zeros to the file",
             PrepareStep::SyncFile => "cannot sync the file",
             PrepareStep::Publish => "cannot rename the file",
             PrepareStep::SyncDir => "cannot sync the log's directory",
@@ -197,6 +206,8 @@ impl Wal {
             next_epoch: recovered.end.epoch.next(),
             preparation: Preparation::Idle,
             disk_full: false,
+            directory_fault: None,
+            suspended: None,
             write: None,
             has_durable_segment: false,
             pending_ops: Vec::new(),
@@ -253,7 +264,7 @@ impl Wal {
         let writes = stream / (self.config.write_bytes_max as u64 / 2) + 1;
         let needed =
             stream + stream / 64 + writes * 2 * WAL_BLOCK_BYTES as u64 + 2 * self.config.write_bytes_max as u64;
-        self.poisoned.is_none() && needed <= current + reachable
+        self.poisoned.is_none() && self.read_only().is_none() && needed <= current + reachable
     }
 
     /// Whether a segment of this process is durable, with its header. The header fixes the end of the log before it.
@@ -267,6 +278,23 @@ impl Wal {
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         self.disk_full
+    }
+
+    /// Whether records that the log does not accept now only have to wait for the next segment.
+    #[must_use]
+    pub fn can_grow(&self) -> bool {
+        !self.disk_full && self.read_only().is_none()
+    }
+
+    /// Why the log starts no write, if it is read-only. Records that are appended meanwhile wait.
+    #[must_use]
+    pub fn read_only(&self) -> Option<&str> {
+        self.directory_fault.as_deref().or(self.suspended)
+    }
+
+    /// Makes the log read-only for a reason outside of it. `None` ends that.
+    pub fn set_suspended(&mut self, why: Option<&'static str>) {
+        self.suspended = why;
     }
 
     /// Why the log is poisoned, if it is. A poisoned log never writes again.
@@ -417,11 +445,7 @@ impl Wal {
     fn preparation_done(&mut self, now: Micros, id: DiskOpId, result: Result<(), DiskError>) {
         let (epoch, step) = match self.preparation {
             Preparation::Step { op, epoch, step } if op == id => (epoch, step),
-            Preparation::Removing { op } if op == id => {
-                self.preparation = Preparation::Idle;
-                self.poisoned = result.err().map(|error| format!("removing a freed segment failed: {error}"));
-                return;
-            }
+            Preparation::Removing { op, epoch } if op == id => return self.removal_done(now, epoch, result),
             _ => unreachable!("the end of an operation that is not under way"),
         };
         match (step, result) {
@@ -430,16 +454,18 @@ impl Wal {
             }
             // The file was never used, so it can be removed. The disk may have room later.
             (
-                PrepareStep::Zero | PrepareStep::SyncFile | PrepareStep::Publish,
-                Err(DiskError::Full | DiskError::TooManyFiles),
+                PrepareStep::Zero { .. } | PrepareStep::SyncFile | PrepareStep::Publish,
+                Err(error @ (DiskError::Full | DiskError::TooManyFiles)),
             ) => {
                 self.disk_full = true;
+                // The directory works again, and only writes can free space.
+                self.directory_fault.take_if(|_| error == DiskError::Full);
                 self.prepare(epoch, PrepareStep::Discard, DiskAction::Discard { epoch });
             }
-            (_, Err(error)) => {
-                self.poisoned = Some(format!("preparing segment {epoch} failed: {step}: {error}"));
+            (_, Err(error)) => self.preparation_failed(epoch, step, &error),
+            (PrepareStep::Zero { .. }, Ok(())) => {
+                self.prepare(epoch, PrepareStep::SyncFile, DiskAction::SyncFile { epoch })
             }
-            (PrepareStep::Zero, Ok(())) => self.prepare(epoch, PrepareStep::SyncFile, DiskAction::SyncFile { epoch }),
             (PrepareStep::SyncFile, Ok(())) => self.prepare(epoch, PrepareStep::Publish, DiskAction::Publish { epoch }),
             (PrepareStep::Publish, Ok(())) => {
                 self.next_epoch = epoch.next();
@@ -448,8 +474,37 @@ impl Wal {
             (PrepareStep::SyncDir, Ok(())) => {
                 self.prepared.push_back(epoch);
                 self.preparation = Preparation::Idle;
-                self.disk_full = false;
+                (self.disk_full, self.directory_fault) = (false, None);
             }
+        }
+    }
+
+    fn preparation_failed(&mut self, epoch: SegmentEpoch, step: PrepareStep, error: &DiskError) {
+        let why = format!("preparing segment {epoch} failed: {step}: {error}");
+        // A second sync of the directory could succeed without writing anything. And a store that has not started has nothing
+        // to save.
+        if step == PrepareStep::SyncDir || !self.has_durable_segment {
+            return self.poison(why);
+        }
+        if let PrepareStep::Zero { recycle } = step {
+            // It may still have its old name.
+            self.to_remove.extend(recycle);
+        }
+        self.directory_fault = Some(why);
+        self.prepare(epoch, PrepareStep::Discard, DiskAction::Discard { epoch });
+    }
+
+    fn removal_done(&mut self, now: Micros, epoch: SegmentEpoch, result: Result<(), DiskError>) {
+        if let Err(error) = result {
+            self.directory_fault = Some(format!("removing segment {epoch} failed: {error}"));
+            self.to_remove.push_front(epoch);
+            self.preparation = Preparation::Waiting { until: now.plus(WAL_PREPARE_RETRY_MICROS) };
+            return;
+        }
+        self.preparation = Preparation::Idle;
+        // A removal succeeds even if the directory is gone. So it does not make up for a failed preparation.
+        if self.prepared.len() == WAL_SEGMENTS_AHEAD {
+            self.directory_fault = None;
         }
     }
 
@@ -469,7 +524,7 @@ impl Wal {
     pub fn take_ops(&mut self, now: Micros, out: &mut Vec<DiskOp>) {
         if self.poisoned.is_none() {
             self.start_preparation(now);
-            if self.write.is_none() {
+            if self.write.is_none() && (self.read_only().is_none() || mutant!("read-only-logs-write")) {
                 self.start_write();
             }
         }
@@ -489,12 +544,12 @@ impl Wal {
             let recycle = self.freed.pop_front();
             self.prepare(
                 epoch,
-                PrepareStep::Zero,
+                PrepareStep::Zero { recycle },
                 DiskAction::Zero { epoch, recycle, bytes: self.config.segment_bytes },
             );
         } else if let Some(epoch) = self.to_remove.pop_front() {
             let op = self.push_op(DiskAction::Remove { epoch });
-            self.preparation = Preparation::Removing { op };
+            self.preparation = Preparation::Removing { op, epoch };
         }
     }
 

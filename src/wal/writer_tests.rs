@@ -325,7 +325,7 @@ fn a_failed_write_latches_the_log_for_good() {
 }
 
 #[test]
-fn a_failed_preparation_latches_unless_there_may_be_room_later() {
+fn a_failed_first_preparation_latches_unless_there_may_be_room_later() {
     for step in 0..4 {
         for error in [DiskError::Full, DiskError::TooManyFiles, DiskError::Failed("EIO".into())] {
             let (mut wal, _) = MemoryDir::default().open();
@@ -346,4 +346,36 @@ fn a_failed_preparation_latches_unless_there_may_be_room_later() {
             assert_eq!(wal.poisoned().is_none(), survives, "step {step}, {error}");
         }
     }
+}
+
+/// The directory fails while the log needs a new segment, or while it has one to remove.
+fn the_directory_fails_for_a_while(removes: bool) {
+    let (mut dir, mut wal) = fresh();
+    let shard = shard(1);
+    wal.append(shard.hard_state(1));
+    dir.drive(&mut wal, NOW);
+    wal.abandon(wal.segment());
+    for _ in 0..20 {
+        for op in take(&mut wal) {
+            dir.log_directory_fails |= !removes || matches!(op.action, crate::wal::DiskAction::Remove { .. });
+            let (result, buffer) = dir.perform(op.action);
+            wal.done(NOW, DiskDone { id: op.id, result, buffer });
+        }
+    }
+    let vote = wal.append(shard.hard_state(2));
+    for fails in [true, true, false] {
+        assert!(wal.read_only().is_some_and(|why| why.starts_with(if removes { "removing" } else { "preparing" })));
+        assert!(wal.durable() < vote && !wal.accepts(1) && wal.poisoned().is_none());
+        dir.log_directory_fails = fails;
+        let retry = wal.deadline().expect("a retry is planned");
+        dir.drive(&mut wal, retry);
+    }
+    assert_eq!((wal.read_only(), wal.durable(), dir.files.len()), (None, vote, wal.segment_files()));
+    dir.recover(true).expect("the files are a log");
+}
+
+#[test]
+fn nothing_becomes_durable_while_the_directory_fails() {
+    [false, true].into_iter().for_each(the_directory_fails_for_a_while);
+    crate::mutant::assert_caught("read-only-logs-write", || the_directory_fails_for_a_while(false));
 }

@@ -10,8 +10,33 @@ groups:
           summary: '{{ $labels.instance }} is down, or its admin port is unreachable'
           description: 'Run `dkc status`. Start the node before another one fails.'
 
+      - alert: DkcClusterDown
+        expr: max by (job) (up{job=~".*dkc.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'All nodes of {{ $labels.job }} are down, or their admin ports are unreachable'
+          description: 'Run `dkc status`. Start the nodes, and keep their data directories.'
+
+      # A job has lost all its targets within the last day, or there is no job at all.
+      - alert: DkcTargetsMissing
+        expr: >-
+          (count by (job) (count_over_time(up{job=~".*dkc.*"}[1d])) unless on (job) up{job=~".*dkc.*"})
+          or on () absent(up{job=~".*dkc.*"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Prometheus knows no node of {{ or $labels.job "any dkc job" }}, so no other alert can fire'
+          description: 'Run `dkc status`, and check the service discovery. The name of the job must contain "dkc".'
+
+      # Only the leader of shard 0 sets the warning, so the replicas are checked too. Their contact with a leader
+      # shows whether there is one that Prometheus cannot scrape.
       - alert: DkcShardLeaderless
-        expr: dkc_warning{kind="leaderless"} == 1
+        expr: >-
+          dkc_warning{kind="leaderless"} == 1
+          or (dkc_warning{kind="leaderless"} and on (job) (
+            (max by (job, shard) (dkc_shard_is_leader) == 0)
+            and (min by (job, shard) (dkc_shard_leader_contact_age_seconds) > 2)))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -72,8 +97,11 @@ groups:
 
   - name: dkc-replication
     rules:
+      # The warning counts an unreachable replica only after the time of --dead-after.
       - alert: DkcUnderReplicated
-        expr: dkc_warning{kind="under_replicated"} == 1
+        expr: >-
+          dkc_warning{kind="under_replicated"} == 1
+          or (dkc_warning{kind="under_replicated"} and ignoring (kind) dkc_shards_under_replicated > 0)
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -176,6 +204,15 @@ groups:
           summary: 'Checkpoints fail on {{ $labels.instance }}, so its log grows'
           description: '`journalctl -u dkc-server` there says why.'
 
+      - alert: DkcReadOnly
+        expr: dkc_warning{kind="read_only"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'A store on {{ $labels.instance }} cannot write its files, and is read-only'
+          description: >-
+            Run `dkc backup` before you restart the node. `dkc status` names the cause. See
+            "Scrubbing" in docs/operating/recovery.md.
+
       - alert: DkcDamagedFile
         expr: dkc_warning{kind="damaged_file"} == 1
         labels: {severity: warning}
@@ -243,12 +280,27 @@ groups:
             docs/operating/clocks.md.
 
       - alert: DkcCertificateExpiring
-        expr: dkc_certificate_expires_seconds < 7 * 86400
+        expr: (dkc_certificate_chain_expires_seconds < 7 * 86400) or (dkc_certificate_expires_seconds < 7 * 86400)
         labels: {severity: warning}
         annotations:
           summary: 'The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
           description: >-
             Renew the files that `dkc-server --print-config` shows as tls_certificate and tls_key. No restart is needed.
+
+      - alert: DkcCertificateInvalid
+        expr: dkc_warning{kind="certificate_invalid"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'The certificate chain of {{ $labels.instance }} has expired, or is not valid yet'
+          description: '`dkc status` shows its dates. Renew the files, or check the clock. No restart is needed.'
+
+      - alert: DkcRotationUnfinished
+        expr: max by (job) (dkc_secrets) > 1
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The rotation of the secret of {{ $labels.job }} is not finished, so the old secret still works'
+          description: '`dkc status` shows the secrets of each node. Finish the steps of `dkc-server secret`.'
 
       - alert: DkcRestoreUnfinished
         expr: dkc_warning{kind="restore_unfinished"} == 1
@@ -259,11 +311,14 @@ groups:
           description: >-
             If it has stopped, run the same `dkc restore` again. See docs/operating/backup.md.
 
-      # Libraries probe a server with the commands that are left out here.
+      # The second part finds refusals between the start of a server and its first scrape.
       - alert: DkcRedisCommandsRefused
-        expr: increase(dkc_redis_commands_refused_total{command!~"client|cluster|command|config|hello|sentinel"}[15m]) > 0
+        expr: >-
+          increase(dkc_redis_refusals_total[15m]) > 0
+          or (dkc_redis_refusals_total > 0 and (dkc_uptime_seconds < 15 * 60))
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} refuses the Redis command {{ $labels.command }}'
+          summary: '{{ $labels.instance }} refuses Redis commands'
           description: >-
-            `journalctl -u dkc-server` there has the first refusal. Change the client: some libraries hide the error.
+            `journalctl -u dkc-server` there has the first refusal, and dkc_redis_commands_refused_total the names.
+            Change the client: some libraries hide the error.

@@ -40,6 +40,13 @@ tests:
       - {series: 'dkc_shard_sessions{job="dkc",instance="db1",shard="0"}', values: 1000+0x60}
       - {series: 'dkc_certificate_expires_seconds{job="dkc",instance="db1"}', values: 2592000+0x60}
       - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="client"}', values: 0+1x60}
+      - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="unknown"}', values: 0+1x60}
+      - {series: 'dkc_redis_refusals_total{job="dkc",instance="db1"}', values: 0+0x60}
+      - {series: 'dkc_uptime_seconds{job="dkc",instance="db1"}', values: 0+60x60}
+      - {series: 'dkc_shards_under_replicated{job="dkc",instance="db1"}', values: 0+0x19 4 0+0x39}
+      - {series: 'dkc_secrets{job="dkc",instance="db1"}', values: 1 2+0x50 1+0x8}
+      # The leader runs, but is not scraped.
+      - {series: 'dkc_shard_is_leader{job="dkc",instance="db1",shard="1"}', values: 0+0x60}
       - {series: 'up{job="other",instance="web1"}', values: 0+0x60}
     promql_expr_test:
       - expr: count_over_time(ALERTS{alertstate="firing"}[1h])
@@ -65,6 +72,7 @@ tests:
   # In each of the following tests one alert fires, and no other.
   - interval: 1m
     input_series:
+      - &up {series: 'up{job="dkc",instance="db2"}', values: 1+0x400}
       - {series: 'up{job="dkc",instance="db1"}', values: 0+0x40}
     promql_expr_test:
       - expr: &firing count by (alertname) (ALERTS{alertstate="firing"})
@@ -72,155 +80,278 @@ tests:
         exp_samples: [{labels: '{alertname="DkcNodeDown"}', value: 1}]
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="leaderless"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcShardLeaderless"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_shard_leader_contact_age_seconds{job="dkc",instance="db1",shard="1"}', values: 3+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcNoLeaderContact"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_stores_unresponsive{job="dkc",instance="db1"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcStoreUnresponsive"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Ok"}', values: 0+900x40}
       - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Unavailable"}', values: 0+100x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRequestsFailing"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_elections_won_total{job="dkc",instance="db1",store="0"}', values: 0+1x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcFrequentElections"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_relayed_peers{job="dkc",instance="db1",store="0"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLinkDown"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="under_replicated"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcUnderReplicated"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_shard_replica_contact_age_seconds{job="dkc",instance="db1",shard="1",peer="7",peer_number="2"}', values: 6+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaUnreachable"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_shard_caught_up{job="dkc",instance="db1",shard="1"}', values: 0+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaLagging"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_shard_replica_data_lost{job="dkc",instance="db1",shard="1",peer="7",peer_number="2"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaDataLost"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="replica_mismatch"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReplicaMismatch"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="move_blocked"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMoveBlocked"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="zones"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcZoneHasMajority"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_disk_full{job="dkc",instance="db1",store="0"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcDiskFull"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_disk_free_bytes{job="dkc",instance="db1"}', values: 9+0x40}
       - {series: 'dkc_disk_size_bytes{job="dkc",instance="db1"}', values: 100+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcDiskSpaceLow"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="disk_space"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcNoSpaceForReplica"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_log_stalled_seconds{job="dkc",instance="db1",store="0"}', values: 2+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLogStalled"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_log_in_memory{job="dkc",instance="db1",store="0"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLogInMemory"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_checkpoint_failures_total{job="dkc",instance="db1",store="0"}', values: 0+1x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcCheckpointsFailing"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="read_only"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcReadOnly"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="damaged_file"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcDamagedFile"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_full"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMemoryFull"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_memory_bytes{job="dkc",instance="db1",store="0"}', values: 91+0x40}
       - {series: 'dkc_memory_max_bytes{job="dkc",instance="db1",store="0"}', values: 100+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMemoryAlmostFull"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_low"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMemoryLow"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'process_open_fds{job="dkc",instance="db1"}', values: 910+0x40}
       - {series: 'process_max_fds{job="dkc",instance="db1"}', values: 1000+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcOpenFilesHigh"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_shard_sessions{job="dkc",instance="db1",shard="0"}', values: 900001+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcSessionsHigh"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="clock_skew"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcClockSkew"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_certificate_expires_seconds{job="dkc",instance="db1"}', values: 86400+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcCertificateExpiring"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="restore_unfinished"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRestoreUnfinished"}', value: 1}]}
   - interval: 1m
     input_series:
-      - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="lpush"}', values: 0+1x40}
+      - *up
+      - {series: 'dkc_redis_refusals_total{job="dkc",instance="db1"}', values: 0+0x30 1+0x9}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRedisCommandsRefused"}', value: 1}]}
   - interval: 1m
     input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="frequent_elections"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLeadersTimeOut"}', value: 1}]}
+  - name: an invalid certificate is in use
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="certificate_invalid"}', values: 1+0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcCertificateInvalid"}', value: 1}]
+  - name: an intermediate expires first
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_certificate_expires_seconds{job="dkc",instance="db1"}', values: 25920000+0x40}
+      - {series: 'dkc_certificate_chain_expires_seconds{job="dkc",instance="db1"}', values: 86400+0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcCertificateExpiring"}', value: 1}]
+  - name: a rotation was forgotten
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_secrets{job="dkc",instance="db1"}', values: 2+0x400}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 400m
+        exp_samples: [{labels: '{alertname="DkcRotationUnfinished"}', value: 1}]
+  - name: a command is refused before the first scrape
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_redis_refusals_total{job="dkc",instance="db1"}', values: 1+0x5}
+      - {series: 'dkc_uptime_seconds{job="dkc",instance="db1"}', values: 10+60x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="DkcRedisCommandsRefused"}', value: 1}]
+  - name: a replica is unreachable, and not given up yet
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="under_replicated"}', values: 0+0x40}
+      - {series: 'dkc_shards_under_replicated{job="dkc",instance="db1"}', values: 4+0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcUnderReplicated"}', value: 1}]
+
+  # Outages that remove the series about them.
+  - name: the only server of one cluster is down
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'up{job="dkc-b",instance="db1"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcClusterDown"}', value: 1}, {labels: '{alertname="DkcNodeDown"}', value: 1}]
+  - name: the targets of one cluster vanish
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'up{job="dkc-b",instance="db1"}', values: 1+0x9 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcTargetsMissing"}', value: 1}]
+  - name: there never was a target
+    interval: 1m
+    input_series:
+      - {series: 'up{job="other",instance="db1"}', values: 1+0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcTargetsMissing"}', value: 1}]
+  - name: shard 0 has no leader
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="leaderless"}', values: 0+0x40}
+      - {series: 'dkc_shard_is_leader{job="dkc",instance="db1",shard="0"}', values: 0+0x40}
+      - {series: 'dkc_shard_leader_contact_age_seconds{job="dkc",instance="db1",shard="0"}', values: 3+60x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="DkcShardLeaderless"}', value: 1}, {labels: '{alertname="DkcNoLeaderContact"}', value: 1}]

@@ -406,8 +406,8 @@ impl Client {
             false => ClientError::Unreachable { reason },
         };
         let result = match pending.refusal.take() {
-            Some((code, _)) if in_doubt => {
-                Err(unanswered(format!("no definite answer in time; last error: {}", code.cause()), Some(code)))
+            Some((code, text)) if in_doubt => {
+                Err(unanswered(format!("no definite answer in time; last error: {}", code.cause_in(&text)), Some(code)))
             }
             Some((code, text)) => Err(ClientError::from_code(code, text, 0)),
             None if sent => Err(unanswered(self.no_answer(), None)),

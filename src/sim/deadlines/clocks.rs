@@ -10,6 +10,8 @@ use crate::types::ids::{Micros, UnixMillis};
 pub(in crate::sim) struct TimeSpan {
     pub(super) earliest: UnixMillis,
     pub(super) latest: UnixMillis,
+    /// Whether a store has answered a scan or a range read without its sweep.
+    pub(super) has_skipped_sweep: bool,
 }
 
 impl TimeSpan {
@@ -18,7 +20,11 @@ impl TimeSpan {
     }
 
     fn join(self, other: TimeSpan) -> TimeSpan {
-        TimeSpan { earliest: self.earliest.min(other.earliest), latest: self.latest.max(other.latest) }
+        TimeSpan {
+            earliest: self.earliest.min(other.earliest),
+            latest: self.latest.max(other.latest),
+            has_skipped_sweep: self.has_skipped_sweep || other.has_skipped_sweep,
+        }
     }
 }
 
@@ -32,6 +38,8 @@ pub(in crate::sim) struct ClockLog {
     /// From each mark to the next.
     spans: Vec<Option<TimeSpan>>,
     shown: BTreeSet<UnixMillis>,
+    /// Whether any disk has been full or read-only.
+    has_disk_failed: bool,
 }
 
 impl ClockLog {
@@ -40,8 +48,16 @@ impl ClockLog {
         let Some(time) = clock.map(|clock| UnixMillis(clock.unix_micros(now) / 1_000)) else { return };
         self.shown.insert(time);
         if let Some(span) = self.spans.last_mut() {
-            let point = TimeSpan { earliest: time, latest: time };
+            let point = TimeSpan { earliest: time, latest: time, has_skipped_sweep: false };
             *span = Some(span.map_or(point, |span| span.join(point)));
+        }
+    }
+
+    /// Notes, after the clock of a store, whether its disk is full or read-only, and whether it has skipped a sweep.
+    pub(in crate::sim) fn note_sweeps(&mut self, has_disk_failed: bool, has_skipped: bool) {
+        self.has_disk_failed |= has_disk_failed;
+        if let Some(Some(span)) = self.spans.last_mut() {
+            span.has_skipped_sweep |= has_skipped && self.has_disk_failed;
         }
     }
 

@@ -4,8 +4,9 @@
 //! stays gone. The laws here add the clocks:
 //!
 //! 1. the time of an entry is one that a store had for the cluster's time, while the entry's requests were under way;
-//! 2. an entry without a time touches no key that has a deadline;
-//! 3. no linearizable read covers a key that was due by every store's clock during the whole read;
+//! 2. an entry without a time touches no key that has a deadline, and none of its cases names a time;
+//! 3. no linearizable read covers a key that was due by every store's clock during the whole read. A scan or a range read may,
+//!    if a store has skipped a sweep meanwhile because of a full or read-only disk;
 //! 4. a local read hides only keys that were due by some store's clock.
 
 mod clocks;
@@ -79,6 +80,13 @@ impl AppliedIncrement {
             },
         };
         (after, KeyOutcome::Operation(Outcome { before, time, verdict }))
+    }
+
+    /// Whether one of its cases has a time limit or sets a deadline.
+    pub(super) fn names_a_time(&self) -> bool {
+        let is_timeless =
+            |case: &Case| case.until.is_none() && matches!(case.deadline, DeadlineEffect::Keep | DeadlineEffect::Clear);
+        !self.cases.iter().flatten().all(is_timeless)
     }
 
     /// Whether it only deletes its key if that is due. Leaders send such operations by themselves.
@@ -174,5 +182,5 @@ pub(super) fn check_column(
             return Err(format!("{key:?} is shown with the deadline {shown:?}, the log says {logged:?}"));
         }
     }
-    check_none_due(column.iter().flatten().copied(), clocks)
+    check_none_due(column.iter().flatten().copied(), clocks.filter(|span| !span.has_skipped_sweep))
 }

@@ -30,6 +30,10 @@ pub struct MemoryDir {
     pub checkpoints: BTreeMap<String, Vec<u8>>,
     /// The disk is full: preparing a new segment fails, and so does everything that would enlarge a checkpoint's file.
     pub full: bool,
+    /// No segment can be created or removed. Writes to open segments still succeed.
+    pub log_directory_fails: bool,
+    /// All operations on checkpoint files fail.
+    pub checkpoint_directory_fails: bool,
     /// Only allocating the reserve for checkpoints fails, as on a full disk.
     pub reserve_full: bool,
     /// Disk space that checkpoints gave back since the disk is full. Only checkpoints can take it.
@@ -56,6 +60,7 @@ impl MemoryDir {
                 self.writes.push(LogWrite { epoch, offset: offset as usize, bytes: buffer.len() });
                 return (Ok(()), Some(buffer));
             }
+            _ if self.log_directory_fails => return (Err(DiskError::Failed("ENOENT".into())), None),
             DiskAction::Zero { epoch, recycle, bytes } => {
                 if self.full && recycle.is_none() {
                     return (Err(DiskError::Full), None);
@@ -105,7 +110,7 @@ impl MemoryDir {
 
     /// Performs an operation on checkpoint files.
     pub fn perform_file(&mut self, action: FileAction) -> (Result<(), DiskError>, Option<AlignedBuffer>) {
-        if std::mem::take(&mut self.checkpoint_fails) {
+        if std::mem::take(&mut self.checkpoint_fails) || self.checkpoint_directory_fails {
             return (Err(DiskError::Failed("EIO".into())), None);
         }
         let reserve = RESERVE_FILE_NAME.to_string();

@@ -34,7 +34,8 @@ impl<'a> ModelTable<'a> {
 
     /// Applies an increment or an operation, and checks the time of its entry.
     pub(super) fn apply(&mut self, item: &'a AppliedIncrement, clocks: &ClockLog) -> Result<KeyOutcome, String> {
-        if !item.millis.map_or(!self.deadlines.contains_key(&item.key[..]), |time| clocks.admits(time)) {
+        let needs_time = self.deadlines.contains_key(&item.key[..]) || item.names_a_time();
+        if !item.millis.map_or(!needs_time, |time| clocks.admits(time)) {
             return Err(format!("an entry lacks the cluster's time: {item:?}"));
         }
         let stored = self.state(&item.key);

@@ -8,6 +8,7 @@
 //! - In a healed world every store gets the true time, and due keys go without any request.
 
 use super::World;
+use crate::sim::workload::CountersAsked;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
 use crate::types::ids::{FormatLevel, Micros, UnixMillis};
@@ -25,6 +26,8 @@ const ERROR_MICROS_MAX: u64 = 3 * CLOCK_SKEW_MICROS_MAX;
 const LEAP_MICROS_MIN: u64 = 2_000_000;
 /// For how long keys go on expiring while no request comes.
 const QUIET_MICROS: u64 = 300_000;
+/// The longest stall of network and disks during which stores lack the time. Leaders outlast it.
+const STALL_MICROS_MAX: u64 = 160_000;
 /// Periods that are kept for longer than any hold.
 const DAILY: Periods = Periods { seconds: 86_400, kept: 1 };
 
@@ -209,10 +212,10 @@ impl World {
 
     /// Tells the model which time a running store has.
     pub(super) fn note_store_clock(&mut self, site: usize) {
-        if let Some(process) = &self.nodes[site / self.stores].process {
-            self.model
-                .clocks
-                .note(process.stores[site % self.stores].store.clock(), process.clocks.monotonic(self.now));
+        if let Some(process) = &mut self.nodes[site / self.stores].process {
+            let store = &mut process.stores[site % self.stores].store;
+            self.model.clocks.note(store.clock(), process.clocks.monotonic(self.now));
+            self.model.clocks.note_sweeps(store.is_disk_full() || store.is_read_only(), store.take_skipped_sweep());
         }
     }
 
@@ -247,6 +250,40 @@ impl World {
     #[cfg(test)]
     pub(in crate::sim) fn has_deadlines(&self) -> bool {
         self.workload.has_deadlines()
+    }
+
+    /// Network and disks stall, and all stores lose the time. So leaders get writes without a time, and sometimes have unapplied
+    /// entries that set deadlines. Random faults rarely lead there.
+    pub(super) fn write_without_time(&mut self) -> Result<(), String> {
+        // Leaders wait for the time for a part of this interval.
+        let micros = self.config.controller_poll_micros;
+        if !self.workload.has_deadlines() || self.clocks.leap_micros_max == 0 || micros > STALL_MICROS_MAX {
+            return Ok(());
+        }
+        if self.prng.chance(1, 2) {
+            self.ask_during_stall(0)?;
+        }
+        self.leap();
+        self.ask_during_stall(micros)?;
+        self.fast_forward("a request is not answered", |world| world.raw_clients[0].waiting.is_empty())?;
+        self.await_true_time()
+    }
+
+    /// Sends some requests. Only clients and cores make progress.
+    fn ask_during_stall(&mut self, micros: u64) -> Result<(), String> {
+        const REQUESTS: u64 = 8;
+        for _ in 0..REQUESTS {
+            let ask = self.workload.next(&mut self.prng);
+            self.ask(0, CountersAsked::default(), ask);
+            self.advance_clock(micros / REQUESTS);
+            for site in 0..self.sites() {
+                while self.deliver_frame_to(site / self.stores) {}
+                if self.is_awake(site) {
+                    self.turn_with(site, usize::MAX, 1)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// In a healed world with right clocks, leaders delete due keys by themselves.

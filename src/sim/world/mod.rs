@@ -373,6 +373,7 @@ impl World {
         }
         self.settle()?;
         self.await_true_time()?;
+        self.write_without_time()?;
         self.fill_windows()?;
         self.repair_clocks();
         self.await_sweeps()?;

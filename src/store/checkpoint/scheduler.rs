@@ -119,6 +119,8 @@ pub struct CheckpointScheduler {
     completed: u64,
     failed: u64,
     last_failure: String,
+    /// Whether the last failed write of a checkpoint had another reason than space.
+    has_disk_failed: bool,
     notices: Vec<CheckpointNotice>,
     spare_buffer: Option<AlignedBuffer>,
 }
@@ -258,6 +260,7 @@ impl CheckpointScheduler {
             completed: 0,
             failed: 0,
             last_failure: String::new(),
+            has_disk_failed: false,
             notices: Vec::new(),
             spare_buffer: None,
         }
@@ -431,6 +434,17 @@ impl CheckpointScheduler {
     pub fn awaits_replacement(&self, file: CheckpointFile) -> bool {
         self.shards.get(&file.shard).is_some_and(|own| own.unreadable.contains(&file))
             || self.awaiting_fsync.iter().any(|(_, then)| matches!(then, Cleanup::Remove(one, _) if *one == file))
+    }
+
+    /// The shards that a start could not recover, and whose last checkpoint has failed for another reason than space. Empty while
+    /// a new checkpoint waits for the log.
+    pub(crate) fn unrecoverable(&self) -> impl Iterator<Item = ShardId> {
+        let phase = self.running.as_ref().map(|running| running.phase);
+        let is_failing =
+            self.has_disk_failed && !matches!(phase, Some(CheckpointPhase::Name | CheckpointPhase::Naming(_)));
+        let is_lost =
+            |own: &ShardCheckpoints| own.is_log_cut && own.kept.newest.is_none() && !own.unreadable.is_empty();
+        self.failing.keys().copied().filter(move |shard| is_failing && self.shards.get(shard).is_some_and(is_lost))
     }
 
     /// From now on, each of these shards is due until both of its checkpoints contain this entry.
@@ -666,6 +680,7 @@ impl CheckpointScheduler {
             (FileTask::RunningCheckpoint, Ok(())) => self.advance(),
             // A write that does not fit on the disk was not begun.
             (FileTask::RunningCheckpoint, Err(error)) => {
+                self.has_disk_failed = matches!(error, DiskError::Failed(_));
                 self.abandon(now, error.to_string(), error != DiskError::Full);
             }
             (FileTask::Reserving(bytes), Ok(())) => {

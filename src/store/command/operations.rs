@@ -93,6 +93,12 @@ impl CaseLists<'_> {
     }
 }
 
+/// Whether an encoded part has conditional operations.
+#[must_use]
+pub fn has_operations(encoded: &[u8]) -> bool {
+    encoded.first() == Some(&PART_OPERATIONS)
+}
+
 /// [`super::scope_of_part`] for a part of operations.
 pub(super) fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
     match Batch::of_part(encoded).next_part() {

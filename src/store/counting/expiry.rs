@@ -15,10 +15,14 @@
 //! A get and a range read cover the keys that they return. A TopK and a scan cover the table: they wait until no page has
 //! a bound at or before their time. A local get hides due keys, and a local TopK may count them.
 //!
-//! **Only the cluster's time counts.** A store that does not know it serves no shard with deadlines, except for local reads,
-//! and sets no deadline.
+//! **A backup needs no log write.** While disks keep sweeps from being committed, scans and range reads return due keys with
+//! their deadlines. Other reads of due keys are refused.
+//!
+//! **Only the cluster's time counts.** A store that does not know it sets no deadline, and serves a key that has one only to
+//! local reads. Other keys are not affected (`expiry/untimed.rs`).
 
 mod sweep;
+mod untimed;
 
 pub(crate) use sweep::{SweepTotals, Sweeper};
 
@@ -69,23 +73,34 @@ impl ConfirmedRead {
         }
     }
 
+    /// Whether it copies keys with their deadlines, for a backup or an export.
+    fn is_copy(&self) -> bool {
+        matches!(self.body, PartBody::Scan(_) | PartBody::Call(_))
+    }
+
     /// Notes the time `now`, unless it has an earlier one. Returns what is due at its time.
     fn find_due(&mut self, shard: &CountingShard, routing_seed: u64, now: Option<UnixMillis>) -> Option<Due> {
         let table = self.table()?;
         let counters = &shard.tables.get(table).filter(|table| table.counters.deadline_count() > 0)?.counters;
-        let Some(now) = now else { return Some(Due::Unknown) };
+        let seed = table.0.routing_seed(routing_seed);
+        let Some(now) = now else {
+            // Any deadline may have passed.
+            return self.due_at((table, counters), seed, UnixMillis(u64::MAX)).map(|_| Due::Unknown);
+        };
         // If the time moved on, a table whose keys expire all the time would never be read.
         let noted = self.time.filter(|_| !mutant!("read-time-moves-on"));
         let time = *self.time.insert(noted.map_or(now, |noted| noted.min(now)));
+        self.due_at((table, counters), seed, time)
+    }
+
+    fn due_at(&self, (table, counters): (TableKey, &Counters), seed: u64, time: UnixMillis) -> Option<Due> {
         if !counters.may_have_due(time) {
             return None;
         }
         let mut due = PackedKeys::default();
         match &self.body {
             PartBody::Get { .. } if mutant!("reads-hide-due-keys") => {}
-            PartBody::Get { keys, .. } => {
-                find_among(counters, table.0.routing_seed(routing_seed), keys, time, &mut due);
-            }
+            PartBody::Get { keys, .. } => find_among(counters, seed, keys, time, &mut due),
             PartBody::Call(call) if let AnyCall::ReadRange(range) = &**call => {
                 let found = keys_in_range(counters, range).counters.into_iter();
                 let found = found.filter(|one| one.deadline.is_some_and(|at| at <= time));
@@ -121,6 +136,7 @@ impl Store {
     pub(in crate::store) fn may_get_deadlines(&self, replica: &Replica) -> bool {
         self.level().max(self.config.adopted_level) >= FormatLevel::DEADLINES
             && self.own_clock().is_some()
+            && !mutant!("unapplied-deadlines-overlooked")
             && replica.machine.counting().is_some()
             && (!replica.group.has_applied_own_term()
                 || replica.group.applied() < replica.sweeper.last_timed().min(replica.group.last()))
@@ -130,6 +146,7 @@ impl Store {
     /// redirected.
     pub(crate) fn admit_read(&mut self, position: usize, mut read: ConfirmedRead) -> Option<ConfirmedRead> {
         let (seed, now) = (self.config.founding_map.routing_seed, self.entry_millis());
+        let skips_sweep = read.is_copy() && self.is_sweep_blocked(&self.replicas[position]);
         let replica = &mut self.replicas[position];
         let Some(due) = replica.machine.counting().and_then(|shard| read.find_due(shard, seed, now)) else {
             return Some(read);
@@ -137,6 +154,12 @@ impl Store {
         let ticket = read.ticket;
         let body = if matches!(due, Due::Unknown) || !replica.group.is_leader() {
             replica.postpone(read.body.within(read.scope))
+        } else if skips_sweep {
+            #[cfg(any(test, feature = "sim"))]
+            {
+                self.sweeps.was_skipped = true;
+            }
+            return Some(read);
         } else if replica.sweeper.reads.len() >= WAITING_READS_MAX {
             PartAnswer::Refused { code: ErrorCode::Overloaded }
         } else {

@@ -188,8 +188,8 @@ impl Store {
             return None;
         }
         if let Synchronization::Searching(Search { began: Some(began), .. }) = self.clock.state {
-            let text = "the cluster's time is not known here, so requests about periods, windows and TTLs are refused; most nodes must \
-                        be reachable, and their clocks must agree: start the missing nodes, and check NTP";
+            let text = "the cluster's time is not known here, so requests about periods, windows and keys with a TTL are refused; \
+                        most nodes must be reachable, and their clocks must agree: start the missing nodes, and check NTP";
             return (since(self.now, began) > SEARCH_POLLS_MAX * self.config.controller_poll_micros)
                 .then(|| text.into());
         }

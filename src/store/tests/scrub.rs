@@ -1,11 +1,12 @@
 //! Tests of scrubbing: what counts as damage, and repairs of a store without requests.
 
-use super::store::{SHARD, Subject, config};
+use super::store::{SHARD, Subject, config, refusals};
 use crate::sim::host::MemoryDir;
 use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::input::Input;
 use crate::store::scrub::{ScrubFile, ScrubNotice, ScrubReport, ScrubTarget};
+use crate::types::error::ErrorCode;
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::types::warning::WarningKind;
 
@@ -136,4 +137,36 @@ fn a_file_of_the_node_is_damaged_until_the_runtime_has_written_it() {
     assert_eq!((run_idle(&mut subject).len(), subject.store.scrub_status().unrepaired_files), (1, 1));
     subject.step(Input::Scrub(ScrubReport::Intact(file)));
     assert!(warning(&subject).is_some_and(|text| text.contains("node.toml was repaired")));
+}
+
+#[test]
+fn a_store_that_cannot_repair_its_files_is_read_only_until_it_can() {
+    for (log, checkpoints) in [(true, true), (true, false), (false, true)] {
+        let mut subject = idle_store();
+        (subject.dir.log_directory_fails, subject.dir.checkpoint_directory_fails) = (log, checkpoints);
+        for target in subject.store.scrub_targets() {
+            let is_lost = if matches!(target, ScrubTarget::Segment { .. }) { log } else { checkpoints };
+            if is_lost {
+                subject.step(Input::Scrub(ScrubReport::Damaged(target.file(), "it is missing".into())));
+            }
+        }
+        let wait = |subject: &mut Subject| {
+            for _ in 0..5 {
+                subject.pass(60_000_000);
+                run_idle(subject);
+            }
+        };
+        wait(&mut subject);
+        subject.increment(&[("a", 1)]);
+        assert_eq!(refusals(&subject.settle()), [ErrorCode::DiskFull], "{log} {checkpoints}");
+        assert_eq!([subject.count("a"), subject.count("b")], [Some(20), Some(1)]);
+        assert!(subject.store.warnings().iter().any(|warning| warning.kind == WarningKind::ReadOnly));
+
+        (subject.dir.log_directory_fails, subject.dir.checkpoint_directory_fails) = (false, false);
+        wait(&mut subject);
+        assert_eq!((subject.store.is_read_only(), subject.store.scrub_status().unrepaired_files), (false, 0));
+        subject.increment(&[("a", 1)]);
+        subject.settle();
+        assert_eq!(subject.restart().count("a"), Some(21));
+    }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod chaos;
+pub(crate) mod degraded;
 pub(crate) mod exact;
 pub(crate) mod failover;
 pub(crate) mod hostile;

@@ -8,13 +8,13 @@ pub(crate) use import_all::import_all;
 
 use crate::args::{ExportArgs, Format};
 use crate::import::Content;
-use crate::output::atomic_file::AtomicFile;
 use crate::output::keys::escape;
 use crate::requests::periods::{Retention, in_scope, unless_expired};
 use crate::{export, warn};
 use anyhow::{Context, bail};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
+use dkc::output_file::{AtomicFile, sync_name};
 use dkc::types::error::ErrorCode;
 use manifest::{Summary, Table};
 use std::fs::{self, File, TryLockError};
@@ -91,7 +91,8 @@ impl FolderExport<'_> {
 
     /// Writes the selected counters to the next file: as CSV, or as JSON if they have deadlines.
     fn add(&mut self, client: &mut Client, mut table: Table) -> anyhow::Result<()> {
-        table.is_json = table.period.is_none() && client.top_k(1)?.expiring > 0;
+        // A local read waits for no sweep, so it works on a full disk.
+        table.is_json = table.period.is_none() && client.top_k_local(1)?.expiring > 0;
         loop {
             let name = table.file_name(self.files.len());
             warn(&format!("{name}: {}", table.description()));
@@ -131,7 +132,7 @@ fn create_durably(folder: &Path) -> io::Result<()> {
     let folder = std::path::absolute(folder)?;
     let missing = folder.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     fs::create_dir_all(&folder)?;
-    folder.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+    folder.ancestors().take(missing).try_for_each(|created| sync_name(created, &File::open(created)?))
 }
 
 /// Keeps other exports out of a folder until the result is dropped.

@@ -1,6 +1,8 @@
 //! Deadlines and wrong clocks.
 
 use super::*;
+use crate::types::error::NO_CLUSTER_TIME;
+use crate::types::ids::FormatLevel;
 
 const FIVE_YEARS: u64 = 5 * 365 * 86_400 * SECOND;
 
@@ -42,21 +44,29 @@ fn the_sweep_goes_on_when_the_new_time_has_held() {
     assert_eq!(rig.stored_keys(), 0);
 }
 
-/// One node is unreachable, and the clocks of the other two step apart. So neither knows the time.
+impl Rig {
+    /// One node becomes unreachable, and the clocks of the other two step apart. So neither knows the time. The client goes to
+    /// the leader. Returns the unreachable node.
+    fn lose_the_time(&mut self) -> usize {
+        let leader = self.leader();
+        let (follower, unreachable) = ((leader + 1) % 3, (leader + 2) % 3);
+        self.node = leader;
+        self.cluster.nodes[unreachable].is_cut_off = true;
+        // At the same moment. Otherwise the first node would get the right time from the second.
+        for (node, clock) in [(leader, clock_ahead(FIVE_YEARS)), (follower, clock_ahead(SECOND / 2))] {
+            self.cluster.nodes[node].own_clock = Some(clock);
+            self.cluster.nodes[node].core.store.set_wall_clock(clock);
+        }
+        unreachable
+    }
+}
+
 fn the_leader_has_only_a_wrong_clock() {
     let mut rig = Rig::new(3, 1);
     rig.set("quota", 100, HOUR_MILLIS);
-    let leader = rig.leader();
-    let (follower, unreachable) = ((leader + 1) % 3, (leader + 2) % 3);
-    rig.node = leader;
-    rig.cluster.nodes[unreachable].is_cut_off = true;
-    // At the same moment. Otherwise the first node would get the right time from the second.
-    for (node, clock) in [(leader, clock_ahead(FIVE_YEARS)), (follower, clock_ahead(SECOND / 2))] {
-        rig.cluster.nodes[node].own_clock = Some(clock);
-        rig.cluster.nodes[node].core.store.set_wall_clock(clock);
-    }
+    let unreachable = rig.lose_the_time();
     rig.pass(SECOND);
-    assert_eq!(rig.cluster.nodes[leader].core.store.clock(), None);
+    assert_eq!(rig.cluster.nodes[rig.node].core.store.clock(), None);
     assert_eq!((rig.increment("quota"), rig.get("quota")), (Err(ErrorCode::Unavailable), Err(ErrorCode::Unavailable)));
     assert_eq!(rig.apply("new", &always(CountEffect::Set(1), DeadlineEffect::In(1))), Err(ErrorCode::Unavailable));
     assert_eq!(rig.get_local("quota"), Some(100));
@@ -66,8 +76,66 @@ fn the_leader_has_only_a_wrong_clock() {
 }
 
 #[test]
-fn without_the_clusters_time_a_shard_with_deadlines_serves_only_local_reads() {
+fn without_the_clusters_time_a_key_with_a_deadline_has_only_local_reads() {
     the_leader_has_only_a_wrong_clock();
     assert_caught("keys-expire-by-the-own-clock", the_leader_has_only_a_wrong_clock);
     assert_caught("deadlines-served-without-a-time", the_leader_has_only_a_wrong_clock);
+}
+
+#[test]
+fn without_the_clusters_time_other_keys_are_served_and_errors_name_the_clock() {
+    let mut rig = Rig::new(3, 1);
+    rig.set("quota", 100, HOUR_MILLIS);
+    let unreachable = rig.lose_the_time();
+    let set = always(CountEffect::Set(5), DeadlineEffect::Clear);
+    for node in (0..3).filter(|node| *node != unreachable) {
+        rig.node = node;
+        let refused = [
+            rig.send(|encoder, out, id| encoder.increment(out, id, &packed("quota"), &[1], true, None)),
+            rig.send(|encoder, out, id| encoder.operate(out, id, &one("quota", &set), OperateOptions::default())),
+            rig.send(|encoder, out, id| encoder.get(out, id, &packed("quota"), ReadConsistency::Linearizable)),
+            rig.send(|encoder, out, id| encoder.top_k(out, id, 1, ReadConsistency::Linearizable)),
+        ];
+        assert_eq!(rig.apply("plain", &set).map(|outcome| outcome.after(&set)), Ok(Some(5.into())));
+        assert_eq!((rig.increment("plain"), rig.get("plain"), rig.get("missing")), (Ok(6), Ok(Some(6)), Ok(None)));
+        for id in refused {
+            assert_eq!(
+                rig.reply(id),
+                Reply::Error { code: ErrorCode::Unavailable, text: NO_CLUSTER_TIME.into() },
+                "{id}"
+            );
+        }
+    }
+    let expired = Case { until: Some(UnixMillis(1)), ..set[0] };
+    assert_eq!(rig.apply("plain", &[expired]), Err(ErrorCode::Unavailable));
+}
+
+#[test]
+fn at_format_level_6_only_increments_go_on_without_the_time() {
+    let level = FormatLevel::DEADLINES;
+    let mut rig = Rig::with(3, 1, &|config| StoreConfig { level, adopted_level: level, ..config });
+    rig.set("quota", 100, HOUR_MILLIS);
+    rig.lose_the_time();
+    assert_eq!(rig.apply("plain", &always(CountEffect::Set(5), DeadlineEffect::Clear)), Err(ErrorCode::Unavailable));
+    assert_eq!((rig.increment("plain"), rig.get("plain")), (Ok(1), Ok(Some(1))));
+}
+
+fn the_time_is_lost_before_a_deadline_is_applied() {
+    let mut rig = Rig::new(3, 1);
+    rig.node = rig.leader();
+    rig.cluster.nodes.iter_mut().for_each(|node| node.is_log_stalled = true);
+    let set = one("quota", &always(CountEffect::Set(1), DeadlineEffect::In(1)));
+    rig.send(|encoder, out, id| encoder.operate(out, id, &set, OperateOptions::default()));
+    rig.lose_the_time();
+    let [quota, plain] = ["quota", "plain"]
+        .map(|key| rig.send(|encoder, out, id| encoder.increment(out, id, &packed(key), &[1], true, None)));
+    rig.pass(100 * MILLI);
+    rig.cluster.nodes.iter_mut().for_each(|node| node.is_log_stalled = false);
+    assert_eq!([quota, plain].map(|id| incremented(rig.reply(id)).err()), [Some(ErrorCode::Unavailable), None]);
+}
+
+#[test]
+fn an_entry_without_a_time_waits_for_entries_that_may_set_deadlines() {
+    the_time_is_lost_before_a_deadline_is_applied();
+    assert_caught("unapplied-deadlines-overlooked", the_time_is_lost_before_a_deadline_is_applied);
 }

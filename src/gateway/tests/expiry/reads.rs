@@ -24,6 +24,21 @@ impl Rig {
         rig
     }
 
+    /// Asserts that a scan and a range read return the key `due` with a deadline that has passed.
+    fn assert_due_key_is_copied(&mut self) {
+        let scan = ScanRequest { shard: SHARD, scan: 1, piece: 0, cursor: 0 };
+        let Reply::Scan(piece) = self.ask(|encoder, out, id| encoder.scan(out, id, &scan, b"due")) else {
+            panic!("no piece")
+        };
+        let call = ReadRange { prefix: b"due".to_vec(), ..ReadRange::default() }.into();
+        let Reply::Call(bytes) = self.ask(|encoder, out, id| encoder.call(out, id, &call)) else { panic!("no range") };
+        let range = RangeReply::decode(&bytes).expect("valid");
+        for (keys, deadlines) in [(piece.keys, piece.deadlines), (range.keys, range.deadlines)] {
+            assert_eq!(keys, packed("due"));
+            assert!(deadlines[0].is_some_and(|deadline| deadline <= self.time()));
+        }
+    }
+
     fn add_due_key(&mut self) {
         self.pass_tick();
         self.set("due", 9, 20);
@@ -145,4 +160,17 @@ fn with_a_full_disk_only_a_linearizable_read_of_a_due_key_is_refused() {
     rig.pass(320 * MILLI);
     assert_eq!((rig.get("due"), rig.get_local("due")), (Err(ErrorCode::DiskFull), None));
     assert!(matches!(rig.get("lasting"), Ok(Some(_))));
+    rig.assert_due_key_is_copied();
+}
+
+#[test]
+fn a_backup_works_while_the_disks_of_all_followers_are_full() {
+    let wal = WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: true };
+    let mut rig = Rig::with(3, 1, &|config| StoreConfig { wal, ..config });
+    rig.node = rig.leader();
+    rig.set("due", 1, 400);
+    (0..3).for_each(|node| rig.cluster.nodes[node].dir.full = node != rig.node);
+    assert!((0..1_000).any(|_| rig.increment("lasting").is_err()));
+    rig.pass(SECOND);
+    rig.assert_due_key_is_copied();
 }

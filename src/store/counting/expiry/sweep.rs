@@ -32,6 +32,8 @@ const VISITS_PER_MICRO_MAX: usize = 5;
 const DUE_DIVISOR: usize = 16;
 /// The pause after an entry was not accepted, if reads wait.
 const RETRY_MICROS: u64 = 5_000;
+/// An entry that is not applied after this time counts as blocked, if the disk of another replica is full.
+const BLOCKED_MICROS_MIN: u64 = 1_000_000;
 
 /// A read that waits for a sweep, and since when.
 type WaitingRead = (Micros, ConfirmedRead);
@@ -43,6 +45,9 @@ pub(crate) struct SweepTotals {
     booked_until: Micros,
     /// How many keys their entries have named.
     pub(crate) keys: u64,
+    /// Whether a read has skipped a blocked sweep since the simulator last asked.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) was_skipped: bool,
 }
 
 /// The sweep of one replica.
@@ -54,6 +59,7 @@ pub(crate) struct Sweeper {
     pub(super) reads: Vec<WaitingRead>,
     /// Its entry, until that is applied.
     entry: Option<Index>,
+    proposed_at: Micros,
     search: Option<Search>,
     /// The last table that the present pass has begun.
     passed: Option<TableKey>,
@@ -206,16 +212,44 @@ impl Store {
             return self.redirect_sweep_reads(position);
         };
         self.refuse_sweep_reads(position, ErrorCode::Unavailable, |since| since.plus(REQUEST_WAIT_MICROS_MAX) <= now);
+        if self.is_sweep_blocked(&self.replicas[position]) {
+            self.resume_copies(position);
+        }
         if self.replicas[position].sweeper.entry.is_some() {
+            if self.is_read_only() && !self.replicas[position].has_peers() {
+                // The entry waits for the log.
+                self.refuse_sweep_reads(position, ErrorCode::DiskFull, |_| true);
+            }
             return;
         }
-        let bytes_max = ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 4);
-        let mut entry = SweepEntry { parts: Vec::new(), keys: 0, bytes_max };
+        let mut entry = SweepEntry { parts: Vec::new(), keys: 0, bytes_max: self.sweep_bytes_max() };
         let wanted = self.resume_reads(position, time, &mut entry);
         let continue_at = self.continue_pass(position, time, wanted, &mut entry);
         let continue_at = if entry.keys > 0 { self.propose_sweep(position, time, entry) } else { continue_at };
         if let Some(at) = continue_at {
             self.replicas[position].sweeper.run_at = Some(at.min(tick));
+        }
+    }
+
+    fn sweep_bytes_max(&self) -> usize {
+        ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 4)
+    }
+
+    /// Whether full or read-only disks, here or at other replicas, keep a leader's sweep from being committed.
+    pub(super) fn is_sweep_blocked(&self, replica: &Replica) -> bool {
+        let is_late =
+            replica.sweeper.entry.is_some() && replica.sweeper.proposed_at.plus(BLOCKED_MICROS_MIN) <= self.now;
+        // The last key of an entry goes beyond its limit.
+        let lacks_room = !self.wal.can_grow() && !self.wal.accepts(2 * self.sweep_bytes_max());
+        lacks_room || (is_late && replica.members().into_iter().any(|at| self.disk_health.is_full_at(at)))
+    }
+
+    /// Lets the scans and range reads go on that wait for a blocked sweep.
+    fn resume_copies(&mut self, position: usize) {
+        let reads = &mut self.replicas[position].sweeper.reads;
+        let copies: Vec<WaitingRead> = reads.extract_if(.., |(_, read)| read.is_copy()).collect();
+        for (_, ConfirmedRead { ticket, scope, body, time }) in copies {
+            self.read_state(position, ticket, body.within(scope), ReadConsistency::Linearizable, time);
         }
     }
 
@@ -303,7 +337,8 @@ impl Store {
         payload.append(&mut entry.parts);
         if self.wal.accepts(payload.len() + RECORD_HEADER_BYTES) {
             replica.sweeper.entry = replica.group.propose(payload, &mut self.effects).ok();
-        } else if self.wal.is_disk_full() {
+            replica.sweeper.proposed_at = self.now;
+        } else if !self.wal.can_grow() {
             self.refuse_sweep_reads(position, ErrorCode::DiskFull, |_| true);
         }
         let sweeper = &mut self.replicas[position].sweeper;

@@ -1,0 +1,61 @@
+//! Which writes a leader may log while it does not know the cluster's time.
+//!
+//! An entry without a time deletes no due key. It could add to one, and the next sweep would delete that increment. So it must
+//! touch no key that has a deadline when it is applied. The applied state shows that once no unapplied entry can set a deadline
+//! (`Store::may_get_deadlines`). Entries without a time set none, so they do not wait for each other.
+
+use crate::mutant::mutant;
+use crate::store::command::{Batch, CommandError, CommandPart};
+use crate::store::counting::CountingShard;
+use crate::store::part::PartReply;
+use crate::store::replica::{Replica, WaitingPart};
+use crate::types::ids::FormatLevel;
+use crate::types::operation::Case;
+
+impl Replica {
+    /// Sends the waiting parts that need the time back to their gateways.
+    pub(in crate::store) fn postpone_timed_parts(
+        &mut self,
+        routing_seed: u64,
+        level: FormatLevel,
+        replies: &mut Vec<PartReply>,
+    ) {
+        let is_timed = |replica: &Replica, part: &WaitingPart| {
+            replica
+                .machine
+                .counting()
+                .is_some_and(|shard| needs_time(shard, routing_seed, level, &part.encoded) != Ok(false))
+        };
+        self.postpone_waiting(is_timed, replies);
+    }
+}
+
+fn needs_time(
+    shard: &CountingShard,
+    routing_seed: u64,
+    level: FormatLevel,
+    encoded: &[u8],
+) -> Result<bool, CommandError> {
+    let mut batch = Batch::of_part(encoded);
+    let Some(CommandPart::Increments { scope, count, cases: lists, .. }) = batch.next_part()? else { return Ok(false) };
+    let expiring = shard
+        .counters_of(scope)
+        .filter(|counters| counters.deadline_count() > 0 && !mutant!("deadlines-served-without-a-time"));
+    match lists {
+        None if expiring.is_none() => return Ok(false),
+        Some(_) if level < FormatLevel::UNTIMED_OPERATIONS || scope.periods.is_some() => return Ok(true),
+        _ => {}
+    }
+    let (seed, mut cases) = (scope.namespace.routing_seed(routing_seed), Vec::new());
+    for _ in 0..count {
+        let item = batch.next_increment(seed)?;
+        if let Some(lists) = lists {
+            lists.read(item.delta, &mut cases)?;
+        }
+        let deadline = expiring.and_then(|counters| counters.state(item.hash, item.key)?.deadline);
+        if deadline.is_some() || cases.iter().any(Case::needs_time) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
