@@ -10,7 +10,8 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     ("archive", &[]),
     ("wire", &["mutant", "types"]),
     ("tls", &["types"]),
-    ("client", &["mutant", "tls", "types", "wire"]),
+    ("output_file", &[]),
+    ("client", &["mutant", "output_file", "tls", "types", "wire"]),
     ("counters", &["archive", "mutant", "types"]),
     ("sessions", &["archive", "mutant", "types"]),
     ("wal", &["mutant", "types"]),
@@ -33,6 +34,7 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
             "gateway",
             "mutant",
             "node_file",
+            "output_file",
             "peer_wire",
             "raft",
             "redis",
@@ -107,8 +109,8 @@ fn absolute_paths(file: &Source, module: &[String]) -> Vec<(usize, Vec<String>)>
     let mut found = Vec::new();
     let tests = test_modules(&file.code);
     for (offset, word) in file.words().filter(|(_, word)| ["crate", "super"].contains(word)) {
-        // The second part of `super::super` was handled with the first.
-        if file.code[..offset].ends_with("::") {
+        // The second part of `super::super` was handled with the first. A visibility is no import.
+        if file.code[..offset].ends_with("::") || file.code[..offset].ends_with("pub(in ") {
             continue;
         }
         if tests.iter().any(|(start, end)| (*start..*end).contains(&offset)) {
@@ -217,7 +219,7 @@ mod tests {
         let files = [
             file("src/a/mod.rs", "mod b; mod c; use b::D; fn f() { self::c::g(); crate::h::i() }"),
             file("src/a/b.rs", "use super::E; use super::c::{F, G};"),
-            file("src/a/c.rs", "#[cfg(test)]\nmod tests { use crate::a::b; }"),
+            file("src/a/c.rs", "pub(in crate::a) struct F;\n#[cfg(test)]\nmod tests { use crate::a::b; }"),
             file("src/h.rs", "use crate::a::c::F;"),
         ];
         let arrows: Vec<_> = file_imports(&files, "src/a/").into_keys().map(|(a, b)| format!("{a} > {b}")).collect();
