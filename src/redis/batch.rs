@@ -391,6 +391,7 @@ impl Batch {
         let is_stalled = |code: ErrorCode| matches!(code, ErrorCode::Unavailable | ErrorCode::Unknown);
         let has_stalled = match answer {
             Err(Failure::Code(code)) => is_stalled(*code),
+            Err(Failure::NoClusterTime) => true,
             Ok(Answer::Written(reply)) => (0..reply.outcomes.len()).any(|at| is_stalled(reply.outcome(at))),
             Err(_) | Ok(Answer::Other(_)) => false,
         };

@@ -147,7 +147,8 @@ impl Keyspace {
             (_, outcome) => {
                 let failure = if let Outcome::Failed(failure) = outcome { failure } else { &Failure::Late };
                 // A drop takes two steps, and the first may have been done.
-                self.has_deleted |= matches!((call, failure), (Call::Drop(_), Failure::Code(_)));
+                self.has_deleted |=
+                    matches!((call, failure), (Call::Drop(_), Failure::Code(_) | Failure::NoClusterTime));
                 let is_read = !matches!(call, Call::Write(..) | Call::Operate | Call::Drop(_));
                 let is_late = is_read && matches!(failure, Failure::Code(ErrorCode::Unknown));
                 self.fail(if is_late { &Failure::Late } else { failure }, replies);

@@ -59,7 +59,7 @@ mod work;
 use std::mem;
 
 use crate::mutant::mutant;
-use crate::types::error::ErrorCode;
+use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{Micros, NamespaceId};
 use crate::types::operation::Operations;
 use crate::wire::client::{IncrementReply, Reply, decode_reply};
@@ -490,6 +490,9 @@ impl Session {
             }
             Ok(Reply::Error { code: ErrorCode::Forbidden, text }) => {
                 self.take_answer(now, request_id, Err(Failure::Forbidden(text)), out);
+            }
+            Ok(Reply::Error { code: ErrorCode::Unavailable, text }) if text == NO_CLUSTER_TIME => {
+                self.take_answer(now, request_id, Err(Failure::NoClusterTime), out);
             }
             Ok(Reply::Error { code, .. }) => self.take_answer(now, request_id, Err(Failure::Code(code)), out),
             Ok(Reply::Increment(reply)) => self.incremented(now, request_id, &reply, out),

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::types::error::ErrorCode;
+use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::UnixMillis;
 use crate::types::namespace::Limit;
 use crate::types::operation::KeyState;
@@ -60,6 +60,8 @@ pub(super) enum Failure {
     Skipped,
     /// It was not sent, because the node reaches no leader.
     CutOff,
+    /// It was refused, because it needs the cluster's time.
+    NoClusterTime,
 }
 
 /// What a command does. Its errors say whether that was done.
@@ -88,13 +90,16 @@ impl Failure {
     fn passing_cause(&self) -> Option<&'static str> {
         Some(match self {
             Failure::Code(ErrorCode::Overloaded) => "the server is overloaded",
-            Failure::Code(ErrorCode::Unavailable) => "the shard has no leader, or cannot serve yet (see `dkc status`)",
+            Failure::Code(ErrorCode::Unavailable) => {
+                "the shard has no leader, or cannot serve yet, or waits for the cluster's clock (see `dkc status`)"
+            }
             Failure::Code(ErrorCode::ShuttingDown) => "the server is stopping",
             Failure::Code(ErrorCode::WrongShard) => "the shard has moved",
             Failure::Code(ErrorCode::NoNamespace) => "the sorted set was just deleted",
             Failure::Code(ErrorCode::Unknown) | Failure::Late => "no answer in time",
             Failure::Skipped => "another command of the pipeline got no answer from its shard",
             Failure::CutOff => "this node is cut off from the cluster, so connect to another one",
+            Failure::NoClusterTime => NO_CLUSTER_TIME,
             Failure::Code(_) | Failure::Refused(_) | Failure::Forbidden(_) => return None,
         })
     }
@@ -107,7 +112,9 @@ impl Failure {
                 Failure::Refused(why) => format!("ERR {why}").into(),
                 Failure::Forbidden(why) => format!("NOPERM {why}").into(),
                 Failure::Code(code) => lasting_refusal(*code),
-                Failure::Late | Failure::Skipped | Failure::CutOff => unreachable!("they pass"),
+                Failure::Late | Failure::Skipped | Failure::CutOff | Failure::NoClusterTime => {
+                    unreachable!("they pass")
+                }
             };
         };
         match effect {
@@ -134,7 +141,9 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
     let text = match code {
         ErrorCode::Overflow => "ERR increment or decrement would overflow",
         ErrorCode::MemoryFull => "OOM the memory limit is reached: there is no room for new keys; raise --memory-max",
-        ErrorCode::DiskFull => "MISCONF the log's disk is full; free space and try again",
+        ErrorCode::DiskFull => {
+            "MISCONF the log's disk is full or not writable; free space and try again, or see `dkc status`"
+        }
         ErrorCode::Forgotten => {
             "UNKNOWN FORGOTTEN it may have been counted: the session has gone on to much later numbers; do not retry"
         }

@@ -154,6 +154,8 @@ pub(in crate::redis) struct Key {
     state: Option<State>,
     /// Whether the run has written to it.
     pub(super) is_written: bool,
+    /// Whether the run has read a deadline that it has set from the time of the log entry.
+    pub(super) has_read_time: bool,
     /// The work of the run so far.
     pub(in crate::redis) steps: usize,
 }
@@ -162,7 +164,7 @@ impl Key {
     /// A key in any state of the region.
     pub(super) fn within(region: Region) -> Key {
         let state = region.exists.then_some(State { count: Count::Before(0), deadline: Deadline::Before });
-        Key { region, state, is_written: false, steps: 0 }
+        Key { region, state, is_written: false, has_read_time: false, steps: 0 }
     }
 
     /// A key whose state is known. Its runs are never split.
@@ -239,7 +241,10 @@ impl Key {
                 return Err(Stop::Split(Box::new(halves.map(|deadlines| Region { deadlines, ..self.region }))));
             }
             (Deadline::Before, _) => Integer::of(if is_absolute { Variable::Deadline } else { Variable::Left }, 0),
-            (Deadline::Set(Expiry::In(millis)), _) if is_absolute => self.time(millis),
+            (Deadline::Set(Expiry::In(millis)), _) if is_absolute => {
+                self.has_read_time = true;
+                self.time(millis)
+            }
             (Deadline::Set(Expiry::In(millis)), _) => Integer::Known(millis),
             (Deadline::Set(Expiry::At(at)), _) if is_absolute => Integer::Known(at),
             (Deadline::Set(Expiry::At(at)), _) => match self.time(0) {

@@ -9,7 +9,7 @@ use crate::redis::words::Refusal;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::OPERATION_CASES_MAX;
-use crate::types::operation::{Case, KeyState, Operations, evaluate};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, Operations, evaluate};
 use crate::types::update::Bounds;
 use crate::wire::resp::Replies;
 
@@ -116,6 +116,11 @@ impl Plan {
             match result {
                 Ok(returned) => {
                     cases.extend(key.case());
+                    if key.has_read_time && !cases.iter().any(Case::needs_time) {
+                        // This case never holds. It makes the shard report the time, which the reply needs.
+                        let keep = Case::new(Guard::Always, CountEffect::Keep, DeadlineEffect::Keep);
+                        cases.push(Case { until: Some(UnixMillis(1)), ..keep });
+                    }
                     plan.writes |= key.is_written;
                     plan.held_bytes = plan.held_bytes.max(returned.bytes());
                 }

@@ -2,8 +2,9 @@
 
 use super::Subject;
 use crate::redis::request::whole;
-use crate::types::error::ErrorCode;
+use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
+use crate::wire::client::Encoder;
 use crate::wire::frame::FrameKind;
 
 /// The time limit on a local network. Some libraries send a command again after 3 s.
@@ -220,4 +221,13 @@ fn the_time_limit_grows_with_the_wait_for_a_leader() {
         subject.session.time_out(subject.now, &mut subject.out);
         assert_eq!(subject.say(""), replies);
     }
+}
+
+#[test]
+fn a_refusal_for_lack_of_time_names_the_clock() {
+    let (mut subject, mut frame) = (Subject::new(), Vec::new());
+    subject.send("expire a 9\n");
+    Encoder::new().error(&mut frame, whole(&subject.requests[0]).request_id, ErrorCode::Unavailable, NO_CLUSTER_TIME);
+    subject.session.answered(subject.now, &frame, &mut subject.out);
+    assert!(subject.take().starts_with("-UNAVAILABLE the cluster's time is not known"));
 }

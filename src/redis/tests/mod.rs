@@ -271,7 +271,10 @@ impl Subject {
                 continue;
             }
             let stored = self.counts.remove(key).map(|count| KeyState { count, deadline: self.deadlines.remove(key) });
-            let (outcome, after) = evaluate(cases.iter().copied(), stored, self.time, Bounds::NONE);
+            // A shard may apply an operation without the time, if neither its cases nor its key need it.
+            let needs_time = cases.iter().any(Case::needs_time) || stored.is_some_and(|key| key.deadline.is_some());
+            let time = if needs_time { self.time } else { UnixMillis(0) };
+            let (outcome, after) = evaluate(cases.iter().copied(), stored, time, Bounds::NONE);
             self.counts.extend(after.map(|after| (key.to_vec(), after.count)));
             self.deadlines.extend(after.and_then(|after| after.deadline).map(|deadline| (key.to_vec(), deadline)));
             reply.outcomes.push(ErrorCode::Ok as u8);

@@ -218,3 +218,10 @@ fn slow_scripts_are_run_a_few_at_a_time() {
         taken <= calls.len() / 10 && (BATCH_STEPS_MAX..BATCH_STEPS_MAX + 2 * STEPS_MAX).contains(&session.take_steps())
     );
 }
+
+#[test]
+fn a_script_reads_the_time_of_a_deadline_that_it_does_not_keep() {
+    let script =
+        "redis.call('set', 'k', 1, 'px', 5) return {redis.call('pexpiretime', 'k'), redis.call('persist', 'k')}";
+    assert_eq!(Subject::new().eval(script, &[]), format!("*2 :{} :1", START.0 + 5));
+}
