@@ -19,6 +19,8 @@ mod node;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 mod tunnel;
+#[cfg(feature = "server")]
+mod validity;
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,6 +39,8 @@ pub use authority::{Authority, Fingerprint};
 #[cfg(feature = "server")]
 pub use node::{NodeTls, PublicCertificate, check_name};
 pub use tunnel::Tunnel;
+#[cfg(feature = "server")]
+pub use validity::Validity;
 
 /// The name in every node's certificate, and the only one that nodes and native clients verify.
 pub const CLUSTER_NAME: &str = "cluster.dkc.internal";

@@ -1,21 +1,17 @@
 //! The TLS configurations of a node: for clients, and for both directions between nodes.
 
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
 
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{
-    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
-};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, RootCertStore, ServerConfig};
 
 use super::{
-    Acceptor, Authority, CLUSTER_NAME, Connector, Fingerprint, TlsError, client_builder, parse_certificates, provider,
-    roots,
+    Acceptor, Authority, CLUSTER_NAME, Connector, Fingerprint, TlsError, Validity, client_builder, parse_certificates,
+    provider, roots,
 };
 use crate::types::ids::{ClusterId, UnixSeconds};
 
@@ -95,7 +91,13 @@ impl NodeTls {
     /// When the certificate expires that [`NodeTls::serve`] got last.
     #[must_use]
     pub fn public_certificate_expiry(&self) -> Option<UnixSeconds> {
-        self.certificates.public.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|public| public.expiry)
+        self.public_certificate().map(|public| public.expiry())
+    }
+
+    /// The certificate that [`NodeTls::serve`] got last.
+    #[must_use]
+    pub fn public_certificate(&self) -> Option<PublicCertificate> {
+        self.certificates.public.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -141,7 +143,8 @@ impl ResolvesServerCert for Certificates {
 #[derive(Clone, Debug)]
 pub struct PublicCertificate {
     key: Arc<CertifiedKey>,
-    expiry: UnixSeconds,
+    validity: Validity,
+    chain_validity: Validity,
 }
 
 impl PublicCertificate {
@@ -151,12 +154,15 @@ impl PublicCertificate {
     /// If either is damaged, or the key does not belong to the certificate.
     pub fn parse(chain: &[u8], key: &[u8]) -> Result<PublicCertificate, TlsError> {
         let chain = parse_certificates(chain)?;
-        let expiry = expiry(&chain[0])?;
+        let validity = Validity::of(&chain[0])?;
+        // Clients may accept what rustls cannot parse, such as a root of X.509 version 1.
+        let issuers = chain[1..].iter().filter_map(|issuer| Validity::of(issuer).ok());
+        let chain_validity = issuers.fold(validity, Validity::intersect);
         // The parser's error may quote a line of the key.
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|_| TlsError::Configuration("there is no unencrypted PEM private key".into()))?;
         match CertifiedKey::from_der(chain, key, &provider()) {
-            Ok(key) => Ok(PublicCertificate { key: Arc::new(key), expiry }),
+            Ok(key) => Ok(PublicCertificate { key: Arc::new(key), validity, chain_validity }),
             Err(rustls::Error::InconsistentKeys(_)) => {
                 Err(TlsError::Configuration("the key does not belong to the certificate".into()))
             }
@@ -167,20 +173,20 @@ impl PublicCertificate {
     /// The end of its validity.
     #[must_use]
     pub fn expiry(&self) -> UnixSeconds {
-        self.expiry
+        self.validity.not_after
     }
-}
 
-/// The `notAfter` of a certificate. rustls reports it only when it verifies at a later time.
-fn expiry(certificate: &CertificateDer<'_>) -> Result<UnixSeconds, TlsError> {
-    let (roots, end_of_time) = (RootCertStore::empty(), UnixTime::since_unix_epoch(Duration::MAX));
-    let verified = ParsedCertificate::try_from(certificate)
-        .and_then(|parsed| verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], end_of_time, &[]));
-    match verified {
-        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Ok(UnixSeconds(not_after.as_secs()))
-        }
-        Err(error) => Err(TlsError::configuration("the certificate cannot be used", error)),
-        Ok(()) => Err(TlsError::Configuration("the certificate has no end of validity".into())),
+    /// When the certificate and all its intermediates are valid.
+    #[must_use]
+    pub fn chain_validity(&self) -> Validity {
+        self.chain_validity
+    }
+
+    /// Whether clients that accept the dates of `other` may refuse this certificate's. No client accepts an invalid
+    /// leaf, but some find a path around an invalid intermediate.
+    #[must_use]
+    pub fn is_worse_than(&self, other: &PublicCertificate, now: UnixSeconds) -> bool {
+        let rank = |one: &PublicCertificate| (one.validity.contains(now), one.chain_validity.contains(now));
+        rank(self) < rank(other)
     }
 }

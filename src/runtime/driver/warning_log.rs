@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::runtime::net::Security;
 use crate::store::Store;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::warning::{Warning, WarningKind};
@@ -28,12 +29,14 @@ struct Logged {
 
 impl WarningLog {
     /// Logs what has changed, if a check is due.
-    pub(crate) fn check(&mut self, now: Micros, id: StoreId, store: &Store) {
+    pub(crate) fn check(&mut self, now: Micros, id: StoreId, store: &Store, security: &Security) {
         if now < self.check_at {
             return;
         }
         self.check_at = now.plus(CHECK_MICROS);
-        for (kind, text) in self.changes(now, &store.warnings()) {
+        let mut warnings = store.warnings();
+        warnings.extend(security.warning());
+        for (kind, text) in self.changes(now, &warnings) {
             match text {
                 Some(text) => tracing::warn!(store = id.0, warning = kind.name(), "{text}"),
                 None => tracing::info!(store = id.0, warning = kind.name(), "the warning has ended"),
@@ -44,7 +47,7 @@ impl WarningLog {
     /// The lines to log: each kind with its new text, or `None` if it has ended.
     fn changes(&mut self, now: Micros, warnings: &[Warning]) -> Vec<(WarningKind, Option<String>)> {
         let mut changes = Vec::new();
-        for kind in WarningKind::ALL {
+        for kind in WarningKind::known() {
             let texts: Vec<&str> = warnings.iter().filter(|one| one.kind == kind).map(|one| &*one.text).collect();
             let text = texts.join("; ");
             match self.logged.get_mut(&kind) {

@@ -7,11 +7,14 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::Builder;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use crate::runtime::os::clock::unix_seconds;
 use crate::store::peer::admission::PortSecurity;
 use crate::tls::{NodeTls, PublicCertificate, check_name};
+use crate::types::ids::UnixSeconds;
 use crate::types::status::PortsStatus;
+use crate::types::warning::{Warning, WarningKind};
 
 /// How often the files of `--tls-certificate` and `--tls-key` are read.
 const CERTIFICATE_RELOAD_SECONDS: u64 = 10;
@@ -63,8 +66,26 @@ impl Security {
     /// The time until the certificate of `--tls-certificate` expires; negative afterwards.
     #[must_use]
     pub fn certificate_seconds_left(&self) -> Option<i64> {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        self.tls.public_certificate_expiry().map(|expiry| expiry.0.cast_signed().saturating_sub_unsigned(now))
+        self.tls.public_certificate_expiry().map(seconds_until)
+    }
+
+    /// The time until any certificate in its chain expires.
+    #[must_use]
+    pub fn chain_seconds_left(&self) -> Option<i64> {
+        self.tls.public_certificate().map(|public| seconds_until(public.chain_validity().not_after))
+    }
+
+    /// A warning if the chain that is served is not valid now.
+    #[must_use]
+    pub fn warning(&self) -> Option<Warning> {
+        let validity = self.tls.public_certificate()?.chain_validity();
+        (!validity.contains(unix_seconds())).then(|| Warning {
+            kind: WarningKind::CertificateInvalid,
+            text: format!(
+                "clients refuse the certificate of --tls-certificate, because its chain is valid only {validity}: \
+                 renew the files, or check the clock"
+            ),
+        })
     }
 
     /// Counts a finished connection that a secure port would have refused.
@@ -84,6 +105,10 @@ impl Security {
         let tls = NodeTls::new(crate::types::ids::ClusterId(1), &[0; 16], &[], &[]).expect("no names");
         std::sync::Arc::new(Security::new(tls, ports, ports, false))
     }
+}
+
+fn seconds_until(time: UnixSeconds) -> i64 {
+    time.0.cast_signed().saturating_sub_unsigned(unix_seconds().0)
 }
 
 /// The names for a node's certificate: the hosts of its `HOST:PORT` addresses, `more`, and the machine's name and addresses.
@@ -127,14 +152,15 @@ pub struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    /// Reads the files, and lets `tls` serve them.
+    /// Reads the files, and lets `tls` serve them. Invalid dates do not stop the start, because nodes and native
+    /// clients do not use this certificate.
     ///
     /// # Errors
     /// One line for people, if they cannot be read or do not fit together.
     pub fn load(certificate: &Path, key: &Path, tls: &NodeTls) -> Result<CertificateFiles, String> {
         let mut files =
             CertificateFiles { certificate: certificate.into(), key: key.into(), tls: tls.clone(), served: Vec::new() };
-        files.reload().map(|()| files)
+        files.reload(unix_seconds()).map(|()| files)
     }
 
     /// Starts a thread that serves renewed files.
@@ -146,7 +172,7 @@ impl CertificateFiles {
             let mut last_error = None;
             loop {
                 std::thread::sleep(Duration::from_secs(CERTIFICATE_RELOAD_SECONDS));
-                let error = self.reload().err();
+                let error = self.reload(unix_seconds()).err();
                 if let Some(error) = error.as_ref().filter(|error| last_error.as_ref() != Some(*error)) {
                     tracing::warn!(error, "the previous TLS certificate stays in use; will retry");
                 }
@@ -157,12 +183,15 @@ impl CertificateFiles {
     }
 
     /// A renewal replaces two files, one after the other. In between they do not fit, and nothing changes.
-    fn reload(&mut self) -> Result<(), String> {
+    fn reload(&mut self, now: UnixSeconds) -> Result<(), String> {
         let read = |path: &Path| read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
         let (chain, key) = (read(&self.certificate)?, read(&self.key)?);
         let (path, key_path) = (self.certificate.display(), self.key.display());
         let certificate = PublicCertificate::parse(&chain, &key)
             .map_err(|error| format!("cannot use the certificate {path} with the key {key_path}: {error}"))?;
+        if self.tls.public_certificate().is_some_and(|served| certificate.is_worse_than(&served, now)) {
+            return Err(format!("the chain in {path} is valid only {}", certificate.chain_validity()));
+        }
         if chain != self.served {
             tracing::info!(%path, expires_at = certificate.expiry().0, "serving a TLS certificate");
             self.tls.serve(certificate);
@@ -174,7 +203,7 @@ impl CertificateFiles {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
 
     use crate::runtime::net::security::*;
 
@@ -207,8 +236,57 @@ mod tests {
         std::fs::write(&key, first_key).expect("written");
         let mut files = CertificateFiles::load(&certificate, &key, tls).expect("they fit");
         let (first_expiry, second_key) = (tls.public_certificate_expiry(), issue(2101));
-        assert!(files.reload().is_err() && tls.public_certificate_expiry() == first_expiry);
+        assert!(files.reload(unix_seconds()).is_err() && tls.public_certificate_expiry() == first_expiry);
         std::fs::write(&key, second_key).expect("written");
-        assert!(files.reload().is_ok() && tls.public_certificate_expiry() > first_expiry);
+        assert!(files.reload(unix_seconds()).is_ok() && tls.public_certificate_expiry() > first_expiry);
+    }
+
+    /// Writes a key and a chain into one file. Each certificate is valid from the start of one year to that of another.
+    fn write_chain(path: &Path, years: &[(i32, i32)]) {
+        let key = KeyPair::generate().expect("a key");
+        let mut text = key.serialize_pem();
+        for (position, (from, to)) in years.iter().enumerate() {
+            let mut params = CertificateParams::default();
+            (params.not_before, params.not_after) = (date_time_ymd(*from, 1, 1), date_time_ymd(*to, 1, 1));
+            params.is_ca = if position == 0 { IsCa::NoCa } else { IsCa::Ca(BasicConstraints::Unconstrained) };
+            text += &params.self_signed(&key).expect("signed").pem();
+        }
+        std::fs::write(path, text).expect("written");
+    }
+
+    const EXPIRED: (i32, i32) = (2000, 2001);
+    const VALID: (i32, i32) = (2000, 3100);
+    const FUTURE: (i32, i32) = (3000, 3200);
+    const YEAR_3000: UnixSeconds = UnixSeconds(32_503_680_000);
+
+    #[test]
+    fn an_invalid_chain_replaces_no_valid_one() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let (path, security) = (file.path(), Security::for_tests(PortSecurity::Secure));
+        write_chain(path, &[VALID, VALID]);
+        let mut files = CertificateFiles::load(path, path, &security.tls).expect("valid");
+        for years in [&[EXPIRED][..], &[VALID, EXPIRED], &[VALID, VALID, FUTURE], &[FUTURE]] {
+            write_chain(path, years);
+            assert!(files.reload(unix_seconds()).is_err_and(|error| error.contains("valid only")), "{years:?}");
+            assert_eq!(security.warning(), None);
+        }
+        files.reload(YEAR_3000).expect("its time has come");
+        assert_eq!(security.tls.public_certificate().expect("served").chain_validity().not_before, YEAR_3000);
+    }
+
+    #[test]
+    fn an_invalid_chain_in_use_is_a_warning_until_it_is_renewed() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let (path, security) = (file.path(), Security::for_tests(PortSecurity::Secure));
+        write_chain(path, &[VALID, EXPIRED]);
+        let mut files = CertificateFiles::load(path, path, &security.tls).expect("the server starts");
+        assert!(security.warning().expect("invalid").text.contains("to 2001-01-01T00:00:00Z"));
+        assert!(security.certificate_seconds_left() > Some(0));
+        assert!(security.chain_seconds_left().is_some_and(i64::is_negative));
+        for (years, is_served) in [([EXPIRED, VALID], false), ([VALID, EXPIRED], true), ([VALID, VALID], true)] {
+            write_chain(path, &years);
+            assert_eq!(files.reload(unix_seconds()).is_ok(), is_served, "{years:?}");
+        }
+        assert_eq!(security.warning(), None);
     }
 }

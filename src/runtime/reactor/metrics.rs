@@ -122,6 +122,8 @@ pub struct Metrics {
     pub anonymous_connections_closed: u64,
     /// The time until the node's own certificate expires, if it has one.
     pub certificate_seconds_left: Option<i64>,
+    /// The time until any certificate of its chain expires.
+    pub chain_seconds_left: Option<i64>,
     /// Iterations of the store's event loop.
     pub turns: u64,
     /// Time that they took.
