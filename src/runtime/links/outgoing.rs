@@ -189,8 +189,13 @@ impl Outgoing {
     }
 
     /// Whether heartbeats should avoid this connection. Programs without relays accept only two connections from a store.
+    /// Programs up to the level of splits accept three, and a detour needs the third to try the direct path.
     pub(super) fn needs_control_connection(&self, now: Micros) -> bool {
-        now < self.has_data_until && self.is_open() && self.level >= RELAY_LEVEL
+        let has_room = match self.path() {
+            Path::Direct => self.level >= RELAY_LEVEL,
+            Path::Via(_) => self.level > FormatLevel::SPLITS,
+        };
+        now < self.has_data_until && self.is_open() && has_room
     }
 
     /// Pings the other store if a measurement of the round trip is due.

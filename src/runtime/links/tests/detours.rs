@@ -145,3 +145,20 @@ fn an_old_data_directory_is_noticed_through_a_relay() {
         .run_until(|cluster| cluster.peers[0].events.try_iter().find(|event| matches!(event, ServerEvent::Failed(..))));
     assert!(cluster.peers[1].arrived.is_empty());
 }
+
+#[test]
+fn a_detour_with_a_snapshot_opens_no_more_connections_than_the_other_program_accepts() {
+    for (level, accepted) in [(FormatLevel::SPLITS, 3), (FormatLevel::NEWEST, LINKS_OF_STORE_MAX)] {
+        let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
+        cluster.peers[1].links.greeter.handshake.here.level = level;
+        cluster.run_until(|cluster| cluster.path());
+        let (now, to) = (cluster.now, cluster.peers[1].at);
+        let links = &mut cluster.peers[0].links;
+        for lane in [Lane::Data, Lane::Control, Lane::Snapshots] {
+            let way = (links.route(now, to, lane), links.detours.path(to));
+            link_to(&mut links.outgoing, &links.addresses, &links.inbox, now, way);
+        }
+        links.check_detour(now, Route { to, purpose: Purpose::Messages });
+        assert_eq!(links.outgoing.keys().filter(|route| route.to == to).count(), accepted);
+    }
+}
