@@ -16,6 +16,7 @@
 //! the secret nor the proof crosses a link between nodes, or gets into the log.
 //!
 //! A node that rebuilds itself has the secret already, and gets none. So it is admitted during a rotation, too.
+//! A node that is invited during a rotation gets the secrets from the operator, and sends the same request.
 
 use crate::mutant::mutant;
 use crate::sessions::admission::identity_of;
@@ -41,7 +42,8 @@ pub(super) enum AdmissionError {
     #[error("the request has the id of another node")]
     WrongProof,
     #[error(
-        "the cluster's secret is being rotated; finish that on all nodes, then make another invitation with `dkc-server invite`"
+        "the cluster's secret is being rotated; make another invitation with `dkc-server invite --secret FILE`, on a \
+         node that has the new secret"
     )]
     Rotating,
 }

@@ -57,7 +57,7 @@ pub enum InvitationPurpose {
         /// From then on the invitation is refused.
         expires: UnixSeconds,
     },
-    /// A node replaces itself. It makes the invitation for each request, and never saves it.
+    /// A node that has the secret replaces itself, or joins during a rotation. It makes the code, and never saves it.
     Rebuild,
 }
 

@@ -10,7 +10,7 @@ use crate::runtime::config::RequestedShape;
 use crate::runtime::config::commands::Invite;
 use crate::runtime::data_dir::invitation_file::InvitationFile;
 use crate::runtime::data_dir::node::{Node, NodeError};
-use crate::runtime::data_dir::nodes_file;
+use crate::runtime::data_dir::{nodes_file, secret_file};
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeState;
 use crate::types::ids::{FormatLevel, NodeNumber};
@@ -38,7 +38,8 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
     if let Some(warning) = loopback_warning(own) {
         warn(&warning);
     }
-    print_secret(&InvitationFile::new(&node, contacts, replaces)?.to_text())
+    let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
+    print_secret(&InvitationFile::new(&node, contacts, replaces, new.as_ref())?.to_text())
 }
 
 /// A warning if only one of a node's two addresses can be reached from other machines. With both on loopback, the cluster is
@@ -113,7 +114,7 @@ mod tests {
     fn only_a_node_that_others_can_reach_invites_to_an_upgraded_cluster() {
         let refusal = |change: fn(&mut Node)| {
             let folder = formatted(change);
-            let wanted = Invite { data_dir: folder.path().into(), replaces: None };
+            let wanted = Invite { data_dir: folder.path().into(), replaces: None, secret: None };
             invite(&wanted).expect_err("it cannot invite").to_string()
         };
         assert!(refusal(|node| node.nodes.clear()).contains("--peer-listen"));

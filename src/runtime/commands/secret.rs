@@ -3,16 +3,13 @@
 //! The operator carries the new secret to each node in a file. It never crosses a link between nodes, or the log: an old
 //! disk can pose as a node until the rotation is finished.
 
-use std::fs;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-
-use crate::node_file::checksum::{hex, strip_checksum, with_checksum};
 use crate::runtime::commands::output::{print, print_secret};
 use crate::runtime::config::commands::SecretCommand;
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::{Node, NodeError, random_secret};
+use crate::runtime::data_dir::secret_file;
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::server::serve_error::ServeError;
 use crate::sessions::secrets::{RotationError, Secrets};
@@ -20,32 +17,19 @@ use crate::sessions::token::SessionSecret;
 use crate::tls::Authority;
 use crate::types::ids::FormatLevel;
 
-const FORMAT: u32 = 1;
-const HEADING: &str = "# A new secret for a cluster: dkc-server secret add FILE. Keep it secret, and delete it after the rotation.\n\
-     # Not to be edited: the last line is a checksum of the others.\n";
-
-/// The content of a secret's file.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Content {
-    format: u32,
-    #[serde(with = "hex")]
-    secret: u128,
-}
-
 /// Runs one step.
 ///
 /// # Errors
 /// If the server runs, a file is invalid, or the step is out of order. Nothing was changed then.
 pub fn run(command: &SecretCommand) -> Result<(), ServeError> {
     let summary = match command {
-        SecretCommand::New => return print_secret(&to_text(&random_secret()?)),
+        SecretCommand::New => return print_secret(&secret_file::to_text(&random_secret()?)),
         SecretCommand::Add(step) => {
-            let new = read(&step.file)?;
+            let new = secret_file::read(&step.file)?;
             change(&step.node.data_dir, |secrets| secrets.add(&new))?
         }
         SecretCommand::Use(step) => {
-            let new = read(&step.file)?;
+            let new = secret_file::read(&step.file)?;
             change(&step.node.data_dir, |secrets| secrets.sign_with(&new))?
         }
         SecretCommand::Prune(node) => change(&node.data_dir, |secrets| {
@@ -54,24 +38,6 @@ pub fn run(command: &SecretCommand) -> Result<(), ServeError> {
         })?,
     };
     print(&format!("{summary}. Start it, and check `dkc status` before you stop the next node\n"))
-}
-
-fn to_text(secret: &SessionSecret) -> String {
-    let content = Content { format: FORMAT, secret: u128::from_be_bytes(secret.0) };
-    with_checksum(&format!("{HEADING}{}", toml::to_string(&content).expect("numbers and text are always TOML")))
-}
-
-fn read(path: &Path) -> Result<SessionSecret, NodeError> {
-    let bytes = fs::read(path).map_err(|error| NodeError::Io { action: "read", path: path.into(), error })?;
-    // The parser's message is left out: it could quote the secret.
-    let content = strip_checksum(&bytes).ok().and_then(|text| toml::from_str::<Content>(text).ok());
-    match content {
-        Some(Content { format: FORMAT, secret }) if secret != 0 => Ok(SessionSecret(secret.to_be_bytes())),
-        _ => Err(NodeError::Impossible(format!(
-            "{} is damaged, or is not what `dkc-server secret new` has printed; copy that file here again",
-            path.display()
-        ))),
-    }
 }
 
 /// Changes the secrets of a stopped node. Returns what it has afterwards, for people.
@@ -103,20 +69,6 @@ mod tests {
     use crate::runtime::config::RequestedShape;
 
     const NEW: SessionSecret = SessionSecret([9; 16]);
-
-    #[test]
-    fn only_an_intact_file_is_read() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("new.secret");
-        let text = to_text(&NEW);
-        fs::write(&path, &text).expect("written");
-        assert_eq!(read(&path).expect("intact"), NEW);
-        for bad in [text.replace("0909\"", "0908\""), text[..text.len() - 1].into(), to_text(&SessionSecret([0; 16]))] {
-            fs::write(&path, bad).expect("written");
-            let error = read(&path).expect_err("damaged").to_string();
-            assert!(error.contains("secret new") && !error.contains("0909"), "{error}");
-        }
-    }
 
     #[test]
     fn only_a_stopped_node_of_an_upgraded_cluster_gets_a_new_secret() {

@@ -155,6 +155,10 @@ pub struct Invite {
     /// the same address
     #[arg(long, value_name = "NODE")]
     pub replaces: Option<String>,
+
+    /// During a rotation of the cluster's secret: the file with the new secret. `join` needs it, too
+    #[arg(long, value_name = "FILE")]
+    pub secret: Option<PathBuf>,
 }
 
 /// See [`ServerCommand::Join`].
@@ -188,6 +192,10 @@ pub struct Join {
     /// Only format the data directory. The node joins at its next start, which then needs neither `join` nor the file
     #[arg(long)]
     pub format_only: bool,
+
+    /// The file that `dkc-server invite --secret` got. Not needed any more once the data directory is formatted
+    #[arg(long, value_name = "FILE")]
+    pub secret: Option<PathBuf>,
 
     /// Other settings, as for `dkc-server`, such as `-- --memory-max 8GiB`
     #[arg(value_name = "SETTINGS", last = true)]

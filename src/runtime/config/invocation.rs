@@ -124,8 +124,8 @@ impl Config {
     fn parse_join(join: &Join, environment: &dyn Fn(&str) -> Option<OsString>) -> Result<Invocation, clap::Error> {
         match Config::parse_all(join.server_flags(), environment)? {
             Invocation::Serve(mut config) => {
-                let Join { file, at, peers, format_only, .. } = join.clone();
-                config.join = Some(JoinSettings { file, at, peers, format_only });
+                let Join { file, at, peers, format_only, secret, .. } = join.clone();
+                config.join = Some(JoinSettings { file, at, peers, format_only, secret });
                 Ok(Invocation::Serve(config))
             }
             Invocation::Command(_) => {
@@ -228,7 +228,13 @@ mod tests {
         let Ok(Invocation::Serve(config)) = joined(&["--stores=8", "--", "--insecure", "--memory-max=8GiB"]) else {
             panic!("it is a server")
         };
-        let join = JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None, format_only: false };
+        let join = JoinSettings {
+            file: "db4.toml".into(),
+            at: "db4:7400".into(),
+            peers: None,
+            format_only: false,
+            secret: None,
+        };
         assert_eq!((config.join, config.shape.stores, config.security.insecure), (Some(join), Some(8), true));
         assert_eq!((config.memory_bytes_max, &config.zone[..]), (Some(8 << 30), "set"));
         assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone == "b"));

@@ -5,7 +5,7 @@
 //! one node with each invitation. It recognizes an invitation by its code, and stores nothing about it until it is used.
 //!
 //! From format level 5 on the file has the certificate of the cluster's CA, and the admission brings the secret. Below
-//! that level the file has the secret itself.
+//! that level the file has the secret itself. During a rotation it has the secrets in encrypted form, and no code.
 
 use std::fs;
 use std::path::Path;
@@ -17,9 +17,11 @@ use crate::node_file::checksum::{hex, strip_checksum, with_checksum};
 use crate::node_file::members::{ClusterMember, JoinRecord, PendingAdmission};
 use crate::runtime::data_dir::cluster_file::ClusterContent;
 use crate::runtime::data_dir::node::{Node, NodeError, random_id};
+use crate::runtime::data_dir::sealed_secrets::SealedSecrets;
 use crate::runtime::os::clock::unix_seconds;
 use crate::sessions::admission::identity_of;
 use crate::sessions::secrets::Secrets;
+use crate::sessions::token::SessionSecret;
 use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, UnixSeconds};
 use crate::types::operator::{InvitationPurpose, JoinProof};
 
@@ -51,6 +53,9 @@ pub(crate) struct InvitationFile {
     /// The certificate of the cluster's CA, if `cluster` has no secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ca: Option<String>,
+    /// The secrets of the inviting node, during a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sealed: Option<SealedSecrets>,
     /// The cluster as it was created.
     cluster: ClusterContent,
 }
@@ -63,24 +68,24 @@ struct AnyContent {
 
 impl InvitationFile {
     /// A new invitation to the cluster of a node, which other nodes can reach. `contacts` are addresses of the cluster
-    /// for clients.
+    /// for clients. `new` is the new secret of a rotation.
     ///
     /// # Errors
-    /// If the node has no secret or is in a rotation, or there are no random numbers.
+    /// If the node has no secret, or is in a rotation and `new` is not its new secret, or there are no random numbers.
     pub(crate) fn new(
         node: &Node,
         mut contacts: Vec<String>,
         replaces: Option<NodeNumber>,
+        new: Option<&SessionSecret>,
     ) -> Result<InvitationFile, NodeError> {
         let secrets = node.secrets()?;
-        if secrets.other().is_some() {
-            let what = "no node can join while the cluster's secret is being rotated; finish that on all nodes first";
-            return Err(NodeError::Impossible(what.into()));
-        }
+        let new = sealing_secret(secrets, new)?;
         let (secret, number) = (secrets.signing(), random_id()?);
         let expires = UnixSeconds(unix_seconds().0 + INVITATION_SECONDS);
         let (mac, ca, cluster) = if node.level < FormatLevel::CALLS {
             (secret.invitation_mac(number, replaces), None, ClusterContent::of_node(node, Some(secret)))
+        } else if new.is_some() {
+            (0, Some(node.ca_pem()?), ClusterContent::of_node(node, None))
         } else {
             let code = secret.admission_code(number, replaces, InvitationPurpose::Join { expires });
             (code, Some(node.ca_pem()?), ClusterContent::of_node(node, None))
@@ -94,6 +99,7 @@ impl InvitationFile {
             expires_unix_seconds: expires.0,
             contacts,
             ca,
+            sealed: new.map(|new| SealedSecrets::seal(secrets, new, number)),
             cluster,
         })
     }
@@ -150,11 +156,27 @@ impl InvitationFile {
         self.expires_unix_seconds <= unix_seconds().0
     }
 
+    /// The secrets that the new node has before its admission.
+    fn secrets(&self, new: Option<&SessionSecret>) -> Result<Option<Secrets>, NodeError> {
+        let Some(sealed) = &self.sealed else { return Ok(self.cluster.secret().map(Secrets::new)) };
+        let what = "this invitation was made during a rotation of the secret; join with `--secret FILE`, and give it \
+                    the same file that `dkc-server invite --secret` got";
+        new.and_then(|new| sealed.open(new, self.invitation))
+            .map(Some)
+            .ok_or_else(|| NodeError::Impossible(what.into()))
+    }
+
     /// A node that is not admitted yet. Its identity follows from `proof`; `own` gives it its stores and addresses.
     ///
     /// # Errors
-    /// If the addresses are invalid.
-    pub(crate) fn node(&self, proof: JoinProof, own: ClusterMember, segment_bytes: u64) -> Result<Node, NodeError> {
+    /// If the addresses are invalid, or the invitation needs the `new` secret of a rotation.
+    pub(crate) fn node(
+        &self,
+        proof: JoinProof,
+        own: ClusterMember,
+        segment_bytes: u64,
+        new: Option<&SessionSecret>,
+    ) -> Result<Node, NodeError> {
         own.check().map_err(NodeError::Impossible)?;
         let (node, incarnation) = identity_of(proof);
         let expires_unix_seconds = self.expires_unix_seconds;
@@ -171,7 +193,7 @@ impl InvitationFile {
             node,
             incarnation,
             routing_seed: self.cluster.routing_seed,
-            secrets: self.cluster.secret().map(Secrets::new),
+            secrets: self.secrets(new)?,
             shape: Shape { stores: own.stores, shards: self.cluster.shards, segment_bytes },
             copies: self.cluster.copies,
             nodes: self.cluster.nodes.clone(),
@@ -185,11 +207,24 @@ impl InvitationFile {
     }
 }
 
+/// The secret that seals an invitation. `None` if the node has not begun the rotation, and so can admit a node as usual.
+fn sealing_secret<'a>(
+    secrets: &Secrets,
+    new: Option<&'a SessionSecret>,
+) -> Result<Option<&'a SessionSecret>, NodeError> {
+    let new = new.filter(|new| secrets.accepted().any(|accepted| accepted == *new));
+    if new.is_none() && secrets.other().is_some() {
+        let what = "the cluster's secret is being rotated; run `invite` and `join` with `--secret FILE`, and give them \
+                    the same file that `dkc-server secret add` got. No node has to stop";
+        return Err(NodeError::Impossible(what.into()));
+    }
+    Ok(new)
+}
+
 #[cfg(test)]
 mod tests {
     use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::data_dir::invitation_file::*;
-    use crate::sessions::token::SessionSecret;
     use crate::types::ids::NodeId;
 
     fn founder(hosts: &[&str], level: FormatLevel) -> Node {
@@ -201,7 +236,7 @@ mod tests {
     fn invited(file: &InvitationFile) -> Node {
         let (clients, peers) = ("db4:7400".into(), "db4:8400".into());
         let own = ClusterMember { node: NodeId(0), stores: 5, clients, peers, met: None };
-        file.node(JoinProof(7), own, 32 << 20).expect("possible")
+        file.node(JoinProof(7), own, 32 << 20, None).expect("possible")
     }
 
     #[test]
@@ -211,7 +246,7 @@ mod tests {
             alone.own = alone.nodes.pop();
             for inviting in [founder(&["db1", "db2", "db3"], level), alone] {
                 let contacts = vec!["db1:7400".to_owned()];
-                let file = InvitationFile::new(&inviting, contacts, Some(NodeNumber(3))).expect("random numbers");
+                let file = InvitationFile::new(&inviting, contacts, Some(NodeNumber(3)), None).expect("random numbers");
                 let read = InvitationFile::parse(file.to_text().as_bytes()).expect("whole");
                 assert!(read == file && !file.is_expired());
                 let node = invited(&read);
@@ -230,7 +265,7 @@ mod tests {
         for (level, has_secret) in [(FormatLevel::RETENTION, true), (FormatLevel::CALLS, false)] {
             let inviting = founder(&["db1"], level);
             let digits = format!("{:032x}", u128::from_be_bytes(inviting.secrets().expect("a founder").signing().0));
-            let file = InvitationFile::new(&inviting, Vec::new(), None).expect("random numbers");
+            let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
             let (text, node) = (file.to_text(), invited(&file));
             assert_eq!([text.contains(&digits), node.to_text().contains(&digits)], [has_secret; 2]);
             // The older releases refuse fields that they do not know.
@@ -239,16 +274,26 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_two_secrets_invites_nobody() {
-        let mut inviting = founder(&["db1"], FormatLevel::CALLS);
-        inviting.secrets.as_mut().expect("a founder").add(&SessionSecret([1; 16])).expect("the first step");
-        assert!(InvitationFile::new(&inviting, Vec::new(), None).is_err());
+    fn only_the_new_secret_makes_and_opens_an_invitation_during_a_rotation() {
+        let [first, old, new, wrong] = [1, 2, 3, 4].map(|byte| SessionSecret([byte; 16]));
+        for (signing, other) in [(&old, Some(&new)), (&new, Some(&old)), (&new, None)] {
+            let secrets = Some(Secrets::of(first.clone(), signing.clone(), other.cloned()));
+            let inviting = Node { secrets, ..founder(&["db1"], FormatLevel::CALLS) };
+            let invite = |secret| InvitationFile::new(&inviting, Vec::new(), None, secret);
+            assert_eq!([invite(None).is_err(), invite(Some(&wrong)).is_err()], [other.is_some(); 2]);
+            let text = invite(Some(&new)).expect("the new secret").to_text();
+            assert!(["01", "02", "03"].iter().all(|byte| !text.contains(&byte.repeat(15))));
+            let file = InvitationFile::parse(text.as_bytes()).expect("whole");
+            assert_eq!(file.mac, 0, "a code would get the new secret after the rotation");
+            assert!([None, Some(&first), Some(&old)].into_iter().all(|secret| file.secrets(secret).is_err()));
+            assert_eq!(file.secrets(Some(&new)).expect("opened"), inviting.secrets);
+        }
     }
 
     #[test]
     fn an_invitation_that_was_edited_or_is_too_old_is_noticed() {
         let inviting = founder(&["db1"], FormatLevel::CALLS);
-        let file = InvitationFile::new(&inviting, Vec::new(), None).expect("random numbers");
+        let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
         let refusal = |text: String| InvitationFile::parse(text.as_bytes()).err().unwrap_or_default();
         assert!(refusal(file.to_text().replace("replaces = 0", "replaces = 1")).contains("checksum"));
         assert!(refusal(InvitationFile { ca: None, ..file.clone() }.to_text()).contains("certificate"));

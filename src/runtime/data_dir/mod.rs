@@ -7,3 +7,5 @@ pub mod lock;
 pub mod node;
 pub(crate) mod nodes_file;
 pub(crate) mod rebuild_file;
+mod sealed_secrets;
+pub(crate) mod secret_file;

@@ -16,12 +16,12 @@ use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_ab
 use crate::runtime::config::{Config, JoinSettings, Listen};
 use crate::runtime::data_dir::invitation_file::InvitationFile;
 use crate::runtime::data_dir::node::{Node, NodeError, random_proof};
-use crate::runtime::data_dir::nodes_file;
+use crate::runtime::data_dir::{nodes_file, secret_file};
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{NodeId, UnixSeconds};
 use crate::types::limits::PEER_PORTS_ABOVE;
-use crate::types::operator::{InvitationPurpose, JoinProof};
+use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
 
 /// Opens the data directory of a node that joins, or has joined. Formats it if it is new; the second value tells
 /// whether it was.
@@ -64,7 +64,8 @@ fn format(config: &Config, wanted: &JoinSettings, peers: String) -> Result<Node,
     }
     let shape = config.shape.or_default();
     let own = ClusterMember { node: NodeId(0), stores: shape.stores, clients: wanted.at.clone(), peers, met: None };
-    let node = file.node(random_proof()?, own, shape.segment_bytes)?;
+    let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
+    let node = file.node(random_proof()?, own, shape.segment_bytes, new.as_ref())?;
     node.check_shape(&config.data_dir, config.shape)?;
     node.format(&config.data_dir)?;
     Ok(node)
@@ -103,9 +104,10 @@ fn update(node: &Node, data_dir: &Path, wanted: &JoinSettings, peers: String) ->
     }
     // The first request may have been applied, so the node keeps its identity if it can prove it.
     let proof = record.pending.as_ref().map_or_else(random_proof, |pending| Ok(JoinProof(pending.proof)))?;
-    let mut invited = file.node(proof, own.clone(), node.shape.segment_bytes)?;
-    // An invitation with the secret needs no proof.
-    if invited.secrets.is_some() {
+    let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
+    let mut invited = file.node(proof, own.clone(), node.shape.segment_bytes, new.as_ref())?;
+    // An invitation below format level 5 needs no proof.
+    if invited.join.as_ref().is_some_and(|join| join.pending.is_none()) {
         invited = Node { node: node.node, incarnation: node.incarnation, own: Some(own), ..invited };
     }
     invited.save(data_dir)?;
@@ -128,12 +130,19 @@ pub(super) fn await_admission(
         tracing::warn!("{warning}");
     }
     let invitation = record.invitation();
-    let (ca, requests) = match &record.pending {
-        Some(pending) => {
+    let (ca, requests) = match (&record.pending, &node.secrets) {
+        // It was invited during a rotation. As in a rebuild, it proves that it has a secret, and gets none.
+        (Some(pending), Some(secrets)) => {
+            let purpose = InvitationPurpose::Rebuild;
+            let mac = secrets.signing().admission_code(invitation.number, invitation.replaces, purpose);
+            let invitation = Invitation { mac, ..invitation };
+            (node.ca_pem()?, vec![Request::Admit { invitation, purpose, proof: JoinProof(pending.proof) }])
+        }
+        (Some(pending), None) => {
             let purpose = InvitationPurpose::Join { expires: UnixSeconds(pending.expires_unix_seconds) };
             (pending.ca.clone(), vec![Request::Admit { invitation, purpose, proof: JoinProof(pending.proof) }])
         }
-        None => (node.ca_pem()?, Request::legacy(invitation)),
+        (None, _) => (node.ca_pem()?, Request::legacy(invitation)),
     };
     let applicant = Applicant { cluster: node.cluster, contacts: &record.contacts, ca, description, requests };
     let admission = applicant.await_admission(None, pause).map_err(|why| ServeError::NotAdmitted(why.to_string()))?;
@@ -231,7 +240,7 @@ mod tests {
         let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
         let node = ClusterFile::new(&addresses, 1, 4, 1).expect("possible").node(1, 64 << 20).expect("there");
         let node = Node { level: FormatLevel::RETENTION, founding_level: FormatLevel::RETENTION, ..node };
-        let file = InvitationFile::new(&node, contacts, None).expect("random numbers");
+        let file = InvitationFile::new(&node, contacts, None, None).expect("random numbers");
         std::fs::write(path, file.to_text()).expect("written");
     }
 
@@ -304,7 +313,7 @@ mod tests {
             let folder = tempfile::tempdir().expect("a temporary directory");
             let cluster = ClusterFile { level, ..ClusterFile::new(&addresses, 1, 4, 1).expect("possible") };
             let [first, second] = [(); 2].map(|()| {
-                let file = InvitationFile::new(&cluster.node(1, 64 << 20).expect("there"), Vec::new(), None);
+                let file = InvitationFile::new(&cluster.node(1, 64 << 20).expect("there"), Vec::new(), None, None);
                 std::fs::write(folder.path().join("db4.toml"), file.expect("random numbers").to_text())
                     .expect("written");
                 open(folder.path(), "db4:7400").expect("opened").0
@@ -316,8 +325,13 @@ mod tests {
 
     #[test]
     fn other_nodes_are_told_where_this_one_listens() {
-        let mut wanted =
-            JoinSettings { file: "db4.toml".into(), at: "db4:7400".into(), peers: None, format_only: false };
+        let mut wanted = JoinSettings {
+            file: "db4.toml".into(),
+            at: "db4:7400".into(),
+            peers: None,
+            format_only: false,
+            secret: None,
+        };
         let told = |wanted: &JoinSettings, listen: Option<&str>| {
             peer_address(wanted, listen.map(|listen| Listen::Address(listen.parse().expect("an address"))).as_ref())
                 .expect("there is one")

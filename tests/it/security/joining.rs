@@ -15,7 +15,7 @@ use crate::harness::server::{ReservedAddress, Server, stdout};
 const OWNER: u32 = 65_534;
 
 /// The command with which a machine joins. Machines from 1 on are new.
-fn join(cluster: &mut SecureCluster, machine: usize, invitation: &Path, flags: &[&str]) -> Command {
+pub(super) fn join(cluster: &mut SecureCluster, machine: usize, invitation: &Path, flags: &[&str]) -> Command {
     while cluster.addresses.len() <= machine {
         cluster.addresses.push([ReservedAddress::new(), ReservedAddress::new()]);
     }
@@ -25,7 +25,7 @@ fn join(cluster: &mut SecureCluster, machine: usize, invitation: &Path, flags: &
     command
 }
 
-fn secrets(cluster: &SecureCluster, machine: usize) -> Option<Secrets> {
+pub(super) fn secrets(cluster: &SecureCluster, machine: usize) -> Option<Secrets> {
     Node::read_identity(&cluster.data_dir(machine)).unwrap().secrets
 }
 

@@ -10,14 +10,16 @@ use dkc::client::{ClientError, Credentials};
 use dkc::runtime::data_dir::node::Node;
 use dkc::sessions::admission::identity_of;
 use dkc::tls::{NodeTls, TlsError};
-use dkc::types::cluster::NodeDescription;
+use dkc::types::cluster::{NodeDescription, NodeState};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
+use dkc::types::limits::DEAD_AFTER_MICROS_MIN;
 use dkc::types::operator::{Invitation, InvitationPurpose, JoinProof};
 use dkc::wire::calls::admission::Admit;
 
+use super::joining::{join, secrets};
 use crate::harness::secure_cluster::{SecureCluster, copy_directory, failure, options};
-use crate::harness::server::{TEST_TIMEOUT, await_that, bare_command, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, stdout};
 
 const NODES: usize = 3;
 /// The number under which the copy of the first node's directory is kept.
@@ -117,4 +119,46 @@ fn the_secret_is_rotated_while_a_client_counts() {
     assert!(matches!(login, Err(ClientError::Refused { code: ErrorCode::Unauthenticated, .. })), "{login:?}");
     assert!(is_refused(admit(&new, &old, join)) && is_refused(admit(&new, &old, InvitationPurpose::Rebuild)));
     assert!((0..NODES).all(|node| refuses_link(&cluster, node, &old)));
+}
+
+/// The first two nodes have done these numbers of steps when the third is lost. The first node invites its successor.
+fn replace_a_lost_node(done: [usize; 2]) {
+    let mut cluster = SecureCluster::start(NODES);
+    let new = cluster.save("new.secret", &bare_command().args(["secret", "new"]).output().unwrap());
+    let new = new.to_str().unwrap();
+    assert_eq!(cluster.admin().increment("key", 1), Ok(1));
+    stdout(&cluster.dkc(&["cluster", "set", "--dead-after=5s"]));
+    for (number, name) in ["add", "use", "prune"].into_iter().enumerate() {
+        (0..NODES).filter(|node| number < done[node % 2]).for_each(|node| step(&mut cluster, node, name));
+    }
+    // Only a node with both secrets prints both CA certificates.
+    let with_both = done.iter().position(|steps| (1..=2).contains(steps)).unwrap();
+    cluster.save("admin.pem", &cluster.run(with_both, &["credentials"]));
+    cluster.servers[2] = None;
+    let mut admin = cluster.admin();
+    await_that("the loss is noticed", || {
+        admin.cluster_status().is_ok_and(|status| status.nodes[2].silent_micros > DEAD_AFTER_MICROS_MIN)
+    });
+
+    let invitation = cluster.save("new.toml", &cluster.run(0, &["invite", "--replaces=3", "--secret", new]));
+    stdout(&join(&mut cluster, NODES, &invitation, &["--secret", new, "--format-only"]).output().unwrap());
+    std::fs::remove_file(new).unwrap();
+    let _successor = Server::await_ready(&mut join(&mut cluster, NODES, &invitation, &["--secret", new]));
+    assert_eq!(secrets(&cluster, NODES), secrets(&cluster, 0));
+    await_that("the node is replaced", || {
+        admin.cluster_status().is_ok_and(|status| status.nodes[2].state == NodeState::Removed)
+    });
+    // The rotation can go on: the successor and the second node are a majority.
+    cluster.stop(0);
+    assert_eq!(admin.increment("key", 1), Ok(2));
+}
+
+#[test]
+fn a_lost_node_is_replaced_at_every_step_of_a_rotation() {
+    std::thread::scope(|scope| {
+        for done in [[0, 1], [1, 0], [1, 2], [2, 1], [2, 3], [3, 2]] {
+            let thread = std::thread::Builder::new().name(format!("after {done:?} steps"));
+            thread.spawn_scoped(scope, move || replace_a_lost_node(done)).unwrap();
+        }
+    });
 }
