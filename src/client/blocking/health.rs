@@ -1,8 +1,9 @@
-//! Whether a cluster is healthy, and what to do if it is not. `dkc status` and the console both show this.
+//! Whether a cluster is healthy, and what to do if it is not. `dkc status`, `dkc node list` and the console show this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::survey::{NodeReport, Survey};
+use crate::types::cluster::{ClusterStatus, NodeState};
 use crate::types::escape::escape;
 use crate::types::ids::{FormatLevel, Index, NodeId, NodeNumber, ShardId};
 use crate::types::status::{PortsStatus, ShardStatus, StoreStatus};
@@ -116,6 +117,21 @@ impl Survey {
         shards
     }
 
+    /// The number of shards whose leader misses a replica. It is the sum of `dkc_shards_under_replicated` over all nodes.
+    #[must_use]
+    pub fn shards_under_replicated(&self) -> usize {
+        self.shard_leaders().values().flatten().filter(|(_, leader)| leader.is_under_replicated()).count()
+    }
+
+    /// How urgent a server's warning is in this cluster. Too few zones are the operator's choice, and no incident.
+    #[must_use]
+    pub fn severity_of(&self, kind: WarningKind) -> Severity {
+        match kind {
+            WarningKind::Zones if self.status.as_ref().is_some_and(has_too_few_zones) => Severity::Notice,
+            _ => Severity::Warning,
+        }
+    }
+
     /// The cluster's format level and the newest one that a node supports, if the first is lower.
     #[must_use]
     pub fn unfinished_upgrade(&self) -> Option<(FormatLevel, FormatLevel)> {
@@ -126,6 +142,17 @@ impl Survey {
         let newest = self.statuses().map(|status| status.level_newest).max()?;
         (level < newest).then_some((level, newest))
     }
+}
+
+/// Whether no placement of a shard's replicas survives the loss of any one zone.
+fn has_too_few_zones(status: &ClusterStatus) -> bool {
+    let mut zones = BTreeMap::<&str, usize>::new();
+    for node in status.nodes.iter().filter(|node| node.state == NodeState::Active) {
+        *zones.entry(&node.description.zone).or_default() += 1;
+    }
+    let factor = usize::from(status.settings.copies);
+    let minority = factor.saturating_sub(1) / 2;
+    zones.into_values().map(|nodes| nodes.min(minority)).sum::<usize>() < factor
 }
 
 /// Whether the nodes have more than one secret. Until the rotation is finished, the old secret still opens the cluster.
@@ -174,19 +201,19 @@ impl Findings<'_> {
             };
             self.add(Severity::Critical, text, remedy);
         }
+        let secret = if is_rotation_unfinished(&self.survey.nodes) { " --secret new.secret" } else { "" };
         if let Some(first) = unreachable.first() {
             let remedy = match unreachable.len() {
                 _ if !leaderless.is_empty() => "Check the processes, their logs, and the network.".to_owned(),
                 1 => format!(
-                    "Start it, or check the network. If its disk is lost: `dkc-server invite --replaces {first}`"
+                    "Start it, or check the network. If its disk is lost: `dkc-server invite --replaces {first}{secret}`"
                 ),
                 _ => "Start them, or check the network. `dkc node list` shows when they are replaced.".to_owned(),
             };
             let text = format!("{} {} unreachable.", name_nodes("Node", &unreachable), is(unreachable.len()));
             self.add(Severity::Warning, text, &remedy);
         }
-        let led = || shards.values().flatten().map(|(_, leader)| leader);
-        let lost = led().flat_map(|leader| &leader.peers).filter(|peer| peer.is_lost);
+        let lost = shards.values().flatten().flat_map(|(_, leader)| &leader.peers).filter(|peer| peer.is_lost);
         let lost: BTreeSet<NodeId> = lost.map(|peer| peer.place.node).collect();
         let lost = self.survey.nodes.iter().filter(|node| lost.contains(&node.node));
         let lost: BTreeSet<NodeNumber> = lost.map(|node| node.number).collect();
@@ -195,10 +222,10 @@ impl Findings<'_> {
             self.add(
                 Severity::Warning,
                 text,
-                &format!("Stop it, and replace it: `dkc-server invite --replaces {first}`"),
+                &format!("Stop it, and replace it: `dkc-server invite --replaces {first}{secret}`"),
             );
         }
-        let lacking = led().filter(|leader| leader.is_under_replicated()).count();
+        let lacking = self.survey.shards_under_replicated();
         if lacking > 0 {
             let text = format!("{lacking} of {} shards {} under-replicated.", shards.len(), is(lacking));
             self.add(Severity::Warning, text, "Stop no other node. `dkc node list` shows the repair.");
@@ -240,7 +267,10 @@ impl Findings<'_> {
             self.add(Severity::Warning, text, "Restart without `--insecure`, or with `--tls always` on loopback.");
         }
         if is_rotation_unfinished(&self.survey.nodes) {
-            let remedy = "Finish the steps add, use and prune of `dkc-server secret` on all nodes.";
+            let remedy = match self.survey.nodes.iter().all(|node| node.status.is_ok()) {
+                true => "Finish the steps add, use and prune of `dkc-server secret` on all nodes.",
+                false => "Start or replace the unreachable nodes before you stop a node for the next step.",
+            };
             self.add(Severity::Warning, "The rotation of the secret is not finished.".into(), remedy);
         }
         if let Some((level, newest)) = self.survey.unfinished_upgrade() {
@@ -256,14 +286,15 @@ impl Findings<'_> {
             WarningKind::UnderReplicated => shards.values().flatten().any(|(_, leader)| leader.is_under_replicated()),
             _ => false,
         };
-        let mut warned = BTreeMap::<&str, BTreeSet<NodeNumber>>::new();
+        let mut warned = BTreeMap::<(WarningKind, &str), BTreeSet<NodeNumber>>::new();
         for (number, store) in stores(&self.survey.nodes) {
             for warning in store.warnings.iter().filter(|warning| !is_known(warning.kind)) {
-                warned.entry(&warning.text).or_default().insert(number);
+                warned.entry((warning.kind, &warning.text)).or_default().insert(number);
             }
         }
-        for (text, numbers) in warned {
-            self.add(Severity::Warning, format!("{}: {}", name_nodes("Node", &numbers), escape(text.as_bytes())), "");
+        for ((kind, text), numbers) in warned {
+            let text = format!("{}: {}", name_nodes("Node", &numbers), escape(text.as_bytes()));
+            self.add(self.survey.severity_of(kind), text, "");
         }
     }
 
@@ -362,5 +393,12 @@ mod tests {
             ["Node 1: full\\xe2\\x80\\xae", "Node 1: the log is in memory, so a reboot loses it."]
         );
         assert_eq!(name_nodes("node", &(1..=9).map(NodeNumber).collect()), "nodes 1, 2, 3, 4, 5 and 4 more");
+    }
+
+    #[test]
+    fn a_node_that_is_lost_during_a_rotation_is_replaced_first() {
+        let health = health(&[3], |store| store.secret_fingerprints = vec!["a".into(), "b".into()]);
+        assert!(health.findings[0].remedy.contains("--replaces 3 --secret"));
+        assert!(health.findings[1].remedy.starts_with("Start or replace"));
     }
 }

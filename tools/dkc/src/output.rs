@@ -1,7 +1,7 @@
 //! Prints keys and counts.
 
-pub(crate) mod atomic_file;
 pub(crate) mod backups;
+pub(crate) mod health;
 pub(crate) mod keys;
 pub(crate) mod live;
 pub(crate) mod nodes;

@@ -1,18 +1,19 @@
 //! `dkc node`, `dkc cluster set`, `dkc cluster plan` and `dkc status --watch`: operators see and change the cluster.
 
 use crate::args::{Format, KeyArgs, NodeCommand, PlanArgs, SettingArgs, Switch, UsageError};
-use crate::commands::rates::RateMeter;
+use crate::commands::rates::{RateMeter, SURVEY_TIMEOUT};
 use crate::commands::status::printable;
 use crate::commands::watch::repeat;
 use crate::connect::operator_key;
 use crate::interrupt::{self, Interrupt};
 use crate::output::csv_field;
+use crate::output::health::HealthReport;
 use crate::output::live::CLEAR;
 use crate::output::nodes::{self, Progress, name_of, short_time};
 use crate::{EXIT_OTHER, warn};
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::client::ClientError;
-use dkc::client::blocking::Client;
+use dkc::client::blocking::{Client, survey_with};
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeState, NodeStatus};
 use dkc::types::ids::NodeNumber;
 use dkc::types::operator::{OperatorKey, PlannedNode};
@@ -40,7 +41,13 @@ pub(crate) fn run_node(
 ) -> anyhow::Result<u8> {
     match command {
         NodeCommand::List { all } => {
-            nodes::write(out, format, &client.cluster_status()?, &Progress::default(), *all)?;
+            let (status, mut progress) = (client.cluster_status()?, Progress::default());
+            // CSV has no column for the health.
+            if format != Format::Csv {
+                let options = client.options().clone().timeout(client.timeout().min(SURVEY_TIMEOUT));
+                progress.health = survey_with(&options).ok().as_ref().map(HealthReport::of);
+            }
+            nodes::write(out, format, &status, &progress, *all)?;
         }
         NodeCommand::Drain { node, time, key, .. } => {
             let (key, node) = (operator_key(client.options(), key)?, look_up(client, node)?);
@@ -181,6 +188,7 @@ pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -
         let status = client.cluster_status()?;
         progress.note(started.elapsed(), &status);
         progress.rates = meter.as_ref().map(RateMeter::rates);
+        progress.health = meter.as_ref().and_then(RateMeter::health);
         match format {
             Format::Text if clears => write!(out, "{CLEAR}")?,
             Format::Text if !is_first => writeln!(out)?,

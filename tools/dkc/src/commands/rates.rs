@@ -1,5 +1,6 @@
 //! The rates of `dkc status --watch`: the differences between two surveys of all nodes.
 
+use crate::output::health::HealthReport;
 use dkc::client::Options;
 use dkc::client::blocking::{Survey, Surveyor};
 use dkc::types::ids::NodeId;
@@ -11,8 +12,8 @@ use std::{io, thread};
 
 /// Pause between two surveys.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that takes longer has no rate.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that takes longer has no rate, and counts as unreachable.
+pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The version of the releases that report no totals.
 const VERSION_WITHOUT_TOTALS: &str = "0.0.1";
 
@@ -57,7 +58,7 @@ fn totals_of(survey: &Survey) -> BTreeMap<NodeId, Totals> {
 }
 
 /// Measures the rates on a thread of its own, so that an unreachable node does not delay the output.
-pub(crate) struct RateMeter(Arc<Mutex<Rates>>);
+pub(crate) struct RateMeter(Arc<Mutex<(Rates, Option<HealthReport>)>>);
 
 impl RateMeter {
     /// Starts the thread, which ends after this is dropped.
@@ -70,9 +71,11 @@ impl RateMeter {
         thread::Builder::new().name("rates".to_owned()).spawn(move || {
             let mut before = BTreeMap::new();
             while let Some(latest) = latest.upgrade() {
-                let totals = surveyor.survey().map(|survey| totals_of(&survey)).unwrap_or_default();
+                let survey = surveyor.survey().ok();
+                let totals = survey.as_ref().map(totals_of).unwrap_or_default();
                 let rates = totals.iter().filter_map(|(node, now)| Some((*node, now.rate_since(*before.get(node)?)?)));
-                *latest.lock().unwrap_or_else(PoisonError::into_inner) = rates.collect();
+                *latest.lock().unwrap_or_else(PoisonError::into_inner) =
+                    (rates.collect(), survey.as_ref().map(HealthReport::of));
                 before = totals;
                 thread::sleep(SURVEY_INTERVAL);
             }
@@ -82,7 +85,12 @@ impl RateMeter {
 
     /// The latest rates.
     pub(crate) fn rates(&self) -> Rates {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
+    }
+
+    /// The health in the latest survey. `None` before the first survey, and after a failed one.
+    pub(crate) fn health(&self) -> Option<HealthReport> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
     }
 }
 

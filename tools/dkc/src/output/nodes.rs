@@ -3,6 +3,7 @@
 use crate::args::Format;
 use crate::commands::rates::{Rate, Rates};
 use crate::commands::status::printable;
+use crate::output::health::HealthReport;
 use crate::output::time_left::{Look, TimeLeft};
 use crate::output::{csv_field, terminal};
 use dkc::types::cluster::{ClusterSettings, ClusterStatus, NodeState, NodeStatus};
@@ -21,13 +22,15 @@ const UNREACHABLE_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
 /// The columns of the table, without the rates.
 const TITLES: [&str; 8] = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"];
 
-/// What only repeated looks at a cluster show.
+/// What one reply of the controller does not show.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// How the replicas that move have moved since they were first seen.
     nodes: BTreeMap<NodeNumber, TimeLeft>,
     /// `None` if rates are not measured.
     pub(crate) rates: Option<Rates>,
+    /// `None` without a survey of all nodes.
+    pub(crate) health: Option<HealthReport>,
 }
 
 impl Progress {
@@ -79,20 +82,46 @@ pub(crate) fn name_of(node: &NodeStatus) -> String {
     format!("node {} ({})", node.number, printable(&node.description.clients))
 }
 
+/// What a node is doing: the first word of the column `state`, and the JSON field `condition`.
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Condition {
+    Active,
+    Rebalancing,
+    Drained,
+    Leaving,
+    Unreachable,
+    Removed,
+}
+
+impl Condition {
+    fn of(node: &NodeStatus) -> Condition {
+        match node.state {
+            NodeState::Removed => Condition::Removed,
+            _ if node.silent_micros > UNREACHABLE_MICROS => Condition::Unreachable,
+            NodeState::Leaving => Condition::Leaving,
+            NodeState::Active if node.drained_micros > 0 => Condition::Drained,
+            NodeState::Active if node.pending_replicas > 0 => Condition::Rebalancing,
+            NodeState::Active => Condition::Active,
+        }
+    }
+}
+
 /// The state of a node in a few words.
 fn describe_state(node: &NodeStatus, status: &ClusterStatus, progress: &Progress) -> String {
-    let drained = (node.drained_micros > 0).then(|| format!("drained, {} left", short_time(node.drained_micros)));
+    let drained = format!("drained, {} left", short_time(node.drained_micros));
     let moving = |word: &str| progress.left(node).map_or_else(|| word.to_owned(), |left| format!("{word}, {left}"));
-    match node.state {
-        NodeState::Removed => "removed".to_owned(),
-        _ if node.silent_micros > UNREACHABLE_MICROS => match drained.or_else(|| describe_repair(node, status, moving))
-        {
-            Some(more) => format!("UNREACHABLE, {more}"),
+    match Condition::of(node) {
+        Condition::Active => "active".to_owned(),
+        Condition::Rebalancing => moving("rebalancing"),
+        Condition::Drained => drained,
+        Condition::Leaving => moving("leaving"),
+        Condition::Unreachable if node.drained_micros > 0 => format!("UNREACHABLE, {drained}"),
+        Condition::Unreachable => match describe_repair(node, status, moving) {
+            Some(repair) => format!("UNREACHABLE, {repair}"),
             None => "UNREACHABLE".to_owned(),
         },
-        NodeState::Leaving => moving("leaving"),
-        NodeState::Active if node.pending_replicas > 0 => drained.unwrap_or_else(|| moving("rebalancing")),
-        NodeState::Active => drained.unwrap_or_else(|| "active".to_owned()),
+        Condition::Removed => "removed".to_owned(),
     }
 }
 
@@ -129,13 +158,14 @@ pub(crate) fn write(
         Format::Text => {
             write_table(out, &nodes, status, progress)?;
             write_total_rate(out, progress)?;
-            write_shards(out, status)?;
+            write_shards(out, status, progress.health.as_ref())?;
             write_splits(out, status)?;
             status.problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
         }
         Format::Json => {
             let nodes: Value = nodes.into_iter().map(|node| json_of(node, progress)).collect();
             let object = json!({
+                "health": progress.health,
                 "revision": status.revision.0,
                 "settings": json_of_settings(&status.settings),
                 "nodes": nodes,
@@ -213,13 +243,13 @@ fn write_total_rate(out: &mut impl Write, progress: &Progress) -> io::Result<()>
 }
 
 /// Prints how many shards are under-replicated or have no leader.
-fn write_shards(out: &mut impl Write, status: &ClusterStatus) -> io::Result<()> {
+fn write_shards(out: &mut impl Write, status: &ClusterStatus, health: Option<&HealthReport>) -> io::Result<()> {
     let (shards, factor) = (status.shards, status.settings.copies);
     // The controller counts a replica as live until its node has been unreachable for the time of `--dead-after`.
-    let is_unreachable =
-        |node: &&NodeStatus| node.state != NodeState::Removed && node.silent_micros > UNREACHABLE_MICROS;
+    let lacking = health.map_or(0, |health| health.shards_under_replicated).max(status.shards_lacking_copies as usize);
+    let is_unreachable = |node: &&NodeStatus| Condition::of(node) == Condition::Unreachable;
     let unreachable: u64 = status.nodes.iter().filter(is_unreachable).map(|node| u64::from(node.replicas)).sum();
-    match (status.shards_lacking_copies, status.shards_without_leader) {
+    match (lacking, status.shards_without_leader) {
         (0, 0) if unreachable == 1 => writeln!(out, "{shards} shards: 1 replica UNREACHABLE"),
         (0, 0) if unreachable > 1 => writeln!(out, "{shards} shards: {unreachable} replicas UNREACHABLE"),
         (0, 0) if factor == 1 => writeln!(out, "{shards} shards, each with 1 replica"),
@@ -260,6 +290,7 @@ fn json_of(node: &NodeStatus, progress: &Progress) -> Value {
         "zone": node.description.zone,
         "stores": node.description.stores,
         "state": word(node.state),
+        "condition": Condition::of(node),
         "drained_seconds": node.drained_micros.div_ceil(1_000_000),
         "silent_seconds": node.silent_micros / 1_000_000,
         "replicas": node.replicas,
@@ -439,7 +470,7 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
         let line = |state, silent_micros, replicas| {
             let nodes = vec![node(1, NodeState::Active), NodeStatus { silent_micros, replicas, ..node(2, state) }];
             let status = ClusterStatus { nodes, shards_lacking_copies: 0, ..status() };
-            printed(|out| write_shards(out, &status))
+            printed(|out| write_shards(out, &status, None))
         };
         assert_eq!(line(NodeState::Active, MINUTE, 20), "24 shards: 20 replicas UNREACHABLE\n");
         assert_eq!(line(NodeState::Leaving, MINUTE, 1), "24 shards: 1 replica UNREACHABLE\n");
@@ -524,5 +555,22 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
         assert_eq!(state(|status| status.nodes[3].pending_replicas = 0), "UNREACHABLE, repair waits");
         assert_eq!(state(|status| status.nodes.truncate(3)), "UNREACHABLE, no node can replace it");
         assert_eq!(state(|status| status.shards_without_leader = 1), "UNREACHABLE, keep its data");
+    }
+
+    #[test]
+    fn text_and_json_show_a_lost_node_before_the_controller_gives_it_up() {
+        let status = ClusterStatus { shards_lacking_copies: 0, ..status() };
+        let health = Some(HealthReport { shards_under_replicated: 20, ..HealthReport::default() });
+        let progress = Progress { health, ..Progress::default() };
+        let [text, json] = [Format::Text, Format::Json]
+            .map(|format| printed(|out| super::write(out, format, &status, &progress, true)));
+        let parsed: Value = serde_json::from_str(&json).expect("JSON");
+        assert!(text.contains("24 shards: 20 UNDER-REPLICATED"), "{text}");
+        assert_eq!(parsed["health"]["shards_under_replicated"], 20);
+        for (node, condition) in ["active", "drained", "unreachable", "rebalancing", "removed"].into_iter().enumerate()
+        {
+            assert_eq!(parsed["nodes"][node]["condition"], condition);
+        }
+        assert_eq!((&parsed["nodes"][2]["state"], &parsed["shards_lacking_copies"]), (&json!("active"), &json!(0)));
     }
 }
