@@ -3,9 +3,8 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it reads and prints a file")]
 
 use crate::types::user::Token;
-use rustix::fs::{FileType, Mode, fchmod, fstat};
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
@@ -126,13 +125,7 @@ impl Credentials {
     /// # Errors
     /// Those of standard output.
     pub fn print(&self) -> io::Result<()> {
-        let mut out = io::stdout().lock();
-        if FileType::from_raw_mode(fstat(&out)?.st_mode) == FileType::RegularFile {
-            // This fails for another user's file, as after `sudo -u dkc`. The token must be printed all the same.
-            let _ = fchmod(&out, Mode::RUSR | Mode::WUSR);
-        }
-        out.write_all(self.to_text().as_bytes())?;
-        out.flush()
+        crate::output_file::print_secret(&self.to_text())
     }
 }
 

@@ -6,17 +6,15 @@
 //! to standard output.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, IsTerminal, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
 use crate::backup::{Freshness, Header, Totals};
 use crate::counters::HashSecret;
+use crate::output_file::{Existing, OutputFile, folder, is_standard_output};
 use crate::runtime::config::commands::Salvage as SalvageArgs;
-use crate::runtime::data_dir::checksummed_file::{OWNER_ONLY, rename_to_new};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::Node;
 use crate::runtime::data_dir::nodes_file;
@@ -59,9 +57,8 @@ impl From<SalvageError> for ServeError {
 pub fn run(args: &SalvageArgs) -> Result<(), ServeError> {
     let _lock = DirectoryLock::acquire_read_only(&args.data_dir)?;
     let nodes = read_nodes(&args.data_dir)?;
-    let mut output = Output::create(&args.file, &args.data_dir)?;
-    let name = output.name();
-    let failed = |error| SalvageError::Output(name.clone(), error);
+    let mut output = create_output(&args.file, &args.data_dir)?;
+    let failed = |error| output_error(&args.file, error);
     let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
     let (replicas, totals) = write(&mut output, &nodes, secret).map_err(failed)?;
     if replicas.is_empty() {
@@ -94,7 +91,7 @@ fn read_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, Node)>, ServeError> {
 }
 
 fn write(
-    output: &mut Output,
+    output: &mut OutputFile,
     nodes: &[(PathBuf, Node)],
     secret: HashSecret,
 ) -> io::Result<(Vec<SalvagedReplica>, Totals)> {
@@ -155,10 +152,16 @@ fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
     let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
     let notes = notes.chain(found.rejected.iter().map(|error| format!("cannot use {error}")));
     let mut text: String = notes.map(|note| format!("store {store}: {note}\n")).collect();
-    for SalvagedReplica { shard, freshness, has_diverged, keys, .. } in &found.replicas {
+    for SalvagedReplica { shard, freshness, has_diverged, keys, pieces, .. } in &found.replicas {
         let content = if *shard == ShardId::META { "session names".to_owned() } else { counted(*keys, "key", "keys") };
-        let state = if *has_diverged { DIVERGED.to_owned() } else { describe_freshness(freshness) };
+        let complete_before = freshness.complete_before.filter(|_| !pieces.iter().any(|piece| piece.is_damaged));
+        let freshness = Freshness { complete_before, ..*freshness };
+        let state = if *has_diverged { DIVERGED.to_owned() } else { describe_freshness(&freshness) };
         text += &format!("store {store}, shard {shard}: {content}, {state}\n");
+        for piece in pieces.iter().filter(|piece| piece.is_damaged) {
+            let hashes = format!("hashes {:016x} to {:016x}", piece.first.0, piece.last.0);
+            text += &format!("store {store}, shard {shard}: part of the checkpoint LOST, within {hashes}\n");
+        }
     }
     text
 }
@@ -194,13 +197,15 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
     if may_lack_more {
         text += "Where no intact entry follows the damage, the number of lost entries is unknown.\n";
     }
-    text += if has_lost || may_lack_more {
+    text += if replicas.iter().flat_map(|one| &one.pieces).any(|piece| piece.is_damaged) {
+        "Keys of a damaged checkpoint may be missing or too low. Give `dkc restore` the last backup, too.\n"
+    } else if has_lost || may_lack_more {
         "An entry is a batch of requests: increments, but perhaps also a delete or a clear.\n"
     } else {
         "These replicas have lost no entry to damage.\n"
     };
     text += "Requests that were never answered may be included.\n";
-    let file = if file == Path::new("-") { Path::new("FILE") } else { file }.display();
+    let file = if is_standard_output(file) || !file.is_file() { Path::new("FILE") } else { file }.display();
     if node.member().is_some() {
         text += &format!(
             "Other nodes may have newer entries, so salvage each node that is left. Then make a new cluster, keep the old \
@@ -216,74 +221,20 @@ fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-/// Standard output, or a file that gets its name when it is complete and durable.
-enum Output {
-    Stdout(io::Stdout),
-    File { file: File, unfinished: PathBuf, path: PathBuf },
+fn create_output(path: &Path, data_dir: &Path) -> Result<OutputFile, SalvageError> {
+    let failed = |error| output_error(path, error);
+    let resolved = |path: &Path| path.canonicalize().map_err(failed);
+    if !is_standard_output(path) && resolved(folder(path))?.starts_with(resolved(data_dir)?) {
+        return Err(SalvageError::InsideDataDirectory(path.into()));
+    }
+    let output = OutputFile::create(path, Existing::Refuse).map_err(failed)?;
+    if output.is_terminal() { Err(SalvageError::Terminal) } else { Ok(output) }
 }
 
-impl Output {
-    fn create(path: &Path, data_dir: &Path) -> Result<Output, SalvageError> {
-        if path == Path::new("-") {
-            return if io::stdout().is_terminal() {
-                Err(SalvageError::Terminal)
-            } else {
-                Ok(Output::Stdout(io::stdout()))
-            };
-        }
-        let failed = |error| SalvageError::Output(path.display().to_string(), error);
-        if path.symlink_metadata().is_ok() {
-            return Err(SalvageError::Exists(path.into()));
-        }
-        if folder_of(path).canonicalize().map_err(failed)?.starts_with(data_dir.canonicalize().map_err(failed)?) {
-            return Err(SalvageError::InsideDataDirectory(path.into()));
-        }
-        let unfinished = path.with_added_extension(format!("{}.partial", std::process::id()));
-        let file =
-            OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(&unfinished).map_err(failed)?;
-        Ok(Output::File { file, unfinished, path: path.into() })
+fn output_error(path: &Path, error: io::Error) -> SalvageError {
+    match error.kind() {
+        ErrorKind::AlreadyExists => SalvageError::Exists(path.into()),
+        _ if is_standard_output(path) => SalvageError::Output("to standard output".to_owned(), error),
+        _ => SalvageError::Output(path.display().to_string(), error),
     }
-
-    fn name(&self) -> String {
-        match self {
-            Output::Stdout(_) => "to standard output".to_owned(),
-            Output::File { path, .. } => path.display().to_string(),
-        }
-    }
-
-    fn finish(&self) -> io::Result<()> {
-        let Output::File { file, unfinished, path } = self else { return Ok(()) };
-        file.sync_all()?;
-        rename_to_new(unfinished, path)?;
-        File::open(folder_of(path))?.sync_all()
-    }
-}
-
-impl Write for Output {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Output::Stdout(stdout) => stdout.write(bytes),
-            Output::File { file, .. } => file.write(bytes),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match self {
-            Output::Stdout(stdout) => stdout.flush(),
-            Output::File { .. } => Ok(()),
-        }
-    }
-}
-
-impl Drop for Output {
-    fn drop(&mut self) {
-        if let Output::File { unfinished, .. } = self {
-            // It is gone if the file was finished.
-            let _ = fs::remove_file(unfinished);
-        }
-    }
-}
-
-fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

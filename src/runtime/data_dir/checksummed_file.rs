@@ -6,10 +6,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
-
 use crate::node_file::checksum::with_checksum;
+use crate::output_file::rename_to_new;
 
 /// File permissions, because such a file may contain a secret.
 pub(crate) const OWNER_ONLY: u32 = 0o600;
@@ -43,16 +41,6 @@ pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
     }
     created?;
     sync(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
-}
-
-/// Renames a file, unless the new name is taken.
-pub(crate) fn rename_to_new(from: &Path, to: &Path) -> io::Result<()> {
-    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // Some file systems, such as NFS, cannot do both in one step.
-        Err(Errno::INVAL | Errno::NOSYS) if to.symlink_metadata().is_ok() => Err(Errno::EXIST.into()),
-        Err(Errno::INVAL | Errno::NOSYS) => fs::rename(from, to),
-        renamed => Ok(renamed?),
-    }
 }
 
 fn write_whole(path: &Path, text: &str) -> Result<(), FileError> {

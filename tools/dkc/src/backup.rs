@@ -5,7 +5,6 @@
 
 use crate::args::BackupArgs;
 use crate::input::source::shown;
-use crate::output::atomic_file::{AtomicFile, is_standard_output};
 use crate::output::backups::{self, counted};
 use crate::requests::periods::{Retention, in_scope};
 use crate::requests::{ranges, users};
@@ -14,6 +13,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use dkc::backup::{Catalog, Freshness, Header, Totals, Walk, Writer, mark_names_in_doubt};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
+use dkc::output_file::{Existing, OutputFile};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::types::limits::SESSION_NAMES_MAX;
@@ -22,9 +22,8 @@ use dkc::wire::calls::backups::{CatalogReply, ReadCatalog};
 use dkc::wire::calls::users::ListUsers;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, IsTerminal};
-use std::os::fd::AsFd;
+use std::fs::File;
+use std::io;
 use std::time::{Instant, SystemTime};
 
 /// Writes a backup. Returns the exit code.
@@ -54,19 +53,11 @@ fn explain(error: anyhow::Error, args: &BackupArgs) -> anyhow::Error {
 }
 
 fn write_file(client: &mut Client, args: &BackupArgs) -> anyhow::Result<Totals> {
-    let path = args.file.as_path();
-    let stream = if is_standard_output(path) {
-        File::from(io::stdout().as_fd().try_clone_to_owned()?)
-    } else if fs::metadata(path).is_ok_and(|existing| !existing.is_file()) {
-        File::options().write(true).open(path)?
-    } else {
-        let file = AtomicFile::create(path)?;
-        let totals = write(client, file.file(), args)?;
-        file.finish()?;
-        return Ok(totals);
-    };
-    ensure!(!stream.is_terminal(), "a backup is not text; give a file name, or use a pipe");
-    write(client, &stream, args)
+    let output = OutputFile::create(&args.file, Existing::Replace)?;
+    ensure!(!output.is_terminal(), "a backup is not text; give a file name, or use a pipe");
+    let totals = write(client, output.file(), args)?;
+    output.finish()?;
+    Ok(totals)
 }
 
 fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Result<Totals> {

@@ -7,6 +7,7 @@ use crate::{EXIT_OTHER, EXIT_UNKNOWN, warn};
 use anyhow::Context;
 use dkc::client::Credentials;
 use dkc::client::blocking::Client;
+use dkc::output_file::print_secret;
 use dkc::types::ids::{NodeNumber, Revision};
 use dkc::types::user::{NamespaceFilter, OPERATOR, Right, Rights, Token, User};
 use dkc::wire::calls::users::{CreateUser, DropUser, ListUsers};
@@ -83,12 +84,12 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
 fn write_credentials(out: &mut impl Write, format: Format, credentials: &Credentials) -> io::Result<()> {
     let Credentials { user, token, endpoints, ca, .. } = credentials;
     let (user, token) = (user.as_deref().unwrap_or_default(), token.map(|token| token.to_string()).unwrap_or_default());
-    match format {
-        Format::Text => return credentials.print(),
-        Format::Json => writeln!(out, "{}", json!({"user": user, "token": token, "endpoints": endpoints, "ca": ca}))?,
-        Format::Csv => writeln!(out, "{},{token}", csv_field(user))?,
-    }
-    out.flush()
+    out.flush()?;
+    print_secret(&match format {
+        Format::Text => credentials.to_text(),
+        Format::Json => format!("{}\n", json!({"user": user, "token": token, "endpoints": endpoints, "ca": ca})),
+        Format::Csv => format!("{},{token}\n", csv_field(user)),
+    })
 }
 
 fn drop_user(client: &mut Client, name: &str, if_exists: bool) -> anyhow::Result<u8> {
