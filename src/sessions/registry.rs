@@ -8,12 +8,13 @@
 //! Only open sessions are stored. Every other id up to the last one has ended and is refused for ever: because it
 //! expired, because its client closed it, because its slot was needed, or because its name was forgotten. The last
 //! three need format level 1. Below that level a closed session keeps its slot until it expires, as in the first
-//! release.
+//! release. From level 7 on, the clear of a namespace ends its named sessions, too.
 //!
 //! A named session remembers a digest of its input if its client tracks it ([`InputProgress`]). So other input under
 //! the same name is detected.
 
 mod checkpoint;
+mod clear;
 mod saved;
 
 use crate::types::session::NamedSession;

@@ -27,6 +27,8 @@ enum OpPurpose {
     Close,
     Resolve(RequestId, usize),
     Backup(BackupCall),
+    /// Of [`World::call_in_order`].
+    Awaited,
 }
 
 /// An application and its client.
@@ -43,6 +45,8 @@ pub(super) struct Application {
     opened: Option<Named>,
     /// Requests whose outcome is unknown.
     unknown: Vec<(RequestId, usize)>,
+    /// The answer to its awaited operation.
+    answer: Option<Answer>,
 }
 
 impl Application {
@@ -59,6 +63,7 @@ impl Application {
             opening: false,
             opened: None,
             unknown: Vec::new(),
+            answer: None,
         }
     }
 
@@ -162,6 +167,26 @@ impl World {
         self.submit(position, op, OpPurpose::Op(number))
     }
 
+    /// In a healed world, a new client runs operations that change no count. Returns the last answer, unless one has failed.
+    pub(super) fn call_in_order(&mut self, ops: Vec<Op>) -> Result<Option<Answer>, String> {
+        if self.applications.is_empty() {
+            return Ok(None);
+        }
+        self.application_restarts(0);
+        self.start_client(0);
+        let mut answer = None;
+        for op in ops {
+            self.submit(0, op, OpPurpose::Awaited)?;
+            self.settle()?;
+            answer = self.applications[0].answer.take();
+            if answer.is_none() {
+                break;
+            }
+        }
+        self.application_restarts(0);
+        Ok(answer)
+    }
+
     /// Sends the next request of the named session. The next holder of the session sends the same requests.
     fn ask_numbered(&mut self, position: usize) -> Result<(), String> {
         let application = &self.applications[position];
@@ -202,7 +227,7 @@ impl World {
         };
         let counters = match asked {
             OpPurpose::Op(op) | OpPurpose::Numbered(op) | OpPurpose::Resolve(_, op) => self.model.requests[op].counters,
-            OpPurpose::Open | OpPurpose::Close | OpPurpose::Backup(_) => CountersAsked::default(),
+            OpPurpose::Open | OpPurpose::Close | OpPurpose::Backup(_) | OpPurpose::Awaited => CountersAsked::default(),
         };
         let application = &mut self.applications[position];
         let Some(client) = &mut application.client else { return Ok(()) };
@@ -214,7 +239,7 @@ impl World {
             Err(SubmitError::Full(_) | SubmitError::Refused(_)) => match asked {
                 // Nothing was sent.
                 OpPurpose::Op(op) => self.model.answer(op, refusal(ErrorCode::Overloaded))?,
-                OpPurpose::Numbered(_) | OpPurpose::Close | OpPurpose::Backup(_) => {}
+                OpPurpose::Numbered(_) | OpPurpose::Close | OpPurpose::Backup(_) | OpPurpose::Awaited => {}
                 OpPurpose::Open => application.opening = false,
                 OpPurpose::Resolve(id, op) => application.unknown.push((id, op)),
             },
@@ -315,6 +340,7 @@ impl World {
             }
             // Whether it was closed or not: opening it again shows that.
             (OpPurpose::Close, _) => self.applications[position].opened = None,
+            (OpPurpose::Awaited, result) => self.applications[position].answer = result.ok(),
             (OpPurpose::Backup(call), result) => {
                 if let Some(name) = self.backup_call_ended(position, call, result)? {
                     let application = &mut self.applications[position];

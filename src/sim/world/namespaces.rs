@@ -1,13 +1,18 @@
 //! Clients create, change, clear and drop namespaces, and choose the counters of their requests.
 
 use super::World;
+use crate::client::core::{Answer, Op};
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::types::ids::{FormatLevel, NamespaceId, ShardId, UnixSeconds};
 use crate::types::namespace::{Namespace, NamespaceChange, Periods, Scope};
+use crate::types::session::SESSION_NAMESPACE_MARK;
 use crate::wire::client::{NamespacesRequest, Reply};
 
 /// Names of namespaces.
 const NAMES: [&str; 3] = ["plain", "by the minute", "by the hour"];
+
+/// How the name of a job begins that finishes before a clear.
+const CLEARED_JOB: &str = "before the clear";
 
 /// After this many events, faults begin even if there are no namespaces yet: a disk may have failed.
 const CREATION_EVENTS_MAX: u64 = 20_000;
@@ -46,10 +51,15 @@ impl World {
     }
 
     /// In some healed worlds a namespace is cleared and read, while a node that leads a shard hears nothing of the meta
-    /// shard. Other shards apply the clear much earlier.
+    /// shard. Other shards apply the clear much earlier. The name of a finished job must not outlive the clear.
     pub(super) fn clear_while_a_node_lags(&mut self) -> Result<(), String> {
         let plain = self.namespaces.iter().find(|namespace| namespace.periods.is_none()).cloned();
         let Some(Namespace { id, cleared, .. }) = plain.filter(|_| self.is_about_namespaces) else { return Ok(()) };
+        let name = format!("{CLEARED_JOB}{SESSION_NAMESPACE_MARK}{id}").into_bytes();
+        let has_job = self.levels.present >= FormatLevel::CLEAR_ENDS_NAMES
+            && self.call_in_order(vec![Op::Open { name: name.clone() }, Op::Close])?.is_some();
+        let last_clear = |world: &World| world.cluster_state()?.namespaces().list().cleared(id);
+        let is_current = last_clear(self) == Some(cleared);
         let leader = |shard| self.leader_of(shard).map(|(store, _)| store.location().node);
         let lagging = self.shards().filter_map(leader).find(|node| Some(*node) != leader(ShardId::META));
         self.peers.lagging = lagging;
@@ -62,7 +72,17 @@ impl World {
             self.fast_forward("time does not pass", |world| world.now > sent)?;
         }
         self.peers.lagging = None;
-        self.fast_forward("a request is not answered", |world| world.raw_clients[0].waiting.is_empty())
+        self.fast_forward("a request is not answered", |world| world.raw_clients[0].waiting.is_empty())?;
+        if has_job
+            && is_current
+            && last_clear(self) > Some(cleared)
+            && let Some(Answer::Sessions(list)) =
+                self.call_in_order(vec![Op::ListSessions { after: CLEARED_JOB.into(), limit: 1 }])?
+            && list.names.iter().any(|session| session.name == name)
+        {
+            return Err(format!("the name of a finished job has outlived the clear of namespace {id}"));
+        }
+        Ok(())
     }
 
     /// Lists or changes the namespaces.

@@ -8,10 +8,12 @@
 //! | `cluster_view` | what every store knows of the cluster, and reports |
 //! | `cluster_clock` | what time it is, by the clocks of most nodes |
 //! | `backups` | what a backup reads here, and which session names a restore adds |
+//! | `clears` | what the clear of a namespace does to session names |
 //! | `sessions` | how all shards learn which sessions have expired or ended |
 //! | `users` | what the calls about users do |
 
 pub(super) mod backups;
+mod clears;
 pub(super) mod cluster_clock;
 pub(super) mod cluster_view;
 mod control;
@@ -26,6 +28,7 @@ use crate::sessions::registry::SessionRegistry;
 use crate::store::checkpoint::loader::LoadedMeta;
 use crate::store::command::{Command, MetaBatch, MetaPart};
 use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
+use crate::types::error::ErrorCode;
 use crate::types::ids::FormatLevel;
 
 /// The replicated state of the meta shard.
@@ -70,6 +73,10 @@ impl MetaShard {
         while let Some(part) = batch.next_part()? {
             let registered = match part {
                 MetaPart::Open { name: &[], .. } => self.registry.open(),
+                MetaPart::Open { name, .. } if clears::delays_opening(self, name) => {
+                    results.part_outcomes.push(PartOutcome::Refused(ErrorCode::Unavailable));
+                    continue;
+                }
                 MetaPart::Open { name, opening, tracks_input } => self.registry.open_named(name, opening, tracks_input),
                 MetaPart::Close { session, epoch, progress } => {
                     self.registry.close_keeping_slot(session, epoch, progress)
@@ -99,7 +106,7 @@ impl MetaShard {
                 }
                 MetaPart::Cluster(bytes) => {
                     let command = ClusterCommand::decode(bytes).map_err(ApplyError::Cluster)?;
-                    results.part_outcomes.push(PartOutcome::Cluster(self.cluster.apply(&command)));
+                    results.part_outcomes.push(PartOutcome::Cluster(clears::change_cluster(self, &command)));
                     continue;
                 }
             };

@@ -1,0 +1,107 @@
+//! Session names do not outlive the counts that a clear deletes, from [`FormatLevel::CLEAR_ENDS_NAMES`] on.
+//!
+//! ```text
+//! clear decided: the names end ──► each shard deletes the keys ──► clear settled
+//!                                  └──── no name of the namespace is opened ───┘
+//! ```
+//!
+//! A job that began in between could count in a shard that has yet to delete. It would keep its name, and lose its counts.
+
+use super::MetaShard;
+use crate::cluster::state::{ChangeError, ClusterCommand};
+use crate::mutant::mutant;
+use crate::types::cluster::ClusterChange;
+use crate::types::ids::{FormatLevel, NodeNumber};
+use crate::types::session::namespace_of_session;
+
+/// Changes the cluster state. A clear also ends session names, but a repeated attempt of it does not.
+pub(super) fn change_cluster(meta: &mut MetaShard, command: &ClusterCommand) -> Result<NodeNumber, ChangeError> {
+    let before = meta.cluster.namespaces().revision();
+    let result = meta.cluster.apply(command);
+    if let ClusterCommand::Change(ClusterChange::ClearNamespace { id, .. }) = *command
+        && meta.cluster.namespaces().revision() != before
+        && meta.registry.level() >= FormatLevel::CLEAR_ENDS_NAMES
+        && !mutant!("names-outlive-a-clear")
+    {
+        meta.registry.end_names_of(id);
+    }
+    result
+}
+
+/// Whether the client has to open this name again later.
+pub(super) fn delays_opening(meta: &MetaShard, name: &[u8]) -> bool {
+    let all = meta.cluster.namespaces();
+    meta.registry.level() >= FormatLevel::CLEAR_ENDS_NAMES
+        && all.find(namespace_of_session(name)).is_some_and(|namespace| all.is_unsettled(namespace))
+        && !mutant!("names-opened-during-a-clear")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::codec::Encode;
+    use crate::mutant::assert_caught;
+    use crate::store::command;
+    use crate::store::machine::EntryResults;
+    use crate::types::cluster::NodeDescription;
+    use crate::types::ids::{NamespaceId, OpeningId, Revision, Sequence, SessionEpoch, SessionId};
+    use crate::types::namespace::Namespace;
+
+    /// Applies one entry, and returns all names with their states.
+    fn apply(meta: &mut MetaShard, parts: &[Vec<u8>]) -> Vec<String> {
+        let mut entry = Vec::new();
+        command::begin_meta(&mut entry, 0);
+        entry.extend(parts.concat());
+        meta.apply(&command::decode(&entry).unwrap(), &mut EntryResults::default()).unwrap();
+        let (names, _) = meta.registry.names_after(b"", 9);
+        names.iter().map(|one| format!("{}: {:?}", one.name.escape_ascii(), one.state)).collect()
+    }
+
+    fn change(change: ClusterChange) -> Vec<u8> {
+        command::cluster_part(&ClusterCommand::Change(change).encode())
+    }
+
+    fn clear() -> Vec<u8> {
+        change(ClusterChange::ClearNamespace { id: NamespaceId(1), after: Revision(0) })
+    }
+
+    fn open(name: &str, opening: u64) -> Vec<u8> {
+        command::open_part(name.as_bytes(), OpeningId(opening), false)
+    }
+
+    /// A namespace in which a job has finished.
+    fn after_a_job(level: FormatLevel) -> MetaShard {
+        let mut meta = MetaShard::default();
+        let found = command::cluster_part(&ClusterCommand::Found(vec![NodeDescription::default()], 1).encode());
+        let create = change(ClusterChange::CreateNamespace(Namespace { name: "a".into(), ..Namespace::default() }));
+        let close = command::leave_part(SessionId(1), SessionEpoch(1), Sequence(5), None);
+        apply(&mut meta, &[command::level_part(level), found, create, open("done in namespace 1", 1), close]);
+        meta
+    }
+
+    #[test]
+    fn a_clear_forgets_finished_jobs_and_expires_running_jobs_of_its_namespace() {
+        let parts = [open("a", 2), open("b in namespace 1", 3), open("c in namespace 11", 4), clear()];
+        let names = apply(&mut after_a_job(FormatLevel::CLEAR_ENDS_NAMES), &parts);
+        assert_eq!(names, ["a: Open", "b in namespace 1: Expired", "c in namespace 11: Open"]);
+    }
+
+    #[test]
+    fn a_job_begins_only_after_the_clear_and_late_attempts_change_nothing() {
+        let test = || {
+            let mut meta = after_a_job(FormatLevel::CLEAR_ENDS_NAMES);
+            assert_eq!(apply(&mut meta, &[clear(), open("new in namespace 1", 2)]), [""; 0]);
+            let settle = change(ClusterChange::SettleNamespaces(meta.cluster.namespaces().revision()));
+            let parts = [settle, open("new in namespace 1", 2), clear(), open("done in namespace 1", 1)];
+            assert_eq!(apply(&mut meta, &parts), ["new in namespace 1: Open"]);
+        };
+        test();
+        assert_caught("names-opened-during-a-clear", test);
+    }
+
+    #[test]
+    fn entries_of_an_earlier_level_keep_their_effect() {
+        let names = apply(&mut after_a_job(FormatLevel::DEADLINES), &[clear(), open("new in namespace 1", 2)]);
+        assert_eq!(names, ["done in namespace 1: Closed", "new in namespace 1: Open"]);
+    }
+}
