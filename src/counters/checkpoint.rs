@@ -205,6 +205,31 @@ impl CountersRestore {
         Ok(())
     }
 
+    /// Whether the table has all its pages.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.pages.missing_before(None).is_none()
+    }
+
+    /// Adds empty pages in the place of lost ones: up to the page `until`, or to the end of the table. Returns the parts of
+    /// the shard's `range` that they cover.
+    ///
+    /// # Errors
+    /// No such page can exist.
+    pub fn fill_gap(
+        &mut self,
+        until: Option<Extent>,
+        applied: Index,
+        range: (KeyHash, KeyHash),
+    ) -> Result<Vec<(KeyHash, KeyHash)>, &'static str> {
+        let mut hashes = Vec::new();
+        while let Some(extent) = self.pages.missing_before(until) {
+            self.page(extent, applied, 0, std::iter::empty::<(&[u8], i64)>())?;
+            hashes.extend(self.pages.hashes_of(extent, range));
+        }
+        Ok(hashes)
+    }
+
     /// Adds the next slice of the sketch of recent rises.
     ///
     /// # Errors
@@ -444,6 +469,35 @@ mod tests {
         let table = pages.finish().expect("whole");
         table.invariants();
         assert_eq!(table.len(), 200);
+    }
+
+    #[test]
+    fn a_gap_has_the_hashes_of_its_pages_and_leaves_the_other_keys() {
+        let colliding: RoutingHash = |seed, key| KeyHash(KeyHash::of(seed, key).0 & 3 << 62);
+        for (route, is_exact) in [(KeyHash::of as RoutingHash, true), (colliding, false)] {
+            let mut live = Counters::with_hash(setup(3), route);
+            for key in (0..60u64).map(u64::to_be_bytes) {
+                live.apply_batch(&[Increment { hash: route(9, &key), key: &key, delta: 1 }], &mut Vec::new());
+            }
+            let images: Vec<_> = live.pages().map(|page| take(page, Index(1))).collect();
+            for lost in (0..images.len()).map(|first| first..=first + first % 3) {
+                let (mut restoring, mut gaps, mut kept) = (CountersRestore::hashed_by(setup(3), route), Vec::new(), 0);
+                let all = (KeyHash(0), KeyHash(u64::MAX));
+                for (_, image) in images.iter().enumerate().filter(|(place, _)| !lost.contains(place)) {
+                    gaps.extend(restoring.fill_gap(Some(image.extent), Index(1), all).unwrap());
+                    let counters = image.counters.iter().map(|(key, count)| (&key[..], *count));
+                    restoring.page(image.extent, image.applied, image.counters.len(), counters).unwrap();
+                    kept += image.counters.len() as u64;
+                }
+                gaps.extend(restoring.fill_gap(None, Index(1), all).unwrap());
+                assert_eq!(restoring.finish().unwrap().0.len(), kept);
+                for (place, image) in images.iter().enumerate().filter(|(place, _)| is_exact || lost.contains(place)) {
+                    for hash in image.counters.iter().map(|(key, _)| route(9, key)) {
+                        assert_eq!(gaps.iter().any(|gap| (gap.0..=gap.1).contains(&hash)), lost.contains(&place));
+                    }
+                }
+            }
+        }
     }
 
     /// They would be counted, but no lookup would find them.

@@ -203,6 +203,43 @@ impl TableRestore {
         }
     }
 
+    /// The largest page that can come next and ends before the page `until`, or before the end of the table.
+    pub(in crate::counters) fn missing_before(&self, until: Option<Extent>) -> Option<Extent> {
+        let Cursor { position, second } = self.next?;
+        let same_subtable = until.filter(|until| until.position == position);
+        let subtable_depth = match second {
+            0 => same_subtable.map(|until| until.depth),
+            _ => Some(self.table.subtables.last()?.depth),
+        };
+        let Some(depth) = subtable_depth else {
+            let depth = depth_to_fit(position, until.map(|until| until.position))?;
+            return Some(Extent { position, depth, second: None });
+        };
+        let second_depth = depth_to_fit(second, same_subtable.map(|until| until.start().second))?;
+        Some(Extent { position, depth, second: Some((second, second_depth)) })
+    }
+
+    /// The first and the last hash of a range that can be in a page.
+    pub(in crate::counters) fn hashes_of(
+        &self,
+        extent: Extent,
+        (first, last): (KeyHash, KeyHash),
+    ) -> Option<(KeyHash, KeyHash)> {
+        // Positions keep the order of hashes.
+        let first_from = |position: u64| {
+            let (mut low, mut high) = (u128::from(first.0), u128::from(last.0) + 1);
+            while low < high {
+                let middle = low.midpoint(high);
+                let is_before = self.table.hashing().position(KeyHash(middle as u64)) < position;
+                (low, high) = if is_before { (middle + 1, high) } else { (low, middle) };
+            }
+            low
+        };
+        let start = first_from(extent.position);
+        let after = end(extent.position, extent.depth).map_or(u128::from(last.0) + 1, first_from);
+        (start < after).then(|| (KeyHash(start as u64), KeyHash((after - 1) as u64)))
+    }
+
     /// Adds the next page, which comes from a table with the same positions.
     pub(super) fn adopt(&mut self, extent: Extent, mut page: Page) {
         let (subtable, ..) = self.place(extent).expect("the pages of a table tile the positions");
@@ -289,6 +326,12 @@ impl TableRestore {
         }
         self.table
     }
+}
+
+/// The depth of the largest page that begins at `start` and ends before `until`.
+fn depth_to_fit(start: u64, until: Option<u64>) -> Option<u32> {
+    let room = until.map_or(1 << u64::BITS, u128::from).checked_sub(start.into())?;
+    Some(u64::BITS - room.checked_ilog2()?.min(start.trailing_zeros()))
 }
 
 /// The depth limit for directories that are restored from this many pages. It is higher than that of a live table,

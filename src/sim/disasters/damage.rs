@@ -7,7 +7,7 @@ use crate::types::prng::Prng;
 use crate::wal::segment::SegmentEnd;
 use crate::wal::{parse_segment_file_name, segment_file_name};
 
-/// Damages up to three places. The log ends at `end`.
+/// Damages up to three places, and sometimes every checkpoint. The log ends at `end`.
 pub(super) fn inflict(dir: &mut MemoryDir, end: SegmentEnd, prng: &mut Prng) {
     // Junk could complete a torn write, whose records are not in the true log.
     if let Some(newest) = dir.files.get_mut(&segment_file_name(end.epoch)) {
@@ -24,6 +24,12 @@ pub(super) fn inflict(dir: &mut MemoryDir, end: SegmentEnd, prng: &mut Prng) {
             files.remove(name);
         } else if let Some(file) = files.get_mut(name) {
             damage_file(file, prng);
+        }
+    }
+    if prng.chance(1, 4) {
+        for file in dir.checkpoints.values_mut() {
+            let Some(last) = file.iter().rposition(|byte| *byte != 0) else { continue };
+            file[prng.below(last as u64 + 1) as usize] ^= 1 << prng.below(8);
         }
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! - A replica that reports no loss has the counts of its whole log, committed or not.
 //! - A replica that reports lost entries lacks no others.
+//! - With a damaged checkpoint, both hold for all hashes that are not reported as damaged.
 //! - The time in the report is that of a committed entry with no lost entry before it.
 //! - Without damage nothing is reported as lost, and the chosen source lacks no committed entry that another survivor has.
 //! - The restored counts are those of the chosen sources: no two sources are added.
@@ -99,7 +100,8 @@ impl Drill<'_> {
                 truth.check_nothing_is_lost(&store).map_err(located)?;
             }
             for replica in &store.replicas {
-                let counts = (replica.shard != ShardId::META).then(|| ranges.next()).flatten();
+                let counts = (replica.shard != ShardId::META)
+                    .then(|| ranges.by_ref().take(replica.pieces.len()).flatten().collect::<Counts>());
                 let committed = (!self.is_single).then(|| self.ledger.entries(replica.shard));
                 let compared = truth.check(founding_map, replica, counts.as_ref(), committed).map_err(located)?;
                 let has_lost = replica.freshness.entries_lost > 0;

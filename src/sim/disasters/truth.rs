@@ -11,8 +11,8 @@ use crate::sim::ledger::Ledger;
 use crate::sim::lineage::{is_split_entry, owns};
 use crate::sim::replay::{LoggedChange, Replay, replay_shard};
 use crate::sim::tables::TableKey;
-use crate::store::salvage::{SalvagedReplica, SalvagedStore};
-use crate::types::ids::{EntryId, Index, Lsn, ShardId, Term};
+use crate::store::salvage::{Piece, SalvagedReplica, SalvagedStore};
+use crate::types::ids::{EntryId, Index, KeyHash, Lsn, ShardId, Term};
 use crate::types::operation::KeyState;
 use crate::wal::segment::SegmentEnd;
 use crate::wal::tolerant::{Found, TolerantLog};
@@ -167,9 +167,8 @@ impl TrueStore {
         let is_exact =
             to < lost.first().copied().unwrap_or(last.index.next()) && lost.len() as u64 == freshness.entries_lost;
         match counts.filter(|_| is_exact) {
-            Some(counts) => {
-                compare_counts((map, shard), entries, &lost, counts).map_err(|what| format!("shard {shard}: {what}"))
-            }
+            Some(counts) => compare_counts((map, shard), entries, &lost, &replica.pieces, counts)
+                .map_err(|what| format!("shard {shard}: {what}")),
             None => Ok(false),
         }
     }
@@ -180,6 +179,7 @@ fn compare_counts(
     (map, shard): (&ClusterMap, ShardId),
     entries: &[Record],
     lost: &BTreeSet<Index>,
+    pieces: &[Piece],
     counts: &Counts,
 ) -> Result<bool, String> {
     let mut replay = replay_shard(map, shard, entries)?;
@@ -193,9 +193,15 @@ fn compare_counts(
     }
     let found =
         counts.iter().map(|((table, key), count)| (((table.scope.namespace, table.scope.period), &key[..]), *count));
-    let (found, mut expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(map, &replay));
+    let (mut found, mut expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(map, &replay));
     // A checkpoint of a child may have begun before the split entry was durable.
     expected.retain(|(table, key), _| owns(map, shard, table.0, key));
+    for counts in [&mut found, &mut expected] {
+        counts.retain(|(table, key), _| {
+            let hash = KeyHash::of(table.0.routing_seed(map.routing_seed), key);
+            !pieces.iter().any(|piece| piece.is_damaged && (piece.first..=piece.last).contains(&hash))
+        });
+    }
     if found == expected { Ok(true) } else { Err(format!("the counts are {found:?}, and not {expected:?}")) }
 }
 

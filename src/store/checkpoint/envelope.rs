@@ -185,6 +185,12 @@ impl EnvelopeCursor {
         EnvelopeCursor { file: u32_at(preamble, PREAMBLE_BYTES - 4), number: 0, digest: 0 }
     }
 
+    /// The position after this many lost envelopes. Its digest has no meaning.
+    #[must_use]
+    pub(super) fn skipping(self, envelopes: u32) -> EnvelopeCursor {
+        EnvelopeCursor { number: self.number.saturating_add(envelopes), ..self }
+    }
+
     /// The digest of the envelopes before.
     #[must_use]
     pub fn digest(&self) -> u64 {
@@ -266,6 +272,14 @@ impl EnvelopeCursor {
 }
 
 impl EnvelopeHeader {
+    /// Whether the fields fit together, so that computing a checksum is worth it.
+    pub(super) fn is_plausible(&self) -> bool {
+        matches!(self.header[5..8], [STORED | LZ4, 0, 0])
+            && self.bytes > 0
+            && (self.bytes..=ARCHIVE_BYTES_MAX).contains(&(u32_at(&self.header, 12) as usize))
+            && EnvelopeKind::from_u8(self.header[4]).is_some()
+    }
+
     /// Decodes a header.
     ///
     /// # Errors

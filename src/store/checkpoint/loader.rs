@@ -1,5 +1,7 @@
 //! Reading a checkpoint. Every envelope is verified before its content is used. If any part is damaged, the whole
-//! checkpoint is rejected.
+//! checkpoint is rejected. Only salvage reads on (`tolerant`).
+
+pub(in crate::store) mod tolerant;
 
 use std::collections::BTreeMap;
 
@@ -304,10 +306,8 @@ impl Assembly {
         counters: impl Iterator<Item = (&'a [u8], S)>,
     ) -> Result<(), &'static str> {
         let (_, restoring) = self.tables.last_mut().ok_or("a page belongs to no table")?;
-        let second = (page.crowded != 0).then(|| (page.second.to_native(), page.second_depth.to_native()));
-        let extent = Extent { position: page.position.to_native(), depth: page.depth.to_native(), second };
         let keys = page.counts.len();
-        restoring.page(extent, Index(page.applied.to_native()), keys, counters)?;
+        restoring.page(extent_of(page), Index(page.applied.to_native()), keys, counters)?;
         self.pages += 1;
         self.keys += keys as u64;
         Ok(())
@@ -319,17 +319,24 @@ impl Assembly {
     }
 
     /// The decoded state, after the last envelope.
-    pub(super) fn finish(self) -> Result<LoadedCheckpoint, String> {
-        let (Some(head), Some(foot)) = (self.head, self.foot) else { return Err("it is incomplete".into()) };
+    pub(super) fn finish(mut self) -> Result<LoadedCheckpoint, String> {
+        let (Some(head), Some(foot)) = (self.head.take(), self.foot.take()) else {
+            return Err("it is incomplete".into());
+        };
         let Some(Ok(configuration)) = Configuration::decode(&head.configuration) else {
             return Err("its group configuration is missing or invalid".into());
         };
         if (self.pages, self.keys) != (foot.pages, foot.keys) {
             return Err("the number of pages or counters contradicts its footer".into());
         }
-        let state = match self.wanted.setup {
+        let configuration = (Index(head.configured_at), configuration);
+        Ok(LoadedCheckpoint { configuration, state: self.into_state(&head, &foot)? })
+    }
+
+    fn into_state(self, head: &CheckpointHeader, foot: &CheckpointFooter) -> Result<LoadedState, String> {
+        Ok(match self.wanted.setup {
             None => {
-                let registry = SessionRegistry::of_pieces(&head, &self.registry, &self.ended, &self.inputs)?;
+                let registry = SessionRegistry::of_pieces(head, &self.registry, &self.ended, &self.inputs)?;
                 let cluster = match &self.cluster[..] {
                     [] => ClusterState::default(),
                     bytes => ClusterState::decode(bytes).map_err(|error| error.to_string())?,
@@ -366,9 +373,13 @@ impl Assembly {
                     epoch,
                 }))
             }
-        };
-        Ok(LoadedCheckpoint { configuration: (Index(head.configured_at), configuration), state })
+        })
     }
+}
+
+fn extent_of(page: &ArchivedPagePiece) -> Extent {
+    let second = (page.crowded != 0).then(|| (page.second.to_native(), page.second_depth.to_native()));
+    Extent { position: page.position.to_native(), depth: page.depth.to_native(), second }
 }
 
 /// The envelopes of a file, one after another.

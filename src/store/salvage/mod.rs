@@ -9,10 +9,13 @@
 //! are not marked as committed: a log learns of a commit only with its next record, so its last entries may well have been
 //! acknowledged. The price is that requests that were never answered may be included.
 //!
+//! If no checkpoint of a replica is whole and the log lacks its beginning, the replay begins with the intact pages.
+//!
 //! The result never goes back into the cluster that it came from. A restore chooses among the files of all surviving nodes
 //! ([`crate::backup::Selection`]), and fills a new cluster. So Raft needs no recovery by force.
 
 mod catalog;
+mod pieces;
 mod replay;
 mod splits;
 #[cfg(test)]
@@ -27,11 +30,12 @@ use crate::cluster::state::ClusterState;
 use crate::counters::{HashSecret, Pool};
 use crate::store::checkpoint::envelope::Preamble;
 use crate::store::checkpoint::inspection::Manifest;
+use crate::store::checkpoint::loader::tolerant::{Remains, Tolerance, load_remains};
 use crate::store::checkpoint::loader::{LoadError, LoadOptions, load};
 use crate::store::checkpoint::{CheckpointDir, StoreDir};
 use crate::store::counting::CountingShard;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{EntryId, KeyHash, Lsn, ReplicaId, ShardId};
+use crate::types::ids::{EntryId, Index, Lsn, ReplicaId, ShardId};
 use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
@@ -39,6 +43,7 @@ use crate::types::operation::KeyState;
 use crate::wal::tolerant::{Found, LogDamage, TolerantLog};
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, Record, WalConfig, WalIdentity};
 use catalog::CatalogSources;
+pub use pieces::Piece;
 use replay::{Replay, Replayed};
 use splits::{Replays, link_children};
 
@@ -64,18 +69,18 @@ pub struct SalvageConfig<'a> {
 pub struct SalvagedStore {
     /// What is missing in its log.
     pub log: LogDamage,
-    /// Checkpoints that could not be used.
+    /// Checkpoints that could not be used as a whole.
     pub rejected: Vec<LoadError>,
     /// The replicas that were written, ascending by shard.
     pub replicas: Vec<SalvagedReplica>,
 }
 
 /// A replica that salvage has written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SalvagedReplica {
     /// Its shard.
     pub shard: ShardId,
-    /// How current it is, and what it has lost.
+    /// How current it is, and what its log has lost.
     pub freshness: Freshness,
     /// The checkpoint that its replay began with.
     pub checkpoint: Option<CheckpointRef>,
@@ -83,6 +88,8 @@ pub struct SalvagedReplica {
     pub has_diverged: bool,
     /// Number of keys in all its tables.
     pub keys: u64,
+    /// Its hashes. Each piece of a counting shard is a range of the file.
+    pub pieces: Vec<Piece>,
 }
 
 /// A backup file that is being written from the stores of a node.
@@ -114,12 +121,14 @@ impl<W: Write> Salvage<W> {
         let log = TolerantLog::open(dir.log(), config.store, config.wal, config.opened_before);
         let mut report = SalvagedStore::default();
         let replicas = find_replicas(config.founding_map, &log, dir);
-        let begin =
-            |shard, replica: &FoundReplica| begin_replay(config, dir.checkpoints(), shard, replica, &mut report);
+        let begin = |shard, replica: &FoundReplica| {
+            let needs_checkpoint = !has_other_beginning(config.founding_map, &replicas, shard);
+            begin_replay(config, dir.checkpoints(), shard, replica, needs_checkpoint, &mut report)
+        };
         let mut replays = Replays::begin(config.founding_map, &replicas, begin);
         report.log = log.read(dir.log(), &mut |lsn, found| replays.take(lsn, found));
         for (shard, replay) in replays.finish() {
-            let Replayed { machine, checkpoint, range, freshness, meta_before_loss } = replay.finish();
+            let Replayed { machine, checkpoint, lost_hashes, range, freshness, meta_before_loss } = replay.finish();
             // A replica without entries knows nothing, not even that its shard is empty.
             if freshness.last.index.0 <= freshness.entries_lost {
                 continue;
@@ -128,14 +137,20 @@ impl<W: Write> Salvage<W> {
             let has_diverged = machine.counting().is_some_and(|state| state.checks.has_diverged(id));
             let freshness =
                 if has_diverged { Freshness { may_lack_more: true, ..Freshness::default() } } else { freshness };
+            let (pieces, start) =
+                (pieces::divide(range, lost_hashes), checkpoint.map_or(Index(0), |one| one.from.index));
             let keys = match machine {
-                StateMachine::Counters(state) => self.write_counters(shard, range, freshness, &state)?,
+                StateMachine::Counters(state) => {
+                    let write =
+                        |piece: &Piece| self.write_counters(shard, *piece, piece.freshness(freshness, start), &state);
+                    pieces.iter().map(write).sum::<io::Result<u64>>()?
+                }
                 StateMachine::Meta(meta) => {
                     self.catalog.add_replica(freshness, *meta, meta_before_loss);
                     0
                 }
             };
-            report.replicas.push(SalvagedReplica { shard, freshness, checkpoint, has_diverged, keys });
+            report.replicas.push(SalvagedReplica { shard, freshness, checkpoint, has_diverged, keys, pieces });
         }
         Ok(report)
     }
@@ -152,7 +167,7 @@ impl<W: Write> Salvage<W> {
     fn write_counters(
         &mut self,
         shard: ShardId,
-        (first, last): (KeyHash, KeyHash),
+        Piece { first, last, .. }: Piece,
         freshness: Freshness,
         state: &CountingShard,
     ) -> io::Result<u64> {
@@ -172,8 +187,8 @@ impl<W: Write> Salvage<W> {
             for counter in table.counters.counters_in(first..=last) {
                 let state = KeyState { count: counter.count, deadline: counter.deadline };
                 counter.key.with(|key| self.writer.add(name, key, state))?;
+                keys += 1;
             }
-            keys += table.counters.len();
         }
         Ok(keys)
     }
@@ -191,6 +206,8 @@ struct FoundReplica {
     /// A leader has added it, so it has no state from a parent here.
     was_added: bool,
     is_split: bool,
+    /// The log still has entry 1.
+    has_first_entry: bool,
     split_entry: Option<EntryId>,
     kept: CheckpointPair,
     /// Complete checkpoints that the log does not name, perhaps because that record is lost.
@@ -220,6 +237,11 @@ fn find_replicas(map: &ClusterMap, log: &TolerantLog, dir: &mut dyn StoreDir) ->
             let replica = replicas.entry(record.shard()).or_default();
             replica.has_ended = matches!(record, Record::ReplicaRemoved { .. }) && !replica.is_split;
             replica.was_added |= matches!(record, Record::ReplicaAdded { .. });
+            replica.has_first_entry = match record {
+                Record::Entry { index: Index(1), .. } => true,
+                Record::ReplicaAdded { .. } | Record::ReceivedCheckpoint { .. } => false,
+                _ => replica.has_first_entry,
+            };
             match record {
                 Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } => replica.kept = kept,
                 Record::Split { replica: logged_id, entry, children, .. } => {
@@ -268,12 +290,23 @@ fn file_bytes(dir: &mut dyn CheckpointDir, file: CheckpointFile) -> u64 {
     blocks * WAL_BLOCK_BYTES as u64
 }
 
+/// Whether a replica can be replayed without a checkpoint of its own: from entry 1, or from a checkpoint of an ancestor.
+fn has_other_beginning(map: &ClusterMap, replicas: &BTreeMap<ShardId, FoundReplica>, shard: ShardId) -> bool {
+    let replica = &replicas[&shard];
+    let parent = map.parent_of(shard).and_then(|parent| replicas.get_key_value(&parent));
+    match parent.filter(|(_, parent)| parent.is_split && !replica.was_added) {
+        Some((shard, parent)) => parent.kept.newest.is_some() || has_other_beginning(map, replicas, *shard),
+        None => replica.has_first_entry,
+    }
+}
+
 /// Loads the newest usable checkpoint of a replica, or begins with an empty state. `None` if there is no such shard.
 fn begin_replay(
     config: &SalvageConfig<'_>,
     dir: &mut dyn CheckpointDir,
     shard: ShardId,
     replica: &FoundReplica,
+    needs_checkpoint: bool,
     report: &mut SalvagedStore,
 ) -> Option<Replay> {
     let SalvageConfig { store, founding_map: map, secret, pool, .. } = *config;
@@ -282,9 +315,10 @@ fn begin_replay(
     let options = LoadOptions { range, setup };
     let mut candidates: Vec<_> = replica.kept.iter().chain(replica.unnamed.iter().copied()).collect();
     candidates.sort_by_key(|reference| std::cmp::Reverse(reference.from.index));
-    for reference in candidates {
-        let preamble = Preamble { store, file: CheckpointFile { shard, number: reference.number } };
-        match load(dir, &preamble, &reference, &options, &mut |_| {}) {
+    let preamble =
+        |reference: CheckpointRef| Preamble { store, file: CheckpointFile { shard, number: reference.number } };
+    for &reference in &candidates {
+        match load(dir, &preamble(reference), &reference, &options, &mut |_| {}) {
             Ok(loaded) => {
                 let has_peers = loaded.configuration.1.members().len() != 1;
                 let machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
@@ -294,6 +328,18 @@ fn begin_replay(
         }
     }
     let has_peers = replica.logged_id != ReplicaId::NONE || map.locations_of(shard).len() != 1;
+    for tolerance in [Tolerance::Pages, Tolerance::Anything].into_iter().filter(|_| needs_checkpoint) {
+        for &reference in &candidates {
+            if let Some(Remains { state, lost }) =
+                load_remains(dir, &preamble(reference), &reference, &options, tolerance)
+            {
+                let machine = StateMachine::of_checkpoint(state, reference.to.index);
+                // The configuration may be lost, so the replica may have had peers.
+                let replay = Replay::new(machine, Some(reference), range, map.routing_seed, replica.since, true);
+                return Some(replay.with_losses(lost, tolerance == Tolerance::Anything));
+            }
+        }
+    }
     let machine = StateMachine::new(shard, options.setup);
     Some(Replay::new(machine, None, range, map.routing_seed, replica.since, has_peers))
 }

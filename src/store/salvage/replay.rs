@@ -35,6 +35,8 @@ pub(super) struct Replay {
     /// Whether an entry in the log can have been replaced by another one. An undamaged single server never does that.
     may_replace_entries: bool,
     checkpoint: Option<CheckpointRef>,
+    /// The hashes whose pages that checkpoint has lost.
+    lost_hashes: Vec<(KeyHash, KeyHash)>,
     /// The last entry that the state has, or has lost.
     applied: EntryId,
     /// Entries that are not known to be committed, ascending. A later record may remove them.
@@ -53,6 +55,7 @@ pub(super) struct Replay {
 pub(super) struct Replayed {
     pub(super) machine: StateMachine,
     pub(super) checkpoint: Option<CheckpointRef>,
+    pub(super) lost_hashes: Vec<(KeyHash, KeyHash)>,
     pub(super) range: (KeyHash, KeyHash),
     pub(super) freshness: Freshness,
     /// For the meta shard, if entries after a lost one were applied.
@@ -76,6 +79,7 @@ impl Replay {
             since,
             may_replace_entries: has_peers,
             checkpoint,
+            lost_hashes: Vec::new(),
             applied: checkpoint.map(|checkpoint| checkpoint.from).unwrap_or_default(),
             pending: VecDeque::new(),
             is_after_gap: false,
@@ -84,6 +88,11 @@ impl Replay {
             meta_before_loss: None,
             results: EntryResults::default(),
         }
+    }
+
+    /// Its checkpoint has lost the pages of these hashes, and perhaps more than pages.
+    pub(super) fn with_losses(self, lost_hashes: Vec<(KeyHash, KeyHash)>, may_lack_more: bool) -> Replay {
+        Replay { lost_hashes, freshness: Freshness { may_lack_more, ..self.freshness }, ..self }
     }
 
     /// Records may be missing before this position.
@@ -149,7 +158,7 @@ impl Replay {
         split.into_iter().for_each(|split| self.end_with_split(split));
         // Whatever a gap has cost the children shows at their next records.
         self.is_after_gap &= !(self.is_split || self.pending.iter().any(Entry::is_split));
-        let Replayed { mut machine, checkpoint, freshness, .. } = self.finish();
+        let Replayed { mut machine, checkpoint, lost_hashes, freshness, .. } = self.finish();
         if let Some(EntryId { index, term }) = checkpoint.map(|one| one.to).filter(|_| !machine.is_consistent()) {
             // The entries up to the checkpoint's end are lost, and only a consistent state can be divided.
             let no_op = Entry { term, index, payload: command::no_op().into() };
@@ -160,7 +169,8 @@ impl Replay {
         let child = |shard, machine| {
             let begun =
                 Replay::new(machine, checkpoint, map.range_of(shard)?, routing_seed, since, may_replace_entries);
-            Some((shard, Replay { applied: freshness.last, freshness, is_after_gap, ..begun }))
+            let lost_hashes = lost_hashes.clone();
+            Some((shard, Replay { applied: freshness.last, lost_hashes, freshness, is_after_gap, ..begun }))
         };
         Some([child(lower, lower_half)?, child(upper, upper_half)?])
     }
@@ -196,8 +206,8 @@ impl Replay {
             may_lack_more: may_lack_more || self.is_after_gap,
             ..self.freshness
         };
-        let Replay { machine, checkpoint, range, meta_before_loss, .. } = self;
-        Replayed { machine, checkpoint, range, freshness, meta_before_loss }
+        let Replay { machine, checkpoint, lost_hashes, range, meta_before_loss, .. } = self;
+        Replayed { machine, checkpoint, lost_hashes, range, freshness, meta_before_loss }
     }
 
     /// The last entry before the replay.

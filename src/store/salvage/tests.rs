@@ -219,7 +219,7 @@ fn a_replica_that_has_diverged_ranks_last() {
     log.count((1, 1), 0, "a").entry(SHARD, (1, 2), 1, CheckEntry::Diverged(ReplicaId(2)).encode());
     assert_eq!(log.salvage().report.replicas[0].freshness.rank(), (Term(1), Index(2)), "another replica has");
     let salvaged = log.entry(SHARD, (1, 3), 2, CheckEntry::Diverged(ReplicaId(1)).encode()).salvage();
-    let replica = salvaged.report.replicas[0];
+    let replica = &salvaged.report.replicas[0];
     assert_eq!((replica.has_diverged, replica.freshness.rank()), (true, (Term(0), Index(0))));
     assert_eq!((salvaged.keys(), salvaged.losses()), ("a".into(), (0, true, None)));
 }

@@ -1,0 +1,103 @@
+//! A checkpoint with two periods of the same keys, damaged in every run of up to eight envelopes.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::archive::{DeadlinePagePiece, TablePiece};
+use crate::counters::{Counters, CountersConfig, Increment};
+use crate::sim::host::MemoryDir;
+use crate::types::ids::{CheckpointNumber, ClusterId, EntryId, Index, NamespaceId, NodeId, ShardId, StoreId, Term};
+use crate::wal::WalIdentity;
+
+const PREAMBLE: Preamble = Preamble {
+    store: WalIdentity { cluster: ClusterId(7), node: NodeId(1), store: StoreId(0) },
+    file: CheckpointFile { shard: ShardId(1), number: CheckpointNumber(1) },
+};
+const ALL: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
+/// Namespace and period. All counts of a table are its period plus 1.
+const TABLES: [(u32, u64); 3] = [(0, 0), (1, 1), (1, 2)];
+const KEYS: u8 = 12;
+
+fn setup(namespace: u32) -> CountersConfig {
+    CountersConfig { page_keys_max: 4, ..CountersConfig::new(ALL.0..=ALL.1, NamespaceId(namespace).routing_seed(9), 4) }
+}
+
+fn hash(namespace: u32, key: u8) -> KeyHash {
+    KeyHash::of(NamespaceId(namespace).routing_seed(9), &[key])
+}
+
+fn options() -> LoadOptions {
+    LoadOptions { range: ALL, setup: Some(setup(0)) }
+}
+
+/// The file, its reference, and for each envelope its offset and whether it is a page.
+fn checkpoint() -> (Vec<u8>, CheckpointRef, Vec<(usize, bool)>) {
+    let at = EntryId { index: Index(5), term: Term(1) };
+    let reference = CheckpointRef { number: PREAMBLE.file.number, from: at, to: at, bytes: 0, digest: 0 };
+    let (mut file, mut cursor) = (PREAMBLE.encode().to_vec(), EnvelopeCursor::first(&PREAMBLE.encode()));
+    let mut envelopes = vec![(file.len(), false)];
+    cursor.seal(EnvelopeKind::CheckpointHeader, &substitute_header(&reference, &options()).unwrap(), &mut file);
+    for (namespace, period) in TABLES {
+        if namespace > 0 {
+            envelopes.push((file.len(), false));
+            let table = TablePiece { namespace, period, period_seconds: 60, ..TablePiece::default() };
+            cursor.seal(EnvelopeKind::Table, &table, &mut file);
+        }
+        let (mut counters, mut piece) = (Counters::new(setup(namespace)), DeadlinePagePiece::default());
+        for key in 0..KEYS {
+            let increment = Increment { hash: hash(namespace, key), key: &[key], delta: period as i64 + 1 };
+            counters.apply_batch(&[increment], &mut Vec::new());
+        }
+        for page in counters.pages() {
+            envelopes.push((file.len(), true));
+            page.save(at.index, &mut piece);
+            cursor.seal_page(&piece, &mut file);
+        }
+    }
+    let pages = envelopes.iter().filter(|(_, is_page)| *is_page).count() as u64;
+    envelopes.push((file.len(), false));
+    let foot = CheckpointFooter { index: 5, term: 1, mark: 0, pages, keys: 3 * u64::from(KEYS) };
+    cursor.seal(EnvelopeKind::CheckpointFooter, &foot, &mut file);
+    let reference = CheckpointRef { bytes: file.len() as u64, digest: cursor.digest(), ..reference };
+    file.resize(file.len().next_multiple_of(WAL_BLOCK_BYTES), 0);
+    (file, reference, envelopes)
+}
+
+fn load(file: &[u8], reference: &CheckpointRef, tolerance: Tolerance) -> Option<Remains> {
+    let mut dir = MemoryDir::default();
+    dir.checkpoints.insert(PREAMBLE.file.name(), file.to_vec());
+    load_remains(&mut dir, &PREAMBLE, reference, &options(), tolerance)
+}
+
+#[test]
+fn no_key_changes_its_table_and_every_lost_key_is_reported() {
+    let (whole, reference, envelopes) = checkpoint();
+    for run in (1..=8).flat_map(|length| envelopes.windows(length)) {
+        let mut file = whole.clone();
+        run.iter().for_each(|(offset, _)| file[offset + 9] ^= 1);
+        let exact = load(&file, &reference, Tolerance::Pages);
+        assert_eq!(exact.is_some(), run.iter().all(|(_, is_page)| *is_page), "{run:?}");
+        let Remains { state, lost } = exact.or_else(|| load(&file, &reference, Tolerance::Anything)).unwrap();
+        let LoadedState::Counters(state) = state else { panic!("it has counters") };
+        let mut found = BTreeSet::new();
+        for ((_, period), table) in state.tables.iter() {
+            for counter in table.counters.counters_in(ALL.0..=ALL.1) {
+                assert_eq!(counter.count, period as i64 + 1, "{run:?}");
+                found.insert((period, counter.key.with(|key| key[0])));
+            }
+        }
+        assert!(run.len() > 1 || found.len() >= 2 * usize::from(KEYS), "{run:?}");
+        for ((namespace, period), key) in TABLES.into_iter().flat_map(|table| (0..KEYS).map(move |key| (table, key))) {
+            let is_reported = lost.iter().any(|range| (range.0..=range.1).contains(&hash(namespace, key)));
+            assert!(is_reported || found.contains(&(period, key)), "{run:?}");
+        }
+    }
+}
+
+#[test]
+fn a_damaged_preamble_loses_nothing_and_another_checkpoint_is_refused() {
+    let (mut file, reference, _) = checkpoint();
+    assert!(load(&file, &CheckpointRef { digest: 1, ..reference }, Tolerance::Anything).is_none());
+    file[20] ^= 1;
+    assert_eq!(load(&file, &reference, Tolerance::Pages).unwrap().lost, []);
+}
