@@ -48,6 +48,20 @@ impl Freshness {
         Freshness { last, committed: last.index, complete_before, ..Freshness::default() }
     }
 
+    /// Whether it has every entry up to its last.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.entries_lost == 0 && self.last.index > Index(0)
+    }
+
+    /// Whether damage may have taken something from it that another state has.
+    #[must_use]
+    pub fn may_lack_part_of(&self, other: &Freshness) -> bool {
+        let is_intact_for_longer =
+            self.complete_before.zip(other.complete_before).is_some_and(|(own, other)| own > other);
+        self.entries_lost > 0 && !is_intact_for_longer
+    }
+
     /// Whether it has more committed entries than another state has entries at all. Then it is better despite a lower term.
     #[must_use]
     pub fn certainly_has_more_than(&self, other: &Freshness) -> bool {

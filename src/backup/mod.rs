@@ -57,7 +57,7 @@ mod writer;
 pub use content::{Block, Catalog, Freshness, Header, Range, Table, Totals};
 pub use envelope::{EnvelopeWriter, ReadError};
 pub use reader::{Item, Reader};
-pub use selection::{MixedClusters, Selection, SourceId, Span};
+pub use selection::{MixedClusters, Prefer, Selection, SourceId, Span};
 pub use summary::{RangeSummary, Summary};
 pub use walk::{BadReply, Step, Walk, mark_names_in_doubt};
 pub use writer::Writer;

@@ -5,6 +5,9 @@
 //! not by their shards, so files may divide the hashes differently. The child of a split is newer than its parent,
 //! whatever their terms: a replica of the parent may have entries of a later term that were never committed.
 //!
+//! The number of entries says little about the number of keys. So if a damaged source wins over a complete one, the operator
+//! has to decide ([`Prefer`]).
+//!
 //! Session names and settings come from the newest catalog. A salvaged replica of the meta shard may lag behind the
 //! counting shards, so their knowledge of namespaces counts too.
 
@@ -16,6 +19,7 @@ use super::summary::Summary;
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, NamespaceId};
 use crate::types::namespace::{Namespace, NamespaceList};
+use crate::types::session::{SavedName, namespace_of_session};
 use crate::types::update::Bounds;
 
 /// How many of the newest sources of a hash are compared. More can only come from a forged file.
@@ -25,6 +29,15 @@ const CANDIDATES_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the files come from different clusters")]
 pub struct MixedClusters;
+
+/// What to take where the newest source has lost entries, and an older one is complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prefer {
+    /// The complete source. Later changes are lost.
+    Complete,
+    /// The newest source, however much it has lost.
+    Newest,
+}
 
 /// A range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +78,14 @@ impl<'a> Selection<'a> {
     /// # Errors
     /// They come from different clusters.
     pub fn of(files: &'a [Summary]) -> Result<Selection<'a>, MixedClusters> {
+        Selection::preferring(files, None)
+    }
+
+    /// Chooses among files as the operator has decided.
+    ///
+    /// # Errors
+    /// They come from different clusters.
+    pub fn preferring(files: &'a [Summary], prefer: Option<Prefer>) -> Result<Selection<'a>, MixedClusters> {
         let origin = |file: &Summary| (file.header.cluster, file.header.routing_seed);
         if files.windows(2).any(|pair| origin(&pair[0]) != origin(&pair[1])) {
             return Err(MixedClusters);
@@ -72,9 +93,26 @@ impl<'a> Selection<'a> {
         let catalogs = files.iter().enumerate().filter_map(|(position, file)| Some((position, file.catalog.as_ref()?)));
         let mut catalogs: Vec<_> = catalogs.collect();
         catalogs.sort_by_key(|(position, catalog)| Reverse(preference(&files[*position], &catalog.freshness)));
-        let catalog = best(catalogs.into_iter(), |(_, catalog)| catalog.freshness);
+        let catalog = best(catalogs.into_iter(), prefer, |(_, catalog)| catalog.freshness);
         let namespaces = namespaces(files, catalog.map(|(_, catalog)| catalog));
-        Ok(Selection { files, spans: spans(files), catalog, namespaces })
+        Ok(Selection { files, spans: spans(files, prefer), catalog, namespaces })
+    }
+
+    /// Whether another selection among the same files takes the same.
+    #[must_use]
+    pub fn has_sources_of(&self, other: &Selection<'_>) -> bool {
+        self.spans == other.spans && self.catalog.map(|(file, _)| file) == other.catalog.map(|(file, _)| file)
+    }
+
+    /// The session names of the catalog, except in namespaces that were cleared or dropped after it.
+    pub fn names(&self) -> impl Iterator<Item = &'a SavedName> {
+        let catalog = self.catalog.map(|(_, catalog)| catalog);
+        let is_outdated =
+            |saved: &&Namespace| self.namespaces.get(&saved.id).is_none_or(|now| now.cleared > saved.cleared);
+        let outdated: BTreeSet<_> =
+            catalog.iter().flat_map(|catalog| &catalog.namespaces).filter(is_outdated).map(|saved| saved.id).collect();
+        let names = catalog.into_iter().flat_map(|catalog| &catalog.names);
+        names.filter(move |saved| !outdated.contains(&namespace_of_session(&saved.name)))
     }
 
     /// The range with this id.
@@ -136,13 +174,32 @@ fn preference(file: &Summary, freshness: &Freshness) -> impl Ord + Copy + use<> 
 }
 
 /// The best of some sources, which come in descending order of [`preference`].
-fn best<T>(sources: impl Iterator<Item = T>, freshness: impl Fn(&T) -> Freshness) -> Option<T> {
+fn best<T: Copy>(
+    sources: impl Iterator<Item = T>,
+    prefer: Option<Prefer>,
+    freshness: impl Fn(&T) -> Freshness,
+) -> Option<T> {
     let better = |best, next| if freshness(&next).certainly_has_more_than(&freshness(&best)) { next } else { best };
-    sources.take(CANDIDATES_MAX).reduce(better)
+    let sources: Vec<T> = sources.take(CANDIDATES_MAX).collect();
+    let all = || sources.iter().copied();
+    let largest = all().reduce(better)?;
+    let preferred = match prefer {
+        None => None,
+        Some(Prefer::Complete) => {
+            let complete = all().filter(|source| freshness(source).is_complete()).reduce(better);
+            complete.filter(|complete| freshness(&largest).may_lack_part_of(&freshness(complete)))
+        }
+        Some(Prefer::Newest) => {
+            let end = |source: &T| (freshness(source).last.term, freshness(source).last.index);
+            let is_later = |source: &T| end(source) > end(&largest) && end(source).1 > end(&largest).1;
+            all().filter(|source| !freshness(source).is_complete() && is_later(source)).rev().max_by_key(end)
+        }
+    };
+    preferred.or(Some(largest))
 }
 
 /// Sweeps over the hashes, and keeps track of the ranges that contain the present one.
-fn spans(files: &[Summary]) -> Vec<Span> {
+fn spans(files: &[Summary], prefer: Option<Prefer>) -> Vec<Span> {
     let mut edges = BTreeMap::from([(KeyHash(0), Vec::new())]);
     for (file, summary) in files.iter().enumerate() {
         for (position, range) in summary.ranges.iter().map(|summary| &summary.range).enumerate() {
@@ -164,7 +221,7 @@ fn spans(files: &[Summary]) -> Vec<Span> {
                 containing.insert(candidate);
             }
         }
-        let source = best(containing.iter().rev().map(|(_, source)| *source), freshness);
+        let source = best(containing.iter().rev().map(|(_, source)| *source), prefer, freshness);
         match spans.last_mut() {
             Some(before) if before.source == source => continue,
             Some(before) => before.last = KeyHash(first.0 - 1),

@@ -299,3 +299,36 @@ fn dropped_cleared_and_expired_tables_are_left_out_and_unknown_namespaces_get_a_
     assert_eq!(names, ["cleared", "cleared later", "salvaged-6", "salvaged-6+"]);
     assert!(selection.has_unknown_sessions());
 }
+
+#[test]
+fn the_operator_chooses_between_a_complete_source_and_a_newer_one_that_may_lack_part_of_it() {
+    let whole = |freshness| file(&[(range(0, u64::MAX, freshness), Counts::new())], None);
+    let backup = whole(Freshness::of_applied(freshness(4, 500).last, Some(UnixSeconds(70))));
+    for (entries_lost, time, expected) in [
+        (0, None, [1, 1, 1]),
+        (9, None, [1, 0, 1]),
+        (9, Some(70), [1, 0, 1]),
+        (9, Some(71), [1, 1, 1]),
+        (800, None, [0, 0, 1]),
+    ] {
+        let salvaged = whole(Freshness { entries_lost, complete_before: time.map(UnixSeconds), ..freshness(5, 900) });
+        let files = summaries(&[&backup, &salvaged]);
+        let chosen = |prefer| Selection::preferring(&files, prefer).unwrap().spans[0].source.unwrap().file;
+        assert_eq!(
+            [None, Some(Prefer::Complete), Some(Prefer::Newest)].map(chosen),
+            expected,
+            "{entries_lost} {time:?}"
+        );
+    }
+}
+
+#[test]
+fn names_are_left_out_with_the_counts_of_a_namespace_that_was_cleared_after_the_catalog() {
+    let names = vec![SavedName { name: b"job in namespace 2".to_vec(), session: SessionId(1), closed: None }];
+    let catalog = Catalog { names, ..catalog() };
+    for (cleared, expected) in [(5, 1), (6, 0)] {
+        let ranges = [(range(0, u64::MAX, freshness(1, 1)), counts(&[table(2, cleared)], 1))];
+        let files = summaries(&[&file(&ranges, Some(&catalog))]);
+        assert_eq!(Selection::of(&files).unwrap().names().count(), expected);
+    }
+}

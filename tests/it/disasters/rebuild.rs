@@ -48,7 +48,7 @@ fn find_in_log(data_dir: &Path, text: &str) -> Option<(PathBuf, u64)> {
     })
 }
 
-fn damage(data_dir: &Path, text: &str) {
+pub(super) fn damage(data_dir: &Path, text: &str) {
     let (path, offset) = find_in_log(data_dir, text).expect("it was logged");
     File::options().write(true).open(path).unwrap().write_all_at(b"#", offset).unwrap();
 }
@@ -75,7 +75,7 @@ fn check_rebuilt(cluster: &mut SecureCluster) {
     let states: Vec<NodeState> = client.cluster_status().unwrap().nodes.iter().map(|node| node.state).collect();
     assert_eq!(states, [NodeState::Active, NodeState::Active, NodeState::Removed, NodeState::Active]);
     cluster.stop(0);
-    for (key, count) in counts().into_iter().chain([(MARKED.to_owned(), 1)]) {
+    for (key, count) in counts().into_iter().chain([(MARKED.to_owned(), 1), (LAST.to_owned(), 1)]) {
         assert_eq!(client.increment(&key, 1), Ok(count + 1), "{key}");
     }
 }

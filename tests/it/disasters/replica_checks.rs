@@ -16,8 +16,9 @@ use dkc::wire::client::{Encoder, Reply};
 use crate::admin::metric;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::raw::RawConnection;
-use crate::harness::server::{TEST_TIMEOUT, await_that, run_dkc};
+use crate::harness::server::{TEST_TIMEOUT, await_that, bare_command, run_dkc, stdout};
 use crate::harness::writers::Writers;
+use crate::released::exported;
 
 const KEY: &str = "the forged key";
 const PASSES: &str = "dkc_replica_check_passes_total";
@@ -146,6 +147,14 @@ fn a_forged_replica_is_named(as_leader: bool) {
     restart(&mut cluster, forged, false);
     await_that("the quarantine goes on", || !quarantined(&cluster).is_empty());
     check_quarantine(&cluster, forged);
+
+    cluster.kill(forged);
+    stdout(&bare_command().args(["rebuild", "--data-dir"]).arg(cluster.data_dir(forged)).output().expect("it runs"));
+    cluster.start_node(forged);
+    await_that("the rebuild ends", || !cluster.data_dir(forged).join("replaced").exists());
+    await_that("the new replica has the count", || count_at(&cluster, forged, ReadConsistency::Local) == Some(1));
+    assert_eq!(exported(cluster.node(forged).expect("it runs")), [format!("{KEY},1")]);
+    assert_eq!(quarantined(&cluster), [0; 0]);
 }
 
 #[test]

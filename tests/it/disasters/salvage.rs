@@ -12,11 +12,12 @@ use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Credentials, Options};
 use dkc::mutant;
 use dkc::sim::search;
+use dkc::types::ids::KeyHash;
 use dkc::types::prng::Prng;
 use tempfile::TempDir;
 
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, command, run_dkc, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, command, dkc, run_dkc, stdout};
 use crate::released::{FIRST, SECOND, assert_counts_of_second_release, exported, repeat_sessions, unpack};
 
 fn salvage(data_dir: &Path, file: &Path) -> Output {
@@ -79,6 +80,7 @@ fn one_survivor_of_three_has_every_count() {
         assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
     }
     let piped = salvage(&survivor, Path::new("-")).stdout;
+    assert!(Summary::read(&salvage(&survivor, Path::new("/dev/stdout")).stdout[..]).is_ok());
     assert_eq!(Summary::read(&piped[..]).expect("a complete file").totals.keys, 1_003);
     assert_eq!((listing(&survivor), listing(output.path()).len()), (before, 2));
 
@@ -126,6 +128,14 @@ fn users_log_in_to_a_restored_cluster_with_their_old_tokens_and_the_new_ca() {
     let [old_dir, new_dir, file] = ["old", "new", "old.dkc"].map(|name| folder.path().join(name));
     let (mut old, operator) = start_secure(&old_dir);
     let created = stdout(&run_dkc(&old, &["--credentials", &operator, "user", "create", "web", "--may", "count"]));
+    for format in ["text", "json", "csv"] {
+        let output = File::create(folder.path().join(format)).unwrap();
+        output.set_permissions(PermissionsExt::from_mode(0o644)).unwrap();
+        let mut create = Command::new(dkc());
+        create.args(["--credentials", &operator, "-o", format, "user", "create", format, "--may", "read"]);
+        stdout(&create.env("DKC_ENDPOINTS", &old.address).stdout(output.try_clone().unwrap()).output().unwrap());
+        assert_eq!(output.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{format}");
+    }
     let mut web = Credentials::parse(&created).unwrap();
     let increment = |server: &Server, credentials: &Credentials| {
         let options = Options::new(std::slice::from_ref(&server.address)).timeout(TEST_TIMEOUT);
@@ -158,6 +168,66 @@ fn data_of_both_releases_is_salvaged() {
     let (server, _data) = restored(&[&file]);
     repeat_sessions(&server);
     assert_counts_of_second_release(&server);
+}
+
+#[test]
+fn with_both_checkpoints_damaged_only_the_lost_pages_fall_back_to_the_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let [data_dir, night, file] = ["data", "night.dkc", "salvaged.dkc"].map(|name| folder.path().join(name));
+    let mut server = Server::start(&data_dir, &["--stores", "1", "--shards=1", "--checkpoint-log=16MiB"]);
+    let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).unwrap();
+    let keys: Vec<_> = (0..30_000).map(|number| (format!("key-{number}"), 1)).collect();
+    client.increment_many(&keys).unwrap();
+    stdout(&run_dkc(&server, &["backup", night.to_str().unwrap()]));
+    client.increment_many(&keys).unwrap();
+    let filler = vec![("f".repeat(1_000), 1); 900];
+    await_that("the log has lost its beginning", || {
+        client.increment_many(&filler).unwrap();
+        !data_dir.join("store-000/wal/0000000000000001.wal").exists()
+    });
+    // The log then has more entries than the backup.
+    (0..20).for_each(|_| _ = client.delete(&[&filler[0].0]).unwrap());
+    server.kill();
+    for path in listing(&data_dir).into_keys().filter(|path| path.to_string_lossy().contains("checkpoint/00000001-")) {
+        let mut bytes = fs::read(&path).unwrap();
+        bytes.iter_mut().skip(20_000).take(1).for_each(|byte| *byte ^= 1);
+        fs::write(&path, bytes).unwrap();
+    }
+    assert!(salvaged(&data_dir, &file).contains("part of the checkpoint LOST"));
+    let summary = Summary::read(File::open(&file).unwrap()).unwrap();
+    assert!((15_000..30_000).contains(&summary.totals.keys), "{summary:?}");
+    let is_intact = |key: &str| {
+        let hash = KeyHash::of(summary.header.routing_seed, key.as_bytes());
+        let mut ranges = summary.ranges.iter().map(|one| &one.range);
+        ranges.any(|range| range.freshness.is_complete() && (range.first..=range.last).contains(&hash))
+    };
+    for (prefer, count_of_lost) in [("complete", Some(1)), ("newest", None)] {
+        let server = Server::start(&folder.path().join(prefer), &["--stores", "1"]);
+        let restore = ["restore", file.to_str().unwrap(), night.to_str().unwrap(), "--prefer", prefer];
+        let refused = run_dkc(&server, &restore[..3]);
+        let has_number = String::from_utf8_lossy(&refused.stderr).contains("--prefer complete: 30,000 keys");
+        assert!(refused.status.code() == Some(4) && has_number, "{refused:?}");
+        stdout(&run_dkc(&server, &restore));
+        let row = |key: &str| Some(format!("{key},{}", if is_intact(key) { 2 } else { count_of_lost? }));
+        let mut expected: Vec<_> = keys.iter().filter_map(|(key, _)| row(key)).collect();
+        expected.sort();
+        assert!(exported(&server) == expected, "{prefer}");
+    }
+}
+
+#[test]
+fn a_damaged_log_entry_costs_only_its_own_increment() {
+    let folder = tempfile::tempdir().unwrap();
+    let [data_dir, file] = ["data", "salvaged.dkc"].map(|name| folder.path().join(name));
+    let mut server = Server::start(&data_dir, &["--stores", "1", "--shards=1"]);
+    // The end of a sector may cut one of the two words.
+    for key in ["a", "b", "marked marked", "a", "c"] {
+        stdout(&run_dkc(&server, &["incr", key]));
+    }
+    server.kill();
+    super::rebuild::damage(&data_dir, "marked");
+    assert!(salvaged(&data_dir, &file).contains("1 entry LOST"));
+    assert_eq!(exported(&restored(&[&file]).0), ["a,2", "b,1", "c,1"]);
 }
 
 /// Where a bit is flipped.

@@ -2,35 +2,41 @@
 //!
 //! A restore is an ordinary client. It runs in a named session, whose name depends only on the files and on the part that
 //! is restored. So an interrupted restore resumes, a finished one adds nothing, and the cluster knows that one is unfinished.
+//! A restore of missing keys is idempotent by itself. So each run forgets the name first, and looks at every key again.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `part` | says what the options select |
+//! | `sources` | chooses among the files, and reads them |
 //! | `target` | checks and prepares the cluster |
 //! | `names` | makes the name of the session, and translates the names in the backup |
 //! | `sender` | sends blocks as numbered increments |
+//! | `tally` | says what happens to each key, and counts the outcomes |
 //! | `cluster` | restores settings and users |
 
 mod cluster;
 mod names;
 mod part;
 mod sender;
+mod sources;
+mod tally;
 mod target;
 
 use crate::args::RestoreArgs;
 use crate::commands::change::failed_after;
 use crate::commands::expiry::check_level_of_deadlines;
 use crate::commands::session;
-use crate::input::backups::{self as input, CHUNK_BYTES, Checked};
-use crate::input::source::shown;
+use crate::input::backups as input;
 use crate::interrupt::{self, Interrupt};
 use crate::output::backups::{self, counted};
+use crate::output::keys::escape;
 use crate::output::shell;
 use crate::requests::periods::in_scope;
-use crate::{EXIT_REFUSED, report_result, warn};
+use crate::{EXIT_OTHER, report_result, warn};
 use anyhow::{Context, ensure};
-use dkc::backup::{Catalog, Item, Reader, Selection, SourceId, Summary};
+use dkc::backup::Catalog;
 use dkc::client::blocking::Client;
+use dkc::client::core::Op;
 use dkc::client::{ClientError, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::SessionId;
@@ -40,8 +46,9 @@ use dkc::wire::calls::backups::{ResetWindows, RestoreNames};
 use indicatif::HumanDuration;
 use part::Part;
 use sender::Sender;
-use std::io::{BufReader, Seek};
+use sources::Sources;
 use std::time::Instant;
+use tally::{Mode, Tally};
 use target::Target;
 
 /// Restores files. Returns the exit code.
@@ -52,13 +59,17 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
     const UNCHANGED: &str = "nothing was restored";
     let started = Instant::now();
     let (files, summaries) = input::check_all(&args.files).context(UNCHANGED)?;
-    let selection = Selection::of(&summaries).context(UNCHANGED)?;
-    let part = Part::new(client, args, &selection).context(UNCHANGED)?;
-    let restore = Restore { args, files, summaries: &summaries, selection, part };
-    restore.report_sources().context(UNCHANGED)?;
+    let sources = Sources::choose(&files, &summaries, args.prefer).context(UNCHANGED)?;
+    let part = Part::new(args, &sources.selection).context(UNCHANGED)?;
+    sources.report(args.partial).context(UNCHANGED)?;
+    if args.prefer.is_none() {
+        sources.check_complete(&part).context(UNCHANGED)?;
+    }
+    let tally = Tally::new(args).context(UNCHANGED)?;
+    let restore = Restore { args, mode: Mode::of(args), sources, part };
     in_scope(client, Scope::default(), |client| {
         let Some((name, target)) = restore.prepare(client).context(UNCHANGED)? else { return Ok(0) };
-        let sender = Sender::open(client, &name, target)?;
+        let sender = Sender::open(client, &name, target, tally)?;
         let interrupt = Interrupt::listen()?;
         interrupt.stop_calls(client);
         let result = restore.apply(client, sender, &interrupt, started).map_err(|error| failed_after(true, error));
@@ -70,67 +81,52 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
 
 struct Restore<'a> {
     args: &'a RestoreArgs,
-    files: Vec<Checked>,
-    summaries: &'a [Summary],
-    selection: Selection<'a>,
+    mode: Mode,
+    sources: Sources<'a>,
     part: Part,
 }
 
 impl Restore<'_> {
     /// The catalog, if this is a full restore: only that brings back settings and users.
     fn full_catalog(&self) -> Option<&Catalog> {
-        self.selection.catalog.map(|(_, catalog)| catalog).filter(|_| self.part.is_everything() && !self.args.add)
-    }
-
-    /// Prints where each range of hashes comes from, and what may be missing.
-    fn report_sources(&self) -> anyhow::Result<()> {
-        let (selection, path) = (&self.selection, |file: usize| shown(&self.files[file].path));
-        if let ([Summary { header, catalog: Some(catalog), .. }], false) = (self.summaries, selection.has_gaps())
-            && header.salvaged.is_none()
-        {
-            warn(&format!("{}: {}; {}", path(0), backups::origin(header), backups::completeness(&catalog.freshness)));
-            return Ok(());
-        }
-        for span in &selection.spans {
-            let source = span.source.map_or("NO SOURCE".to_owned(), |source| {
-                format!("from {}, {}", path(source.file), backups::freshness(&selection.range(source).freshness))
-            });
-            warn(&format!("{}: {source}", backups::hashes(span.first, span.last)));
-        }
-        warn(&match selection.catalog {
-            Some((file, catalog)) => {
-                format!("names and settings: from {}, {}", path(file), backups::freshness(&catalog.freshness))
-            }
-            None => "names and settings: NO SOURCE; namespaces are called salvaged-N".to_owned(),
-        });
-        let mut sources = selection.spans.iter().filter_map(|span| span.source);
-        if sources.any(|source| self.summaries[source.file].header.salvaged.is_some()) {
-            warn(backups::SALVAGE_NOTE);
-        }
-        if selection.has_unknown_sessions() {
-            warn("the counts are newer than the session names: the last jobs would count again if they were repeated");
-        }
-        ensure!(
-            self.args.partial || !selection.has_gaps(),
-            "some hashes have no source; add the files of other nodes or an older backup, or do without their keys: --partial"
-        );
-        Ok(())
+        self.sources
+            .selection
+            .catalog
+            .map(|(_, catalog)| catalog)
+            .filter(|_| self.part.is_everything() && self.mode == Mode::Empty)
     }
 
     /// Checks the cluster, and creates the namespaces. Returns the name of the session, or `None` if the restore is done.
     fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<(String, Target)>> {
         // It changes nothing, but needs the right and the format level that later requests need.
         client.call(RestoreNames { session: SessionId::NONE, names: Vec::new() })?;
-        if self.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
+        if self.mode == Mode::Missing || self.sources.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
             check_level_of_deadlines(client)?;
         }
         let mut target = Target::find(client, &self.part)?;
-        let name = names::of_restore(self.summaries, &self.part, &target);
+        let name = names::of_restore(&self.sources, &self.part, &target, self.mode);
         let forget = format!("`dkc session forget {}`", shell::quote(&name));
         let mut sessions = session::with_prefix(client, &name.as_bytes()[..name.len() - 1])?.into_iter();
-        let state = sessions.find(|session| session.name == name.as_bytes()).map(|session| session.state);
+        let mut state = sessions.find(|session| session.name == name.as_bytes()).map(|session| session.state);
+        let begins_again = match self.mode {
+            Mode::Missing => state.is_some(),
+            // The part was deleted again. A full restore is not repeated, because it would bring back dropped users.
+            Mode::Empty => {
+                state == Some(NamedState::Complete)
+                    && !self.part.is_everything()
+                    && !target.has_keys(client, &self.part)?
+            }
+            Mode::Add => false,
+        };
+        if begins_again {
+            client.call(Op::ForgetSession { name: name.clone().into() })?;
+            state = None;
+        }
         if state == Some(NamedState::Complete) {
-            warn(&format!("this restore has finished before, so nothing was added; to repeat it, first run {forget}"));
+            warn(&format!(
+                "this restore has finished before, so nothing was added; --missing restores keys that were deleted \
+                 since; to repeat all of it, first run {forget}"
+            ));
             return Ok(None);
         }
         if state == Some(NamedState::Expired) {
@@ -143,12 +139,12 @@ impl Restore<'_> {
             cluster::check_login(client, catalog, self.args.partial)?;
         }
         target.check_settings(&self.part)?;
-        if state.is_none() && !self.args.add {
+        if state.is_none() && self.mode == Mode::Empty {
             target.check_empty(client, &self.part)?;
         }
         target.create_namespaces(client, &self.part)?;
-        let tables = self.summaries.iter().enumerate().flat_map(|(file, summary)| {
-            summary.tables.keys().filter(move |table| self.selection.includes(file, **table))
+        let tables = self.sources.summaries.iter().enumerate().flat_map(|(file, summary)| {
+            summary.tables.keys().filter(move |table| self.sources.selection.includes(file, **table))
         });
         target.check_periods(client, tables.map(|table| table.scope), self.args.partial)?;
         Ok(Some((name, target)))
@@ -166,16 +162,24 @@ impl Restore<'_> {
             cluster::restore_settings(client, catalog.settings)?;
         }
         // Names come first, so that a job that starts meanwhile does not count again.
-        let catalog = self.selection.catalog.filter(|_| self.part.has_whole_namespaces());
-        let names = catalog.map_or(&[][..], |(_, catalog)| &catalog.names);
+        let names = self.sources.selection.names().filter(|_| self.part.has_whole_namespaces());
         let names = names::translate(names, &self.part, &sender.target);
         for names in names.chunks(SESSIONS_LISTED_MAX) {
             client.call(RestoreNames { session: sender.session(), names: names.to_vec() })?;
         }
-        let sent = self.send_blocks(client, &mut sender, interrupt);
+        let mut absent = self.part.keys.clone();
+        let sent = self.sources.read("restoring", &self.part, |block| {
+            ensure!(interrupt.signal().is_none(), "stopped");
+            if !absent.is_empty() && sender.target.scope(block.table.scope).is_some() {
+                block.keys.iter().for_each(|key| _ = absent.remove(key));
+            }
+            sender.send(client, block)
+        });
         // After a failure, the requests in flight still have to end.
         sent.and(sender.drain(client))?;
-        if self.part.has_whole_namespaces() && !self.args.add {
+        sender.target.check_not_cleared(client)?;
+        sender.tally.save_skipped()?;
+        if self.part.has_whole_namespaces() && self.mode == Mode::Empty {
             client.call(ResetWindows { namespaces: sender.target.ids() })?;
         }
         // Users come last, so that their applications do not count before all counts are back.
@@ -186,49 +190,10 @@ impl Restore<'_> {
 
         sender.target.report_left_out();
         backups::warn_of_names_in_doubt(&names);
-        let (keys, names) = (counted(sender.keys, "key"), counted(names.len() as u64, "session name"));
+        let (keys, names) = (counted(sender.tally.restored, "key"), counted(names.len() as u64, "session name"));
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
-        if self.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
-            warn("keys keep their deadlines; a key whose deadline has passed is in that number, but was not added");
-        }
-        if sender.overflows > 0 {
-            warn(&format!("{} not changed: the sum would overflow", counted(sender.overflows, "key")));
-            return Ok(EXIT_REFUSED);
-        }
-        Ok(0)
-    }
-
-    /// Reads the files a second time, and sends the keys that are selected.
-    fn send_blocks(&self, client: &mut Client, sender: &mut Sender, interrupt: &Interrupt) -> anyhow::Result<()> {
-        let bytes = self.summaries.iter().map(|summary| summary.totals.bytes).sum();
-        let progress = backups::progress("restoring {wide_bar} {bytes} of {total_bytes}, {eta} left", bytes);
-        for (position, (Checked { path, file }, summary)) in self.files.iter().zip(self.summaries).enumerate() {
-            let changed = || format!("{} has changed since it was checked", shown(path));
-            let mut file = file;
-            file.rewind().with_context(|| shown(path))?;
-            let input = BufReader::with_capacity(CHUNK_BYTES, progress.wrap_read(file));
-            let (mut reader, mut ranges) = (Reader::new(input).with_context(changed)?, 0);
-            loop {
-                ensure!(interrupt.signal().is_none(), "stopped");
-                match reader.next_item().with_context(changed)? {
-                    Item::Range(_) => {
-                        ranges += 1;
-                        ensure!(ranges <= summary.ranges.len(), changed());
-                    }
-                    Item::Block(mut block) => {
-                        self.selection.filter(SourceId { file: position, range: ranges - 1 }, &mut block);
-                        if let Some(prefix) = &self.part.prefix {
-                            block.retain(|key| key.starts_with(prefix));
-                        }
-                        sender.send(client, &block)?;
-                    }
-                    Item::End(_, totals) => {
-                        ensure!(totals == summary.totals, changed());
-                        break;
-                    }
-                }
-            }
-        }
-        Ok(())
+        let code = sender.tally.report();
+        absent.iter().for_each(|key| warn(&format!("the backup has no key {}", escape(key))));
+        Ok(if code == 0 && !absent.is_empty() { EXIT_OTHER } else { code })
     }
 }

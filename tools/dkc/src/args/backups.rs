@@ -1,6 +1,8 @@
 //! Arguments of the commands that write, check and restore backups.
 
 use super::{KeyArgs, ScopeArgs};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use dkc::backup::Prefer;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -11,10 +13,11 @@ Examples:
 
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
-  dkc restore night.dkc                         into an empty cluster
-  dkc restore night.dkc -n shop                 after a mistaken drop or clear
-  dkc restore night.dkc --prefix user:7: --add  after a mistaken delete
-  dkc restore db1.dkc db4.dkc night.dkc         the newest of several sources";
+  dkc restore night.dkc                           into an empty cluster
+  dkc restore night.dkc -n shop                   after a mistaken drop or clear
+  dkc restore night.dkc --prefix user: --missing  after a mistaken delete
+  dkc restore night.dkc --key user:7 --add        if it has counted again since
+  dkc restore db1.dkc db4.dkc night.dkc           the newest of several sources";
 
 #[derive(clap::Args, Debug)]
 pub struct BackupArgs {
@@ -29,16 +32,30 @@ pub struct BackupArgs {
 }
 
 #[derive(clap::Args, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct RestoreArgs {
     /// Restore only the keys that begin with PREFIX, in the default namespace or that of --namespace
-    #[arg(long)]
+    #[arg(long, group = "selected")]
     pub prefix: Option<OsString>,
-    /// PREFIX is in escaped form: \xNN for a byte, \\ for a backslash
-    #[arg(long, requires = "prefix")]
+    /// Restore only exactly this key, with --add or --missing; can be repeated
+    #[arg(long = "key", value_name = "KEY", group = "selected", requires = "mode")]
+    pub keys: Vec<OsString>,
+    /// PREFIX and KEY are in escaped form: \xNN for a byte, \\ for a backslash
+    #[arg(long, requires = "selected")]
     pub escaped: bool,
-    /// Add to the counts that exist, instead of refusing
-    #[arg(long)]
+    /// Restore only the keys that do not exist, and leave the others as they are. It is safe to repeat
+    #[arg(long, group = "mode")]
+    pub missing: bool,
+    /// Write the keys that --missing has skipped to FILE: the escaped key, its count in the backup and its present count,
+    /// separated by tabs. FILE must not exist; `-` means standard output
+    #[arg(long, value_name = "FILE", requires = "missing", conflicts_with = "add")]
+    pub skipped: Option<PathBuf>,
+    /// Add to the counts that exist, instead of refusing. That doubles the count of a key that was not lost
+    #[arg(long, group = "mode")]
     pub add: bool,
+    /// Which source to take where the newest has lost data, and an older one is complete
+    #[arg(long, value_name = "SOURCE", value_parser = preference())]
+    pub prefer: Option<Prefer>,
     /// Leave out what cannot be restored, instead of refusing: hash ranges that no file has, periods of the future, and
     /// users without the login of an admin
     #[arg(long)]
@@ -58,4 +75,9 @@ pub struct InspectBackupArgs {
     /// A file from `dkc backup` or `dkc-server salvage`; `-` means standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
+}
+
+fn preference() -> impl TypedValueParser<Value = Prefer> {
+    PossibleValuesParser::new(["complete", "newest"])
+        .map(|word| if word == "newest" { Prefer::Newest } else { Prefer::Complete })
 }

@@ -11,8 +11,10 @@
 //! A restored namespace has another number and another last clear. Its names are translated, so that its jobs find them.
 
 use super::part::Part;
+use super::sources::Sources;
+use super::tally::Mode;
 use super::target::Target;
-use dkc::backup::Summary;
+use dkc::backup::Prefer;
 use dkc::client::Namespace;
 use dkc::types::ids::NamespaceId;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
@@ -27,10 +29,22 @@ const GENERATED: [(&str, usize); 2] = [("import-", 32), (RESTORE_NAME_PREFIX, 16
 
 /// The name of a restore's session. It has all that decides the content of its requests. Later versions must make the
 /// same names, or they would not resume.
-pub(super) fn of_restore(files: &[Summary], part: &Part, target: &Target) -> String {
+pub(super) fn of_restore(sources: &Sources<'_>, part: &Part, target: &Target, mode: Mode) -> String {
+    let files = sources.summaries;
     let mut hasher = Xxh3::new();
     hasher.update(&(files.len() as u64).to_le_bytes());
     files.iter().for_each(|file| hasher.update(&file.totals.digest.to_le_bytes()));
+    if mode == Mode::Missing {
+        hasher.update(b"missing ");
+    }
+    match sources.preference {
+        Some(Prefer::Complete) => hasher.update(b"complete "),
+        Some(Prefer::Newest) => hasher.update(b"newest "),
+        None => {}
+    }
+    for key in &part.keys {
+        hasher.update(&[b"key ", &(key.len() as u64).to_le_bytes()[..], key].concat());
+    }
     if let Some(prefix) = &part.prefix {
         hasher.update(&[b"prefix ", &prefix[..]].concat());
     }
@@ -45,13 +59,17 @@ pub(super) fn of_restore(files: &[Summary], part: &Part, target: &Target) -> Str
 }
 
 /// The names that belong to the restored namespaces, as the cluster has to have them.
-pub(super) fn translate(names: &[SavedName], part: &Part, target: &Target) -> Vec<SavedName> {
+pub(super) fn translate<'a>(
+    names: impl Iterator<Item = &'a SavedName>,
+    part: &Part,
+    target: &Target,
+) -> Vec<SavedName> {
     let namespaces = |id| Some((part.namespaces.iter().find(|saved| saved.id == id)?, target.namespaces.get(&id)?));
     let translate = |saved: &SavedName| {
         let name = translated(&saved.name, part.has_default, namespaces)?;
         Some(SavedName { name, ..*saved }).filter(|saved| saved.name.len() <= SESSION_NAME_BYTES_MAX)
     };
-    names.iter().filter_map(translate).collect()
+    names.filter_map(translate).collect()
 }
 
 /// `namespaces` finds a namespace as it was saved, and as it is restored. `None` if the name is about counts that are not

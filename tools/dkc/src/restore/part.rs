@@ -2,11 +2,11 @@
 
 use crate::args::{At, RestoreArgs, UsageError};
 use crate::output::keys::{self, escape};
-use crate::requests::periods::selected_namespace;
 use anyhow::{Context, ensure};
-use dkc::backup::Selection;
+use dkc::backup::{Block, Selection};
 use dkc::client::Namespace;
-use dkc::client::blocking::Client;
+use dkc::types::ids::NamespaceId;
+use std::collections::BTreeSet;
 
 /// What is restored.
 pub(super) struct Part {
@@ -18,35 +18,52 @@ pub(super) struct Part {
     pub(super) at: Option<At>,
     /// Only keys that begin with these bytes.
     pub(super) prefix: Option<Vec<u8>>,
+    /// Only exactly these keys, if there are any.
+    pub(super) keys: BTreeSet<Vec<u8>>,
 }
 
 impl Part {
-    pub(super) fn new(client: &mut Client, args: &RestoreArgs, selection: &Selection<'_>) -> anyhow::Result<Part> {
+    pub(super) fn new(args: &RestoreArgs, selection: &Selection<'_>) -> anyhow::Result<Part> {
         let prefix = args.prefix.as_ref().map(|prefix| match prefix.is_empty() {
             true => Ok(Vec::new()),
             false => keys::from_argument(prefix, args.escaped),
         });
         let prefix = prefix.transpose()?;
-        // At the prompt, the options were given before, and the client has them.
-        let name = args.scope.namespace.clone().or(selected_namespace(client)?.map(|namespace| namespace.name));
-        let at = args.scope.at.or(client.scope().at.map(At::Time));
+        let keys: BTreeSet<_> =
+            args.keys.iter().map(|key| keys::from_argument(key, args.escaped)).collect::<Result<_, _>>()?;
+        let (name, at) = (args.scope.namespace.clone(), args.scope.at);
         let all = selection.namespaces.values();
         let Some(name) = name else {
             ensure!(at.is_none(), UsageError("--at needs --namespace: only namespaces have periods".to_owned()));
-            let namespaces = all.filter(|_| prefix.is_none()).cloned().collect();
-            return Ok(Part { has_default: true, namespaces, at, prefix });
+            let namespaces = all.filter(|_| prefix.is_none() && keys.is_empty()).cloned().collect();
+            return Ok(Part { has_default: true, namespaces, at, prefix, keys });
         };
         let shown = escape(name.as_bytes());
         let namespace = all.into_iter().find(|namespace| namespace.name == name);
         let namespace = namespace
             .with_context(|| format!("the backup has no namespace {shown}; `dkc inspect backup` lists all"))?;
         ensure!(at.is_none() || namespace.periods.is_some(), "namespace {shown} has no periods, so --at does not fit");
-        Ok(Part { has_default: false, namespaces: vec![namespace.clone()], at, prefix })
+        Ok(Part { has_default: false, namespaces: vec![namespace.clone()], at, prefix, keys })
+    }
+
+    fn has_namespace(&self, id: NamespaceId) -> bool {
+        if id == NamespaceId::DEFAULT { self.has_default } else { self.namespaces.iter().any(|one| one.id == id) }
+    }
+
+    /// Removes the keys that --namespace, --prefix or --key leave out.
+    pub(super) fn filter(&self, block: &mut Block) {
+        if !self.has_namespace(block.table.scope.namespace) {
+            block.retain(|_| false);
+        } else if let Some(prefix) = &self.prefix {
+            block.retain(|key| key.starts_with(prefix));
+        } else if !self.keys.is_empty() {
+            block.retain(|key| self.keys.contains(key));
+        }
     }
 
     /// Whether all keys of the selected namespaces are restored.
     pub(super) fn has_whole_namespaces(&self) -> bool {
-        self.prefix.is_none() && self.at.is_none()
+        self.prefix.is_none() && self.keys.is_empty() && self.at.is_none()
     }
 
     pub(super) fn is_everything(&self) -> bool {

@@ -4,20 +4,19 @@
 //! options, so each run gives a block the same number, and the block counts once. A period that the cluster does not keep
 //! any more still uses up its numbers.
 
+use super::tally::{Mode, Tally};
 use super::target::Target;
-use crate::input::sink::{WINDOW, push_row};
-use anyhow::bail;
+use crate::input::sink::WINDOW;
+use anyhow::{bail, ensure};
 use dkc::backup::Block;
 use dkc::client::ClientError;
-use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery, Named, Op, OpId};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Sequence, SessionId};
 use dkc::types::limits::{CLIENT_SESSION_MICROS_MIN, SESSION_AGE_MICROS_MAX};
-use dkc::types::namespace::PartScope;
 use dkc::types::session::InputProgress;
-use dkc::types::update::{Bounds, Update};
+use dkc::wire::client::IncrementReply;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -30,22 +29,17 @@ pub(super) struct Sender {
     /// The number of the last block.
     number: Sequence,
     in_flight: BTreeMap<OpId, Request>,
-    /// Keys that this run or earlier ones have restored.
-    pub(super) keys: u64,
-    /// Keys whose sum does not fit into a count.
-    pub(super) overflows: u64,
+    pub(super) tally: Tally,
 }
 
-#[derive(Clone, Copy)]
 struct Request {
     number: Sequence,
-    table: PartScope,
-    keys: u64,
+    block: Block,
 }
 
 impl Sender {
     /// Opens the session, or takes it over from an earlier run.
-    pub(super) fn open(client: &mut Client, name: &str, target: Target) -> anyhow::Result<Sender> {
+    pub(super) fn open(client: &mut Client, name: &str, target: Target, tally: Tally) -> anyhow::Result<Sender> {
         let (named, renew_at) = open_session(client, name)?;
         let digest = named.input.map_or(0, |input| input.digest);
         if digest != 0 && digest != target.digest() {
@@ -53,7 +47,7 @@ impl Sender {
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: text.to_owned() }.into());
         }
         let (name, in_flight) = (name.to_owned(), BTreeMap::new());
-        Ok(Sender { target, name, named, renew_at, number: Sequence(0), in_flight, keys: 0, overflows: 0 })
+        Ok(Sender { target, name, named, renew_at, number: Sequence(0), in_flight, tally })
     }
 
     pub(super) fn session(&self) -> SessionId {
@@ -61,7 +55,7 @@ impl Sender {
     }
 
     /// Sends the next block, if it is in the part that is restored and no earlier run has finished it.
-    pub(super) fn send(&mut self, client: &mut Client, block: &Block) -> anyhow::Result<()> {
+    pub(super) fn send(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
         let (table, keys) = (block.table.scope, block.keys.len() as u64);
         let Some(scope) = self.target.scope(table).filter(|_| keys > 0) else { return Ok(()) };
         // A session can be closed only after all that earlier runs have sent was sent again.
@@ -72,17 +66,19 @@ impl Sender {
             self.receive(client)?;
         }
         self.number = self.number.next();
-        let request = Request { number: self.number, table, keys };
+        let request = Request { number: self.number, block };
         if self.target.is_left_out(table) {
-            self.leave_out(client, request);
+            self.leave_out(client, &request);
         } else if request.number <= self.named.settled {
-            self.keys += keys;
+            self.tally.restored += keys;
         } else {
-            // A count may be outside the bounds of its namespace, as it was in the old cluster.
-            let mut batch = Batch::of(if table.is_default() { Update::Add } else { Update::AddWithin(Bounds::NONE) });
-            block.rows().try_for_each(|(key, state)| push_row(&mut batch, key, state))?;
+            let batch = self.tally.mode.batch(&request.block)?;
             let delivery = Delivery::Tracked { number: request.number, input_digest: self.target.digest() };
             client.select(scope);
+            // An earlier run may have created the keys of the requests that it has reached.
+            if self.tally.mode == Mode::Add && request.number > self.named.reached {
+                self.tally.existed += existing_keys(client, &request.block)?;
+            }
             self.in_flight.insert(client.submit(Op::Increment { batch, want_values: false, delivery })?, request);
         }
         Ok(())
@@ -107,6 +103,8 @@ impl Sender {
         self.drain(client)?;
         self.close(client, false)?;
         (self.named, self.renew_at) = open_session(client, &self.name)?;
+        let is_same = self.named.input.is_some_and(|input| input.digest == self.target.digest());
+        ensure!(is_same, "the session {} was forgotten meanwhile", self.name);
         Ok(())
     }
 
@@ -117,14 +115,17 @@ impl Sender {
             bail!("the result of a request was lost");
         };
         let Some(request) = self.in_flight.remove(&id) else { return Ok(()) };
-        match result.and_then(overflows) {
-            Ok(overflows) => {
-                self.overflows += overflows;
-                self.keys += request.keys - overflows;
+        match result.and_then(accepted) {
+            Ok(Some(reply)) => {
+                let table = self.target.distinguish(request.block.table.scope);
+                self.tally.note(&request.block, &reply, table.as_deref())?;
             }
+            Ok(None) => self.tally.restored += request.block.keys.len() as u64,
             // Even if it is unknown whether the request was applied: nobody can read the period any more.
-            Err(error) if may_be_about_period(&error) && self.target.has_expired(client, request.table)? => {
-                self.leave_out(client, request);
+            Err(error)
+                if may_be_about_period(&error) && self.target.has_expired(client, request.block.table.scope)? =>
+            {
+                self.leave_out(client, &request);
             }
             // Without its id: to resolve the request would cancel it, and the next run has to send it again.
             Err(ClientError::Unknown { increments, reason, last, .. }) => {
@@ -135,9 +136,9 @@ impl Sender {
         Ok(())
     }
 
-    fn leave_out(&mut self, client: &mut Client, request: Request) {
+    fn leave_out(&mut self, client: &mut Client, request: &Request) {
         client.skip_number(request.number);
-        self.target.note_left_out(request.table, request.keys);
+        self.target.note_left_out(request.block.table.scope, request.block.keys.len() as u64);
     }
 }
 
@@ -154,14 +155,23 @@ fn open_session(client: &mut Client, name: &str) -> anyhow::Result<(Named, Insta
     Ok((named, Instant::now() + Duration::from_micros(if named.resumed { 0 } else { micros })))
 }
 
-/// How many increments of a request have overflowed. Any other refusal is an error.
-fn overflows(answer: Answer) -> Result<u64, ClientError> {
-    let Answer::Incremented(reply) = answer else { return Ok(0) };
-    let mut refusals = (0..reply.len()).map(|position| reply.outcome(position)).filter(|code| *code != ErrorCode::Ok);
-    refusals.try_fold(0, |overflows, code| match code {
-        ErrorCode::Overflow | ErrorCode::OutOfBounds => Ok(overflows + 1),
-        code => Err(ClientError::from_code(code, code.advice().to_owned(), reply.len() as u64)),
-    })
+/// The reply, unless an earlier run has received it. Any refusal but an overflow is an error.
+fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
+    let Answer::Incremented(reply) = answer else { return Ok(None) };
+    let mut codes = (0..reply.len()).map(|position| reply.outcome(position));
+    match codes.find(|code| !matches!(code, ErrorCode::Ok | ErrorCode::Overflow | ErrorCode::OutOfBounds)) {
+        Some(code) => Err(ClientError::from_code(code, code.advice().to_owned(), reply.len() as u64)),
+        None => Ok(Some(reply)),
+    }
+}
+
+/// How many keys of a block exist in the selected table.
+fn existing_keys(client: &mut Client, block: &Block) -> Result<u64, ClientError> {
+    match client.get(&block.keys.iter().collect::<Vec<_>>()) {
+        Ok(counts) => Ok(counts.iter().flatten().count() as u64),
+        Err(error) if may_be_about_period(&error) => Ok(0),
+        Err(error) => Err(error),
+    }
 }
 
 fn may_be_about_period(error: &ClientError) -> bool {

@@ -64,40 +64,70 @@ impl Target {
         self.namespaces.values().fold(1, add).max(1)
     }
 
-    /// Refuses namespaces that exist with other settings.
+    /// Refuses a namespace whose periods have another length. Its other settings stay as they are.
     pub(super) fn check_settings(&self, part: &Part) -> Result<(), ClientError> {
         for saved in &part.namespaces {
             let Some(existing) = self.namespaces.get(&saved.id) else { continue };
-            if let Some(command) = command_to_match(existing, saved) {
-                let name = escape(saved.name.as_bytes());
+            let name = escape(saved.name.as_bytes());
+            let argument =
+                format!("{}{}", if saved.name.starts_with('-') { "-- " } else { "" }, shell::quote(&saved.name));
+            if existing.periods.map(|periods| periods.seconds) != saved.periods.map(|periods| periods.seconds) {
                 return Err(refused(format!(
-                    "namespace {name} has other settings than in the backup; first run `{command}`"
+                    "namespace {name} has another length of period than in the backup; use another cluster, or delete \
+                     the namespace and all its keys with `dkc namespace drop {argument}`"
+                )));
+            }
+            let options = other_settings(existing, saved).join(" ");
+            if !options.is_empty() {
+                warn(&format!("namespace {name} keeps its present settings; in the backup it has {options}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a namespace was cleared or dropped since it was looked up.
+    pub(super) fn check_not_cleared(&self, client: &mut Client) -> anyhow::Result<()> {
+        let existing = client.namespaces()?;
+        for Namespace { id, name, cleared, .. } in self.namespaces.values().filter(|one| one.id != NamespaceId::DEFAULT)
+        {
+            if !existing.iter().any(|now| (now.id, now.cleared) == (*id, *cleared)) {
+                bail!(refused(format!(
+                    "namespace {} was cleared or dropped during the restore",
+                    escape(name.as_bytes())
                 )));
             }
         }
         Ok(())
     }
 
-    /// Refuses a cluster that has keys in the part that is restored.
-    pub(super) fn check_empty(&self, client: &mut Client, part: &Part) -> anyhow::Result<()> {
+    /// Whether the cluster has keys in the part that is restored.
+    pub(super) fn has_keys(&self, client: &mut Client, part: &Part) -> anyhow::Result<bool> {
         let id = self.only_namespace().map_or(NamespaceId::DEFAULT, |namespace| namespace.id);
         let tables = (id, self.period.unwrap_or(0))..=(id, self.period.unwrap_or(u64::MAX));
         let prefix = part.prefix.clone().unwrap_or_default();
         let mut walk = if part.is_everything() { Walk::everything() } else { Walk::new(tables, prefix) };
         while let Some(step) = ranges::next(client, &mut walk)? {
-            if step.block.keys.is_empty() {
-                continue;
+            if !step.block.keys.is_empty() {
+                return Ok(true);
             }
-            let text = match (&part.prefix, self.only_namespace()) {
-                (Some(_), _) => "keys with this prefix exist; delete them first".to_owned(),
-                (None, Some(one)) => format!("namespace {} has keys; delete them first", escape(one.name.as_bytes())),
-                (None, None) => {
-                    "the cluster has keys; use an empty one, or select a part with -n or --prefix".to_owned()
-                }
-            };
-            return Err(refused(text + ", or add to their counts with --add").into());
         }
-        Ok(())
+        Ok(false)
+    }
+
+    /// Refuses a cluster that has keys in the part that is restored.
+    pub(super) fn check_empty(&self, client: &mut Client, part: &Part) -> anyhow::Result<()> {
+        if !self.has_keys(client, part)? {
+            return Ok(());
+        }
+        let text = match (&part.prefix, self.only_namespace()) {
+            (Some(_), _) => "keys with this prefix exist".to_owned(),
+            (None, Some(one)) => format!("namespace {} has keys", escape(one.name.as_bytes())),
+            (None, None) => "the cluster has keys; use an empty one, or select a part with -n or --prefix".to_owned(),
+        };
+        bail!(refused(format!(
+            "{text}; --missing restores only the keys that do not exist; --add adds to all counts, which is right only if \
+             all these keys were deleted after the backup"
+        )))
     }
 
     /// Creates the namespaces that do not exist.
@@ -178,30 +208,26 @@ impl Target {
         self.left_out.insert((table.namespace, table.period), (format!("{}, {reason}", self.describe(table)), 0));
     }
 
+    /// Describes a table, unless the restore has no other.
+    pub(super) fn distinguish(&self, table: PartScope) -> Option<String> {
+        let has_others = self.namespaces.len() > 1 || (table.periods.is_some() && self.period.is_none());
+        (has_others && !table.is_default()).then(|| self.describe(table))
+    }
+
     fn describe(&self, table: PartScope) -> String {
         backups::table(Some(&self.namespaces[&table.namespace].name), table)
     }
 }
 
-/// The command after which a namespace can take the counts of a saved one. `None` if it can already.
-fn command_to_match(existing: &Namespace, saved: &Namespace) -> Option<String> {
-    let name = format!("{}{}", if saved.name.starts_with('-') { "-- " } else { "" }, shell::quote(&saved.name));
-    if existing.periods.map(|periods| periods.seconds) != saved.periods.map(|periods| periods.seconds) {
-        return Some(format!("dkc namespace drop {name}"));
-    }
-    let mut options = String::new();
-    if existing.bounds.minimum != saved.bounds.minimum {
-        options += &format!("--min={} ", saved.bounds.minimum);
-    }
-    if existing.bounds.maximum != saved.bounds.maximum {
-        options += &format!("--max={} ", saved.bounds.maximum);
-    }
-    if let Some(periods) = saved.periods.filter(|periods| Some(*periods) != existing.periods) {
-        options += &format!("--keep={} ", periods.kept);
-    }
-    (!options.is_empty()).then(|| format!("dkc namespace set {options}{name}"))
+/// The settings of a saved namespace that differ, as options of `dkc namespace set`.
+fn other_settings(existing: &Namespace, saved: &Namespace) -> Vec<String> {
+    let options = |Namespace { bounds, periods, .. }: &Namespace| {
+        let kept = periods.map_or(0, |periods| periods.kept);
+        [format!("--min={}", bounds.minimum), format!("--max={}", bounds.maximum), format!("--keep={kept}")]
+    };
+    options(saved).into_iter().filter(|option| !options(existing).contains(option)).collect()
 }
 
-fn refused(text: String) -> ClientError {
+pub(super) fn refused(text: String) -> ClientError {
     ClientError::Refused { code: ErrorCode::Refused, text }
 }

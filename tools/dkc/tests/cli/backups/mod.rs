@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod export_folder;
+mod mistakes;
 mod restore;
 mod splits;
 

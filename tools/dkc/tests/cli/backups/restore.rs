@@ -42,7 +42,7 @@ impl Site {
 
     /// Counts in three namespaces and two periods, and returns the path of a backup. The namespaces have the numbers 2
     /// and 3.
-    fn fill_and_back_up(&self) -> String {
+    pub(super) fn fill_and_back_up(&self) -> String {
         fs::write(self.path("lines"), "a\nb\na\n").unwrap();
         fs::write(self.path("counts.csv"), "user:7:x,5\nuser:8:x,6\n").unwrap();
         self.run_all(&[
@@ -64,7 +64,7 @@ impl Site {
     }
 
     /// All counts that [`Site::fill_and_back_up`] can have made.
-    fn counts(&self) -> [String; 4] {
+    pub(super) fn counts(&self) -> [String; 4] {
         ["", "-n shop ", "-n daily ", "-n daily --at 2d "].map(|scope| self.printed(&format!("{scope}list --sorted")))
     }
 }
@@ -118,14 +118,12 @@ fn a_part_is_restored_without_a_change_of_other_keys() {
 }
 
 #[test]
-fn other_settings_are_refused_with_the_command_that_changes_them() {
+fn another_length_of_period_is_refused_and_other_settings_are_reported() {
     let (from, to) = (Site::start(), Site::start());
     fs::write(from.path("key"), from.server.operator_key().to_string()).unwrap();
     from.printed("cluster set --dead-after 90s --operator-key key");
     let restore = format!("restore {}", from.fill_and_back_up());
     to.run_all(&["namespace create daily", "namespace create shop"]);
-    to.assert_says(4, &restore, "`dkc namespace set --min=0 shop`");
-    to.printed("namespace set --min=0 shop");
     to.assert_says(4, &restore, "`dkc namespace drop daily`");
     to.printed("namespace drop daily");
     to.assert_says(0, &restore, "dkc cluster set --dead-after 90s --balance on");

@@ -1,0 +1,128 @@
+//! The files of a restore, and which of them each key comes from.
+
+use super::part::Part;
+use super::target::refused;
+use crate::input::backups::{CHUNK_BYTES, Checked};
+use crate::input::source::shown;
+use crate::output::backups::{self, counted};
+use crate::warn;
+use anyhow::{Context, bail, ensure};
+use dkc::backup::{Block, Item, Prefer, Reader, Selection, SourceId, Summary};
+use std::io::{BufReader, Seek};
+
+pub(super) struct Sources<'a> {
+    files: &'a [Checked],
+    pub(super) summaries: &'a [Summary],
+    pub(super) selection: Selection<'a>,
+    /// The value of --prefer, if it changes the selection. Otherwise the restore is the same as without it.
+    pub(super) preference: Option<Prefer>,
+}
+
+impl<'a> Sources<'a> {
+    pub(super) fn choose(
+        files: &'a [Checked],
+        summaries: &'a [Summary],
+        prefer: Option<Prefer>,
+    ) -> anyhow::Result<Sources<'a>> {
+        let (selection, usual) = (Selection::preferring(summaries, prefer)?, Selection::of(summaries)?);
+        let preference = prefer.filter(|_| !selection.has_sources_of(&usual));
+        Ok(Sources { files, summaries, selection, preference })
+    }
+
+    /// Refuses to take a damaged source in the place of a complete one.
+    pub(super) fn check_complete(&self, part: &Part) -> anyhow::Result<()> {
+        let with = |prefer| Sources::choose(self.files, self.summaries, Some(prefer));
+        let complete = with(Prefer::Complete)?;
+        if complete.selection.has_sources_of(&self.selection) {
+            return Ok(());
+        }
+        bail!(refused(format!(
+            "the newest source is damaged, and may lack counts that an older, complete source has; choose what to take \
+             there:\n  --prefer complete: {}, without the later changes\n  --prefer newest: {}, without what the damage took",
+            complete.size(part)?,
+            with(Prefer::Newest)?.size(part)?
+        )))
+    }
+
+    /// Describes how much of a part the selection has, in all periods.
+    fn size(&self, part: &Part) -> anyhow::Result<String> {
+        let mut keys = 0;
+        self.read("counting", part, |block| {
+            keys += block.keys.len() as u64;
+            Ok(())
+        })?;
+        Ok(format!("{} and {}", counted(keys, "key"), counted(self.selection.names().count() as u64, "session name")))
+    }
+
+    /// Prints where each range of hashes comes from, and what may be missing.
+    pub(super) fn report(&self, is_partial: bool) -> anyhow::Result<()> {
+        let (selection, path) = (&self.selection, |file: usize| shown(&self.files[file].path));
+        if let ([Summary { header, catalog: Some(catalog), .. }], false) = (self.summaries, selection.has_gaps())
+            && header.salvaged.is_none()
+        {
+            warn(&format!("{}: {}; {}", path(0), backups::origin(header), backups::completeness(&catalog.freshness)));
+            return Ok(());
+        }
+        for span in &selection.spans {
+            let source = span.source.map_or("NO SOURCE".to_owned(), |source| {
+                format!("from {}, {}", path(source.file), backups::freshness(&selection.range(source).freshness))
+            });
+            warn(&format!("{}: {source}", backups::hashes(span.first, span.last)));
+        }
+        warn(&match selection.catalog {
+            Some((file, catalog)) => {
+                format!("names and settings: from {}, {}", path(file), backups::freshness(&catalog.freshness))
+            }
+            None => "names and settings: NO SOURCE; namespaces are called salvaged-N".to_owned(),
+        });
+        let mut sources = selection.spans.iter().filter_map(|span| span.source);
+        if sources.any(|source| self.summaries[source.file].header.salvaged.is_some()) {
+            warn(backups::SALVAGE_NOTE);
+        }
+        if selection.has_unknown_sessions() {
+            warn("the counts are newer than the session names: the last jobs would count again if they were repeated");
+        }
+        ensure!(
+            is_partial || !selection.has_gaps(),
+            "some hashes have no source; add the files of other nodes or an older backup, or do without their keys: --partial"
+        );
+        Ok(())
+    }
+
+    /// Reads the files again. Calls `each` for every block, with only the keys that are selected.
+    pub(super) fn read(
+        &self,
+        activity: &str,
+        part: &Part,
+        mut each: impl FnMut(Block) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let bytes = self.summaries.iter().map(|summary| summary.totals.bytes).sum();
+        let progress =
+            backups::progress(&[activity, " {wide_bar} {bytes} of {total_bytes}, {eta} left"].concat(), bytes);
+        for (position, (Checked { path, file }, summary)) in self.files.iter().zip(self.summaries).enumerate() {
+            let changed = || format!("{} has changed since it was checked", shown(path));
+            let mut file = file;
+            file.rewind().with_context(|| shown(path))?;
+            let input = BufReader::with_capacity(CHUNK_BYTES, progress.wrap_read(file));
+            let (mut reader, mut ranges) = (Reader::new(input).with_context(changed)?, 0);
+            loop {
+                match reader.next_item().with_context(changed)? {
+                    Item::Range(_) => {
+                        ranges += 1;
+                        ensure!(ranges <= summary.ranges.len(), changed());
+                    }
+                    Item::Block(mut block) => {
+                        self.selection.filter(SourceId { file: position, range: ranges - 1 }, &mut block);
+                        part.filter(&mut block);
+                        each(block)?;
+                    }
+                    Item::End(_, totals) => {
+                        ensure!(totals == summary.totals, changed());
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

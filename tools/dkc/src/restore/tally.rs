@@ -1,0 +1,136 @@
+//! What a restore does to each key, and the report of what has become of the keys.
+
+use crate::args::RestoreArgs;
+use crate::input::sink::push_row;
+use crate::output::backups::counted;
+use crate::output::keys::escape;
+use crate::{EXIT_REFUSED, warn};
+use anyhow::{Context, anyhow};
+use dkc::backup::Block;
+use dkc::client::batch::{Batch, BatchError};
+use dkc::output_file::{Existing, OutputFile};
+use dkc::types::error::ErrorCode;
+use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Verdict};
+use dkc::types::update::{Bounds, Update};
+use dkc::wire::client::IncrementReply;
+use std::io::{self, Write};
+
+/// What happens to keys that exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// The restore does not begin.
+    Empty,
+    /// They get the saved count added.
+    Add,
+    /// They are skipped. The shard decides that, so no increment can come in between.
+    Missing,
+}
+
+impl Mode {
+    pub(super) fn of(args: &RestoreArgs) -> Mode {
+        match (args.missing, args.add) {
+            (true, _) => Mode::Missing,
+            (false, true) => Mode::Add,
+            (false, false) => Mode::Empty,
+        }
+    }
+
+    /// The request that restores a block.
+    pub(super) fn batch(self, block: &Block) -> Result<Batch, BatchError> {
+        // A count may be outside the bounds of its namespace, as it was in the old cluster.
+        let mut batch =
+            Batch::of(if block.table.scope.is_default() { Update::Add } else { Update::AddWithin(Bounds::NONE) });
+        for (key, state) in block.rows() {
+            if self == Mode::Missing {
+                let deadline = state.deadline.map_or(DeadlineEffect::Keep, DeadlineEffect::At);
+                let create = Case::new(Guard::Missing, CountEffect::Add(state.count), deadline);
+                batch.push_operation(key, &[Case { until: state.deadline, ..create }])?;
+            } else {
+                push_row(&mut batch, key, state)?;
+            }
+        }
+        Ok(batch)
+    }
+}
+
+/// Numbers of keys by their outcome.
+pub(super) struct Tally {
+    pub(super) mode: Mode,
+    /// Keys that this run or earlier ones have restored.
+    pub(super) restored: u64,
+    /// Keys that existed before this run came to them.
+    pub(super) existed: u64,
+    /// Skipped keys with a lower count than in the backup.
+    lower: u64,
+    expired: u64,
+    overflows: u64,
+    /// The file of --skipped.
+    skipped: Option<OutputFile>,
+}
+
+impl Tally {
+    pub(super) fn new(args: &RestoreArgs) -> anyhow::Result<Tally> {
+        // A forgotten value would make a backup the target.
+        let skipped = args.skipped.as_deref().map(|path| {
+            OutputFile::create(path, Existing::Refuse).with_context(|| format!("cannot create {}", path.display()))
+        });
+        let (mode, skipped) = (Mode::of(args), skipped.transpose()?);
+        Ok(Tally { mode, restored: 0, existed: 0, lower: 0, expired: 0, overflows: 0, skipped })
+    }
+
+    /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not name.
+    pub(super) fn note(&mut self, block: &Block, reply: &IncrementReply, table: Option<&str>) -> anyhow::Result<()> {
+        let (mut lines, table) = (Vec::new(), table.map(|table| format!("\t{table}")).unwrap_or_default());
+        for (position, (key, saved)) in block.rows().enumerate() {
+            let unchanged = reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase);
+            match unchanged.map(|outcome| outcome.before) {
+                Some(Some(present)) if self.mode == Mode::Missing => {
+                    self.existed += 1;
+                    self.lower += u64::from(present.count < saved.count);
+                    if self.skipped.is_some() {
+                        writeln!(lines, "{}\t{}\t{}{table}", escape(key), saved.count, present.count)?;
+                    }
+                }
+                Some(_) => self.expired += 1,
+                None if reply.outcome(position) == ErrorCode::Ok => self.restored += 1,
+                None => self.overflows += 1,
+            }
+        }
+        written(self.skipped.as_mut().map_or(Ok(()), |file| file.write_all(&lines)))
+    }
+
+    /// Completes the file of --skipped.
+    pub(super) fn save_skipped(&mut self) -> anyhow::Result<()> {
+        written(self.skipped.take().map_or(Ok(()), OutputFile::finish))
+    }
+
+    /// Prints all numbers but that of the restored keys. Returns the exit code.
+    pub(super) fn report(&self) -> u8 {
+        let [existed, lower, expired, overflows] =
+            [self.existed, self.lower, self.expired, self.overflows].map(|keys| counted(keys, "key"));
+        match self.mode {
+            Mode::Empty => {}
+            Mode::Add => warn(&format!("{existed} existed before this run added the saved counts")),
+            Mode::Missing => warn(&format!("{existed} existed: skipped")),
+        }
+        if self.lower > 0 {
+            warn(&format!(
+                "the backup has a higher count for {lower}, which --skipped FILE shows; if a key was deleted and has \
+                 counted again since, use --add --key KEY"
+            ));
+        }
+        if self.expired > 0 {
+            warn(&format!("{expired} left out: the deadline has passed"));
+        }
+        if self.overflows > 0 {
+            warn(&format!("{overflows} not changed: the sum would overflow"));
+            return EXIT_REFUSED;
+        }
+        0
+    }
+}
+
+/// Drops the type of the error, so that a closed pipe is a failure like any other.
+fn written(result: io::Result<()>) -> anyhow::Result<()> {
+    result.map_err(|error| anyhow!("cannot write the skipped keys: {error}"))
+}

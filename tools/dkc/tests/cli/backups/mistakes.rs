@@ -1,0 +1,118 @@
+//! Restores into a live cluster, after a mistaken delete, clear or drop. Each test compares all counts.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use dkc::types::ids::UnixSeconds;
+
+use super::{DAY, START, Site};
+
+#[test]
+fn only_missing_keys_are_restored_as_often_as_they_are_deleted() {
+    let site = Site::start();
+    site.run_all(&["incr user:7 10", "incr user:70 20", "incr user:71 0", "incr other", "backup b", "delete other"]);
+    for _ in 0..2 {
+        site.printed("delete user:7");
+        site.assert_says(4, "restore b --prefix user:7", "--missing");
+        let (_, said) = site.run(0, "restore b --prefix user:7 --missing");
+        assert!(said.contains("1 key and 0 session names restored") && said.contains("2 keys existed"), "{said}");
+        assert_eq!(site.printed("list --sorted"), "user:7\t10\nuser:70\t20\nuser:71\t0\n");
+    }
+}
+
+#[test]
+fn a_key_that_has_counted_since_its_delete_is_listed_and_added_by_name() {
+    let site = Site::start();
+    site.run_all(&["incr user:7 10", "incr user:70 20", "backup b", "delete user:7", "incr user:7 3"]);
+    site.assert_says(1, "restore b --missing --skipped b", "cannot create b");
+    site.assert_says(0, "restore b --missing --skipped list", "a higher count for 1 key");
+    let listed = fs::read_to_string(site.path("list")).unwrap();
+    let mut lines: Vec<_> = listed.lines().collect();
+    lines.sort_unstable();
+    assert_eq!(lines, ["user:7\t10\t3", "user:70\t20\t20"]);
+    site.assert_says(0, "restore b --add --key user:7", "1 key existed");
+    site.assert_says(0, "restore b --add --key user:7", "nothing was added");
+    site.assert_says(1, "restore b --add --key user --key x", "the backup has no key user");
+    for wrong in ["--key a", "--add --missing", "--add --skipped x", "--skipped x", "--add --key a --prefix a"] {
+        site.run(2, &format!("restore b {wrong}"));
+    }
+    assert_eq!(site.printed("list --sorted"), "user:7\t13\nuser:70\t20\n");
+}
+
+#[test]
+fn an_interrupted_restore_of_missing_keys_is_repeated_in_all_namespaces_and_periods() {
+    let site = Site::start();
+    site.fill_and_back_up();
+    let before = site.counts();
+    site.run_all(&["delete a", "namespace clear shop", "-n daily delete past --all-periods"]);
+    site.server.fill_memory_after(Some(1));
+    site.assert_says(5, "restore night.dkc --missing --timeout 1s", "the restore is unfinished");
+    site.server.fill_memory_after(None);
+    let skipped = site.printed("restore night.dkc --missing --skipped -");
+    assert!(skipped.contains("present\t700\t700\tnamespace daily, period since"), "{skipped}");
+    site.run_all(&["-n shop count --session night lines", "status"]);
+    assert_eq!(site.counts(), before);
+}
+
+#[test]
+fn missing_keys_keep_their_deadlines() {
+    let site = Site::start();
+    site.run_all(&["set long 2 --ttl 100h", "set plain 3"]);
+    let before = site.printed("-o json list --sorted");
+    site.run_all(&["set short 1 --ttl 1h", "backup b", "delete long plain"]);
+    site.server.set_time(UnixSeconds(START + DAY));
+    site.assert_says(0, "restore b --missing", "1 key left out: the deadline has passed");
+    assert_eq!(site.printed("-o json list --sorted"), before);
+}
+
+#[test]
+fn a_prefix_that_was_deleted_again_is_restored_again() {
+    let site = Site::start();
+    site.fill_and_back_up();
+    let before = site.counts();
+    for _ in 0..2 {
+        site.run_all(&[
+            "delete --prefix user:",
+            "restore night.dkc --prefix user:",
+            "restore night.dkc --prefix user:",
+        ]);
+        assert_eq!(site.counts(), before);
+    }
+}
+
+#[test]
+fn after_a_clear_or_a_drop_only_the_jobs_since_the_backup_count_again() {
+    let site = Site::start();
+    site.fill_and_back_up();
+    let jobs =
+        ["-n shop count --session night lines", "-n shop count --session later lines", "count --session later lines"];
+    site.run_all(&jobs);
+    let before = site.counts();
+    for mistake in ["namespace clear shop", "namespace drop shop"] {
+        site.run_all(&[mistake, "restore night.dkc -n shop"]);
+        site.run_all(&jobs);
+        assert_eq!(site.counts(), before, "{mistake}");
+    }
+}
+
+#[test]
+fn changed_limits_and_retention_stay_and_do_not_stop_a_restore() {
+    let site = Site::start();
+    site.fill_and_back_up();
+    site.run_all(&["namespace set shop --max 1", "namespace set daily --keep 5"]);
+    let before = (site.counts(), site.printed("namespace list"));
+    site.run_all(&["-n shop delete user:7:x a", "-n daily delete present"]);
+    site.assert_says(0, "restore night.dkc -n shop --prefix user:7 --add", "keeps its present settings");
+    site.assert_says(0, "restore night.dkc --missing", "in the backup it has --keep=2");
+    assert_eq!((site.counts(), site.printed("namespace list")), before);
+}
+
+#[test]
+fn a_redirected_backup_is_private() {
+    let site = Site::start();
+    let file = File::create(site.path("b")).unwrap();
+    file.set_permissions(Permissions::from_mode(0o644)).unwrap();
+    assert!(site.command("backup -").stdout(file).output().unwrap().status.success());
+    assert_eq!(fs::metadata(site.path("b")).unwrap().permissions().mode() & 0o777, 0o600);
+    site.printed("inspect backup b");
+}
