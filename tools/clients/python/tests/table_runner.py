@@ -21,7 +21,7 @@ def run(client: dkc.Client, line: str) -> object:
             except dkc.OutOfBounds as error:
                 return f"limit {error.count}"
         case "cap":
-            return counters.increment_capped(key, number or 0, minimum=low, maximum=high, inherit_bounds=True).count
+            return counters.increment_capped(key, number or 0, minimum=low, maximum=high, inherit_bounds=True)[0]
         case "get":
             return counters.get(key) or 0
         case "delete":
