@@ -8,7 +8,7 @@ use super::access_log::{Entry, Part};
 use super::extended_log::{ExtendedLog, is_w3c_directive};
 use super::field_layout::{FieldOptions, Layout, missing_in_json};
 use super::field_table::{Found, Table};
-use crate::args::Separator;
+use crate::args::{FieldFormat, Separator};
 use crate::input::columns::{OBJECT_BYTES_MAX, column_name, is_comment, json_field, json_key, separator_hint, unquote};
 use crate::output::keys::excerpt;
 use dkc::types::limits::KEY_BYTES_MAX;
