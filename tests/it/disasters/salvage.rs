@@ -177,9 +177,9 @@ fn with_both_checkpoints_damaged_only_the_lost_pages_fall_back_to_the_backup() {
     let mut server = Server::start(&data_dir, &["--stores", "1", "--shards=1", "--checkpoint-log=16MiB"]);
     let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).unwrap();
     let keys: Vec<_> = (0..30_000).map(|number| (format!("key-{number}"), 1)).collect();
-    client.increment_many(&keys).unwrap();
+    keys.chunks(5_000).for_each(|keys| _ = client.increment_many(keys).unwrap());
     stdout(&run_dkc(&server, &["backup", night.to_str().unwrap()]));
-    client.increment_many(&keys).unwrap();
+    keys.chunks(5_000).for_each(|keys| _ = client.increment_many(keys).unwrap());
     let filler = vec![("f".repeat(1_000), 1); 900];
     await_that("the log has lost its beginning", || {
         client.increment_many(&filler).unwrap();

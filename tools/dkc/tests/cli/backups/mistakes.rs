@@ -45,9 +45,10 @@ fn an_interrupted_restore_of_missing_keys_is_repeated_in_all_namespaces_and_peri
     site.fill_and_back_up();
     let before = site.counts();
     site.run_all(&["delete a", "namespace clear shop", "-n daily delete past --all-periods"]);
-    site.server.fill_memory_after(Some(1));
-    site.assert_says(5, "restore night.dkc --missing --timeout 1s", "the restore is unfinished");
-    site.server.fill_memory_after(None);
+    site.assert_says(1, "restore night.dkc --missing --skipped /dev/full", "the restore is unfinished");
+    assert!(site.run(1, "status").0.contains("a restore is unfinished"));
+    // The next run must also look at the keys that the first has sent.
+    site.printed("delete a b");
     let skipped = site.printed("restore night.dkc --missing --skipped -");
     assert!(skipped.contains("present\t700\t700\tnamespace daily, period since"), "{skipped}");
     site.run_all(&["-n shop count --session night lines", "status"]);
