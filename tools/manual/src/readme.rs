@@ -61,12 +61,6 @@ fn the_commands_in_the_documents_exist() {
             ["cargo", "install", "--locked", "--git", "URL", "distributed-key-counter", "dkc"] => {
                 assert!(MANIFEST.contains("\"tools/dkc\"") && MANIFEST.contains("name = \"distributed-key-counter\""));
             }
-            ["cargo", "install", "--locked", "--path", package] => {
-                assert!(
-                    package == "." || MANIFEST.contains(&format!("\"{package}\"")),
-                    "there is no package {package}"
-                );
-            }
             ["cargo", "build" | "test" | "xtask", ..] | ["kill", "-9", _] | ["redis-cli", ..] | ["rm", "-r", _] => {
                 continue;
             }
@@ -108,7 +102,8 @@ fn may_have_flag(code: &str, flag: &str) -> bool {
 fn the_flags_in_the_documents_exist() {
     let pages = pages();
     let lines = pages.lines().filter(|line| !line.starts_with('$'));
-    let is_ours = |code: &&str| !["cargo ", "cp "].iter().any(|program| code.starts_with(program));
+    let other_programs = ["cargo ", "UPDATE_GOLDENFILES=1 cargo ", "cp ", "docker "];
+    let is_ours = |code: &&str| !other_programs.iter().any(|program| code.starts_with(program));
     for code in lines.flat_map(|line| line.split('`').skip(1).step_by(2)).filter(is_ours) {
         let flags = code.split_whitespace().filter_map(|word| word.strip_prefix("--"));
         for flag in flags.map(|flag| flag.split('=').next().unwrap_or_default()) {
