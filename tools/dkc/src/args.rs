@@ -203,7 +203,7 @@ pub enum Command {
     },
     /// Set the count of KEY to COUNT
     ///
-    /// Without --ttl, the key keeps its TTL, if it has one. In the client libraries and in Redis, `set` removes it. In the client libraries and in Redis, a set without a TTL
+    /// Without --ttl, the key keeps its TTL, if it has one. In the client libraries and in Redis, a set without a TTL
     /// removes it; here `dkc expire KEY never` does.
     Set {
         /// The key

@@ -10,11 +10,13 @@
 //! | `sources` | chooses among the files, and reads them |
 //! | `target` | checks and prepares the cluster |
 //! | `names` | makes the name of the session, and translates the names in the backup |
+//! | `earlier` | finds earlier restores, and refuses to add their counts again |
 //! | `sender` | sends blocks as numbered increments |
 //! | `tally` | says what happens to each key, and counts the outcomes |
 //! | `cluster` | restores settings and users |
 
 mod cluster;
+mod earlier;
 mod names;
 mod part;
 mod sender;
@@ -25,14 +27,11 @@ mod target;
 use crate::args::RestoreArgs;
 use crate::commands::change::failed_after;
 use crate::commands::expiry::check_level_of_deadlines;
-use crate::commands::session;
 use crate::input::backups as input;
 use crate::interrupt::{self, Interrupt};
 use crate::output::backups::{self, counted};
-use crate::output::keys::escape;
-use crate::output::shell;
 use crate::requests::periods::in_scope;
-use crate::{EXIT_OTHER, report_result, warn};
+use crate::{report_result, warn};
 use anyhow::{Context, ensure};
 use dkc::backup::Catalog;
 use dkc::client::blocking::Client;
@@ -43,6 +42,7 @@ use dkc::types::ids::SessionId;
 use dkc::types::limits::SESSIONS_LISTED_MAX;
 use dkc::types::session::NamedState;
 use dkc::wire::calls::backups::{ResetWindows, RestoreNames};
+use earlier::Earlier;
 use indicatif::HumanDuration;
 use part::Part;
 use sender::Sender;
@@ -62,9 +62,6 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
     let sources = Sources::choose(&files, &summaries, args.prefer).context(UNCHANGED)?;
     let part = Part::new(args, &sources.selection).context(UNCHANGED)?;
     sources.report(args.partial).context(UNCHANGED)?;
-    if args.prefer.is_none() {
-        sources.check_complete(&part).context(UNCHANGED)?;
-    }
     let tally = Tally::new(args).context(UNCHANGED)?;
     let restore = Restore { args, mode: Mode::of(args), sources, part };
     in_scope(client, Scope::default(), |client| {
@@ -96,6 +93,25 @@ impl Restore<'_> {
             .filter(|_| self.part.is_everything() && self.mode == Mode::Empty)
     }
 
+    /// Checks what a new restore would take from the files. One that has begun has to keep its options.
+    fn check_sources(&self, period: Option<u64>) -> anyhow::Result<()> {
+        if self.args.prefer.is_none() {
+            self.sources.check_complete(&self.part)?;
+        }
+        self.sources.check_keys(&self.part, period)
+    }
+
+    /// Looks up the namespaces. A single namespace is created, because the name of the session has its number.
+    fn target(&self, client: &mut Client) -> anyhow::Result<Target> {
+        let mut target = Target::find(client, &self.part)?;
+        if !target.namespaces.is_empty() {
+            return Ok(target);
+        }
+        self.check_sources(None)?;
+        target.create_namespaces(client, &self.part)?;
+        Target::find(client, &self.part)
+    }
+
     /// Checks the cluster, and creates the namespaces. Returns the name of the session, or `None` if the restore is done.
     fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<(String, Target)>> {
         // It changes nothing, but needs the right and the format level that later requests need.
@@ -103,11 +119,19 @@ impl Restore<'_> {
         if self.mode == Mode::Missing || self.sources.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
             check_level_of_deadlines(client)?;
         }
-        let mut target = Target::find(client, &self.part)?;
-        let name = names::of_restore(&self.sources, &self.part, &target, self.mode);
-        let forget = format!("`dkc session forget {}`", shell::quote(&name));
-        let mut sessions = session::with_prefix(client, &name.as_bytes()[..name.len() - 1])?.into_iter();
-        let mut state = sessions.find(|session| session.name == name.as_bytes()).map(|session| session.state);
+        let earlier = Earlier::list(client)?;
+        if self.mode == Mode::Missing {
+            earlier.check_none_is_adding()?;
+        }
+        let mut target = self.target(client)?;
+        let name_with =
+            |preference| names::of_restore(self.sources.summaries, preference, &self.part, &target, self.mode);
+        let name = name_with(self.sources.preference);
+        let forget = earlier::forget_command(&name);
+        let mut state = earlier.state(&name);
+        if state.is_none() && self.mode != Mode::Missing {
+            earlier.check_no_preference_has_run(name_with)?;
+        }
         let begins_again = match self.mode {
             Mode::Missing => state.is_some(),
             // The part was deleted again. A full restore is not repeated, because it would bring back dropped users.
@@ -119,7 +143,6 @@ impl Restore<'_> {
             Mode::Add => false,
         };
         if begins_again {
-            client.call(Op::ForgetSession { name: name.clone().into() })?;
             state = None;
         }
         if state == Some(NamedState::Complete) {
@@ -139,6 +162,9 @@ impl Restore<'_> {
             cluster::check_login(client, catalog, self.args.partial)?;
         }
         target.check_settings(&self.part)?;
+        if state.is_none() {
+            self.check_sources(target.period)?;
+        }
         if state.is_none() && self.mode == Mode::Empty {
             target.check_empty(client, &self.part)?;
         }
@@ -146,7 +172,10 @@ impl Restore<'_> {
         let tables = self.sources.summaries.iter().enumerate().flat_map(|(file, summary)| {
             summary.tables.keys().filter(move |table| self.sources.selection.includes(file, **table))
         });
-        target.check_periods(client, tables.map(|table| table.scope), self.args.partial)?;
+        target.check_periods(client, &self.part, tables.map(|table| table.scope), self.args)?;
+        if begins_again {
+            client.call(Op::ForgetSession { name: name.clone().into() })?;
+        }
         Ok(Some((name, target)))
     }
 
@@ -167,12 +196,8 @@ impl Restore<'_> {
         for names in names.chunks(SESSIONS_LISTED_MAX) {
             client.call(RestoreNames { session: sender.session(), names: names.to_vec() })?;
         }
-        let mut absent = self.part.keys.clone();
         let sent = self.sources.read("restoring", &self.part, |block| {
             ensure!(interrupt.signal().is_none(), "stopped");
-            if !absent.is_empty() && sender.target.scope(block.table.scope).is_some() {
-                block.keys.iter().for_each(|key| _ = absent.remove(key));
-            }
             sender.send(client, block)
         });
         // After a failure, the requests in flight still have to end.
@@ -192,8 +217,6 @@ impl Restore<'_> {
         backups::warn_of_names_in_doubt(&names);
         let (keys, names) = (counted(sender.tally.restored, "key"), counted(names.len() as u64, "session name"));
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
-        let code = sender.tally.report();
-        absent.iter().for_each(|key| warn(&format!("the backup has no key {}", escape(key))));
-        Ok(if code == 0 && !absent.is_empty() { EXIT_OTHER } else { code })
+        Ok(sender.tally.report())
     }
 }

@@ -92,6 +92,30 @@ def test_a_split_batch_stays_in_the_period_in_which_it_began() -> None:
     assert operation.send(applied).options.at == 60
 
 
+def test_a_split_batch_leaves_a_period_that_is_not_kept() -> None:
+    scope, keys = Scope(PATIENCE).named("a"), [str(number) for number in range(lib.DKC_BATCH_KEYS_MAX + 1)]
+    applied = Reply(lib.DKC_OK, counts=[1] * lib.DKC_BATCH_KEYS_MAX, codes=bytes(lib.DKC_BATCH_KEYS_MAX))
+    refused = Reply(lib.DKC_REFUSED, code=dkc.Code.NO_PERIOD)
+    for is_resent, last, outcome in [
+        (True, Reply(lib.DKC_OK, counts=[1], codes=bytes(1)), StopIteration),
+        (True, refused, dkc.Partial),
+        (False, Reply(lib.DKC_UNKNOWN, code=dkc.Code.NO_PERIOD), dkc.Partial),
+    ]:
+        operation = each_key(scope.request(lib.dkc_increment, None), keys)
+        next(operation)
+        operation.send(Reply(lib.DKC_OK, since=60))
+        part = operation.send(applied).arguments
+        if is_resent:
+            resent = operation.send(refused)
+            assert (resent.options.at, resent.arguments) == (0, part)
+        with pytest.raises(outcome):
+            operation.send(last)
+    chosen = each_key(scope.at(60).request(lib.dkc_increment, None), keys)
+    next(chosen)
+    with pytest.raises(dkc.Refused):
+        chosen.send(refused)
+
+
 def test_every_code_of_the_library_has_a_name() -> None:
     codes = {name: getattr(lib, name) for name in dir(lib) if name.startswith("DKC_CODE_")}
     assert codes == {"DKC_CODE_OK": 0} | {f"DKC_CODE_{code.name}": code for code in dkc.Code}

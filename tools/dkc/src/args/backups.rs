@@ -56,8 +56,8 @@ pub struct RestoreArgs {
     /// Which source to take where the newest has lost data, and an older one is complete
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,
-    /// Leave out what cannot be restored, instead of refusing: hash ranges that no file has, periods of the future, and
-    /// users without the login of an admin
+    /// Leave out what cannot be restored, instead of refusing: hash ranges that no file has, periods of the future or
+    /// beyond a lowered retention, and users without the login of an admin
     #[arg(long)]
     pub partial: bool,
     #[command(flatten)]

@@ -5,16 +5,15 @@
 //! ```text
 //! NAME in namespace ID
 //! import-HASH[-COLUMNS][ at START][ after REVISION] in namespace ID
-//! dkc-restore-HASH[ at START][ after REVISION] in namespace ID
+//! dkc-restore-HASH[-missing][ at START][ after REVISION] in namespace ID
 //! ```
 //!
 //! A restored namespace has another number and another last clear. Its names are translated, so that its jobs find them.
 
 use super::part::Part;
-use super::sources::Sources;
 use super::tally::Mode;
 use super::target::Target;
-use dkc::backup::Prefer;
+use dkc::backup::{Prefer, Summary};
 use dkc::client::Namespace;
 use dkc::types::ids::NamespaceId;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
@@ -22,6 +21,8 @@ use dkc::types::session::{RESTORE_NAME_PREFIX, SESSION_NAMESPACE_MARK, SESSION_S
 use xxhash_rust::xxh3::Xxh3;
 
 const AFTER: &str = " after ";
+/// Follows the hash in the name of a restore of missing keys.
+const MISSING: &str = "-missing";
 /// Ends the names that `count::named::successor` makes.
 const SUCCESSOR: &[u8] = SESSION_SUCCESSOR_MARK.as_bytes();
 /// How the names begin that `dkc` makes, and how many hexadecimal digits follow.
@@ -29,15 +30,17 @@ const GENERATED: [(&str, usize); 2] = [("import-", 32), (RESTORE_NAME_PREFIX, 16
 
 /// The name of a restore's session. It has all that decides the content of its requests. Later versions must make the
 /// same names, or they would not resume.
-pub(super) fn of_restore(sources: &Sources<'_>, part: &Part, target: &Target, mode: Mode) -> String {
-    let files = sources.summaries;
+pub(super) fn of_restore(
+    files: &[Summary],
+    preference: Option<Prefer>,
+    part: &Part,
+    target: &Target,
+    mode: Mode,
+) -> String {
     let mut hasher = Xxh3::new();
     hasher.update(&(files.len() as u64).to_le_bytes());
     files.iter().for_each(|file| hasher.update(&file.totals.digest.to_le_bytes()));
-    if mode == Mode::Missing {
-        hasher.update(b"missing ");
-    }
-    match sources.preference {
+    match preference {
         Some(Prefer::Complete) => hasher.update(b"complete "),
         Some(Prefer::Newest) => hasher.update(b"newest "),
         None => {}
@@ -49,6 +52,9 @@ pub(super) fn of_restore(sources: &Sources<'_>, part: &Part, target: &Target, mo
         hasher.update(&[b"prefix ", &prefix[..]].concat());
     }
     let mut name = format!("{RESTORE_NAME_PREFIX}{:016x}", hasher.digest());
+    if mode == Mode::Missing {
+        name += MISSING;
+    }
     if let Some(namespace) = target.only_namespace() {
         if let Some((periods, period)) = namespace.periods.zip(target.period) {
             name += &format!(" at {}", periods.start(period));
@@ -56,6 +62,11 @@ pub(super) fn of_restore(sources: &Sources<'_>, part: &Part, target: &Target, mo
         name += &ending(namespace, true);
     }
     name
+}
+
+/// Whether the restore with this session name has --missing.
+pub(super) fn is_of_missing_keys(name: &str) -> bool {
+    name.contains(MISSING)
 }
 
 /// The names that belong to the restored namespaces, as the cluster has to have them.

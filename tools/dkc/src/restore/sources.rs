@@ -5,6 +5,7 @@ use super::target::refused;
 use crate::input::backups::{CHUNK_BYTES, Checked};
 use crate::input::source::shown;
 use crate::output::backups::{self, counted};
+use crate::output::keys::escape;
 use crate::warn;
 use anyhow::{Context, bail, ensure};
 use dkc::backup::{Block, Item, Prefer, Reader, Selection, SourceId, Summary};
@@ -42,6 +43,24 @@ impl<'a> Sources<'a> {
             complete.size(part)?,
             with(Prefer::Newest)?.size(part)?
         )))
+    }
+
+    /// Fails if the selection lacks a key of --key: in this period, or else in all.
+    pub(super) fn check_keys(&self, part: &Part, period: Option<u64>) -> anyhow::Result<()> {
+        if part.keys.is_empty() {
+            return Ok(());
+        }
+        let mut absent = part.keys.clone();
+        self.read("searching", part, |block| {
+            if period.is_none_or(|period| period == block.table.scope.period) {
+                block.keys.iter().for_each(|key| _ = absent.remove(key));
+            }
+            Ok(())
+        })?;
+        let shown: Vec<_> = absent.iter().map(|key| format!("no key {}", escape(key))).collect();
+        let place = if period.is_some() { " in the period of --at" } else { "" };
+        ensure!(shown.is_empty(), "the backup has {}{place}", shown.join(", "));
+        Ok(())
     }
 
     /// Describes how much of a part the selection has, in all periods.

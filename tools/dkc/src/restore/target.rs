@@ -1,6 +1,7 @@
 //! The cluster that a restore writes to: what it must not have yet, and where each table of the backup goes.
 
 use super::part::Part;
+use crate::args::RestoreArgs;
 use crate::output::backups::{self, counted};
 use crate::output::keys::escape;
 use crate::output::shell;
@@ -31,7 +32,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Looks up the namespaces that exist. A single namespace is created, because the name of the session has its number.
+    /// Looks up the namespaces that exist.
     pub(super) fn find(client: &mut Client, part: &Part) -> anyhow::Result<Target> {
         let existing = client.namespaces()?;
         let find = |saved: &Namespace| Some((saved.id, existing.iter().find(|one| one.name == saved.name)?.clone()));
@@ -41,7 +42,6 @@ impl Target {
             target.namespaces.insert(NamespaceId::DEFAULT, Namespace::default());
             return Ok(target);
         }
-        target.create_namespaces(client, part)?;
         if let (Some(at), Some(Namespace { id, periods: Some(periods), .. })) = (part.at, target.only_namespace()) {
             target.period = Some(periods.number(UnixSeconds(time_of(client, *id, *periods, at)?)));
         }
@@ -69,8 +69,7 @@ impl Target {
         for saved in &part.namespaces {
             let Some(existing) = self.namespaces.get(&saved.id) else { continue };
             let name = escape(saved.name.as_bytes());
-            let argument =
-                format!("{}{}", if saved.name.starts_with('-') { "-- " } else { "" }, shell::quote(&saved.name));
+            let argument = as_argument(&saved.name);
             if existing.periods.map(|periods| periods.seconds) != saved.periods.map(|periods| periods.seconds) {
                 return Err(refused(format!(
                     "namespace {name} has another length of period than in the backup; use another cluster, or delete \
@@ -142,12 +141,14 @@ impl Target {
         Ok(())
     }
 
-    /// Leaves out the periods that are not kept any more. Periods of the future are refused, unless `is_partial`.
+    /// Leaves out the periods that are not kept any more. Without --partial, it refuses periods of the future, and periods
+    /// that only a lower retention than the backup's excludes. --missing can be repeated after the retention is raised.
     pub(super) fn check_periods(
         &mut self,
         client: &mut Client,
+        part: &Part,
         tables: impl Iterator<Item = PartScope>,
-        is_partial: bool,
+        args: &RestoreArgs,
     ) -> anyhow::Result<()> {
         let mut retentions = BTreeMap::new();
         for (id, namespace) in &self.namespaces {
@@ -158,8 +159,11 @@ impl Target {
                 continue;
             };
             if table.period < *retention.numbers().start() {
+                if !args.partial && !args.missing {
+                    self.check_expired_in_backup(part, table, retention.present)?;
+                }
                 self.leave_out(table, "is not kept any more");
-            } else if table.period > retention.present && is_partial {
+            } else if table.period > retention.present && args.partial {
                 self.leave_out(table, "has not begun");
             } else if table.period > retention.present {
                 let table = self.describe(table);
@@ -167,6 +171,24 @@ impl Target {
                     "{table}, has not begun by the cluster's clock; check its clocks, or leave that out with --partial"
                 );
             }
+        }
+        Ok(())
+    }
+
+    /// Refuses to leave out a period that the retention of the backup would still keep.
+    fn check_expired_in_backup(&self, part: &Part, table: PartScope, present: u64) -> Result<(), ClientError> {
+        if let Some(saved) = part.namespaces.iter().find(|saved| saved.id == table.namespace)
+            && let Some(periods) = saved.periods
+            && table.period >= present.saturating_sub(periods.kept.into())
+        {
+            return Err(refused(format!(
+                "{}, is not kept, because the retention is lower than in the backup; raise it with \
+                 `dkc namespace set --keep={} {}`, or leave the period out with --partial; if this cluster has already \
+                 deleted the period, only another cluster can take it",
+                self.describe(table),
+                periods.kept,
+                as_argument(&saved.name)
+            )));
         }
         Ok(())
     }
@@ -217,6 +239,11 @@ impl Target {
     fn describe(&self, table: PartScope) -> String {
         backups::table(Some(&self.namespaces[&table.namespace].name), table)
     }
+}
+
+/// The name of a namespace, as the last argument of a command.
+fn as_argument(name: &str) -> String {
+    format!("{}{}", if name.starts_with('-') { "-- " } else { "" }, shell::quote(name))
 }
 
 /// The settings of a saved namespace that differ, as options of `dkc namespace set`.

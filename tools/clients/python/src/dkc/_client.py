@@ -94,7 +94,7 @@ class Namespace:
         """Adds to many counts, as `increment` does, and returns the new counts.
 
         The batch is not atomic. One of more than 16,384 keys or 1 MiB is sent in several requests, each with the whole
-        timeout. All of them count in the period in which the call began.
+        timeout. All of them count in the period in which the call began, as long as that is kept.
 
         Raises:
             Partial: Only some keys were applied.

@@ -170,13 +170,20 @@ def split(lengths: list[int], total: int, overhead: int) -> Iterator[tuple[slice
         first, offset = first + len(batch), offset + size
 
 
-def pin_period(request: Request) -> Operation[None]:
-    """Keeps all uses of a request in the present period, even if that ends meanwhile."""
+def pin_period(request: Request) -> Operation[bool]:
+    """Keeps all uses of a request in the present period, even if that ends meanwhile. Returns whether it set `at`."""
     options = request.options
     if options.namespace_name and not options.at:
         # The server that gets a request chooses the period, so a local read is enough.
         probe = Scope(request.timeout, options.namespace_name).request(lib.dkc_get, None, flags=lib.DKC_LOCAL)
         options.at = checked((yield with_key(probe, "?"))).since
+        return bool(options.at)
+    return False
+
+
+def lacks_period(reply: Reply) -> bool:
+    """Whether all keys of a request were definitely refused with `NO_PERIOD`."""
+    return reply.status == lib.DKC_REFUSED and {reply.code, *reply.codes} == {Code.NO_PERIOD}
 
 
 def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None) -> Operation[dict[K, Any]]:
@@ -188,10 +195,13 @@ def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None
     data, lengths = encode_all(keys)
     overhead = lib.DKC_TTL_KEY_OVERHEAD_BYTES if request.options.ttl_ms else lib.DKC_KEY_OVERHEAD_BYTES
     parts = list(split(lengths, len(data), overhead))
-    if len(parts) > 1:
-        yield from pin_period(request)
+    is_pinned = len(parts) > 1 and (yield from pin_period(request))
     for part, part_bytes in parts:
         reply = yield with_keys(request, data[part_bytes], lengths[part], None if deltas is None else deltas[part])
+        if is_pinned and lacks_period(reply):
+            # The period has ended and is not kept. The caller did not choose it, so the rest uses the present one.
+            request.options.at, is_pinned = 0, False
+            reply = yield request
         if not reply.codes:
             # A ValueError would hide that earlier requests were applied.
             error = Error(reply.text) if counts and reply.status == lib.DKC_USAGE else error_of(reply)

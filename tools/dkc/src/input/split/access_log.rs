@@ -141,8 +141,8 @@ impl<'a> Head<'a> {
             (_, true) => true,
             (true, false) => has_port && second != b"-",
             // Without addresses, the ident shows the position: it is nearly always a dash.
-            (false, false) if third == b"-" => true,
             (false, false) if second == b"-" => false,
+            (false, false) if third == b"-" => true,
             (false, false) => return None,
         };
         let (client, user) = if has_host { (second, more) } else { (first, after_second) };

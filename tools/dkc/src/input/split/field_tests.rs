@@ -98,6 +98,7 @@ fn the_client_is_found_after_a_virtual_host_or_the_line_is_reported() {
         ("tea.example pc.example - ann", ["tea.example", "pc.example", "ann"]),
         ("192.0.2.1:80 192.0.2.7 - -", ["192.0.2.1:80", "192.0.2.7", "-"]),
         ("pc.example - ann lee", [none, "pc.example", "ann lee"]),
+        ("pc.example - - -", [none, "pc.example", none]),
         ("192.0.2.7:50123 - ann lee", [none, "192.0.2.7:50123", "ann lee"]),
         ("192.0.2.7 tea.example - -", [none, "192.0.2.7", none]),
         ("192.0.2.1 192.0.2.7 - -", [none; 3]),

@@ -143,3 +143,8 @@ fn an_export_of_all_namespaces_and_a_backup_keep_deadlines() {
         to.assert_ttl("long", 8 * HOUR);
     }
 }
+
+#[test]
+fn the_help_of_set_says_once_what_removes_a_ttl() {
+    assert_eq!(Site::start().printed("set --help").matches("libraries").count(), 1);
+}

@@ -117,3 +117,48 @@ fn a_redirected_backup_is_private() {
     assert_eq!(fs::metadata(site.path("b")).unwrap().permissions().mode() & 0o777, 0o600);
     site.printed("inspect backup b");
 }
+
+#[test]
+fn a_mistyped_key_restores_nothing() {
+    let site = Site::start();
+    site.fill_and_back_up();
+    let before = site.counts();
+    site.run_all(&["delete a", "namespace drop shop"]);
+    for wrong in ["--key a --key typo", "-n shop --key a --key typo", "-n daily --at 2d --key past --key present"] {
+        let (_, said) = site.run(1, &format!("restore night.dkc --add {wrong}"));
+        assert!(said.contains("nothing was restored") && said.contains("the backup has no key"), "{said}");
+    }
+    assert!(!site.printed("namespace list").contains("shop"));
+    site.run_all(&["restore night.dkc --add --key a", "restore night.dkc -n shop"]);
+    assert_eq!(site.counts(), before);
+}
+
+#[test]
+fn only_an_unfinished_restore_that_adds_blocks_missing() {
+    let (from, to) = (Site::start(), Site::start());
+    let restore = format!("restore {}", from.fill_and_back_up());
+    to.server.fill_memory_after(Some(2));
+    to.assert_says(5, &format!("{restore} --timeout 1s"), "the restore is unfinished");
+    to.server.fill_memory_after(None);
+    to.assert_says(4, &format!("{restore} --missing"), "`dkc session forget dkc-restore-");
+    to.printed(&restore);
+    to.assert_says(1, &format!("{restore} --missing --skipped /dev/full"), "the restore is unfinished");
+    to.run_all(&["delete a", &format!("{restore} --missing --key a")]);
+    assert_eq!(to.counts(), from.counts());
+}
+
+#[test]
+fn a_lower_retention_drops_periods_only_with_partial_or_missing() {
+    let (from, to) = (Site::start(), Site::start());
+    let restore = format!("restore {}", from.fill_and_back_up());
+    let create = "namespace create daily --every 1d --keep 1";
+    to.printed(create);
+    to.assert_says(4, &restore, "`dkc namespace set --keep=2 daily`, or leave the period out with --partial");
+    to.run_all(&["namespace set --keep=2 daily", &restore]);
+    assert_eq!(to.counts(), from.counts());
+    for option in ["--partial", "--missing"] {
+        to.run_all(&["namespace drop daily", create]);
+        to.assert_says(0, &format!("{restore} -n daily {option}"), "is not kept any more: 1 key left out");
+        assert_eq!(to.printed("-n daily list"), "present\t700\n");
+    }
+}

@@ -223,11 +223,15 @@ fn a_backup_to_a_closed_pipe_fails() {
 }
 
 /// Writes what a salvaged replica of these hashes would have: those of 20 keys that belong there, each with this count.
-fn write_salvaged(path: &str, (first, last): (u64, u64), term: u64, count: i64) {
-    let header = Header { salvaged: Some(NodeId(term)), ..Header::default() };
-    let mut writer = Writer::new(File::create(path).unwrap(), &header).unwrap();
+fn write_salvaged(path: &str, hashes: (u64, u64), term: u64, count: i64) {
     let last_entry = EntryId { term: Term(term), index: Index(9) };
     let freshness = Freshness { entries_lost: 2, ..Freshness::of_applied(last_entry, Some(UnixSeconds(START))) };
+    write_replica(path, hashes, freshness, count);
+}
+
+fn write_replica(path: &str, (first, last): (u64, u64), freshness: Freshness, count: i64) {
+    let header = Header { salvaged: Some(NodeId(freshness.last.term.0)), ..Header::default() };
+    let mut writer = Writer::new(File::create(path).unwrap(), &header).unwrap();
     let range =
         Range { first: KeyHash(first), last: KeyHash(last), freshness, last_session: SessionId(1), ..Range::default() };
     writer.begin_range(&range).unwrap();
@@ -261,4 +265,21 @@ fn each_hash_comes_from_its_newest_source_and_a_gap_needs_partial() {
     assert_eq!(site.printed("list --sorted"), (b'a'..b'u').map(line).collect::<String>());
     other.printed(&format!("restore --partial {}", site.path("new")));
     assert_eq!(other.printed("list --sorted"), (b'a'..b'u').filter(is_new).map(line).collect::<String>());
+}
+
+#[test]
+fn another_preference_does_not_add_again() {
+    // Here `newest` has the session name of release b014d5c, which has no --prefer.
+    for (first, second, count, code_without) in [("newest", "complete", 20, 0), ("complete", "newest", 10, 4)] {
+        let site = Site::start();
+        let complete = Freshness::of_applied(EntryId { term: Term(1), index: Index(5) }, Some(UnixSeconds(START)));
+        write_replica(&site.path("old"), (0, u64::MAX), complete, 10);
+        write_salvaged(&site.path("new"), (0, u64::MAX), 2, 20);
+        site.assert_says(4, "restore new old --add", "the newest source is damaged");
+        site.printed(&format!("restore new old --add --prefer {first}"));
+        site.run(code_without, "restore new old --add");
+        site.assert_says(4, &format!("restore new old --add --prefer {second}"), "would add its counts again");
+        let expected: Vec<_> = ('a'..='t').map(|key| format!("{key}\t{count}\n")).collect();
+        assert_eq!(site.printed("list --sorted"), expected.concat());
+    }
 }

@@ -39,7 +39,7 @@ fn scans_go_on_with_the_children() {
     // The first shard is split during its scan, and the second one before its turn.
     site.server.split_after(FrameKind::Scan, 1);
     let (_, said) = site.run(0, "export counts.txt");
-    assert!(said.contains("1,000 keys exported") && said.contains("shard 6 at"), "{said}");
+    assert!(said.contains("1,000 keys exported") && !said.contains("shard 6 at"), "{said}");
     assert_eq!((said.matches("scanned again").count(), site.sorted_rows("counts.txt")), (1, rows(1_000)));
 
     site.server.split_after(FrameKind::Scan, 0);
