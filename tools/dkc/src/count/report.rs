@@ -312,7 +312,7 @@ impl Report<'_> {
             }
             Difference::Changed { up_to } => {
                 format!(
-                    "they differ before or in {}, or in the columns that other options or another version selected",
+                    "they differ before or in {}, or in the selected columns, or an older version read other keys",
                     position(up_to)
                 )
             }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use dkc::client::blocking::Client;
 use dkc::client::request_id::RequestId;
@@ -115,14 +115,21 @@ struct Site {
 
 impl Site {
     fn start(nodes: usize) -> Site {
-        let server = Server::start_cluster(nodes, 1);
-        server.set_time(UnixSeconds(NOON));
+        // Each node needs a replica, or its decommission would end before `node cancel`.
+        let server = Server::start_cluster(nodes, if nodes == 1 { 1 } else { 3 });
+        // Several nodes take a while to agree on a clock that has jumped. Their commands do not depend on the day.
+        let now = if nodes == 1 {
+            server.set_time(UnixSeconds(NOON));
+            NOON
+        } else {
+            UNIX_EPOCH.elapsed().unwrap().as_secs()
+        };
         let mut client = Client::connect(server.endpoints(), Duration::from_secs(60)).unwrap();
         let days = Some(Periods { seconds: 86_400, kept: 3 });
         let [plain, daily, _] = [("plain", None), ("daily", days), ("spare", days)].map(|(name, periods)| {
             client.create_namespace(Namespace { name: name.to_owned(), periods, ..Namespace::default() }).unwrap()
         });
-        let scopes = [Scope::default(), plain.scope(), daily.scope(), daily.at(NOON - 86_400)];
+        let scopes = [Scope::default(), plain.scope(), daily.at(now), daily.at(now - 86_400)];
         for (scope, (_, count)) in scopes.into_iter().zip(TABLES) {
             client.select(scope);
             client.increment("k", count).unwrap();

@@ -332,7 +332,6 @@ impl Seen {
             _ if self.odd_key => return Ok(()),
             _ if key.contains(&b'\n') => "has a line break; is a quote missing?",
             _ if unquote(key.trim_ascii()).is_some() => "has quotes, which are part of the key; see --format csv",
-            [b'"', rest @ ..] if !rest.contains(&b'"') => "begins with a quote; if fields are quoted, use --format csv",
             [b' ', ..] if !self.trim => "begins with a space; --trim leaves it out",
             _ => return Ok(()),
         };
