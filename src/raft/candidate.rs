@@ -50,7 +50,7 @@ impl Group {
         (self.leader, self.is_leader_idle) = (None, false);
         (self.verified, self.round) = (Index(0), Round(0));
         self.role = Role::Candidate(Votes::new());
-        self.reset_election_timer(now);
+        self.await_election(now, transfer);
         self.failed_elections = self.failed_elections.saturating_add(1);
         self.save(effects);
         let message = Message::VoteRequest { last: self.log.last(), transfer };
@@ -60,6 +60,11 @@ impl Group {
         }
         self.send_to_voters(&message, |group, to, message| group.send_after(to, message, effects));
         self.send_after(self.me, Message::VoteReply { granted: true }, effects);
+    }
+
+    /// Starts the timer of an election in which this replica has voted.
+    fn await_election(&mut self, now: Micros, transfer: bool) {
+        self.reset_election_timer(if transfer { now.plus(self.timing.transfer_extension_micros()) } else { now });
     }
 
     /// Whether this is a candidate whose vote for itself is not durable yet. It must not begin another term: the record
@@ -155,7 +160,14 @@ impl Group {
         }
     }
 
-    pub(super) fn on_vote_request(&mut self, now: Micros, from: ReplicaId, last: EntryId, effects: &mut Effects) {
+    pub(super) fn on_vote_request(
+        &mut self,
+        now: Micros,
+        from: ReplicaId,
+        last: EntryId,
+        transfer: bool,
+        effects: &mut Effects,
+    ) {
         let free = self.vote == from || (self.vote == ReplicaId::NONE && self.leader.is_none());
         let free = free || (mutant!("votes-twice") && !self.is_leader());
         let stranger = mutant!("only-members-get-votes") && !self.history.latest().1.votes(from);
@@ -164,7 +176,7 @@ impl Group {
             // The request may have arrived twice.
             self.unsaved |= self.vote != from;
             self.vote = from;
-            self.reset_election_timer(now);
+            self.await_election(now, transfer);
         }
         let reply = Message::VoteReply { granted };
         if mutant!("votes-not-awaited") {

@@ -96,7 +96,7 @@ impl Leader {
         // The replicas that have elected it are a quorum, and their logs usually match. Without a probe, the writes that
         // have waited for the election commit one round sooner.
         if let Role::Candidate(votes) = &group.role
-            && group.timing.is_probe_slow()
+            && group.timing.has_slow_rounds()
         {
             leader.peers.iter_mut().filter(|peer| votes.contains(&(peer.replica, true))).for_each(Progress::skip_probe);
         }

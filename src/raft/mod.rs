@@ -435,7 +435,7 @@ impl Group {
             Message::PreVoteReply { campaign, granted } => {
                 self.on_pre_vote_reply(now, from, campaign, granted, effects);
             }
-            Message::VoteRequest { last, .. } => self.on_vote_request(now, from, last, effects),
+            Message::VoteRequest { last, transfer } => self.on_vote_request(now, from, last, transfer, effects),
             Message::VoteReply { granted } => self.on_vote_reply(now, from, granted, effects),
             Message::Append { number, previous, commit, entries } => {
                 if self.accept_leader(now, from, effects) {

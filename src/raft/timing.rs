@@ -12,8 +12,10 @@ const READ_ROUNDS_PER_ROUND_TRIP: u64 = 16;
 const READ_PAUSE_MICROS_MIN: u64 = 1_000;
 /// How long the bytes in flight may queue in front of a slow link.
 const QUEUE_MICROS_TARGET: u64 = 200_000;
-/// A probe that takes this long, with its fsync, noticeably delays a failover.
-const SLOW_PROBE_MICROS_MIN: u64 = 20_000;
+/// A round trip that takes this long, with its fsync, noticeably delays a failover.
+const SLOW_ROUND_MICROS_MIN: u64 = 20_000;
+/// The longest stall of all disks that a leadership transfer outlasts.
+const STALL_MICROS_MAX: u64 = 1_500_000;
 
 /// The times from which all timeouts of a group follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,9 +81,15 @@ impl Timing {
         QUEUE_MICROS_TARGET + 2 * (self.round_trip_micros + self.sync_micros)
     }
 
-    /// Whether waiting for the reply to a probe costs more than the appends that a wrong guess wastes.
-    pub(super) fn is_probe_slow(self) -> bool {
-        self.round_trip_micros + self.sync_micros >= SLOW_PROBE_MICROS_MIN
+    /// Whether clients notice one more round of messages and fsyncs.
+    pub(super) fn has_slow_rounds(self) -> bool {
+        self.round_trip_micros + self.sync_micros >= SLOW_ROUND_MICROS_MIN
+    }
+
+    /// How much longer the election of a leadership transfer may take. It has no rival, so a late vote waits for a disk. Where
+    /// rounds are fast, a second election costs less than this wait does after a crash.
+    pub(super) fn transfer_extension_micros(self) -> u64 {
+        if self.has_slow_rounds() { STALL_MICROS_MAX } else { 0 }
     }
 
     /// The number of heartbeat intervals that cover a time.

@@ -10,8 +10,8 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NameVersion, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
-    CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, SCAN_PIECE_BYTES,
-    USERS_CONFIRM_MICROS_MAX,
+    CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, REQUEST_WAIT_MICROS_MAX,
+    SCAN_PIECE_BYTES, USERS_CONFIRM_MICROS_MAX,
 };
 use crate::types::namespace::Scope;
 use crate::types::operation::Operations;
@@ -204,10 +204,11 @@ impl Pending {
         let time = self.deadline.0.saturating_sub(self.submitted.0);
         let awaits_nodes =
             matches!(&self.request, Request::Call(call) if call.spec().route == Route::MetaThenAllStores);
-        let factor =
-            if self.is_bulk() { BULK_TIMEOUTS_MIN + self.transfer_bytes() as u64 / BULK_BYTES_PER_TIMEOUT } else { 1 };
-        factor * (time / 8).clamp(CLIENT_RETRY_MICROS_MIN, CLIENT_RETRY_MICROS_MAX)
-            + if awaits_nodes { USERS_CONFIRM_MICROS_MAX } else { 0 }
+        let usual = (time / 8).clamp(CLIENT_RETRY_MICROS_MIN, CLIENT_RETRY_MICROS_MAX);
+        let bulk = usual * (BULK_TIMEOUTS_MIN + self.transfer_bytes() as u64 / BULK_BYTES_PER_TIMEOUT);
+        // A caller with a long timeout can afford to wait for the gateway's own.
+        let timeout = if self.is_bulk() { bulk.max((time / 8).min(REQUEST_WAIT_MICROS_MAX)) } else { usual };
+        timeout + if awaits_nodes { USERS_CONFIRM_MICROS_MAX } else { 0 }
     }
 
     /// How long nothing may come on a link that carries this operation before the link is closed as dead. It grows with
