@@ -101,10 +101,11 @@ impl Core {
         }
         if let Some(wall_clock) = wall_clock {
             self.store.set_wall_clock(wall_clock);
+            // Requests wait for a leader for some elections. An election needs the disks, and a stall makes it start again.
             let timing = self.store.latencies().timing();
-            let (election_micros, stall_micros) = (timing.campaign_micros(), self.store.recent_log_wait_micros(now));
+            let election_micros = timing.campaign_micros() + self.store.recent_log_wait_micros(now) / 2;
             let (round_trip_micros, sync_micros) = (timing.round_trip_micros, timing.sync_micros);
-            self.gateway.set_timing(Timing { round_trip_micros, sync_micros, election_micros, stall_micros });
+            self.gateway.set_timing(Timing { round_trip_micros, sync_micros, election_micros });
         }
         self.gateway.set_clock(self.store.clock());
     }

@@ -5,6 +5,7 @@ use super::{Gateway, Pending, Wait};
 use crate::store::part::{PartAnswer, PartBody, PartRequest};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
+use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::types::location::StoreLocation;
 
 /// How many redirects of a part a gateway follows at once. After that it waits before each retry.
@@ -46,8 +47,8 @@ impl Gateway {
         }
         let (connection, arrived, started) = (pending.connection, pending.asked.since, pending.started);
         let until = match self.connections.get(&connection).is_some_and(|state| state.is_translated) {
-            // The timeout of a Redis command runs from its arrival. After it, a write would be `UNKNOWN`.
-            true => arrived.plus(self.timing.translated_leader_wait_micros()),
+            // The timeout of a Redis command is fixed, and runs from its arrival. After it, a write would be `UNKNOWN`.
+            true => arrived.plus(LEADER_WAIT_MICROS_MAX),
             false => started.plus(self.timing.leader_wait_micros()),
         };
         if until <= now {

@@ -9,8 +9,6 @@ const FAST_SYNC_MICROS_MAX: u64 = 100_000;
 const LEADER_WAIT_ELECTIONS: u64 = 5;
 /// Upper limit of that wait. A part must be refused before its request times out as `Unknown`.
 const LEADER_WAIT_MICROS_CEILING: u64 = REQUEST_WAIT_MICROS_MAX / 5 * 4;
-/// On a local network an election takes at most this long, without its fsyncs.
-const LOCAL_ELECTION_MICROS_MAX: u64 = RAFT_ELECTION_MICROS / 4 * 5;
 
 /// The latencies that the gateway's store has measured.
 #[derive(Clone, Copy, Debug)]
@@ -21,13 +19,11 @@ pub struct Timing {
     pub sync_micros: u64,
     /// How long an election may take.
     pub election_micros: u64,
-    /// How long the log has recently waited for the disk. A stall makes an election start again.
-    pub stall_micros: u64,
 }
 
 impl Default for Timing {
     fn default() -> Timing {
-        Timing { round_trip_micros: 0, sync_micros: 0, election_micros: RAFT_ELECTION_MICROS, stall_micros: 0 }
+        Timing { round_trip_micros: 0, sync_micros: 0, election_micros: RAFT_ELECTION_MICROS }
     }
 }
 
@@ -41,16 +37,6 @@ impl Timing {
 
     /// How long a request waits for a leader.
     pub(super) fn leader_wait_micros(self) -> u64 {
-        let election_micros = self.election_micros + self.stall_micros / 2;
-        (LEADER_WAIT_ELECTIONS * election_micros).clamp(LEADER_WAIT_MICROS_MAX, LEADER_WAIT_MICROS_CEILING)
-    }
-
-    /// The same for a Redis client. Its library may send a command again if the reply is late, and so count twice. The
-    /// wait therefore grows only if elections are slow, and not with load or a passing stall.
-    pub(super) fn translated_leader_wait_micros(self) -> u64 {
-        // An election has four fsyncs.
-        let is_local =
-            self.election_micros <= LOCAL_ELECTION_MICROS_MAX + 4 * self.sync_micros.min(FAST_SYNC_MICROS_MAX);
-        if is_local { LEADER_WAIT_MICROS_MAX } else { Timing { stall_micros: 0, ..self }.leader_wait_micros() }
+        (LEADER_WAIT_ELECTIONS * self.election_micros).clamp(LEADER_WAIT_MICROS_MAX, LEADER_WAIT_MICROS_CEILING)
     }
 }

@@ -17,12 +17,6 @@ impl Gateway {
         self.config.level.max(self.cluster.level())
     }
 
-    /// How long a translated request waits for a leader.
-    #[must_use]
-    pub fn translated_leader_wait_micros(&self) -> u64 {
-        self.timing.translated_leader_wait_micros()
-    }
-
     /// Handles a frame that was translated from another protocol. The reply to a read of counts or a TopK is not encoded,
     /// unless it is an error.
     pub fn translated(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {

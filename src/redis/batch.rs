@@ -34,6 +34,11 @@ use crate::types::operation::{KeyState, Operations};
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
 
+/// How long a client waits for its next reply. Then the unfinished commands get errors. It does not grow on slow networks:
+/// some libraries send a command again after 3 s, and it would count twice. It leaves two round trips of 300 ms, or two slow
+/// syncs, after the longest wait for a leader.
+pub(super) const REPLY_MICROS_MAX: u64 = 2_600_000;
+
 /// Maximum number of commands in a batch.
 const COMMANDS_MAX: usize = 4_096;
 /// Maximum number of requests of a batch that wait for answers.
@@ -130,8 +135,6 @@ pub(super) struct Batch {
     sent: BTreeMap<u64, Request>,
     /// Since when the client has had no reply.
     silent_since: Micros,
-    /// The longest time between two replies.
-    timeout_micros: u64,
     /// Whether replies were written since the last wait for an answer. Until the client reads them, the batch may be paused.
     has_just_replied: bool,
     /// Whether the namespaces were looked up since the commands were read.
@@ -145,13 +148,8 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn new(now: Micros, timeout_micros: u64, is_cut_off: bool) -> Batch {
-        Batch {
-            silent_since: now,
-            timeout_micros,
-            abandoned: is_cut_off.then_some(Failure::CutOff),
-            ..Batch::default()
-        }
+    pub(super) fn new(now: Micros, is_cut_off: bool) -> Batch {
+        Batch { silent_since: now, abandoned: is_cut_off.then_some(Failure::CutOff), ..Batch::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -262,7 +260,7 @@ impl Batch {
             self.begin_round(node, out);
         }
         self.note_replies(now);
-        if self.silent_since.plus(self.timeout_micros) <= now {
+        if self.silent_since.plus(REPLY_MICROS_MAX) <= now {
             self.abandon(now);
         }
         while let Some(request) = self.unsent.pop_front() {
@@ -450,7 +448,7 @@ impl Batch {
 
     /// When to call [`Batch::time_out`], if requests are under way.
     pub(super) fn deadline(&self) -> Option<Micros> {
-        (!self.sent.is_empty()).then(|| self.silent_since.plus(self.timeout_micros))
+        (!self.sent.is_empty()).then(|| self.silent_since.plus(REPLY_MICROS_MAX))
     }
 
     /// Whether it can go on without another answer.

@@ -85,12 +85,6 @@ const NOT_HTTP: &str = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent
                         This port counts, and speaks no HTTP. Metrics and status are on the port for operators, \
                         usually 2000 above this one.\n";
 
-/// How long a client waits for its next reply: the wait for a leader, and 30 % more for the request itself. Then the
-/// unfinished commands get errors. On a local network this is 2.6 s, because some libraries send them again after 3 s.
-fn reply_timeout_micros(node: &impl Node) -> u64 {
-    node.leader_wait_micros() / 10 * 13
-}
-
 /// Scratch buffers. The connections of a store share them.
 #[derive(Debug, Default)]
 pub struct Scratch {
@@ -208,7 +202,7 @@ impl Session {
                 let count = request.len();
                 progress.commands += count as u64;
                 self.last_request += 1;
-                self.running = Running::Plain { effect, count, deadline: now.plus(reply_timeout_micros(node)) };
+                self.running = Running::Plain { effect, count, deadline: now.plus(batch::REPLY_MICROS_MAX) };
                 let next = match effect {
                     Effect::Reads => {
                         request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT), &Operations::default())
@@ -293,7 +287,7 @@ impl Session {
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
-        let (mut batch, mut taken, mut steps) = (Batch::new(now, reply_timeout_micros(node), is_cut_off), 0, 0);
+        let (mut batch, mut taken, mut steps) = (Batch::new(now, is_cut_off), 0, 0);
         while self.can_read(&bytes[taken..])
             && progress.replies.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX
             && steps < BATCH_STEPS_MAX

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use crate::types::ids::FormatLevel;
-use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -15,10 +14,6 @@ pub trait Node {
     fn level(&self) -> FormatLevel;
     /// Whether the node has reached no leader for some seconds.
     fn is_cut_off(&self) -> bool;
-    /// How long a request waits for a leader. The default is for a local network.
-    fn leader_wait_micros(&self) -> u64 {
-        LEADER_WAIT_MICROS_MAX
-    }
     /// The statistics of all its stores.
     fn statistics(&self) -> Statistics;
     /// Whether the port is secure, so that clients have to log in.

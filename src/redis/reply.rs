@@ -273,7 +273,7 @@ pub(super) fn resolution(reply: &ResolveReply, replies: &mut Replies<'_>) {
     match (is(Resolution::Applied), is(Resolution::Forgotten)) {
         (true, _) => replies.simple("applied"),
         (false, true) => {
-            replies.error("UNKNOWN FORGOTTEN it may have been counted: a later number has ended the wait for it")
+            replies.error("UNKNOWN FORGOTTEN it may have been counted: a later number has ended the wait for it");
         }
         (false, false) => replies.simple("not applied"),
     }

@@ -30,13 +30,13 @@ const INCREMENT_CASES: usize = 2;
 /// The next step of a session.
 #[derive(Debug)]
 pub enum Next<'a> {
-    /// Give this request to the gateway, and call [`Session::next`] again.
+    /// Give this request to the gateway, and call [`Session::next`](super::Session::next) again.
     Request(Frame<'a>),
     /// The same for plain increments, which need no frame, with the id of their request.
     Increments(u64, Result<IncrementRequest<'a>, PayloadError>),
     /// The same for a request about namespaces. Its reply need not list them.
     Namespaces(u64, NamespacesRequest),
-    /// Call [`Session::next`] again, if there is room for more replies.
+    /// Call [`Session::next`](super::Session::next) again, if there is room for more replies.
     Again,
     /// It waits for bytes from the client.
     Bytes,

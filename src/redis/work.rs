@@ -101,7 +101,7 @@ impl Work {
         }
     }
 
-    /// Adds its share of a [`Call::Operate`].
+    /// Adds its share of a `Call::Operate`.
     pub(super) fn push_operations(&self, key: &[u8], operations: &mut Operations) {
         match self {
             Work::Plan(plan) => plan.operations().for_each(|cases| operations.push(key, cases)),

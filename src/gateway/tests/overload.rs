@@ -38,7 +38,6 @@ impl Bottleneck {
             round_trip_micros,
             sync_micros,
             election_micros: 400_000 + 2 * round_trip_micros,
-            stall_micros: 0,
         });
         Bottleneck {
             subject,
@@ -192,16 +191,10 @@ fn a_shard_that_hangs_holds_up_the_others_only_once() {
 }
 
 #[test]
-fn the_wait_for_a_leader_follows_the_election_timeout() {
-    let far = Timing { round_trip_micros: 300_000, election_micros: SECOND, ..Timing::default() };
-    let slow_disk = Timing { sync_micros: 300_000, election_micros: 1_600_000, ..Timing::default() };
-    let busy_lan =
-        Timing { round_trip_micros: 0, sync_micros: 100_000, election_micros: 800_000, stall_micros: SECOND };
-    for (timing, is_redis, seconds) in
-        [(far, false, 5), (far, true, 5), (slow_disk, true, 8), (busy_lan, false, 6), (busy_lan, true, 2)]
-    {
+fn the_wait_for_a_leader_follows_the_election_timeout_except_for_redis_clients() {
+    for (is_redis, seconds) in [(false, 5), (true, 2)] {
         let mut subject = Subject::greeted(1);
-        subject.gateway.set_timing(timing);
+        subject.gateway.set_timing(Timing { round_trip_micros: 300_000, sync_micros: 0, election_micros: SECOND });
         subject.gateway.connections.entry(CLIENT).or_default().is_translated = is_redis;
         subject.increment(1, &keys(1));
         while let Some(PartRequest { ticket, shard, body }) = subject.output().1.pop() {

@@ -210,20 +210,6 @@ fn a_number_that_no_retry_can_settle_has_its_own_word() {
 }
 
 #[test]
-fn the_time_limit_grows_with_the_wait_for_a_leader() {
-    for (commands, replies) in [("incr a\n", ":1 "), ("zincrby s 1 a\n", "$1 1 ")] {
-        let mut subject = Subject::new();
-        subject.view.leader_wait_micros = 5_000_000;
-        subject.ask("ping\n");
-        subject.send(commands);
-        assert_eq!(subject.session.deadline(), Some(Micros(6_500_000)));
-        subject.now = Micros(6_000_000);
-        subject.session.time_out(subject.now, &mut subject.out);
-        assert_eq!(subject.say(""), replies);
-    }
-}
-
-#[test]
 fn a_refusal_for_lack_of_time_names_the_clock() {
     let (mut subject, mut frame) = (Subject::new(), Vec::new());
     subject.send("expire a 9\n");

@@ -17,7 +17,6 @@ use crate::types::ids::{
     FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis,
 };
 use crate::types::keys::PackedKeys;
-use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::types::namespace::Namespace;
 use crate::types::operation::{Case, KeyState, Operations, evaluate};
 use crate::types::session::{Credentials, Opened};
@@ -40,7 +39,6 @@ struct View {
     namespaces: Vec<Namespace>,
     level: FormatLevel,
     is_cut_off: bool,
-    leader_wait_micros: u64,
 }
 
 impl Node for View {
@@ -54,10 +52,6 @@ impl Node for View {
 
     fn is_cut_off(&self) -> bool {
         self.is_cut_off
-    }
-
-    fn leader_wait_micros(&self) -> u64 {
-        self.leader_wait_micros
     }
 
     fn statistics(&self) -> Statistics {
@@ -117,12 +111,7 @@ impl Subject {
             session: Session::new(7),
             scratch: Scratch::default(),
             progress: Progress::default(),
-            view: View {
-                namespaces: Vec::new(),
-                level: FormatLevel::NEWEST,
-                is_cut_off: false,
-                leader_wait_micros: LEADER_WAIT_MICROS_MAX,
-            },
+            view: View { namespaces: Vec::new(), level: FormatLevel::NEWEST, is_cut_off: false },
             counts: Table::new(),
             deadlines: BTreeMap::new(),
             time: START,

@@ -150,10 +150,6 @@ impl redis::Node for NodeView<'_> {
         self.shared.statistics()
     }
 
-    fn leader_wait_micros(&self) -> u64 {
-        self.gateway.translated_leader_wait_micros()
-    }
-
     fn requires_login(&self) -> bool {
         self.gateway.requires_login()
     }
