@@ -408,7 +408,7 @@ impl ReplayMeta {
                     self.engine.cluster.raise_level(self.engine.registry.level());
                 }
                 MetaPart::Cluster(bytes) => {
-                    self.change_cluster(&ClusterCommand::decode(bytes).map_err(|error| error.to_string())?)
+                    self.change_cluster(&ClusterCommand::decode(bytes).map_err(|error| error.to_string())?);
                 }
                 MetaPart::Call(encoded) => {
                     if let AnyCall::RestoreNames(call) = decode_call(encoded)? {

@@ -37,6 +37,8 @@ pub(in crate::sim::world) struct Forgery {
     forged: Option<(ShardId, StoreLocation)>,
     /// Whether it has sent a snapshot since.
     has_spread: bool,
+    /// Whether its leader has named it as diverged.
+    is_named: bool,
     /// The passes that have ended.
     passes: BTreeMap<ShardId, u64>,
 }
@@ -45,7 +47,14 @@ impl Forgery {
     pub(in crate::sim::world) fn new(seed: u64) -> Forgery {
         let mut prng = Prng::new(mix(seed ^ 0xc4ec));
         let pass_micros = if seed % 4 == 1 { 10_000 << prng.below(6) } else { 0 };
-        Forgery { pass_micros, is_searched: false, forged: None, has_spread: false, passes: BTreeMap::new() }
+        Forgery {
+            pass_micros,
+            is_searched: false,
+            forged: None,
+            has_spread: false,
+            is_named: false,
+            passes: BTreeMap::new(),
+        }
     }
 }
 
@@ -74,7 +83,10 @@ impl World {
                 *self.forgery.passes.entry(shard).or_default() += 1;
             }
             (ReplicaEvent::Mismatch { shard, diverged }, Some(forged))
-                if forged == (shard, diverged.filter(|_| !self.forgery.has_spread).unwrap_or(forged.1)) => {}
+                if forged == (shard, diverged.filter(|_| !self.forgery.has_spread).unwrap_or(forged.1)) =>
+            {
+                self.forgery.is_named |= diverged.is_some();
+            }
             _ => return Err(format!("a false alarm: {event:?}")),
         }
         Ok(())
@@ -117,7 +129,9 @@ impl World {
         (self.forgery.forged, self.forgery.is_searched) = (Some((shard, forged)), true);
         let passes = |world: &World| world.forgery.passes.get(&shard).copied().unwrap_or(0);
         let last = passes(self) + PASSES_MAX;
-        let is_over = |world: &World| world.is_quarantined(site) || passes(world) >= last || world.forgery.has_spread;
+        // The verdict needs round trips to reach the replica, and on a slow network each takes as long as a pass.
+        let is_missed = |world: &World| passes(world) >= last + if world.forgery.is_named { PASSES_MAX } else { 0 };
+        let is_over = |world: &World| world.is_quarantined(site) || is_missed(world) || world.forgery.has_spread;
         self.fast_forward("replica checks do not go on", is_over)?;
         self.forgery.is_searched = false;
         if self.forgery.has_spread {
