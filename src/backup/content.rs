@@ -54,14 +54,6 @@ impl Freshness {
         self.entries_lost == 0 && self.last.index > Index(0)
     }
 
-    /// Whether damage may have taken something from it that another state has.
-    #[must_use]
-    pub fn may_lack_part_of(&self, other: &Freshness) -> bool {
-        let is_intact_for_longer =
-            self.complete_before.zip(other.complete_before).is_some_and(|(own, other)| own > other);
-        self.entries_lost > 0 && !is_intact_for_longer
-    }
-
     /// Whether it has more committed entries than another state has entries at all. Then it is better despite a lower term.
     #[must_use]
     pub fn certainly_has_more_than(&self, other: &Freshness) -> bool {

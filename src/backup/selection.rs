@@ -187,7 +187,8 @@ fn best<T: Copy>(
         None => None,
         Some(Prefer::Complete) => {
             let complete = all().filter(|source| freshness(source).is_complete()).reduce(better);
-            complete.filter(|complete| freshness(&largest).may_lack_part_of(&freshness(complete)))
+            // Times prove nothing: a backup has counts from after its start.
+            complete.filter(|_| freshness(&largest).entries_lost > 0)
         }
         Some(Prefer::Newest) => {
             let end = |source: &T| (freshness(source).last.term, freshness(source).last.index);

@@ -308,7 +308,7 @@ fn the_operator_chooses_between_a_complete_source_and_a_newer_one_that_may_lack_
         (0, None, [1, 1, 1]),
         (9, None, [1, 0, 1]),
         (9, Some(70), [1, 0, 1]),
-        (9, Some(71), [1, 1, 1]),
+        (9, Some(71), [1, 0, 1]),
         (800, None, [0, 0, 1]),
     ] {
         let salvaged = whole(Freshness { entries_lost, complete_before: time.map(UnixSeconds), ..freshness(5, 900) });

@@ -25,7 +25,7 @@ const MODE: u32 = 0o600;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Existing {
-    /// Replace it. The new file gets its owner and permissions.
+    /// Replace it. The new file gets its owner, and its permissions unless these admit everybody.
     Replace,
     /// Fail with [`ErrorKind::AlreadyExists`].
     Refuse,
@@ -58,7 +58,13 @@ impl OutputFile {
         if kind.is_some_and(|kind| !kind.is_file()) {
             return OutputFile::of_stream(File::options().write(true).open(path)?);
         }
-        Ok(OutputFile(Target::Named(AtomicFile::with(path, existing)?)))
+        let named = AtomicFile::with(path, existing)?;
+        // An operator may have shared the former file with a group. If everybody could read it, that was only the umask.
+        if named.file().metadata()?.permissions().mode() & 0o007 != 0 {
+            // Some file systems, such as FAT, have no permissions.
+            let _ = named.file().set_permissions(Permissions::from_mode(MODE));
+        }
+        Ok(OutputFile(Target::Named(named)))
     }
 
     fn of_stream(file: File) -> io::Result<OutputFile> {
@@ -161,6 +167,16 @@ mod tests {
         let output = OutputFile::of_stream(file).unwrap();
         assert_eq!(output.file().metadata().unwrap().permissions().mode() & 0o777, 0o600);
         output.finish().unwrap();
+    }
+
+    #[test]
+    fn a_replaced_file_keeps_its_group_but_does_not_stay_public() {
+        for (before, after) in [(0o644, 0o600), (0o640, 0o640)] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::set_permissions(&file, Permissions::from_mode(before)).unwrap();
+            OutputFile::create(file.path(), Existing::Replace).unwrap().finish().unwrap();
+            assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, after);
+        }
     }
 
     #[test]
