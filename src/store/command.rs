@@ -77,7 +77,7 @@
 //! untimed    an entry: as batch, but its operations are applied. In a batch or a timed entry they are refused
 //! ```
 //!
-//! From format level 7 on, only in a part with the namespace's bounds:
+//! Also from level 7 on, only in a part with the namespace's bounds:
 //!
 //! ```text
 //! update     u8 what is done (4 add, 5 saturate) │ u8 the request's own bound (0 neither, 1 minimum, 2 maximum)

@@ -1,7 +1,7 @@
 //! Proposals: which waiting parts become log entries (group commit), and which are refused because queues, memory or the
 //! disk are full (backpressure).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::raft::PeerView;
 use crate::store::Store;
@@ -88,6 +88,8 @@ impl Store {
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
         let routing_seed = self.cluster.map().routing_seed;
         let (time, millis) = (self.entry_time(), self.entry_millis());
+        // The shards whose timed parts are postponed already. A shard may come up once for each of its parts.
+        let mut untimed = BTreeSet::new();
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
             if time.is_none() && self.replicas[position].has_waiting() && self.entry_waits_for_clock(shard) {
@@ -95,8 +97,10 @@ impl Store {
                 continue;
             }
             if millis.is_none() {
-                let level = self.level();
-                self.replicas[position].postpone_timed_parts(routing_seed, level, &mut self.output.replies);
+                if untimed.insert(shard) {
+                    let level = self.level();
+                    self.replicas[position].postpone_timed_parts(routing_seed, level, &mut self.output.replies);
+                }
                 if self.replicas[position].has_waiting() && self.may_get_deadlines(&self.replicas[position]) {
                     blocked.push_back(shard);
                     continue;

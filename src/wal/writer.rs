@@ -464,7 +464,7 @@ impl Wal {
             }
             (_, Err(error)) => self.preparation_failed(epoch, step, &error),
             (PrepareStep::Zero { .. }, Ok(())) => {
-                self.prepare(epoch, PrepareStep::SyncFile, DiskAction::SyncFile { epoch })
+                self.prepare(epoch, PrepareStep::SyncFile, DiskAction::SyncFile { epoch });
             }
             (PrepareStep::SyncFile, Ok(())) => self.prepare(epoch, PrepareStep::Publish, DiskAction::Publish { epoch }),
             (PrepareStep::Publish, Ok(())) => {

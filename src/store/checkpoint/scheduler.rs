@@ -680,7 +680,10 @@ impl CheckpointScheduler {
             (FileTask::RunningCheckpoint, Ok(())) => self.advance(),
             // A write that does not fit on the disk was not begun.
             (FileTask::RunningCheckpoint, Err(error)) => {
-                self.has_disk_failed = matches!(error, DiskError::Failed(_));
+                // A lack of descriptors says nothing about the disk.
+                if error != DiskError::TooManyFiles {
+                    self.has_disk_failed = matches!(error, DiskError::Failed(_));
+                }
                 self.abandon(now, error.to_string(), error != DiskError::Full);
             }
             (FileTask::Reserving(bytes), Ok(())) => {
