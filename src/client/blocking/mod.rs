@@ -345,9 +345,10 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
     pub fn ensure_namespace(&mut self, namespace: Namespace) -> Result<Namespace, ClientError> {
-        match self.create_namespace(namespace.clone()) {
+        let wanted = namespace.clone();
+        match self.create_namespace(namespace) {
             Err(refusal @ ClientError::Refused { code: ErrorCode::Refused, .. }) => {
-                self.namespaces()?.into_iter().find(|known| known.is_compatible_with(&namespace)).ok_or(refusal)
+                self.namespaces()?.into_iter().find(|known| known.is_compatible_with(&wanted)).ok_or(refusal)
             }
             result => result,
         }

@@ -72,6 +72,10 @@ impl Client {
         let Some(pending) = self.operations.get_mut(&id).filter(|pending| pending.stage == Stage::BackOff) else {
             return;
         };
+        if matches!(reply, Reply::Error { code, .. } if code.is_transient()) {
+            pending.stage = Stage::InFlight;
+            return self.back_off(now, id);
+        }
         let time = if let Reply::Get(reply) = reply { reply.time } else { None };
         let Some((at, time)) = pending.scope.at.zip(time) else { return self.give_up(id) };
         // The period may have begun since the refusal.
