@@ -199,8 +199,8 @@ mod tests {
 
     /// Runs a task on a new executor of each kind, and returns the result, which must be the same.
     fn run<T: PartialEq + Send + 'static>(task: impl AsyncFnOnce(Replies) -> T + Clone + Send + 'static) -> T {
-        let [first, second] = [IoMode::Auto, IoMode::Threads].map(|mode| {
-            let ((done, result), task) = (mpsc::channel(), task.clone());
+        let [first, second] = [(IoMode::Auto, task.clone()), (IoMode::Threads, task)].map(|(mode, task)| {
+            let (done, result) = mpsc::channel();
             let start = move |replies| spawn(async move { drop(done.send(task(replies).await)) });
             start_with_preemption(mode, PREEMPT_AFTER, start).expect("it starts");
             result.recv_timeout(PATIENCE).expect("a task was not woken")

@@ -11,8 +11,14 @@ const LASTING_KEYS: i64 = 500;
 
 #[test]
 fn without_the_clusters_time_only_keys_with_a_ttl_are_refused() {
-    static FAKETIME: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("DKC_FAKETIME").ok());
-    let Some(library) = FAKETIME.as_deref() else { return };
+    static FAKETIME: LazyLock<String> = LazyLock::new(|| {
+        let on_debian = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+        std::env::var("DKC_FAKETIME").unwrap_or(on_debian)
+    });
+    let library = FAKETIME.as_str();
+    if !std::path::Path::new(library).is_file() {
+        return dkc::skip::skip(format!("{library} is missing; install libfaketime, or set DKC_FAKETIME to its path"));
+    }
     let mut cluster = Cluster::start(Setup::default());
     let mut redis = RedisClient::connect(&cluster.endpoints()[0]);
     for number in 0..60 {

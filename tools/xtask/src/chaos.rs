@@ -44,7 +44,7 @@ pub(crate) struct Chaos {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     mbit: Option<u16>,
     /// Gives the nodes these disk back ends in turn; `uring,threads` makes a mixed cluster.
-    #[arg(long, value_name = "MODE,...", value_delimiter = ',', default_value = "auto", value_parser = ["auto", "uring", "threads"])]
+    #[arg(long, value_name = "MODE,...", value_delimiter = ',', env = "DKC_IO", default_value = "auto", value_parser = ["auto", "uring", "threads"])]
     io: Vec<String>,
 }
 

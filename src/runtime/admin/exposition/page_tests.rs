@@ -49,7 +49,7 @@ fn page() -> String {
     page.extend(rows);
     page += "\n## Labels\n\n- `code`: `Ok`, or an [error code](../../schema/README.md#error-codes).\n";
     page += &format!("- `kind` of requests: {}.\n", list(KINDS.iter().map(|(_, name)| *name).chain(["other"])));
-    page += &format!("- `kind` of `dkc_warning`: {}.\n", list(WarningKind::ALL.map(WarningKind::name)));
+    page += &format!("- `kind` of `dkc_warning`: {}.\n", list(WarningKind::known().map(WarningKind::name)));
     page += OLD_NAMES_HEAD;
     page.extend(OLD_NAMES.iter().map(|(old, new)| format!("| `{old}` | `{new}` |\n")));
     page
