@@ -122,12 +122,12 @@ pub const NODE: &[Mutant] = &[
         what: "a late copy of an ended session's request is taken for a new one (N1)",
     },
     Mutant { name: "salvage-claims-times-after-a-gap", what: "salvage calls counts complete up to after a lost entry" },
-    Mutant { name: "names-outlive-a-clear", what: "a job stays finished after a clear has deleted its counts" },
     Mutant { name: "mark-not-logged", what: "a shard expires sessions without an entry in its own log" },
 ];
 
 /// Bugs that the simulator must find with a cluster.
 pub const CLUSTER: &[Mutant] = &[
+    Mutant { name: "names-outlive-a-clear", what: "a job stays finished after a clear has deleted its counts" },
     Mutant {
         name: "unapplied-deadlines-overlooked",
         what: "a leader without a time adds to a key that an unapplied entry gives a deadline",
