@@ -18,7 +18,7 @@
 //! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an earlier
 //! one would show an older count. Two reads that cover one key share a request, or the later one waits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::request::{Arguments, NUMBERED_MAX};
 use super::work::{SharedWrite, Work};
@@ -99,6 +99,8 @@ pub(super) struct Waves<'a> {
     /// The locks of the current command.
     locks: Vec<(Resource<'a>, Mode)>,
     highest: u32,
+    /// The waves that need a log write.
+    writing: BTreeSet<u32>,
     /// The wave of the last numbered increment, and how many it has.
     numbered: (u32, usize),
 }
@@ -113,6 +115,11 @@ impl<'a> Waves<'a> {
             // It is sent when all earlier commands have their replies.
             wave = wave.max(self.highest);
         }
+        let writes = self.locks.iter().any(|(_, mode)| *mode == Mode::Write);
+        if writes && wave > 0 {
+            // It has to wait anyway, so it joins the next log write instead of causing another.
+            wave = self.writing.range(wave..).next().copied().unwrap_or(wave);
+        }
         if matches!(work, Work::Numbered { .. }) {
             // Each acknowledges the numbers far below its own, so it must not overtake them.
             let (last, count) = self.numbered;
@@ -126,6 +133,7 @@ impl<'a> Waves<'a> {
                 holders.joinable = request_of(&(resource, mode));
             }
         }
+        self.writing.extend(writes.then_some(wave));
         self.highest = self.highest.max(wave);
         wave
     }

@@ -138,6 +138,15 @@ fn reads_of_one_kind_share_a_request() {
     }
 }
 
+#[test]
+fn tables_with_different_numbers_of_reads_share_their_log_writes() {
+    let round = "INCR a#, GET a#, DEL a#, ZINCRBY s 1 m#, ZSCORE s m#, ZREM s n#, ZCARD s, ZREVRANGE s 0 9, \
+                 ZRANGE s 0 3 REV, DBSIZE, DKC.TOP 5, DKC.TOP 4, DBSIZE";
+    let commands = (0..).flat_map(|number| round.split(", ").map(move |one| one.replace('#', &number.to_string())));
+    let writes = log_writes(commands);
+    assert!(writes <= 2 * 2_000 / 13 + 10, "{writes} log writes");
+}
+
 /// The log writes of a pipeline, if all requests that are under way together share one.
 fn log_writes(commands: impl Iterator<Item = String>) -> usize {
     let mut subject = Subject::new();
