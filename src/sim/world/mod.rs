@@ -57,7 +57,6 @@ mod node;
 mod old_disks;
 mod operators;
 mod peers;
-mod pings;
 mod raw_clients;
 mod resizing;
 mod shape;
@@ -65,7 +64,6 @@ mod slow;
 mod splits;
 mod users;
 mod windows;
-mod wires;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -18,11 +18,11 @@ struct Schedule {
 
 /// The pings of one store.
 #[derive(Default)]
-pub(super) struct Pings(BTreeMap<StoreLocation, Schedule>);
+pub(in crate::sim::world) struct Pings(BTreeMap<StoreLocation, Schedule>);
 
 impl Pings {
     /// Returns whether a ping is to be sent now. The next one waits for its pong, or for the longest pause.
-    pub(super) fn take_due(&mut self, now: Micros, to: StoreLocation) -> bool {
+    pub(in crate::sim::world) fn take_due(&mut self, now: Micros, to: StoreLocation) -> bool {
         let schedule = self.0.entry(to).or_default();
         let is_due = schedule.next_at <= now;
         if is_due {
@@ -31,14 +31,14 @@ impl Pings {
         is_due
     }
 
-    pub(super) fn note_pong(&mut self, from: StoreLocation, sent_at: Micros) {
+    pub(in crate::sim::world) fn note_pong(&mut self, from: StoreLocation, sent_at: Micros) {
         let schedule = self.0.entry(from).or_default();
         schedule.pause_micros = (2 * schedule.pause_micros).clamp(PAUSE_MICROS_MIN, PAUSE_MICROS_MAX);
         schedule.next_at = sent_at.plus(schedule.pause_micros);
     }
 
     /// The connections to a node have broken.
-    pub(super) fn reset(&mut self, node: NodeId) {
+    pub(in crate::sim::world) fn reset(&mut self, node: NodeId) {
         self.0.retain(|to, _| to.node != node);
     }
 }

@@ -3,12 +3,14 @@
 //! single link. Connections take the paths that the product's own logic chooses (`store/peer/detours.rs`). This module
 //! also checks that all replicas apply the same committed entries.
 
+pub(super) mod pings;
+pub(super) mod wires;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::World;
 use super::node::{Event, SimNode};
-use super::wires::{Content, Packet, Wires};
 use crate::cluster::control::ControlMessage;
 use crate::sim::physics::LinkSpeed;
 use crate::sim::sabotage::Sabotage;
@@ -22,6 +24,7 @@ use crate::types::ids::{Index, Micros, NodeId, ReplicaId, Revision, ShardId, Sto
 use crate::types::location::StoreLocation;
 use crate::types::prng::Prng;
 use crate::wal::Record;
+use wires::{Content, Packet, Wires};
 
 /// Messages that faults delay, at most. Further ones are lost.
 const PACKETS_MAX: usize = 4_096;

@@ -19,14 +19,14 @@ const FRAME_BYTES: usize = 128;
 const ITEM_BYTES: usize = 48;
 
 #[derive(Clone)]
-pub(super) struct Packet {
-    pub(super) from: StoreLocation,
-    pub(super) to: StoreLocation,
-    pub(super) content: Content,
+pub(in crate::sim::world) struct Packet {
+    pub(in crate::sim::world) from: StoreLocation,
+    pub(in crate::sim::world) to: StoreLocation,
+    pub(in crate::sim::world) content: Content,
 }
 
 #[derive(Clone)]
-pub(super) enum Content {
+pub(in crate::sim::world) enum Content {
     /// Heartbeats come with the sender's start, and with how far its log is durable.
     Peer(PeerMessage, Option<Start>),
     /// An attempt to connect, from or to a node with the wrong disks.
@@ -40,7 +40,7 @@ pub(super) enum Content {
 
 impl Content {
     /// Whether it returns on a connection that its receiver has opened.
-    pub(super) fn is_reply(&self) -> bool {
+    pub(in crate::sim::world) fn is_reply(&self) -> bool {
         matches!(self, Content::Reply(_) | Content::Pong(_))
     }
 
@@ -103,24 +103,24 @@ struct Connection {
 
 /// The links between all nodes.
 #[derive(Default)]
-pub(super) struct Wires {
+pub(in crate::sim::world) struct Wires {
     /// The links that carry something, by sender and receiver.
     links: BTreeMap<(NodeId, NodeId), Link<Connection, Packet>>,
 }
 
 impl Wires {
     /// Whether a store's connection to another store takes no more parts.
-    pub(super) fn refuses_parts(&self, from: StoreLocation, to: StoreLocation) -> bool {
+    pub(in crate::sim::world) fn refuses_parts(&self, from: StoreLocation, to: StoreLocation) -> bool {
         self.waiting_bytes(from, to, Lane::Data) >= SEND_BUFFER_BYTES_MAX
     }
 
     /// The bytes in the send buffer of a store's connection to another store.
-    pub(super) fn waiting_bytes(&self, from: StoreLocation, to: StoreLocation, lane: Lane) -> u64 {
+    pub(in crate::sim::world) fn waiting_bytes(&self, from: StoreLocation, to: StoreLocation, lane: Lane) -> u64 {
         let connection = Connection { from: from.store, to: to.store, lane, is_reply: false };
         self.links.get(&(from.node, to.node)).map_or(0, |link| link.waiting_bytes(connection))
     }
 
-    pub(super) fn send(&mut self, now: Micros, speed: LinkSpeed, packet: Packet) {
+    pub(in crate::sim::world) fn send(&mut self, now: Micros, speed: LinkSpeed, packet: Packet) {
         let Packet { from, to, content } = &packet;
         let connection =
             Connection { from: from.store, to: to.store, lane: content.lane(), is_reply: content.is_reply() };
@@ -131,7 +131,7 @@ impl Wires {
     }
 
     /// Moves the packets that have arrived by now.
-    pub(super) fn receive(&mut self, now: Micros, arrived: &mut impl Extend<Packet>) {
+    pub(in crate::sim::world) fn receive(&mut self, now: Micros, arrived: &mut impl Extend<Packet>) {
         self.links.retain(|_, link| {
             arrived.extend(std::iter::from_fn(|| link.receive(now)));
             !link.is_empty()
@@ -139,7 +139,7 @@ impl Wires {
     }
 
     /// Loses all other packets.
-    pub(super) fn retain(&mut self, keep: impl Fn(&Packet) -> bool) {
+    pub(in crate::sim::world) fn retain(&mut self, keep: impl Fn(&Packet) -> bool) {
         self.links.values_mut().for_each(|link| link.retain(&keep));
     }
 }
