@@ -104,7 +104,9 @@ impl Core {
             // Requests wait for a leader for some elections. An election needs the disks, and a stall makes it start again.
             let timing = self.store.latencies().timing();
             let election_micros = timing.campaign_micros() + self.store.recent_log_wait_micros(now) / 2;
-            let (round_trip_micros, sync_micros) = (timing.round_trip_micros, timing.sync_micros);
+            // If large writes excused a long latency, the throttle would admit more, and make them larger still.
+            let sync_micros = self.store.latencies().base_sync_micros();
+            let round_trip_micros = timing.round_trip_micros;
             self.gateway.set_timing(Timing { round_trip_micros, sync_micros, election_micros });
         }
         self.gateway.set_clock(self.store.clock());

@@ -606,8 +606,14 @@ impl Group {
             if mutant!("elections-never-slow-down") { 0 } else { self.failed_elections.min(ELECTION_DOUBLINGS_MAX) };
         let election = self.timing.election_micros << doublings;
         // Heartbeats wait for no disk. But without a leader an election may be in progress, and votes do.
-        let fixed = if self.leader.is_some() { election } else { election.max(self.timing.campaign_micros()) };
+        let expects_heartbeat = self.leader.is_some_and(|leader| !self.hands_over_slowly(leader));
+        let fixed = if expects_heartbeat { election } else { election.max(self.timing.campaign_micros()) };
         self.election_at = now.plus(self.idle_extension_micros() + fixed + self.prng.below(election));
+    }
+
+    /// A leader that is being removed falls silent when it names its successor, whose vote requests then wait for a slow disk.
+    fn hands_over_slowly(&self, leader: ReplicaId) -> bool {
+        self.timing.has_slow_rounds() && !self.history.latest().1.votes(leader)
     }
 
     /// Skips one election, so that a fitter replica can lead. It skips only one, because no other replica may be

@@ -71,6 +71,11 @@ impl DiskHealth {
         if now < self.longest_wait_at.plus(RECENT_MICROS) { self.longest_wait_micros } else { 0 }
     }
 
+    /// Whether the log is stalled, or was within the last seconds.
+    pub(super) fn has_stalled_lately(&self, now: Micros) -> bool {
+        self.log_stalls(now) || self.recent_wait_micros(now) > LOG_STALL_MICROS_MAX
+    }
+
     /// Whether an append is dropped because the log is stalled. Entries are accepted for longer: they would be sent again.
     pub(super) fn drops_append(&self, now: Micros, has_entries: bool) -> bool {
         self.log_stalls(now) && (!has_entries || self.log_waits_micros(now) > STALLED_ENTRIES_MICROS_MAX)

@@ -13,6 +13,8 @@ const SAMPLE_AGE_MICROS_MAX: u64 = 60_000_000;
 const ROUND_TRIP_MICROS_MAX: u64 = 1_000_000;
 /// Slower log writes do not lengthen the timeouts further.
 const SYNC_MICROS_MAX: u64 = 500_000;
+/// The time of a larger log write depends on the disk's bandwidth, and says little about the fsync.
+const SMALL_WRITE_BYTES_MAX: usize = 512 << 10;
 
 /// The latest round trips to one node.
 struct Samples {
@@ -26,6 +28,7 @@ pub struct Latencies {
     fixed_election_micros: Option<u64>,
     nodes: BTreeMap<NodeId, Samples>,
     last_write_micros: u64,
+    base_sync_micros: u64,
     timing: Timing,
 }
 
@@ -33,13 +36,19 @@ impl Latencies {
     pub(super) fn new(fixed_election_micros: Option<u64>) -> Latencies {
         let mut timing = Timing::default();
         timing.election_micros = fixed_election_micros.unwrap_or(timing.election_micros);
-        Latencies { fixed_election_micros, nodes: BTreeMap::new(), last_write_micros: 0, timing }
+        Latencies { fixed_election_micros, nodes: BTreeMap::new(), last_write_micros: 0, base_sync_micros: 0, timing }
     }
 
     /// The timing that fits the farthest node and the store's disk.
     #[must_use]
     pub fn timing(&self) -> Timing {
         self.timing
+    }
+
+    /// The duration of a small log write: the part of the disk's latency that less load would not shorten.
+    #[must_use]
+    pub fn base_sync_micros(&self) -> u64 {
+        self.base_sync_micros
     }
 
     /// The round-trip time to each node that the store talks to, in microseconds.
@@ -59,9 +68,12 @@ impl Latencies {
     }
 
     /// A log write has become durable after this time. A single slow write does not count.
-    pub(super) fn note_log_write(&mut self, micros: u64) {
+    pub(super) fn note_log_write(&mut self, bytes: usize, micros: u64) {
         let previous = std::mem::replace(&mut self.last_write_micros, micros);
         self.timing.sync_micros = micros.min(previous).min(SYNC_MICROS_MAX);
+        if bytes <= SMALL_WRITE_BYTES_MAX || self.timing.sync_micros < self.base_sync_micros {
+            self.base_sync_micros = self.timing.sync_micros;
+        }
     }
 }
 
@@ -87,9 +99,21 @@ mod tests {
         let mut latencies = Latencies::new(Some(200_000));
         latencies.note_round_trip(Micros(0), NodeId(1), 300_000);
         let campaigns = [1_500_000, 300_000].map(|micros| {
-            latencies.note_log_write(micros);
+            latencies.note_log_write(4_096, micros);
             latencies.timing().campaign_micros()
         });
         assert_eq!(campaigns, [200_000, 1_400_000]);
+    }
+
+    #[test]
+    fn large_writes_lengthen_campaigns_but_can_only_lower_the_base_sync_time() {
+        let mut latencies = Latencies::new(None);
+        let mut after_two = |bytes, micros| {
+            (0..2).for_each(|_| latencies.note_log_write(bytes, micros));
+            (latencies.timing().sync_micros, latencies.base_sync_micros())
+        };
+        assert_eq!(after_two(4_096, 20_000), (20_000, 20_000));
+        assert_eq!(after_two(2 << 20, 300_000), (300_000, 20_000));
+        assert_eq!(after_two(2 << 20, 5_000), (5_000, 5_000));
     }
 }

@@ -133,6 +133,10 @@ impl Store {
             *preferred != self.here && is_fit
         };
         let Some(preferred) = self.preferred_leader(replica).filter(fits) else { return };
+        // Stalls come in bursts. A leader serves reads during a stall, but a transfer serves nothing until the disks go on.
+        if self.disk_health.has_stalled_lately(self.now) {
+            return;
+        }
         // Only this leader keeps the entries that a follower needs during its catch-up; under another leader it would
         // have to start again. The wait is limited, because the follower may never catch up.
         let catches_up = |peer: PeerView| peer.is_catching_up && !self.is_close(replica, &peer);

@@ -646,14 +646,14 @@ impl Store {
     }
 
     fn disk(&mut self, done: DiskDone) {
-        let durable = self.wal.durable();
+        let (durable, bytes) = (self.wal.durable(), done.buffer.as_ref().map_or(0, |buffer| buffer.len()));
         self.wal.done(self.now, done);
         // A poisoned log answers nobody, not even for what was durable before.
         if self.wal.poisoned().is_some() {
             return;
         }
         if self.wal.durable() > durable {
-            self.latencies.note_log_write(self.disk_health.log_waits_micros(self.now));
+            self.latencies.note_log_write(bytes, self.disk_health.log_waits_micros(self.now));
             self.disk_health.log_progressed(self.now);
         }
         self.checkpoints.free_obsolete(&mut self.wal);

@@ -1,7 +1,6 @@
 //! Short runs of the simulator: fixed seeds hold and are deterministic, every broken guarantee is noticed, and every
 //! injected bug is found. `cargo xtask check` also runs the ignored tests, and `dkc-sim` runs for longer.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dkc::mutant::{self, Search};
@@ -18,7 +17,13 @@ fn more_smoke_seeds_hold_and_repeat_themselves() {
     run_seeds(12..50);
 }
 
-fn run_seeds(seeds: Range<u64>) {
+/// In these slow worlds, leadership transfers and moves meet fsyncs of 300 ms and stalls of all disks.
+#[test]
+fn transfers_on_slow_disks_depose_no_leader_and_fail_no_request() {
+    run_seeds([1_598, 1_798, 1_870, 3_166, 16_702, 19_006]);
+}
+
+fn run_seeds(seeds: impl IntoIterator<Item = u64>) {
     for seed in seeds {
         let report = || run(seed).unwrap_or_else(|violation| panic!("{violation}"));
         let first = report();
