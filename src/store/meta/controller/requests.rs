@@ -6,8 +6,9 @@ use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
 use crate::store::meta::controller::Controller;
 use crate::store::meta::controller::drain::DrainCheck;
 use crate::store::meta::controller::progress::count_replicas;
+use crate::store::meta::controller::warnings::count_under_replicated;
 use crate::store::part::PartAnswer;
-use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeState, NodeStatus, ShardLoad, since};
+use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeState, NodeStatus, since};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeId, NodeNumber};
 use crate::types::operator::{ClusterPlan, limit_problems};
@@ -171,17 +172,13 @@ impl Controller {
     /// What `dkc node list` shows.
     pub(crate) fn status(&self, now: Micros, state: &ClusterState, map: &ClusterMap) -> ClusterStatus {
         let observed = self.observed(now, state, map);
-        let copies = usize::from(state.settings().copies);
-        let dead_after = state.settings().dead_after_micros;
-        let live =
-            |load: &ShardLoad| load.members.iter().filter(|one| one.is_voter && one.silent_micros < dead_after).count();
         let shards = state.shards(map).count() + 1;
         let mut status = ClusterStatus {
             revision: state.revision(),
             settings: *state.settings(),
             nodes: state.nodes().map(|(number, node)| self.node_status(now, &observed, number, node)).collect(),
             shards: shards as u32,
-            shards_lacking_copies: observed.shards.values().filter(|(_, load)| live(load) < copies).count() as u32,
+            shards_lacking_copies: count_under_replicated(state, &observed) as u32,
             shards_without_leader: shards.saturating_sub(observed.shards.len()) as u32,
             problems: self.problems.lines(),
             min_shards: state.min_shards(),

@@ -127,6 +127,20 @@ fn nobody_is_told_to_start_silent_nodes_if_there_are_none() {
     assert!(state.apply(&decommission(2)).expect_err("too few").to_string().contains("--replication-factor"));
 }
 
+#[test]
+fn the_second_of_two_replicas_is_live_although_it_does_not_vote() {
+    let node = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
+    let mut state = ClusterState::default();
+    state.apply(&ClusterCommand::Found((1..=2).map(node).collect(), 2)).expect("the first nodes");
+    for (silent_seconds, lacking) in [(0, 0), (700, 1)] {
+        let mut report = report([0, silent_seconds, 0, 0]);
+        report.shards[0].members.truncate(2);
+        report.shards[0].members[1].is_voter = false;
+        let (_, controller) = begin(report);
+        assert_eq!(controller.status(NOW, &state, &map(2)).shards_lacking_copies, lacking);
+    }
+}
+
 /// A map with all shards that these tests report.
 fn many_shards() -> ClusterMap {
     ClusterMap::even(1, NodeId(1), 1, 8)

@@ -47,12 +47,18 @@ impl Problems {
     }
 }
 
-fn under_replicated(state: &ClusterState, observed: &Observed) -> Option<Warning> {
+/// The number of shards with a leader that have fewer live replicas than the replication factor.
+pub(super) fn count_under_replicated(state: &ClusterState, observed: &Observed) -> usize {
     let (factor, dead_after_micros) = (usize::from(state.settings().copies), state.settings().dead_after_micros);
     // Of two replicas only the first one votes.
     let is_live = |member: &&MemberLoad| (member.is_voter || factor == 2) && member.silent_micros < dead_after_micros;
     let lacks_one = |load: &ShardLoad| load.members.iter().filter(is_live).count() < factor;
-    let text = match observed.shards.values().filter(|(_, load)| lacks_one(load)).count() {
+    observed.shards.values().filter(|(_, load)| lacks_one(load)).count()
+}
+
+fn under_replicated(state: &ClusterState, observed: &Observed) -> Option<Warning> {
+    let factor = state.settings().copies;
+    let text = match count_under_replicated(state, observed) {
         0 => return None,
         1 => format!("1 shard is under-replicated: it has fewer than {factor} live replicas"),
         shards => format!("{shards} shards are under-replicated: they have fewer than {factor} live replicas"),
