@@ -1,5 +1,5 @@
 //! A whole cluster of stores in one process, each with a replica of every shard. Disk operations complete at once, and
-//! messages arrive at once.
+//! messages arrive at once. Unlike `ClusterHost` it has no gateways and decodes nothing, so only the stores are measured.
 
 use std::sync::Arc;
 use std::time::Duration;

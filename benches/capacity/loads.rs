@@ -3,18 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use dkc::gateway::ConnectionId;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{KeyHash, Sequence, ShardId};
 use dkc::types::keys::PackedKeys;
-use dkc::types::limits::{REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
+use dkc::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
 use dkc::types::prng::Prng;
 use dkc::types::session::Credentials;
 use dkc::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, SessionStamp, decode_reply};
 use dkc::wire::frame::Frame;
 
 use crate::callgrind;
-use crate::cluster::{Cluster, STEP_MICROS};
+use crate::cluster::Cluster;
 
 /// Keys in a batch.
 pub(crate) const BATCH_KEYS: usize = 1_024;
@@ -96,7 +97,7 @@ impl Clients {
         };
         let sessions = sites.iter().zip(take_replies(cluster)).map(session).collect();
         let leaders = cluster.leaders();
-        let shard = |shard| Shard { leader: cluster.site(leaders[&shard].0), keys: Vec::new() };
+        let shard = |shard| Shard { leader: cluster.host.site(leaders[&shard].0), keys: Vec::new() };
         let mut shards: Vec<Shard> = welcome.shards.iter().map(|range| shard(range.shard)).collect();
         let (mut missing, mut number) = (shards.len() * keys, 0u128);
         while missing > 0 {
@@ -113,7 +114,7 @@ impl Clients {
 
     /// Connects a client to each gateway, and creates `keys` keys in each shard.
     pub(crate) fn prepare(cluster: &mut Cluster, keys: usize) -> Clients {
-        let sites: Vec<usize> = cluster.stores().map(|(site, _)| site).collect();
+        let sites: Vec<usize> = cluster.host.stores().map(|(site, _)| site).collect();
         let mut clients = Clients::connect(cluster, &sites, keys);
         clients.run(cluster, Load::BatchesByShard);
         // Each gateway learns the leaders of all shards, and each shard the sessions.
@@ -205,12 +206,15 @@ impl Clients {
 
 /// Sends requests, and waits for their replies.
 fn send(cluster: &mut Cluster, wave: Wave) {
-    let (expected, deadline) = (cluster.replies.len() + wave.len(), cluster.now.plus(2 * REQUEST_WAIT_MICROS_MAX));
-    wave.into_iter().for_each(|(site, frame)| cluster.request(site, frame));
-    cluster.settle();
-    while cluster.replies.len() < expected {
-        assert!(cluster.now < deadline, "a gateway replies to each request");
-        cluster.pass(STEP_MICROS);
+    let (expected, deadline) = (reply_count(cluster) + wave.len(), cluster.host.now.plus(2 * REQUEST_WAIT_MICROS_MAX));
+    for (site, bytes) in wave {
+        let frame = Frame::parse(&bytes, REQUEST_BYTES_MAX).expect("our own encoding").expect("a whole frame");
+        cluster.host.request(site, ConnectionId(1), frame);
+    }
+    cluster.host.run_queued();
+    while reply_count(cluster) < expected {
+        assert!(cluster.host.now < deadline, "a gateway replies to each request");
+        cluster.host.step();
     }
 }
 
@@ -226,7 +230,11 @@ fn take_replies(cluster: &mut Cluster) -> Vec<Reply> {
             reply => reply,
         }
     };
-    cluster.replies.drain(..).map(decode).collect()
+    cluster.host.frames.drain(..).filter(|(frame, _)| frame.answers).map(|(_, bytes)| decode(bytes)).collect()
+}
+
+fn reply_count(cluster: &Cluster) -> usize {
+    cluster.host.frames.iter().filter(|(frame, _)| frame.answers).count()
 }
 
 /// The keys that the busiest store has applied, divided by the mean of all stores. `keys` has those of each shard.

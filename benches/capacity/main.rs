@@ -66,25 +66,28 @@ fn resize(nodes: usize, stores: u16) {
     let (dying, leaving) = (nodes.div_ceil(20), nodes.div_ceil(10));
     // One after another, because two nodes may have the majority of a shard. The founders are the first to go.
     for node in 1..=dying {
-        cluster.kill(NodeId(node as u64));
+        cluster.host.kill(NodeId(node as u64));
         cluster.await_planner();
         report(&cluster, "a node has died");
     }
     let leavers = dying + 1..=dying + leaving;
     leavers.clone().for_each(|node| cluster.change(&ClusterChange::Decommission(NodeNumber(node as u32))));
     cluster.await_planner();
-    leavers.for_each(|node| cluster.kill(NodeId(node as u64)));
+    leavers.for_each(|node| cluster.host.kill(NodeId(node as u64)));
     report(&cluster, "nodes have left");
-    let site = cluster.stores().last().expect("nodes are left").0;
-    cluster.restart_gateway(site);
+    let site = cluster.host.stores().last().expect("nodes are left").0;
+    cluster.host.hosts[site].restart_gateway(cluster.host.now, |config| config);
     Clients::connect(&mut cluster, &[site], 1).run(&mut cluster, Load::Parts);
     println!("a restarted gateway has reached all {shards} shards");
 }
 
 /// Prints the size of the cluster, and returns its number of shards.
 fn report(cluster: &Cluster, event: &str) -> usize {
-    let (stores, shards) = (cluster.stores().count(), cluster.leaders().len() - 1);
-    println!("{event}: {stores} stores, {shards} shards, at second {} of simulated time", cluster.now.0 / 1_000_000);
+    let (stores, shards) = (cluster.host.stores().count(), cluster.leaders().len() - 1);
+    println!(
+        "{event}: {stores} stores, {shards} shards, at second {} of simulated time",
+        cluster.host.now.0 / 1_000_000
+    );
     shards
 }
 

@@ -25,19 +25,23 @@ const ATTEMPT_PAUSE_MICROS: u64 = 10_000;
 impl Cluster {
     /// The cluster state of the controller, if there is one.
     pub(crate) fn state(&self) -> Option<&ClusterState> {
-        self.stores().find_map(|(_, store)| store.controlled_state())
+        self.host.stores().find_map(|(_, store)| store.controlled_state())
     }
 
     /// Changes the cluster state.
     pub(crate) fn change(&mut self, change: &ClusterChange) {
         for _ in 0..ATTEMPTS_MAX {
-            self.send_to_controller(PartBody::ChangeCluster(change.clone()));
+            self.host.replies.clear();
+            let controller = self.host.stores().find(|(_, store)| store.controlled_state().is_some());
+            if let Some((site, _)) = controller {
+                self.host.ask_shard(site, ShardId::META, PartBody::ChangeCluster(change.clone()));
+            }
             self.pass(ATTEMPT_PAUSE_MICROS);
-            if matches!(self.controller_reply, Some(PartAnswer::ClusterChanged { .. })) {
+            if self.host.replies.last().is_some_and(|reply| matches!(reply.body, PartAnswer::ClusterChanged { .. })) {
                 return;
             }
         }
-        panic!("the controller replies {:?} to {change:?}", self.controller_reply);
+        panic!("the controller replies {:?} to {change:?}", self.host.replies);
     }
 
     /// Adds nodes until this many were started, and waits for the planner.
@@ -53,24 +57,24 @@ impl Cluster {
 
     /// Waits until all placements are reached, and the planner wants no others.
     pub(crate) fn await_planner(&mut self) {
-        let (deadline, mut revision, mut changed_at) = (self.now.plus(WAIT_MICROS_MAX), None, self.now);
-        while self.now < deadline {
+        let (deadline, mut revision, mut changed_at) = (self.host.now.plus(WAIT_MICROS_MAX), None, self.host.now);
+        while self.host.now < deadline {
             self.pass(CONTROLLER_POLL_MICROS / 2);
             let latest = self.state().map(ClusterState::revision);
             if std::mem::replace(&mut revision, latest) != latest {
-                changed_at = self.now;
-            } else if changed_at.plus(REST_MICROS) <= self.now && self.is_placed() {
+                changed_at = self.host.now;
+            } else if changed_at.plus(REST_MICROS) <= self.host.now && self.is_placed() {
                 return;
             }
         }
-        let status = self.stores().find_map(|(_, store)| store.controller_status());
+        let status = self.host.stores().find_map(|(_, store)| store.controller_status());
         panic!("the planner does not finish: {:?}", status.map(|status| (status.shards, status.problems)));
     }
 
     /// The leader of each shard, including the meta shard.
     pub(crate) fn leaders(&self) -> BTreeMap<ShardId, (StoreLocation, &Group)> {
         let mut leaders = BTreeMap::new();
-        for (_, store) in self.stores() {
+        for (_, store) in self.host.stores() {
             for shard in store.status().shards.iter().map(|status| status.shard) {
                 let led = store.group(shard).filter(|group| group.has_applied_own_term());
                 leaders.extend(led.map(|group| (shard, (store.location(), group))));
@@ -81,9 +85,9 @@ impl Cluster {
 
     /// Whether each shard has a leader, all its replicas run, and no replica has to move.
     fn is_placed(&self) -> bool {
-        let Some(status) = self.stores().find_map(|(_, store)| store.controller_status()) else { return false };
+        let Some(status) = self.host.stores().find_map(|(_, store)| store.controller_status()) else { return false };
         let Some(state) = self.state() else { return false };
-        let running: Vec<StoreLocation> = self.stores().map(|(_, store)| store.location()).collect();
+        let running: Vec<StoreLocation> = self.host.stores().map(|(_, store)| store.location()).collect();
         let is_settled = |(shard, (_, group)): (&ShardId, &(StoreLocation, &Group))| {
             let (_, configuration) = group.configuration();
             configuration.members().iter().all(|member| running.binary_search(&member.location).is_ok())

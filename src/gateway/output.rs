@@ -77,7 +77,7 @@ pub struct ReplyFrame {
 }
 
 /// A reply that stays in this process, and so needs no frame.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Unencoded {
     /// To [`Gateway::increment`](super::Gateway::increment).
     Increment(IncrementReply),

@@ -27,6 +27,7 @@ use crate::peer_wire;
 use crate::sessions::registry::Registered;
 use crate::sessions::token::SessionSecret;
 use crate::sessions::window::{Attachment, RequestOutcome};
+use crate::sim::host::ClusterHost;
 use crate::store::command::{self, Command, CommandPart};
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::types::clock::WallClock;
@@ -129,6 +130,20 @@ impl Subject {
             }
         }
         (replies, output.parts.into_iter().map(|(_, part)| part).collect())
+    }
+
+    /// Exchanges parts and replies with a single server, until the gateway replies or waits. No time passes. Parts for
+    /// shards that it does not reach are lost.
+    fn exchange(&mut self, cluster: &mut ClusterHost, reaches: impl Fn(ShardId) -> bool) -> Option<Reply> {
+        loop {
+            cluster.settle();
+            cluster.replies.drain(..).for_each(|reply| self.gateway.answer(reply));
+            let (mut replies, parts) = self.output();
+            if !replies.is_empty() || parts.is_empty() {
+                return replies.pop().map(|(_, reply)| reply);
+            }
+            parts.into_iter().filter(|part| reaches(part.shard)).for_each(|part| cluster.submit(0, part));
+        }
     }
 }
 

@@ -50,8 +50,20 @@ pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
     (
         "sim",
         &[
-            "backup", "client", "cluster", "counters", "gateway", "mutant", "raft", "sessions", "store", "turn",
-            "types", "wal", "wire",
+            "backup",
+            "client",
+            "cluster",
+            "counters",
+            "gateway",
+            "mutant",
+            "peer_wire",
+            "raft",
+            "sessions",
+            "store",
+            "turn",
+            "types",
+            "wal",
+            "wire",
         ],
     ),
 ];

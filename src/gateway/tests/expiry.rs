@@ -83,7 +83,7 @@ impl Rig {
         let addresses: Vec<String> = (0..nodes).map(|node| format!("node{node}:7400")).collect();
         let wal = WalConfig { segment_bytes: 1 << 20, write_bytes_max: 128 << 10, keeps_all: false };
         let tune = |config| tune(StoreConfig { wal, ..config });
-        let cluster = ClusterHost::found_with(&addresses, shards, WallClock::showing(Micros(0), BOOT), &tune);
+        let cluster = ClusterHost::found(&addresses, shards, WallClock::showing(Micros(0), BOOT), tune);
         let mut rig = Rig { cluster, node: 0, scope: Scope::default(), last_id: 0 };
         let hello = Hello { protocol_min: 1, protocol_max: PROTOCOL_VERSION, cluster_id: None, client_name: "" };
         for node in (0..nodes).rev() {
@@ -105,7 +105,7 @@ impl Rig {
     }
 
     fn time(&self) -> UnixMillis {
-        self.cluster.wall_clock.millis(self.cluster.now)
+        self.cluster.wall_clock.expect("the nodes have clocks").millis(self.cluster.now)
     }
 
     /// Sends a request, and returns its id.
@@ -114,13 +114,13 @@ impl Rig {
         self.last_id += 1;
         encode(Encoder::new().within(self.scope), &mut bytes, self.last_id);
         let frame = Frame::parse(&bytes, REPLY_BYTES_MAX).expect("valid").expect("whole");
-        self.cluster.nodes[self.node].core.gateway.request(self.cluster.now, CLIENT, frame);
+        self.cluster.request(self.node, CLIENT, frame);
         self.cluster.settle();
         self.last_id
     }
 
     fn try_reply(&mut self, id: u64) -> Option<Reply> {
-        let replies = &mut self.cluster.nodes[self.node].replies;
+        let replies = &mut self.cluster.frames;
         let frames =
             replies.iter().map(|(_, bytes)| Frame::parse(bytes, REPLY_BYTES_MAX).expect("valid").expect("whole"));
         let (position, frame) = frames.enumerate().find(|(_, frame)| frame.request_id == id)?;
@@ -210,17 +210,16 @@ impl Rig {
 
     /// The keys that the first node stores, including those that are due.
     fn stored_keys(&self) -> u64 {
-        self.cluster.nodes[0].core.store.status().shards.iter().map(|shard| shard.keys).sum()
+        self.cluster.hosts[0].store.status().shards.iter().map(|shard| shard.keys).sum()
     }
 
     fn last_index(&self, shard: ShardId) -> Index {
-        self.cluster.nodes[0].core.store.group(shard).expect("the first node has all shards").last()
+        self.cluster.hosts[0].store.group(shard).expect("the first node has all shards").last()
     }
 
     fn leader(&self) -> usize {
-        let leads =
-            |node: &usize| self.cluster.nodes[*node].core.store.group(SHARD).is_some_and(|group| group.is_leader());
-        (0..self.cluster.nodes.len()).find(leads).expect("a leader")
+        let leads = |node: &usize| self.cluster.hosts[*node].store.group(SHARD).is_some_and(|group| group.is_leader());
+        (0..self.cluster.hosts.len()).find(leads).expect("a leader")
     }
 }
 

@@ -1,10 +1,6 @@
 //! Namespaces with periods, with a real store behind the gateway.
 
-use crate::counters::Pool;
 use crate::gateway::tests::*;
-use crate::sim::host::{MemoryDir, StoreHost, store_config};
-use crate::store::StoreConfig;
-use crate::store::input::Input;
 use crate::types::limits::MAINTENANCE_MICROS;
 
 /// The beginning of a minute.
@@ -24,26 +20,11 @@ fn packed(keys: &[String]) -> PackedKeys {
 /// Four shards. Namespaces 1 to 8 reset each minute, and keep one finished minute.
 struct Node {
     subject: Subject,
-    host: StoreHost,
+    cluster: ClusterHost,
 }
 
 fn map() -> ClusterMap {
     ClusterMap::even(9, NodeId(1), 1, 4)
-}
-
-fn config() -> StoreConfig {
-    let here = StoreLocation { node: NodeId(1), store: StoreId(0) };
-    StoreConfig {
-        level: FormatLevel::NEWEST,
-        adopted_level: FormatLevel::NEWEST,
-        ..store_config(Arc::new(map()), here)
-    }
-}
-
-fn start(config: StoreConfig, dir: MemoryDir) -> StoreHost {
-    let mut host = StoreHost::start(Pool::borrowed(), config, dir, Micros(0)).expect("the log is whole");
-    while host.turn().had_work {}
-    host
 }
 
 impl Node {
@@ -56,7 +37,9 @@ impl Node {
         }
         let mut subject = Subject::of(map(), 0);
         subject.gateway.cluster_changed(&Arc::new(nodes));
-        let mut node = Node { subject: subject.greet(), host: start(config(), MemoryDir::default()) };
+        let mut cluster = ClusterHost::of_stores(map(), 1, FormatLevel::NEWEST, |config| config);
+        cluster.has_background_work = false;
+        let mut node = Node { subject: subject.greet(), cluster };
         node.set_clocks(START, START);
         node
     }
@@ -64,21 +47,12 @@ impl Node {
     fn set_clocks(&mut self, gateway: u64, leader: u64) {
         let clock = |seconds| WallClock::showing(Micros(0), seconds * 1_000_000);
         self.subject.gateway.set_clock(Some(clock(gateway)));
-        self.host.store.set_wall_clock(clock(leader));
+        self.cluster.wall_clock = Some(clock(leader));
     }
 
     /// Runs until the gateway has a reply.
     fn reply(&mut self) -> Reply {
-        for _ in 0..100 {
-            let (mut replies, parts) = self.subject.output();
-            if let Some((_, reply)) = replies.pop() {
-                return reply;
-            }
-            parts.into_iter().for_each(|part| self.host.step(Input::Part(part)));
-            self.host.step(Input::RunLongReads);
-            self.host.turn().output.replies.into_iter().for_each(|reply| self.subject.gateway.answer(reply));
-        }
-        panic!("the request is answered");
+        self.subject.exchange(&mut self.cluster, |_| true).expect("the request is answered")
     }
 
     fn ask(&mut self, scope: Scope, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Reply {
@@ -203,7 +177,8 @@ fn a_retry_gets_the_first_answer_when_its_period_is_not_kept_any_more() {
 fn a_retry_in_a_later_period_needs_no_memory() {
     let mut node = Node::new();
     let first = node.increment(PRESENT, &keys(9), Some(numbered(1)));
-    node.host = start(StoreConfig { memory_bytes_max: 1, ..config() }, node.host.dir.clone());
+    node.cluster.hosts[0].config.memory_bytes_max = 1;
+    node.cluster.restart(0);
     node.set_clocks(START + 120, START + 120);
     assert_refused(&node.increment(PRESENT, &keys(9), Some(numbered(2))), ErrorCode::MemoryFull);
     assert_refused(&node.increment(at(START), &keys(9), Some(numbered(3))), ErrorCode::NoPeriod);
@@ -218,7 +193,8 @@ fn a_first_copy_counts_only_in_a_period_that_can_be_read() {
         assert_refused(&node.increment(at(time), &keys(9), Some(numbered(1))), ErrorCode::NoPeriod);
     }
     // A leader without a clock cannot refuse a period in its log.
-    node.host = start(config(), node.host.dir.clone());
+    node.cluster.wall_clock = None;
+    node.cluster.restart(0);
     assert!(matches!(node.increment(at(START + 60), &keys(9), Some(numbered(1))), Reply::Error { .. }));
 }
 
@@ -250,33 +226,34 @@ fn a_large_period_is_freed_in_the_background() {
     let is_first = |key: &String| map().position_of(KeyHash::of(seed, key.as_bytes())) == 0;
     let keys: Vec<String> = (0..16_000).map(|number| format!("{number:0150}")).filter(is_first).collect();
     keys.chunks(20).for_each(|keys| _ = node.increment(PRESENT, keys, None));
-    let bytes = |host: &StoreHost| host.store.status().shards[1].memory_bytes;
-    let full = bytes(&node.host);
+    let bytes = |cluster: &ClusterHost| cluster.hosts[0].store.status().shards[1].memory_bytes;
+    let full = bytes(&node.cluster);
     for now in [START + 60, START + 120, START + 180] {
         node.set_clocks(now, now);
         node.increment(PRESENT, &keys[..1], None);
     }
-    assert!(bytes(&node.host) > full / 2, "it counts until it is freed");
-    let restarted = start(config(), node.host.dir.clone());
-    for mut host in [node.host, restarted] {
-        while host.turn().output.has_background_work {
-            host.step(Input::Idle);
-        }
-        assert!(bytes(&host) < full / 10);
-    }
+    assert!(bytes(&node.cluster) > full / 2, "it counts until it is freed");
+    let assert_freed = |cluster: &mut ClusterHost| {
+        cluster.has_background_work = true;
+        while cluster.turn(0) || cluster.hosts[0].has_background_work() {}
+        assert!(bytes(cluster) < full / 10);
+    };
+    let dir = node.cluster.hosts[0].dir.clone();
+    assert_freed(&mut node.cluster);
+    node.cluster.wall_clock = None;
+    node.cluster.restart_from(0, dir).expect("the log is whole");
+    assert_freed(&mut node.cluster);
 }
 
 #[test]
 fn a_period_goes_within_a_minute_even_if_nobody_counts() {
     let mut node = Node::new();
-    node.host.store.set_clock_hold(0);
+    node.cluster.hosts[0].store.set_clock_hold(0);
     node.increment(PRESENT, &keys(9), None);
     let mut keys_at = |seconds| {
         node.set_clocks(seconds, seconds);
-        node.host.now = node.host.now.plus(2 * MAINTENANCE_MICROS);
-        node.host.step(Input::Tick);
-        while node.host.turn().had_work {}
-        node.host.store.status().shards.iter().map(|shard| shard.keys).sum::<u64>()
+        node.cluster.step_by(2 * MAINTENANCE_MICROS);
+        node.cluster.hosts[0].store.status().shards.iter().map(|shard| shard.keys).sum::<u64>()
     };
     assert_eq!([keys_at(START + 115), keys_at(START + 120), keys_at(START + 170)], [9, 9, 0]);
 }

@@ -1,10 +1,7 @@
 //! Changes of namespaces at format level 4: a real store with its controller, and two gateways.
 
-use crate::counters::Pool;
 use crate::gateway::tests::*;
-use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
-use crate::store::input::Input;
 use crate::types::namespace::{Limit, NamespaceChange};
 use crate::wire::client::{IncrementReply, NamespacesRequest};
 
@@ -19,7 +16,7 @@ const STALE: usize = 1;
 
 struct Server {
     gateways: [Subject; 2],
-    host: StoreHost,
+    cluster: ClusterHost,
     /// A shard whose parts are lost.
     lost: Option<ShardId>,
     /// The time in the period that requests are about.
@@ -28,22 +25,6 @@ struct Server {
 
 fn map() -> ClusterMap {
     ClusterMap::even(9, NodeId(1), 1, 4)
-}
-
-fn boot(dir: MemoryDir, memory_bytes_max: u64, unix_seconds: u64) -> StoreHost {
-    let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
-    let config = StoreConfig {
-        level: FormatLevel::NEWEST,
-        adopted_level: FormatLevel::NEWEST,
-        founders: Arc::new([description.clone()]),
-        description,
-        memory_bytes_max,
-        ..store_config(Arc::new(map()), StoreLocation { node: NodeId(1), store: StoreId(0) })
-    };
-    let mut host = StoreHost::start(Pool::borrowed(), config, dir, Micros(0)).expect("the log is whole");
-    host.store.set_wall_clock(WallClock::showing(Micros(0), unix_seconds * 1_000_000));
-    while host.turn().had_work {}
-    host
 }
 
 fn gateways() -> [Subject; 2] {
@@ -73,15 +54,17 @@ fn code_of(reply: &Reply) -> ErrorCode {
 impl Server {
     /// Creates the namespace as soon as the store is ready.
     fn with(periods: Option<Periods>, bounds: impl Into<Bounds>) -> Server {
-        let mut host = boot(MemoryDir::default(), u64::MAX, START);
+        let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
+        let mut cluster = ClusterHost::of_stores(map(), 1, FormatLevel::NEWEST, |config| StoreConfig {
+            founders: Arc::new([description.clone()]),
+            description: description.clone(),
+            ..config
+        });
+        cluster.wall_clock = Some(WallClock::showing(Micros(0), START * 1_000_000));
+        cluster.settle();
         // It waits for the controller's first entry.
-        while !host.store.is_ready() && host.now < Micros(1_000_000) {
-            host.now = host.now.plus(20_000);
-            host.step(Input::Tick);
-            while host.turn().had_work {}
-        }
-        assert!(host.store.is_ready());
-        let mut server = Server { gateways: gateways(), host, lost: None, at: None };
+        assert!(cluster.run_until(|cluster| cluster.hosts[0].store.is_ready()) <= 1_000_000);
+        let mut server = Server { gateways: gateways(), cluster, lost: None, at: None };
         let namespace = Namespace { name: "a".into(), periods, bounds: bounds.into(), ..Namespace::default() };
         assert_eq!(code_of(&server.change(&NamespacesRequest::Create(namespace))), ErrorCode::Ok);
         server.list(STALE);
@@ -89,43 +72,32 @@ impl Server {
     }
 
     fn reboot(&mut self, memory_bytes_max: u64, unix_seconds: u64) {
-        self.host = boot(self.host.dir.clone(), memory_bytes_max, unix_seconds);
+        self.cluster.hosts[0].config.memory_bytes_max = memory_bytes_max;
+        self.cluster.now = Micros(0);
+        self.cluster.wall_clock = Some(WallClock::showing(Micros(0), unix_seconds * 1_000_000));
+        self.cluster.restart(0);
+        self.cluster.settle();
         self.gateways = gateways();
         self.list(OPERATOR);
     }
 
     fn pass(&mut self, seconds: u64) {
-        for _ in 0..seconds {
-            self.host.now = self.host.now.plus(1_000_000);
-            self.host.step(Input::Tick);
-            while self.host.turn().had_work {}
-        }
+        (0..seconds).for_each(|_| self.cluster.step_by(1_000_000));
     }
 
     /// Sends a request, and runs until its reply.
     fn ask(&mut self, gateway: usize, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Reply {
-        let (subject, host) = (&mut self.gateways[gateway], &mut self.host);
-        subject.now = host.now;
-        subject.gateway.set_clock(host.store.clock());
+        let (subject, cluster) = (&mut self.gateways[gateway], &mut self.cluster);
+        subject.now = cluster.now;
+        subject.gateway.set_clock(cluster.hosts[0].store.clock());
         subject.encoder.within(Scope { namespace: ID, at: self.at.map(UnixSeconds) });
         subject.send(encode);
         for _ in 0..2_000 {
-            let (mut replies, parts) = subject.output();
-            if let Some((_, reply)) = replies.pop() {
+            if let Some(reply) = subject.exchange(cluster, |shard| Some(shard) != self.lost) {
                 return reply;
             }
-            parts
-                .into_iter()
-                .filter(|part| Some(part.shard) != self.lost)
-                .for_each(|part| host.step(Input::Part(part)));
-            host.step(Input::RunLongReads);
-            let turn = host.turn();
-            if turn.output.replies.is_empty() && !turn.had_work {
-                host.now = host.now.plus(20_000);
-                host.step(Input::Tick);
-                subject.gateway.tick(host.now);
-            }
-            turn.output.replies.into_iter().for_each(|reply| subject.gateway.answer(reply));
+            cluster.step();
+            subject.gateway.tick(cluster.now);
         }
         panic!("the request is answered");
     }
@@ -162,7 +134,7 @@ impl Server {
     }
 
     fn keys(&self) -> u64 {
-        self.host.store.status().shards.iter().map(|shard| shard.keys).sum()
+        self.cluster.hosts[0].store.status().shards.iter().map(|shard| shard.keys).sum()
     }
 }
 
@@ -339,13 +311,9 @@ fn half_done(server: &mut Server, request: &NamespacesRequest) {
 
 /// Sends a change whose gateway reaches only some shards, and then dies.
 fn interrupt(server: &mut Server, request: &NamespacesRequest, reaches: impl Fn(ShardId) -> bool) {
-    let (subject, host) = (&mut server.gateways[OPERATOR], &mut server.host);
+    let subject = &mut server.gateways[OPERATOR];
     subject.send(|encoder, out| encoder.namespaces(out, 1, request));
-    for _ in 0..20 {
-        let parts = subject.output().1.into_iter().filter(|part| reaches(part.shard));
-        parts.for_each(|part| host.step(Input::Part(part)));
-        host.turn().output.replies.into_iter().for_each(|reply| subject.gateway.answer(reply));
-    }
+    subject.exchange(&mut server.cluster, reaches);
     server.gateways[OPERATOR] = Subject::of(map(), 0).greet();
 }
 
@@ -355,7 +323,8 @@ fn a_clear_is_not_seen_until_the_stores_have_finished_it() {
         let mut server = Server::with(None, Bounds::NONE);
         server.add(STALE, 7, None);
         half_done(&mut server, &NamespacesRequest::Clear { id: ID, after: Revision(0) });
-        let is_settled = |server: &Server| server.host.store.known_cluster().namespaces().unsettled().is_none();
+        let is_settled =
+            |server: &Server| server.cluster.hosts[0].store.known_cluster().namespaces().unsettled().is_none();
         assert_eq!((server.keys(), is_settled(&server)), (0, false));
         let code = if is_read { server.count(STALE).err() } else { Some(code_of(&server.add(STALE, 0, None))) };
         assert!(code == Some(ErrorCode::Unavailable) || is_settled(&server), "{code:?}");

@@ -1,78 +1,147 @@
-//! The gateways and stores of a cluster, with a network that loses nothing and takes no time.
+//! A cluster in memory, for tests and benchmarks. Disks and network take no time. Traffic between nodes is encoded and
+//! decoded, as on a real link.
+//!
+//! All nodes have the same number of stores. The stores are numbered from 0, node by node; these numbers are called
+//! *sites*.
 
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
-use super::{MemoryDir, Outbox, StoreHost, store_config};
+use super::{CoreHost, MemoryDir, Outbox, store_config};
 use crate::cluster::control::ControlMessage;
 use crate::cluster::{ClusterMap, PresentMap};
-use crate::counters::Pool;
-use crate::gateway::ReplyFrame;
-use crate::gateway::{Gateway, GatewayConfig};
-use crate::sessions::token::SessionSecret;
-use crate::store::StoreConfig;
-use crate::store::checkpoint::FileDone;
+use crate::gateway::{ConnectionId, ReplyFrame, Unencoded};
+use crate::peer_wire::Encoder;
+use crate::raft::Group;
 use crate::store::input::Input;
-use crate::store::output::Broadcast;
-use crate::store::part::PartRequest;
-use crate::store::peer::PeerMessage;
-use crate::turn::Core;
+use crate::store::output::{Output, ReplicaEvent};
+use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::peer::{PeerMessage, unsent};
+use crate::store::{OpenError, Store, StoreConfig};
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, FormatLevel, Micros, NodeId, ShardId, StoreId};
-use crate::types::limits::{TOP_FIRST_MARGIN, WAL_SEGMENT_BYTES_MIN};
-use crate::types::location::{StoreAddress, StoreLocation};
-use crate::wal::{DiskDone, DiskOp, WalConfig};
+use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, StoreId};
+use crate::types::limits::WAL_SEGMENT_BYTES_MIN;
+use crate::types::location::StoreLocation;
+use crate::wal::WalConfig;
+use crate::wire::frame::Frame;
 
-/// The secret of every hosted cluster.
-pub(crate) const SECRET: SessionSecret = SessionSecret([7; 16]);
-/// Sessions expire at this age.
-pub(crate) const SESSION_AGE_MICROS: u64 = 600_000_000;
-/// Time passes in steps of at most this length, so that no heartbeat is late.
-pub(crate) const STEP_MICROS_MAX: u64 = 20_000;
-/// Steps after which all shards have to be split.
-const SPLIT_STEPS_MAX: u32 = 500;
+/// Sessions of a founded cluster expire at this age.
+pub(super) const SESSION_AGE_MICROS: u64 = 600_000_000;
+/// The longest step of time with which no heartbeat is late.
+pub(super) const STEP_MICROS_MAX: u64 = 20_000;
+/// The origin of parts that come from the test instead of a hosted gateway.
+const OUTSIDE: StoreLocation = StoreLocation { node: NodeId(0), store: StoreId(0) };
 
-/// A node with one store.
-pub(crate) struct HostedNode {
-    pub(crate) core: Core,
-    pub(crate) dir: MemoryDir,
-    /// Whether operations on its log wait.
-    pub(crate) is_log_stalled: bool,
-    log_ops: Vec<DiskOp>,
-    /// Parts from other nodes, for its next turn.
-    parts: Vec<PartRequest>,
-    /// Its clock, if that differs from the others.
-    pub(crate) own_clock: Option<WallClock>,
-    /// Whether messages between its store and other stores are lost.
-    pub(crate) is_cut_off: bool,
-    /// Frames for its clients.
-    pub(crate) replies: Vec<(ReplyFrame, Vec<u8>)>,
+/// The location of a site, if each node has one store.
+#[must_use]
+pub fn location(site: usize) -> StoreLocation {
+    StoreLocation { node: NodeId(site as u64 + 1), store: StoreId(0) }
 }
 
-/// A cluster at the newest format level. Node `n` is at position `n - 1`.
-pub(crate) struct ClusterHost {
-    pub(crate) nodes: Vec<HostedNode>,
+/// A message between two stores.
+pub struct SentMessage {
+    /// The sender's site.
+    pub from: usize,
+    /// The receiver's site.
+    pub to: usize,
+    /// The message.
+    pub message: PeerMessage,
+    /// Whether the network has dropped it.
+    pub is_lost: bool,
+}
+
+/// The stores and gateways of a cluster, and the network between them.
+pub struct ClusterHost {
+    /// The cores, by site.
+    pub hosts: Vec<CoreHost>,
+    /// Sites that neither run nor get messages.
+    pub down: BTreeSet<usize>,
     /// The shards after the splits of [`ClusterHost::split_all`].
-    pub(crate) map: PresentMap,
-    pub(crate) now: Micros,
-    pub(crate) wall_clock: WallClock,
+    pub map: PresentMap,
+    /// The monotonic clock of all nodes.
+    pub now: Micros,
+    /// The wall clock that each core reads in each turn.
+    pub wall_clock: Option<WallClock>,
+    /// The length of a step of time.
+    pub step_micros: u64,
+    /// Runs the turns of a step. The default is [`ClusterHost::settle`].
+    pub scheduler: fn(&mut ClusterHost),
+    /// The timeout of [`ClusterHost::run_until`].
+    pub wait_micros_max: u64,
+    /// Whether turns include background work. Without it there are no checkpoints.
+    pub has_background_work: bool,
     /// This shard refuses all increments, with this code.
-    pub(crate) refusing: Option<(ShardId, ErrorCode)>,
+    pub refusing: Option<(ShardId, ErrorCode)>,
+    /// Frames for clients.
+    pub frames: Vec<(ReplyFrame, Vec<u8>)>,
+    /// The replies of the frames that have no bytes, in the same order.
+    pub unencoded: Vec<(u64, Unencoded)>,
+    /// Replies to [`ClusterHost::submit`] and [`ClusterHost::ask_shard`].
+    pub replies: Vec<PartReply>,
+    /// The messages so far. Only [`ClusterHost::of_stores`] records them.
+    pub sent: Vec<SentMessage>,
+    /// The events so far, with their sites. Only [`ClusterHost::of_stores`] records them.
+    pub events: Vec<(usize, ReplicaEvent)>,
+    is_recording: bool,
+    loses: Box<dyn FnMut(&SentMessage) -> bool>,
+    stores_per_node: usize,
+    /// Sites with input, for [`ClusterHost::run_queued`].
+    run_queue: VecDeque<usize>,
+    encoder: Encoder,
 }
 
+/// Starts and faults.
 impl ClusterHost {
-    /// Founds a cluster with a node for each address. The replication factor is 3, or 1 with fewer nodes.
-    pub(crate) fn found(addresses: &[String], shards: u32, wall_clock: WallClock) -> ClusterHost {
-        ClusterHost::found_with(addresses, shards, wall_clock, &|config| config)
+    /// A cluster in which no store has started yet.
+    #[must_use]
+    pub fn empty(map: ClusterMap, stores_per_node: u16) -> ClusterHost {
+        ClusterHost {
+            hosts: Vec::new(),
+            down: BTreeSet::new(),
+            map: PresentMap::new(Arc::new(map)),
+            now: Micros(0),
+            wall_clock: None,
+            step_micros: STEP_MICROS_MAX,
+            scheduler: ClusterHost::settle,
+            wait_micros_max: 20_000_000,
+            has_background_work: true,
+            refusing: None,
+            frames: Vec::new(),
+            unencoded: Vec::new(),
+            replies: Vec::new(),
+            sent: Vec::new(),
+            events: Vec::new(),
+            is_recording: false,
+            loses: Box::new(|_| false),
+            stores_per_node: stores_per_node.into(),
+            run_queue: VecDeque::new(),
+            encoder: Encoder::default(),
+        }
     }
 
-    /// The same, with a function that changes the configuration of each store.
-    pub(crate) fn found_with(
+    /// Starts nodes with one store each, and runs no turn. Unless `tune` names founders, there is no cluster state, and so
+    /// no controller moves replicas.
+    pub fn of_stores(
+        map: ClusterMap,
+        nodes: usize,
+        level: FormatLevel,
+        tune: impl Fn(StoreConfig) -> StoreConfig,
+    ) -> ClusterHost {
+        let mut cluster = ClusterHost { is_recording: true, ..ClusterHost::empty(map, 1) };
+        (0..nodes).for_each(|_| _ = cluster.add_store(level, &tune));
+        cluster
+    }
+
+    /// Founds a cluster at the newest format level, with a node for each address, and runs until it serves. The
+    /// replication factor is 3, or 1 with fewer nodes.
+    pub fn found(
         addresses: &[String],
         shards: u32,
         wall_clock: WallClock,
-        tune: &dyn Fn(StoreConfig) -> StoreConfig,
+        tune: impl Fn(StoreConfig) -> StoreConfig,
     ) -> ClusterHost {
         let describe = |(number, address): (u64, &String)| NodeDescription {
             node: NodeId(number),
@@ -84,146 +153,298 @@ impl ClusterHost {
         };
         let founders: Arc<[NodeDescription]> = (1..).zip(addresses).map(describe).collect();
         let stores: Vec<_> = founders.iter().map(|founder| (founder.node, founder.stores)).collect();
-        let map = Arc::new(ClusterMap::formatted(9, &stores, shards, if stores.len() < 3 { 1 } else { 3 }));
-        let nodes = founders.iter().map(|own| HostedNode::start(own, &founders, &map, tune)).collect();
-        let mut cluster = ClusterHost { nodes, map: PresentMap::new(map), now: Micros(0), wall_clock, refusing: None };
+        let map = ClusterMap::formatted(9, &stores, shards, if stores.len() < 3 { 1 } else { 3 });
+        let mut cluster = ClusterHost { wall_clock: Some(wall_clock), ..ClusterHost::empty(map, 1) };
+        for description in founders.iter() {
+            cluster.add_store(FormatLevel::NEWEST, |config| {
+                tune(StoreConfig {
+                    stores: (0..founders.len()).map(location).collect(),
+                    founders: Arc::clone(&founders),
+                    description: description.clone(),
+                    controller_poll_micros: 5 * STEP_MICROS_MAX,
+                    wal: WalConfig::with_segments_of(WAL_SEGMENT_BYTES_MIN),
+                    // A scan of a thousand keys has several chunks.
+                    page_keys_max: 64,
+                    session_age_micros: SESSION_AGE_MICROS,
+                    ..config
+                })
+            });
+        }
         // Long enough for elections, and for the controller to get the reports of all nodes.
         cluster.advance(2_000_000);
         cluster
     }
 
-    /// Lets time pass, and does all the work that is due.
-    pub(crate) fn advance(&mut self, micros: u64) {
-        let until = self.now.plus(micros);
-        loop {
-            self.now = self.now.plus(STEP_MICROS_MAX).min(until);
-            self.settle();
-            if self.now == until {
-                return;
-            }
-        }
+    /// Starts the next site, on an empty disk.
+    pub fn add_store(&mut self, level: FormatLevel, tune: impl FnOnce(StoreConfig) -> StoreConfig) -> &mut CoreHost {
+        let site = self.hosts.len();
+        let store = StoreId((site % self.stores_per_node) as u16);
+        let here = StoreLocation { store, ..location(site / self.stores_per_node) };
+        let config = StoreConfig { level, adopted_level: level, ..store_config(Arc::clone(self.map.founding()), here) };
+        self.hosts.push(CoreHost::start(tune(config), MemoryDir::default(), self.now).expect("an empty log opens"));
+        &mut self.hosts[site]
+    }
+
+    /// Restarts a site, as after a crash.
+    pub fn restart(&mut self, site: usize) {
+        let dir = std::mem::take(&mut self.hosts[site].dir);
+        self.restart_from(site, dir).expect("its disk is intact");
+    }
+
+    /// Restarts a site on another disk.
+    ///
+    /// # Errors
+    /// The log or the checkpoints cannot be trusted.
+    pub fn restart_from(&mut self, site: usize, dir: MemoryDir) -> Result<(), OpenError> {
+        self.hosts[site] = CoreHost::start(self.hosts[site].config.clone(), dir, self.now)?;
+        Ok(())
+    }
+
+    /// Ends the process of a node. The other nodes notice it at once.
+    pub fn kill(&mut self, node: NodeId) {
+        self.down.extend(self.sites_of(node));
+        (0..self.hosts.len()).for_each(|site| self.deliver(site, |host, now| host.peer_down(now, node)));
+    }
+
+    /// From now on, the network drops the messages for which `loses` is true.
+    pub fn lose(&mut self, loses: impl FnMut(&SentMessage) -> bool + 'static) {
+        self.loses = Box::new(loses);
+    }
+
+    /// From now on, the network drops no message between running sites.
+    pub fn heal(&mut self) {
+        self.lose(|_| false);
+        self.hosts.iter_mut().for_each(|host| host.is_cut_off = false);
+    }
+}
+
+/// Requests and state.
+impl ClusterHost {
+    /// The site of a store.
+    #[must_use]
+    pub fn site(&self, location: StoreLocation) -> usize {
+        self.sites_of(location.node).start + usize::from(location.store.0)
+    }
+
+    fn sites_of(&self, node: NodeId) -> Range<usize> {
+        (node.0 as usize - 1) * self.stores_per_node..node.0 as usize * self.stores_per_node
+    }
+
+    fn is_running(&self, site: usize) -> bool {
+        site < self.hosts.len() && !self.down.contains(&site)
+    }
+
+    /// The running stores, with their sites.
+    pub fn stores(&self) -> impl Iterator<Item = (usize, &Store)> {
+        self.hosts.iter().map(|host| &host.store).enumerate().filter(|(site, _)| self.is_running(*site))
+    }
+
+    /// A site's member of the Raft group of a shard.
+    #[must_use]
+    pub fn group(&self, site: usize, shard: ShardId) -> Option<&Group> {
+        self.hosts[site].store.group(shard)
+    }
+
+    /// The first running site that leads a shard and has applied an entry of its term.
+    #[must_use]
+    pub fn leader(&self, shard: ShardId) -> Option<usize> {
+        let mut sites = self.stores().map(|(site, _)| site);
+        sites.find(|site| self.group(*site, shard).is_some_and(Group::has_applied_own_term))
+    }
+
+    /// Gives a store an input.
+    pub fn input(&mut self, site: usize, input: Input) {
+        self.deliver(site, |host, now| host.store.step(now, input));
+    }
+
+    /// Gives a gateway the frame of a client.
+    pub fn request(&mut self, site: usize, connection: ConnectionId, frame: Frame<'_>) {
+        self.deliver(site, |host, now| _ = host.gateway.request(now, connection, frame));
+    }
+
+    /// Sends a store a part from a gateway outside the cluster.
+    pub fn submit(&mut self, site: usize, mut part: PartRequest) {
+        part.ticket.origin = OUTSIDE;
+        self.deliver(site, |host, _| host.parts.push(part));
+    }
+
+    /// Sends a store a part without any gateway.
+    pub fn ask_shard(&mut self, site: usize, shard: ShardId, body: PartBody) {
+        let ticket = Ticket { origin: OUTSIDE, slot: 0, generation: 0, part: 0 };
+        self.submit(site, PartRequest { ticket, shard, body });
+    }
+
+    /// Waits for the next of [`ClusterHost::replies`], and takes it.
+    #[track_caller]
+    pub fn next_reply(&mut self) -> PartAnswer {
+        self.run_until(|cluster| !cluster.replies.is_empty());
+        self.replies.remove(0).body
     }
 
     /// Splits each shard once, and lets time pass until all children have leaders.
-    pub(crate) fn split_all(&mut self) {
-        let parents: Vec<ShardId> = self.map.ids().collect();
+    pub fn split_all(&mut self) {
+        let (parents, deadline) = (self.map.ids().collect::<Vec<_>>(), self.now.plus(self.wait_micros_max));
         self.map.add_splits(parents.iter().copied());
-        for _ in 0..SPLIT_STEPS_MAX {
-            let leads = |node: &HostedNode, shard| node.core.store.group(shard).is_some_and(|group| group.is_leader());
-            if self.map.ids().all(|shard| self.nodes.iter().any(|node| leads(node, shard))) {
-                return;
+        while self.map.ids().any(|shard| self.leader(shard).is_none()) {
+            assert!(self.now < deadline, "the shards are not split");
+            for (site, parent) in (0..self.hosts.len()).flat_map(|site| parents.iter().map(move |id| (site, *id))) {
+                self.input(site, Input::Peer(OUTSIDE, PeerMessage::Control(ControlMessage::Split(parent))));
             }
-            for (node, parent) in (0..self.nodes.len()).flat_map(|node| parents.iter().map(move |id| (node, *id))) {
-                let order = PeerMessage::Control(ControlMessage::Split(parent));
-                self.nodes[node].core.store.step(self.now, Input::Peer(StoreLocation::default(), order));
-            }
-            self.advance(STEP_MICROS_MAX);
+            self.step();
         }
-        panic!("the shards are not split");
+    }
+}
+
+/// Time and turns.
+impl ClusterHost {
+    /// Lets one step of time pass.
+    pub fn step(&mut self) {
+        self.step_by(self.step_micros);
     }
 
-    /// Does all the work that needs no time to pass.
-    pub(crate) fn settle(&mut self) {
-        while (0..self.nodes.len()).fold(false, |busy, node| self.turn(node) | busy) {}
+    /// Lets time pass in one step.
+    pub fn step_by(&mut self, micros: u64) {
+        self.now = self.now.plus(micros);
+        (self.scheduler)(self);
     }
 
-    fn node(&mut self, location: StoreLocation) -> &mut HostedNode {
-        &mut self.nodes[location.node.0 as usize - 1]
+    /// Lets time pass, step by step.
+    pub fn advance(&mut self, micros: u64) {
+        let until = self.now.plus(micros);
+        while self.now < until {
+            self.step_by(self.step_micros.min(until.0 - self.now.0));
+        }
     }
 
-    /// Runs a turn of a node, and delivers its effects. Returns whether it had any, or has work left.
-    fn turn(&mut self, position: usize) -> bool {
-        let (now, node) = (self.now, &mut self.nodes[position]);
-        let from = node.core.store.location();
-        let mut outbox = Outbox::new(FormatLevel::NEWEST);
+    /// Lets time pass until a condition holds. Returns how long that took, in microseconds.
+    #[track_caller]
+    pub fn run_until(&mut self, holds: impl Fn(&ClusterHost) -> bool) -> u64 {
+        let began = self.now;
+        while !holds(self) {
+            assert!(self.now < began.plus(self.wait_micros_max), "the condition does not hold in time");
+            self.step();
+        }
+        self.now.0 - began.0
+    }
+
+    /// Runs rounds until they have no effects. No time passes.
+    pub fn settle(&mut self) {
+        while self.round() {}
+    }
+
+    /// Runs a turn of each site. Returns whether any turn had effects.
+    pub fn round(&mut self) -> bool {
+        (0..self.hosts.len()).fold(false, |is_busy, site| self.turn(site) | is_busy)
+    }
+
+    /// Wakes only the cores whose deadlines have come, as servers do, and calls [`ClusterHost::run_queued`].
+    pub fn run_due(&mut self) {
+        for site in 0..self.hosts.len() {
+            if self.hosts[site].has_work(self.now) {
+                self.wake(site);
+            }
+        }
+        self.run_queued();
+    }
+
+    /// Runs only the cores that have input or work, until none has. It misses direct changes of [`ClusterHost::hosts`].
+    pub fn run_queued(&mut self) {
+        while let Some(site) = self.run_queue.pop_front() {
+            self.hosts[site].is_queued = false;
+            self.turn(site);
+        }
+    }
+
+    /// Runs a turn of a site, and delivers its effects. Returns whether it had any, or has reads left.
+    pub fn turn(&mut self, site: usize) -> bool {
+        if !self.is_running(site) {
+            return false;
+        }
+        let (now, host) = (self.now, &mut self.hosts[site]);
+        let mut outbox = Outbox::new(host.config.adopted_level);
         outbox.refusing = self.refusing;
-        node.core.begin_turn(now, Some(node.own_clock.unwrap_or(self.wall_clock)));
-        node.complete_log_ops(now);
-        node.parts.drain(..).for_each(|part| node.core.take_part(now, part, &mut outbox));
-        outbox.finish_turn(now, &mut node.core);
-        let is_busy = !outbox.is_empty() || node.core.store.has_reads_waiting();
-        let Outbox { output, parts, frames, .. } = outbox;
-        assert_eq!(output.poisoned, None, "a healthy disk never stops a store");
-        node.replies.extend(frames);
-        node.log_ops.extend(output.disk);
-        for op in output.checkpoint {
-            let (result, buffer) = node.dir.perform_file(op.action);
-            node.core.store.step(now, Input::Checkpoint(FileDone { id: op.id, result, buffer }));
+        host.run_foreground(now, self.wall_clock, &mut outbox);
+        if self.has_background_work {
+            host.run_background_work(now, &mut outbox);
         }
-        for broadcast in output.broadcasts {
-            if let Broadcast::Cluster(state) = broadcast {
-                node.core.take_broadcast(now, Broadcast::UsersSaved(state.users().revision()));
-            }
+        let is_busy = !outbox.is_empty() || host.store.has_reads_waiting();
+        let has_work = host.perform_disk_ops(now, &mut outbox)
+            || host.store.has_reads_waiting()
+            || (self.has_background_work && host.has_background_work());
+        self.frames.append(&mut outbox.frames);
+        self.unencoded.append(&mut outbox.unencoded);
+        self.route(site, outbox.parts, outbox.output);
+        if has_work {
+            self.wake(site);
         }
-        for (to, message) in output.peers {
-            if to == from || !(self.node(from).is_cut_off || self.node(to).is_cut_off) {
-                self.node(to).core.store.step(now, Input::Peer(from, message));
-            }
-        }
-        parts.into_iter().for_each(|(to, part)| self.node(to).parts.push(part));
-        output.replies.into_iter().for_each(|reply| self.node(reply.ticket.origin).core.gateway.answer(reply));
         is_busy
     }
 }
 
-impl HostedNode {
-    fn complete_log_ops(&mut self, now: Micros) {
-        if self.is_log_stalled {
-            return;
+/// The network.
+impl ClusterHost {
+    fn route(&mut self, site: usize, parts: Vec<(StoreLocation, PartRequest)>, output: Output) {
+        let here = self.hosts[site].store.location();
+        for (to, part) in parts {
+            match self.site(to) {
+                other if !self.is_running(other) => self.deliver(site, |host, _| host.gateway.answer(unsent(part))),
+                other if to.node == here.node => self.deliver(other, |host, _| host.parts.push(part)),
+                other => self.send_frame(site, other, |encoder, frame| encoder.part(frame, &part)),
+            }
         }
-        for op in self.log_ops.drain(..) {
-            let (result, buffer) = self.dir.perform(op.action);
-            self.core.store.step(now, Input::Disk(DiskDone { id: op.id, result, buffer }));
+        for (to, message) in output.peers {
+            self.send_message(site, self.site(to), message);
+        }
+        for (store, message) in output.neighbours {
+            self.input(self.site(StoreLocation { store, ..here }), Input::Peer(here, PeerMessage::Control(message)));
+        }
+        for broadcast in output.broadcasts {
+            for other in self.sites_of(here.node).filter(|other| *other != site) {
+                self.deliver(other, |host, now| host.take_broadcast(now, broadcast.clone()));
+            }
+        }
+        for reply in output.replies {
+            match reply.ticket.origin {
+                OUTSIDE => self.replies.push(reply),
+                to if to.node == here.node => self.deliver(self.site(to), |host, _| host.gateway.answer(reply)),
+                to => self.send_frame(site, self.site(to), |encoder, frame| encoder.reply(frame, &reply)),
+            }
+        }
+        if self.is_recording {
+            self.events.extend(output.events.into_iter().map(|event| (site, event)));
         }
     }
 
-    fn start(
-        own: &NodeDescription,
-        founders: &Arc<[NodeDescription]>,
-        map: &Arc<ClusterMap>,
-        tune: &dyn Fn(StoreConfig) -> StoreConfig,
-    ) -> HostedNode {
-        let (node, store, now, level) = (own.node, StoreId(0), Micros(0), FormatLevel::NEWEST);
-        let address = |of: &NodeDescription| StoreAddress { node: of.node, store, address: of.clients.clone() };
-        let gateway = GatewayConfig {
-            cluster: ClusterId(1),
-            node,
-            store,
-            founding_map: Arc::clone(map),
-            addresses: founders.iter().map(address).collect(),
-            operator_secrets: vec![SECRET],
-            requires_login: false,
-            adopted_level: FormatLevel::FIRST,
-            session_secret: SECRET,
-            session_age_micros: SESSION_AGE_MICROS,
-            top_margin: TOP_FIRST_MARGIN,
-            level,
-            first_generation: 0,
-        };
-        let config = StoreConfig {
-            stores: founders.iter().map(|founder| StoreLocation { node: founder.node, store }).collect(),
-            founders: Arc::clone(founders),
-            description: own.clone(),
-            controller_poll_micros: 5 * STEP_MICROS_MAX,
-            wal: WalConfig::with_segments_of(WAL_SEGMENT_BYTES_MIN),
-            // A scan of a thousand keys has several pieces.
-            page_keys_max: 64,
-            session_age_micros: SESSION_AGE_MICROS,
-            level,
-            adopted_level: level,
-            ..store_config(Arc::clone(map), StoreLocation { node, store })
-        };
-        let StoreHost { store, dir, .. } =
-            StoreHost::start(Pool::borrowed(), tune(config), MemoryDir::default(), now).expect("an empty log opens");
-        HostedNode {
-            core: Core::new(store, Gateway::new(gateway, now), now),
-            dir,
-            is_log_stalled: false,
-            log_ops: Vec::new(),
-            parts: Vec::new(),
-            own_clock: None,
-            is_cut_off: false,
-            replies: Vec::new(),
+    fn send_message(&mut self, from: usize, to: usize, message: PeerMessage) {
+        let mut sent = SentMessage { from, to, message, is_lost: false };
+        sent.is_lost = !self.is_running(to)
+            || (from != to && (self.hosts[from].is_cut_off || self.hosts[to].is_cut_off))
+            || (self.loses)(&sent);
+        if !sent.is_lost {
+            self.send_frame(from, to, |encoder, frame| encoder.message(frame, &sent.message));
+        }
+        if self.is_recording {
+            self.sent.push(sent);
+        }
+    }
+
+    fn send_frame(&mut self, from: usize, to: usize, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) {
+        let (sender, mut frame) = (self.hosts[from].store.location(), Vec::new());
+        encode(&mut self.encoder, &mut frame);
+        self.deliver(to, |host, now| host.receive(now, sender, &frame));
+    }
+
+    /// Gives a site some input, if it runs.
+    fn deliver(&mut self, site: usize, give: impl FnOnce(&mut CoreHost, Micros)) {
+        if self.is_running(site) {
+            give(&mut self.hosts[site], self.now);
+            self.wake(site);
+        }
+    }
+
+    fn wake(&mut self, site: usize) {
+        if !std::mem::replace(&mut self.hosts[site].is_queued, true) {
+            self.run_queue.push_back(site);
         }
     }
 }

@@ -2,14 +2,15 @@
 //! [`Server`] puts sockets in front of them, for tests of clients.
 
 mod cluster;
+mod core_host;
 mod memory_dir;
 mod outbox;
 mod ports;
 mod server;
 mod store;
 
-#[cfg(test)]
-pub(crate) use cluster::{ClusterHost, SECRET};
+pub use cluster::{ClusterHost, SentMessage, location};
+pub use core_host::{CoreHost, SECRET, gateway_config};
 pub use memory_dir::{LogWrite, MemoryDir};
 pub use outbox::Outbox;
 pub use ports::{ClosedPort, start_http_server};

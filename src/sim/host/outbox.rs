@@ -1,6 +1,6 @@
 //! The twin of the server's driver in memory: it collects the effects of a turn.
 
-use crate::gateway::{GatewayOutput, ReplyFrame};
+use crate::gateway::{GatewayOutput, ReplyFrame, Unencoded};
 use crate::store::Store;
 use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartBody, PartReply, PartRequest};
@@ -19,6 +19,8 @@ pub struct Outbox {
     pub parts: Vec<(StoreLocation, PartRequest)>,
     /// Frames for clients.
     pub frames: Vec<(ReplyFrame, Vec<u8>)>,
+    /// The replies of the frames that have no bytes, in the same order.
+    pub unencoded: Vec<(u64, Unencoded)>,
     /// The format level that the node has to save.
     pub adopting: FormatLevel,
     adopted: FormatLevel,
@@ -39,8 +41,8 @@ impl Outbox {
     /// An empty outbox, on a node that has saved this format level.
     #[must_use]
     pub fn new(adopted: FormatLevel) -> Outbox {
-        let (output, parts, frames) = Default::default();
-        Outbox { output, parts, frames, adopting: adopted, adopted, refusing: None, traffic: None }
+        let (output, parts, frames, unencoded) = Default::default();
+        Outbox { output, parts, frames, unencoded, adopting: adopted, adopted, refusing: None, traffic: None }
     }
 
     /// Runs the rest of a turn, after the core has got its input.
@@ -112,5 +114,6 @@ impl Host for Outbox {
     fn reply_to_clients(&mut self, _now: Micros, _core: &Core, output: &GatewayOutput) {
         let with_bytes = |frame: &ReplyFrame| (frame.clone(), output.bytes[frame.range.clone()].to_vec());
         self.frames.extend(output.frames.iter().map(with_bytes));
+        self.unencoded.extend_from_slice(&output.unencoded);
     }
 }

@@ -12,7 +12,8 @@ use std::time::{Instant, SystemTime};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::cluster::{ClusterHost, SECRET, SESSION_AGE_MICROS, STEP_MICROS_MAX};
+use super::SECRET;
+use super::cluster::{ClusterHost, SESSION_AGE_MICROS, STEP_MICROS_MAX};
 use crate::gateway::ConnectionId;
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
@@ -142,7 +143,7 @@ impl Server {
     /// Sets the clock. Until then it has the time of the system.
     pub fn set_time(&self, time: UnixSeconds) {
         self.run(move |EventLoop { cluster, .. }| {
-            cluster.wall_clock = WallClock::showing(cluster.now, time.0 * 1_000_000);
+            cluster.wall_clock = Some(WallClock::showing(cluster.now, time.0 * 1_000_000));
             cluster.advance(STEP_MICROS_MAX);
         });
     }
@@ -245,8 +246,8 @@ impl EventLoop {
     fn new(listeners: Vec<TcpListener>, addresses: &[String], shards: u32) -> EventLoop {
         listeners.iter().for_each(|listener| listener.set_nonblocking(true).expect("a socket"));
         let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let cluster =
-            ClusterHost::found(addresses, shards, WallClock::showing(Micros(0), since_1970.as_micros() as u64));
+        let wall_clock = WallClock::showing(Micros(0), since_1970.as_micros() as u64);
+        let cluster = ClusterHost::found(addresses, shards, wall_clock, |config| config);
         EventLoop { cluster, faults: Faults::default(), listeners, connections: BTreeMap::new(), last_connection: 0 }
     }
 
@@ -260,7 +261,7 @@ impl EventLoop {
             }
             // If the thread gets no processor for a while, the time of the cluster stands still.
             let passed = std::mem::replace(&mut last_turn, Instant::now()).elapsed().as_micros() as u64;
-            self.cluster.advance(if self.faults.are_timers_stopped { 0 } else { passed.min(STEP_MICROS_MAX) });
+            self.cluster.step_by(if self.faults.are_timers_stopped { 0 } else { passed.min(STEP_MICROS_MAX) });
             self.accept();
             self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.receive(id));
             self.take_replies();
@@ -304,7 +305,7 @@ impl EventLoop {
             }
             let treatment = self.faults.treat(frame);
             if let Treatment::Serve | Treatment::Break { is_applied: true } = treatment {
-                self.cluster.nodes[connection.node].core.gateway.request(self.cluster.now, id, frame);
+                self.cluster.request(connection.node, id, frame);
             }
             match treatment {
                 Treatment::Serve => {}
@@ -319,7 +320,7 @@ impl EventLoop {
     }
 
     fn take_replies(&mut self) {
-        for (frame, bytes) in self.cluster.nodes.iter_mut().flat_map(|node| node.replies.drain(..)) {
+        for (frame, bytes) in self.cluster.frames.drain(..) {
             if let Some(connection) = self.connections.get_mut(&frame.connection).filter(|open| !open.is_closing) {
                 let is_held = self.faults.holds_reply(frame.asked.kind);
                 if is_held { &mut connection.held } else { &mut connection.unsent }.extend(bytes);
@@ -341,7 +342,7 @@ impl EventLoop {
                 Err(error) => error.kind() == ErrorKind::WouldBlock,
             };
             if !is_open {
-                self.cluster.nodes[connection.node].core.gateway.disconnect(*id);
+                self.cluster.hosts[connection.node].gateway.disconnect(*id);
             }
             is_open
         });

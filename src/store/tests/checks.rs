@@ -1,14 +1,10 @@
 //! Tests of replica checks, with three stores that are connected in memory.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
 use super::store::{SHARD, increments};
 use crate::cluster::ClusterMap;
-use crate::counters::Pool;
 use crate::mutant::assert_caught;
-use crate::raft::Message;
-use crate::sim::host::{MemoryDir, StoreHost, Turn, store_config};
+use crate::raft::{Envelope, Message};
+use crate::sim::host::{ClusterHost, location};
 use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::command;
@@ -17,7 +13,7 @@ use crate::store::output::ReplicaEvent;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::peer::PeerMessage;
 use crate::types::consistency::ReadConsistency;
-use crate::types::ids::{FormatLevel, Micros, NamespaceId, NodeId, Revision, StoreId};
+use crate::types::ids::{FormatLevel, Micros, NamespaceId, Revision};
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
@@ -25,8 +21,8 @@ use crate::types::warning::WarningKind;
 
 const STEP_MICROS: u64 = 10_000;
 const PASS_MICROS: u64 = 1_000_000;
-/// Two minutes.
-const STEPS_MAX: usize = 12_000;
+const WAIT_MICROS_MAX: u64 = 120_000_000;
+const ROUNDS_PER_STEP: usize = 4;
 const HEAD_START_MICROS: u64 = 10_000_000;
 const KEYS: usize = 24;
 const NODES: [usize; 3] = [0, 1, 2];
@@ -39,103 +35,54 @@ const SCOPES: [PartScope; 4] = [
     PartScope { namespace: NamespaceId(2), periods: Some(Periods { seconds: 60, kept: 10 }), period: 1 },
 ];
 
-fn location(node: usize) -> StoreLocation {
-    StoreLocation { node: NodeId(node as u64 + 1), store: StoreId(0) }
+/// Three replicas with different page sizes, and keys in all [`SCOPES`].
+fn start(change: impl Fn(StoreConfig) -> StoreConfig) -> ClusterHost {
+    let map = ClusterMap::formatted(9, &NODES.map(|node| (location(node).node, 1)), 1, 3);
+    let mut cluster = ClusterHost::of_stores(map, NODES.len(), FormatLevel::CALLS, |config| {
+        change(StoreConfig { scrub_every_micros: PASS_MICROS, page_keys_max: 1 + 2 * config.node.0 as usize, ..config })
+    });
+    (cluster.step_micros, cluster.wait_micros_max) = (STEP_MICROS, WAIT_MICROS_MAX);
+    cluster.scheduler = with_slow_checkpoints;
+    // The followers start after the election timeout of the preferred leader has ended.
+    let [preferred, followers @ ..] = cluster.preferred_roles();
+    cluster.now = Micros(HEAD_START_MICROS);
+    followers.into_iter().for_each(|node| cluster.restart(node));
+    cluster.run_until(|cluster| cluster.leader(SHARD) == Some(preferred));
+    SCOPES.into_iter().for_each(|scope| cluster.count_in(scope));
+    cluster.events.clear();
+    cluster
 }
 
-struct Cluster {
-    hosts: Vec<StoreHost>,
-    /// Nodes that neither run nor get messages.
-    down: BTreeSet<usize>,
-    events: Vec<ReplicaEvent>,
-    replies: Vec<PartAnswer>,
-    /// The nodes that have sent snapshots.
-    snapshot_senders: BTreeSet<usize>,
-}
-
-impl Cluster {
-    /// Three replicas with different page sizes, and keys in all [`SCOPES`].
-    fn new(change: impl Fn(StoreConfig) -> StoreConfig) -> Cluster {
-        let map = Arc::new(ClusterMap::formatted(9, &NODES.map(|node| (location(node).node, 1)), 1, 3));
-        let start = |node| {
-            let config = StoreConfig {
-                level: FormatLevel::CALLS,
-                scrub_every_micros: PASS_MICROS,
-                page_keys_max: 3 + 2 * node,
-                ..store_config(Arc::clone(&map), location(node))
-            };
-            StoreHost::start(Pool::borrowed(), change(config), MemoryDir::default(), Micros(1))
-                .expect("an empty log opens")
-        };
-        let (down, snapshot_senders) = Default::default();
-        let mut cluster =
-            Cluster { hosts: NODES.map(start).into(), down, events: Vec::new(), replies: Vec::new(), snapshot_senders };
-        // Its election timeout has ended before that of the others begins.
-        let preferred = cluster.preferred_leader();
-        cluster.hosts[preferred].now = Micros(HEAD_START_MICROS);
-        cluster.run_until(|cluster| cluster.leader() == Some(preferred));
-        SCOPES.into_iter().for_each(|scope| cluster.count(scope));
-        cluster.events.clear();
-        cluster
-    }
-
-    fn step(&mut self) {
-        let running: Vec<usize> = NODES.into_iter().filter(|node| !self.down.contains(node)).collect();
-        self.hosts.iter_mut().for_each(|host| host.now = host.now.plus(STEP_MICROS));
-        running
-            .iter()
-            .for_each(|node| [Input::Tick, Input::Idle].into_iter().for_each(|input| self.hosts[*node].step(input)));
-        for from in running.iter().copied().cycle().take(4 * running.len()) {
+/// A step with one slice of background work, so that a checkpoint spans many entries.
+fn with_slow_checkpoints(cluster: &mut ClusterHost) {
+    for round in 0..ROUNDS_PER_STEP {
+        cluster.has_background_work = round == 0;
+        for node in NODES {
             // One slice in each step would be slower than the leader replaces its checkpoints.
-            while self.hosts[from].store.checkpoints.transfers.is_decoding() {
-                self.hosts[from].step(Input::Idle);
+            while !cluster.down.contains(&node) && cluster.hosts[node].store.checkpoints.transfers.is_decoding() {
+                cluster.input(node, Input::Idle);
             }
-            let Turn { output, .. } = self.hosts[from].turn();
-            assert_eq!(output.poisoned, None);
-            self.events.extend(output.events);
-            self.replies.extend(output.replies.into_iter().map(|reply| reply.body));
-            for (to, message) in std::mem::take(&mut self.hosts[from].said) {
-                if matches!(&message, PeerMessage::Raft(envelope) if envelope.shard == SHARD && matches!(envelope.message, Message::Chunk(_)))
-                {
-                    self.snapshot_senders.insert(from);
-                }
-                if let Some(to) = running.iter().find(|node| location(**node) == to) {
-                    self.hosts[*to].step(Input::Peer(location(from), message));
-                }
-            }
+            cluster.turn(node);
         }
     }
+}
 
-    #[track_caller]
-    fn run_until(&mut self, is_done: impl Fn(&Cluster) -> bool) {
-        for _ in 0..STEPS_MAX {
-            if is_done(self) {
-                return;
-            }
-            self.step();
-        }
-        panic!("it does not happen");
-    }
-
-    fn run_for(&mut self, micros: u64) {
-        (0..micros / STEP_MICROS).for_each(|_| self.step());
-    }
-
+impl ClusterHost {
     fn run_passes(&mut self, passes: usize) {
         let last = self.passes() + passes;
         self.run_until(|cluster| cluster.passes() >= last);
     }
 
     fn passes(&self) -> usize {
-        self.events.iter().filter(|event| matches!(event, ReplicaEvent::CheckPassEnded { .. })).count()
+        self.events.iter().filter(|(_, event)| matches!(event, ReplicaEvent::CheckPassEnded { .. })).count()
     }
 
     fn has_installed_snapshot(&self) -> bool {
-        self.events.iter().any(|event| matches!(event, ReplicaEvent::CaughtUpByCheckpoint { shard: SHARD, .. }))
+        self.events.iter().any(|(_, event)| matches!(event, ReplicaEvent::CaughtUpByCheckpoint { shard: SHARD, .. }))
     }
 
     fn mismatches(&self) -> Vec<Option<StoreLocation>> {
-        let diverged = |event: &ReplicaEvent| {
+        let diverged = |(_, event): &(usize, ReplicaEvent)| {
             if let ReplicaEvent::Mismatch { diverged, .. } = event { Some(*diverged) } else { None }
         };
         self.events.iter().filter_map(diverged).collect()
@@ -148,29 +95,28 @@ impl Cluster {
         NODES.into_iter().filter(warns).collect()
     }
 
-    fn leader(&self) -> Option<usize> {
-        let leads =
-            |node: &usize| self.hosts[*node].store.group(SHARD).is_some_and(|group| group.has_applied_own_term());
-        NODES.into_iter().filter(|node| !self.down.contains(node)).find(leads)
+    fn has_sent_snapshot(&self, node: usize) -> bool {
+        let mut messages = self.sent.iter().filter(|sent| sent.from == node).map(|sent| &sent.message);
+        messages
+            .any(|sent| matches!(sent, PeerMessage::Raft(Envelope { shard: SHARD, message: Message::Chunk(_), .. })))
     }
 
     fn preferred_leader(&self) -> usize {
-        self.hosts[0].store.config.founding_map.locations_of(SHARD)[0].node.0 as usize - 1
+        self.map.founding().locations_of(SHARD)[0].node.0 as usize - 1
     }
 
     /// The preferred leader, and the two others.
-    fn roles(&self) -> [usize; 3] {
+    fn preferred_roles(&self) -> [usize; 3] {
         NODES.map(|offset| (self.preferred_leader() + offset) % 3)
     }
 
-    fn request(&mut self, node: usize, body: PartBody) -> PartAnswer {
-        self.hosts[node].ask_shard(SHARD, body);
-        self.run_until(|cluster| !cluster.replies.is_empty());
-        self.replies.remove(0)
+    fn reply_to(&mut self, node: usize, body: PartBody) -> PartAnswer {
+        self.ask_shard(node, SHARD, body);
+        self.next_reply()
     }
 
     /// Adds 1 to each key of a table.
-    fn count(&mut self, scope: PartScope) {
+    fn count_in(&mut self, scope: PartScope) {
         let keys: Vec<String> = (0..KEYS).map(|key| key.to_string()).collect();
         let mut body = increments(&keys.iter().map(|key| (key.as_str(), 1)).collect::<Vec<_>>(), None);
         if let PartBody::Increment { encoded, .. } = &mut body {
@@ -178,26 +124,22 @@ impl Cluster {
             command::push_scope(encoded, scope);
             encoded.extend(rest);
         }
-        let reply = self.request(self.leader().expect("there is a leader"), body);
+        let reply = self.reply_to(self.leader(SHARD).expect("there is a leader"), body);
         assert!(matches!(reply, PartAnswer::Incremented { .. }), "{reply:?}");
     }
 
     fn is_read(&mut self, node: usize, reading: ReadConsistency) -> bool {
         let mut keys = PackedKeys::default();
         keys.push(b"0");
-        matches!(self.request(node, PartBody::Get { keys, reading }), PartAnswer::Counts { .. })
-    }
-
-    fn restart(&mut self, node: usize) {
-        let StoreHost { store, dir, now, .. } = &self.hosts[node];
-        self.hosts[node] =
-            StoreHost::start(Pool::borrowed(), store.config.clone(), dir.clone(), *now).expect("it starts again");
+        matches!(self.reply_to(node, PartBody::Get { keys, reading }), PartAnswer::Counts { .. })
     }
 
     /// Forges a replica, and runs until it is quarantined and another one leads.
     fn quarantine(&mut self, node: usize) {
         self.hosts[node].store.forge(SHARD, 0);
-        self.run_until(|cluster| cluster.warned() == [node] && cluster.leader().is_some_and(|leader| leader != node));
+        self.run_until(|cluster| {
+            cluster.warned() == [node] && cluster.leader(SHARD).is_some_and(|leader| leader != node)
+        });
     }
 }
 
@@ -215,12 +157,12 @@ fn with_snapshots(config: StoreConfig) -> StoreConfig {
 #[test]
 fn a_forged_leader_or_follower_is_named_within_two_passes_in_every_table() {
     for choice in 0..12 {
-        let mut cluster = Cluster::new(|config| config);
-        let forged = cluster.roles()[choice as usize / 4 % 2];
-        cluster.run_for(choice * 70_000);
+        let mut cluster = start(|config| config);
+        let forged = cluster.preferred_roles()[choice as usize / 4 % 2];
+        cluster.advance(choice * 70_000);
         cluster.hosts[forged].store.forge(SHARD, choice);
         cluster.run_passes(2);
-        cluster.run_for(5 * STEP_MICROS);
+        cluster.advance(5 * STEP_MICROS);
         assert_eq!((cluster.mismatches(), cluster.warned()), (vec![Some(location(forged))], vec![forged]), "{choice}");
     }
 }
@@ -228,20 +170,21 @@ fn a_forged_leader_or_follower_is_named_within_two_passes_in_every_table() {
 #[test]
 fn a_quarantined_replica_serves_nothing_and_still_votes() {
     let test = || {
-        let mut cluster = Cluster::new(|config| config);
-        let [forged, ..] = cluster.roles();
+        let mut cluster = start(|config| config);
+        let [forged, ..] = cluster.preferred_roles();
         cluster.quarantine(forged);
         for reading in [ReadConsistency::Local, ReadConsistency::Linearizable] {
             assert_eq!(NODES.map(|node| cluster.is_read(node, reading)), NODES.map(|node| node != forged));
         }
         // It is the preferred leader, and gets the leadership neither by a transfer nor by an election.
         cluster.events.clear();
-        cluster.run_for(7_000_000);
-        cluster.down.extend(cluster.leader());
-        cluster.run_until(|cluster| cluster.leader().is_some());
-        let elections = cluster.events.iter().filter(|event| matches!(event, ReplicaEvent::Leads { shard: SHARD, .. }));
-        assert!(elections.count() == 1 && cluster.leader() != Some(forged));
-        cluster.count(PartScope::DEFAULT);
+        cluster.advance(7_000_000);
+        cluster.down.extend(cluster.leader(SHARD));
+        cluster.run_until(|cluster| cluster.leader(SHARD).is_some());
+        let elections =
+            cluster.events.iter().filter(|(_, event)| matches!(event, ReplicaEvent::Leads { shard: SHARD, .. }));
+        assert!(elections.count() == 1 && cluster.leader(SHARD) != Some(forged));
+        cluster.count_in(PartScope::DEFAULT);
     };
     test();
     assert_caught("quarantined-replicas-are-read", test);
@@ -250,10 +193,10 @@ fn a_quarantined_replica_serves_nothing_and_still_votes() {
 #[test]
 fn a_quarantine_outlasts_a_restart() {
     fn outlasts(change: fn(StoreConfig) -> StoreConfig, micros: u64) {
-        let mut cluster = Cluster::new(change);
-        let [_, forged, _] = cluster.roles();
+        let mut cluster = start(change);
+        let [_, forged, _] = cluster.preferred_roles();
         cluster.quarantine(forged);
-        cluster.run_for(micros);
+        cluster.advance(micros);
         cluster.restart(forged);
         assert_eq!(cluster.warned(), [forged]);
         assert!(!cluster.is_read(forged, ReadConsistency::Local));
@@ -266,12 +209,12 @@ fn a_quarantine_outlasts_a_restart() {
 }
 
 /// The third replica lags while the leader fails. So only the quarantined one can be elected.
-fn lose_the_leader_while_one_lags(cluster: &mut Cluster) -> [usize; 3] {
-    let [leader, forged, lagging] = cluster.roles();
+fn lose_the_leader_while_one_lags(cluster: &mut ClusterHost) -> [usize; 3] {
+    let [leader, forged, lagging] = cluster.preferred_roles();
     cluster.quarantine(forged);
     cluster.down = [lagging].into();
-    (0..8).for_each(|_| cluster.count(PartScope::DEFAULT));
-    cluster.run_for(PASS_MICROS);
+    (0..8).for_each(|_| cluster.count_in(PartScope::DEFAULT));
+    cluster.advance(PASS_MICROS);
     cluster.down = [leader].into();
     cluster.run_until(|cluster| cluster.hosts[forged].store.group(SHARD).is_some_and(|group| group.is_leader()));
     [leader, forged, lagging]
@@ -279,23 +222,23 @@ fn lose_the_leader_while_one_lags(cluster: &mut Cluster) -> [usize; 3] {
 
 #[test]
 fn a_quarantined_replica_with_the_longest_log_hands_it_over() {
-    let mut cluster = Cluster::new(|config| config);
+    let mut cluster = start(|config| config);
     let [_, forged, lagging] = lose_the_leader_while_one_lags(&mut cluster);
-    assert!(matches!(cluster.request(forged, increments(&[("0", 1)], None)), PartAnswer::Redirect { .. }));
-    cluster.run_until(|cluster| cluster.leader() == Some(lagging));
-    cluster.count(PartScope::DEFAULT);
+    assert!(matches!(cluster.reply_to(forged, increments(&[("0", 1)], None)), PartAnswer::Redirect { .. }));
+    cluster.run_until(|cluster| cluster.leader(SHARD) == Some(lagging));
+    cluster.count_in(PartScope::DEFAULT);
 }
 
 #[test]
 fn a_quarantined_replica_sends_no_snapshot() {
     let test = || {
-        let mut cluster = Cluster::new(with_snapshots);
+        let mut cluster = start(with_snapshots);
         let [_, forged, _] = lose_the_leader_while_one_lags(&mut cluster);
-        cluster.run_for(2_000_000);
+        cluster.advance(2_000_000);
         cluster.down.clear();
-        cluster.run_until(Cluster::has_installed_snapshot);
+        cluster.run_until(ClusterHost::has_installed_snapshot);
         cluster.run_passes(2);
-        assert!(!cluster.snapshot_senders.contains(&forged));
+        assert!(!cluster.has_sent_snapshot(forged));
         assert_eq!(cluster.warned(), [forged]);
     };
     test();
@@ -305,14 +248,14 @@ fn a_quarantined_replica_sends_no_snapshot() {
 #[test]
 fn a_replica_that_applies_many_entries_at_once_raises_no_alarm() {
     let test = || {
-        let mut cluster = Cluster::new(|config| config);
-        let [_, lagging, _] = cluster.roles();
+        let mut cluster = start(|config| config);
+        let [_, lagging, _] = cluster.preferred_roles();
         cluster.run_passes(1);
         cluster.down.insert(lagging);
         // Checks and increments take turns in the log.
         for scope in SCOPES.into_iter().cycle().take(48) {
-            cluster.count(scope);
-            cluster.run_for(5 * STEP_MICROS);
+            cluster.count_in(scope);
+            cluster.advance(5 * STEP_MICROS);
         }
         cluster.down.clear();
         cluster.run_passes(2);
@@ -325,14 +268,14 @@ fn a_replica_that_applies_many_entries_at_once_raises_no_alarm() {
 #[test]
 fn a_replica_that_replays_the_log_over_a_snapshot_raises_no_alarm() {
     let test = || {
-        let mut cluster = Cluster::new(|config| StoreConfig { cache_bytes_max: 4 << 10, ..with_snapshots(config) });
-        let [_, lagging, _] = cluster.roles();
+        let mut cluster = start(|config| StoreConfig { cache_bytes_max: 4 << 10, ..with_snapshots(config) });
+        let [_, lagging, _] = cluster.preferred_roles();
         // A checkpoint takes many steps, and so spans increments and checks.
         for round in 0..300 {
             cluster.down = (round % 100 < 30).then_some(lagging).into_iter().collect();
-            cluster.count(SCOPES[round % SCOPES.len()]);
+            cluster.count_in(SCOPES[round % SCOPES.len()]);
         }
-        cluster.run_until(Cluster::has_installed_snapshot);
+        cluster.run_until(ClusterHost::has_installed_snapshot);
         cluster.run_passes(1);
         assert_eq!(cluster.mismatches(), []);
     };
@@ -343,8 +286,8 @@ fn a_replica_that_replays_the_log_over_a_snapshot_raises_no_alarm() {
 #[test]
 fn a_table_that_only_the_leader_lacks_is_noticed() {
     let test = || {
-        let mut cluster = Cluster::new(|config| config);
-        let [leader, ..] = cluster.roles();
+        let mut cluster = start(|config| config);
+        let [leader, ..] = cluster.preferred_roles();
         let replica = cluster.hosts[leader].store.replicas.last_mut().expect("it has the shard");
         replica.machine.counting_mut().expect("it counts").tables.learn(only_namespace_two(), None);
         cluster.run_passes(2);
@@ -365,17 +308,20 @@ fn only_namespace_two() -> NamespaceList {
 
 #[test]
 fn a_pass_takes_its_time_and_goes_on_when_its_table_ends_or_all_nodes_restart() {
-    let mut cluster = Cluster::new(with_snapshots);
+    let mut cluster = start(with_snapshots);
     cluster.run_passes(1);
-    cluster.run_for(PASS_MICROS * 3 / 8);
+    cluster.advance(PASS_MICROS * 3 / 8);
     assert_eq!(cluster.passes(), 1, "it is in the second of four tables");
-    let [leader, ..] = cluster.roles();
-    assert_eq!(cluster.request(leader, PartBody::LearnNamespaces(only_namespace_two())), PartAnswer::NamespacesLearned);
+    let [leader, ..] = cluster.preferred_roles();
+    assert_eq!(
+        cluster.reply_to(leader, PartBody::LearnNamespaces(only_namespace_two())),
+        PartAnswer::NamespacesLearned
+    );
     // No life is as long as a pass.
     for _ in 0..8 {
         NODES.into_iter().for_each(|node| cluster.restart(node));
-        cluster.run_until(|cluster| cluster.leader().is_some());
-        cluster.run_for(PASS_MICROS * 3 / 4);
+        cluster.run_until(|cluster| cluster.leader(SHARD).is_some());
+        cluster.advance(PASS_MICROS * 3 / 4);
     }
     assert!(cluster.passes() > 2);
     assert_eq!(cluster.mismatches(), []);
@@ -383,8 +329,8 @@ fn a_pass_takes_its_time_and_goes_on_when_its_table_ends_or_all_nodes_restart() 
 
 #[test]
 fn without_a_majority_the_leader_warns_and_all_serve() {
-    let mut cluster = Cluster::new(|config| config);
-    let [leader, forged, absent] = cluster.roles();
+    let mut cluster = start(|config| config);
+    let [leader, forged, absent] = cluster.preferred_roles();
     cluster.down.insert(absent);
     cluster.hosts[forged].store.forge(SHARD, 0);
     cluster.run_until(|cluster| cluster.warned() == [leader]);
@@ -396,11 +342,12 @@ fn without_a_majority_the_leader_warns_and_all_serve() {
 #[test]
 fn there_are_no_checks_below_level_5_or_when_they_are_off() {
     fn stays_idle(change: fn(StoreConfig) -> StoreConfig) {
-        let mut cluster = Cluster::new(change);
-        let last =
-            |cluster: &Cluster| cluster.hosts[cluster.preferred_leader()].store.group(SHARD).map(|group| group.last());
+        let mut cluster = start(change);
+        let last = |cluster: &ClusterHost| {
+            cluster.hosts[cluster.preferred_leader()].store.group(SHARD).map(|group| group.last())
+        };
         let before = last(&cluster);
-        cluster.run_for(PASS_MICROS);
+        cluster.advance(PASS_MICROS);
         assert_eq!(last(&cluster), before);
     }
     stays_idle(|config| StoreConfig { scrub_every_micros: 0, ..config });

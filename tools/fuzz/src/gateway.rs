@@ -18,13 +18,12 @@ use dkc::cluster::ClusterMap;
 use dkc::counters::Pool;
 use dkc::gateway::{ConnectionId, Gateway, GatewayConfig};
 use dkc::peer_wire::{self, PeerFrame};
-use dkc::sessions::token::SessionSecret;
-use dkc::sim::host::{MemoryDir, StoreHost, Turn, store_config};
+use dkc::sim::host::{MemoryDir, StoreHost, Turn, gateway_config, location, store_config};
 use dkc::store::StoreConfig;
 use dkc::store::input::Input;
 use dkc::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{ClusterId, FormatLevel, Micros, NodeId, StoreId};
+use dkc::types::ids::{FormatLevel, Micros};
 use dkc::types::limits::{LEADER_WAIT_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
 use dkc::types::location::{StoreAddress, StoreLocation};
 use dkc::wal::WalConfig;
@@ -37,7 +36,7 @@ use crate::{Fault, INPUT_BYTES_MAX};
 const SHARDS: u32 = 3;
 const CONNECTIONS: usize = 3;
 /// The session tokens in the seeds were made with this secret.
-pub(crate) const SECRET: [u8; 16] = [7; 16];
+pub(crate) const SECRET: [u8; 16] = dkc::sim::host::SECRET.0;
 /// Sessions expire after a few steps of time.
 const SESSION_AGE_MICROS: u64 = 2 * STEP_MICROS;
 const STEP_MICROS: u64 = REQUEST_WAIT_MICROS_MAX / 3;
@@ -100,33 +99,18 @@ struct Node {
 
 impl Node {
     fn new(fault: Fault) -> Node {
-        let (cluster, node, store, now) = (ClusterId(1), NodeId(1), StoreId(0), Micros(0));
-        let map = Arc::new(ClusterMap::even(9, node, 1, SHARDS));
-        let addresses = vec![StoreAddress { node, store, address: "a:1".into() }];
-        let (session_secret, session_age_micros) = (SessionSecret(SECRET), SESSION_AGE_MICROS);
-        let config = GatewayConfig {
-            cluster,
-            node,
-            store,
-            founding_map: Arc::clone(&map),
-            addresses,
-            operator_secrets: vec![session_secret.clone()],
-            session_secret,
-            requires_login: false,
-            adopted_level: FormatLevel::FIRST,
-            session_age_micros,
-            top_margin: 0,
-            level: FormatLevel::NEWEST,
-            first_generation: 0,
-        };
-        let gateway = Gateway::new(config, now);
+        let (here, now) = (location(0), Micros(0));
         let config = StoreConfig {
             wal: WAL,
-            session_age_micros,
+            session_age_micros: SESSION_AGE_MICROS,
             level: FormatLevel::NEWEST,
             adopted_level: FormatLevel::NEWEST,
-            ..store_config(map, StoreLocation { node, store })
+            ..store_config(Arc::new(ClusterMap::even(9, here.node, 1, SHARDS)), here)
         };
+        let addresses = vec![StoreAddress { node: here.node, store: here.store, address: "a:1".into() }];
+        let gateway =
+            GatewayConfig { addresses, adopted_level: FormatLevel::FIRST, top_margin: 0, ..gateway_config(&config) };
+        let gateway = Gateway::new(gateway, now);
         let host = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), now).expect("an empty log opens");
         let connections = [0, 1, 2].map(ConnectionId);
         let (parts, answers, asked) = (Vec::new(), Vec::new(), Vec::new());

@@ -14,10 +14,10 @@ fn clock_ahead(micros: u64) -> WallClock {
 fn the_clock_jumps_ahead_and_back() {
     let mut rig = Rig::new(1, 1);
     rig.set("quota", 100, HOUR_MILLIS);
-    rig.cluster.wall_clock = clock_ahead(FIVE_YEARS);
+    rig.cluster.wall_clock = Some(clock_ahead(FIVE_YEARS));
     rig.pass(2 * SECOND);
     assert_eq!(rig.increment("other"), Ok(1));
-    rig.cluster.wall_clock = clock_ahead(0);
+    rig.cluster.wall_clock = Some(clock_ahead(0));
     rig.pass(MILLI);
     assert_eq!(rig.get("quota"), Ok(Some(100)), "no request has covered it");
     rig.set("window", 1, 50);
@@ -35,9 +35,9 @@ fn a_jump_of_the_clock_neither_starts_a_sweep_nor_postpones_later_deadlines() {
 #[test]
 fn the_sweep_goes_on_when_the_new_time_has_held() {
     let mut rig = Rig::new(1, 1);
-    rig.cluster.nodes[0].core.store.set_clock_hold(3 * SECOND);
+    rig.cluster.hosts[0].store.set_clock_hold(3 * SECOND);
     rig.set("quota", 100, HOUR_MILLIS);
-    rig.cluster.wall_clock = clock_ahead(FIVE_YEARS);
+    rig.cluster.wall_clock = Some(clock_ahead(FIVE_YEARS));
     rig.pass(2 * SECOND);
     assert_eq!(rig.stored_keys(), 1);
     rig.pass(2 * SECOND);
@@ -51,11 +51,11 @@ impl Rig {
         let leader = self.leader();
         let (follower, unreachable) = ((leader + 1) % 3, (leader + 2) % 3);
         self.node = leader;
-        self.cluster.nodes[unreachable].is_cut_off = true;
+        self.cluster.hosts[unreachable].is_cut_off = true;
         // At the same moment. Otherwise the first node would get the right time from the second.
         for (node, clock) in [(leader, clock_ahead(FIVE_YEARS)), (follower, clock_ahead(SECOND / 2))] {
-            self.cluster.nodes[node].own_clock = Some(clock);
-            self.cluster.nodes[node].core.store.set_wall_clock(clock);
+            self.cluster.hosts[node].own_clock = Some(clock);
+            self.cluster.hosts[node].store.set_wall_clock(clock);
         }
         unreachable
     }
@@ -66,11 +66,11 @@ fn the_leader_has_only_a_wrong_clock() {
     rig.set("quota", 100, HOUR_MILLIS);
     let unreachable = rig.lose_the_time();
     rig.pass(SECOND);
-    assert_eq!(rig.cluster.nodes[rig.node].core.store.clock(), None);
+    assert_eq!(rig.cluster.hosts[rig.node].store.clock(), None);
     assert_eq!((rig.increment("quota"), rig.get("quota")), (Err(ErrorCode::Unavailable), Err(ErrorCode::Unavailable)));
     assert_eq!(rig.apply("new", &always(CountEffect::Set(1), DeadlineEffect::In(1))), Err(ErrorCode::Unavailable));
     assert_eq!(rig.get_local("quota"), Some(100));
-    rig.cluster.nodes[unreachable].is_cut_off = false;
+    rig.cluster.hosts[unreachable].is_cut_off = false;
     rig.pass(SECOND);
     assert_eq!(rig.increment("quota"), Ok(101));
 }
@@ -123,14 +123,14 @@ fn at_format_level_6_only_increments_go_on_without_the_time() {
 fn the_time_is_lost_before_a_deadline_is_applied() {
     let mut rig = Rig::new(3, 1);
     rig.node = rig.leader();
-    rig.cluster.nodes.iter_mut().for_each(|node| node.is_log_stalled = true);
+    rig.cluster.hosts.iter_mut().for_each(|node| node.is_log_stalled = true);
     let set = one("quota", &always(CountEffect::Set(1), DeadlineEffect::In(1)));
     rig.send(|encoder, out, id| encoder.operate(out, id, &set, OperateOptions::default()));
     rig.lose_the_time();
     let [quota, plain] = ["quota", "plain"]
         .map(|key| rig.send(|encoder, out, id| encoder.increment(out, id, &packed(key), &[1], true, None)));
     rig.pass(100 * MILLI);
-    rig.cluster.nodes.iter_mut().for_each(|node| node.is_log_stalled = false);
+    rig.cluster.hosts.iter_mut().for_each(|node| node.is_log_stalled = false);
     assert_eq!([quota, plain].map(|id| incremented(rig.reply(id)).err()), [Some(ErrorCode::Unavailable), None]);
 }
 

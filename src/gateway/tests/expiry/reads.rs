@@ -50,7 +50,7 @@ impl Rig {
 fn a_follower_is_read_locally() {
     let mut rig = Rig::with_due_key();
     assert_eq!((rig.get_local("due"), rig.get_local("lasting")), (None, Some(1)));
-    let digests: Vec<Vec<_>> = rig.cluster.nodes.iter().map(|node| node.core.store.digests().collect()).collect();
+    let digests: Vec<Vec<_>> = rig.cluster.hosts.iter().map(|node| node.store.digests().collect()).collect();
     assert!(digests.iter().all(|of_node| *of_node == digests[0]), "{digests:?}");
 }
 
@@ -65,15 +65,15 @@ fn a_key_is_renewed_at_the_last_moment() {
     let mut rig = Rig::new(1, 1);
     rig.set("a", 5, 20);
     rig.pass(19 * MILLI);
-    rig.cluster.nodes[0].is_log_stalled = true;
+    rig.cluster.hosts[0].is_log_stalled = true;
     let renewal = one("a", &always(CountEffect::Keep, DeadlineEffect::In(HOUR_MILLIS)));
     rig.send(|encoder, out, id| encoder.operate(out, id, &renewal, OperateOptions::default()));
     rig.pass(2 * MILLI);
     let read = rig.send(|encoder, out, id| encoder.get(out, id, &packed("a"), ReadConsistency::Linearizable));
     rig.pass(MILLI);
-    rig.cluster.nodes[0].is_log_stalled = false;
+    rig.cluster.hosts[0].is_log_stalled = false;
     assert!(matches!(rig.reply(read), Reply::Get(reply) if reply.to_vec() == [Some(5)]));
-    assert_eq!((rig.cluster.nodes[0].core.store.swept_keys(), rig.get("a")), (1, Ok(Some(5))));
+    assert_eq!((rig.cluster.hosts[0].store.swept_keys(), rig.get("a")), (1, Ok(Some(5))));
 }
 
 #[test]
@@ -137,9 +137,9 @@ fn a_read_goes_on_with_the_next_leader_if_its_sweep_is_lost() {
     let mut rig = Rig::with_due_key();
     let leader = rig.leader();
     let read = rig.send(|encoder, out, id| encoder.top_k(out, id, 10, ReadConsistency::Linearizable));
-    rig.cluster.nodes[leader].is_cut_off = true;
+    rig.cluster.hosts[leader].is_cut_off = true;
     assert!(matches!(rig.reply(read), Reply::TopK(top) if top.keys == packed("lasting")));
-    assert_eq!(rig.cluster.nodes[leader].core.store.swept_keys(), 1, "the old leader has tried");
+    assert_eq!(rig.cluster.hosts[leader].store.swept_keys(), 1, "the old leader has tried");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn with_a_full_disk_only_a_linearizable_read_of_a_due_key_is_refused() {
     let mut rig = Rig::with(1, 1, &|config| StoreConfig { wal, ..config });
     rig.set("lasting", 1, HOUR_MILLIS);
     rig.set("due", 1, 400);
-    rig.cluster.nodes[0].dir.full = true;
+    rig.cluster.hosts[0].dir.full = true;
     // Entries of the sweep are smaller than those of clients, so it goes on for longer.
     rig.fill(0..80, |number| DeadlineEffect::In(1 + number)).expect("set");
     let refusal = (0..1_000).find_map(|_| rig.increment("lasting").err());
@@ -169,7 +169,7 @@ fn a_backup_works_while_the_disks_of_all_followers_are_full() {
     let mut rig = Rig::with(3, 1, &|config| StoreConfig { wal, ..config });
     rig.node = rig.leader();
     rig.set("due", 1, 400);
-    (0..3).for_each(|node| rig.cluster.nodes[node].dir.full = node != rig.node);
+    (0..3).for_each(|node| rig.cluster.hosts[node].dir.full = node != rig.node);
     assert!((0..1_000).any(|_| rig.increment("lasting").is_err()));
     rig.pass(SECOND);
     rig.assert_due_key_is_copied();

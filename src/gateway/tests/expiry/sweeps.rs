@@ -6,7 +6,7 @@ use crate::types::totals::Totals;
 
 impl Rig {
     fn memory_bytes(&self) -> u64 {
-        self.cluster.nodes[0].core.store.status().memory_bytes
+        self.cluster.hosts[0].store.status().memory_bytes
     }
 
     /// Lets time pass in small steps until only this many keys are stored.
@@ -45,7 +45,7 @@ fn keys_share_a_deadline(keys: u64) {
     assert_eq!(rig.stored_keys(), keys);
     let top = rig.top();
     assert_eq!((top.keys.len(), top.totals, top.expiring), (0, Some(Totals::default()), 0));
-    assert_eq!(rig.cluster.nodes[0].core.store.swept_keys(), 2 * keys, "each key was named once");
+    assert_eq!(rig.cluster.hosts[0].store.swept_keys(), 2 * keys, "each key was named once");
     println!("{keys} keys with a deadline took {once} bytes");
 }
 
@@ -68,9 +68,9 @@ fn an_idle_group_sweeps_all_its_namespaces() {
     rig.set("a", 1, 3_500);
     rig.set("lasting", 1, HOUR_MILLIS);
     rig.pass(3 * SECOND);
-    assert!(rig.cluster.nodes.iter().all(|node| node.core.store.group(SHARD).is_some_and(|group| group.is_idle())));
+    assert!(rig.cluster.hosts.iter().all(|node| node.store.group(SHARD).is_some_and(|group| group.is_idle())));
     rig.pass_until_stored(1);
-    assert_eq!(rig.cluster.nodes[rig.leader()].core.store.expiring_keys(), 1);
+    assert_eq!(rig.cluster.hosts[rig.leader()].store.expiring_keys(), 1);
 }
 
 fn memory_is_full() {

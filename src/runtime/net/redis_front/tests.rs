@@ -3,30 +3,21 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::cluster::ClusterMap;
-use crate::counters::Pool;
 use crate::gateway::{GatewayConfig, Unencoded};
-use crate::sessions::token::SessionSecret;
-use crate::sim::host::{MemoryDir, StoreHost, store_config};
-use crate::store::StoreConfig;
-use crate::store::input::Input;
+use crate::sim::host::{ClusterHost, SECRET};
 use crate::store::part::PartBody;
 use crate::types::clock::WallClock;
-use crate::types::cluster::NodeDescription;
-use crate::types::ids::{NodeId, Revision, ShardId};
-use crate::types::location::{StoreAddress, StoreLocation};
+use crate::types::ids::{Revision, ShardId};
 use crate::types::user::{NamespaceFilter, Rights, User};
 use crate::wire::calls::AnyCall;
 use crate::wire::calls::users::{CreateUser, DropUser};
 
-const SECRET: SessionSecret = SessionSecret([3; 16]);
 const WEB: Token = Token { revision: Revision(1), secret: 77 };
 
 /// A node with one store, and the latest connection to it.
 struct Server {
     front: RedisFront,
-    gateway: Gateway,
-    host: StoreHost,
+    cluster: ClusterHost,
     connection: ConnectionId,
     session: Session,
     is_closed: bool,
@@ -35,44 +26,16 @@ struct Server {
 impl Server {
     /// It has the counter `k`, the sets `own` and `foreign`, and the user `web` with these rights.
     fn start(requires_login: bool, rights: Rights) -> Server {
-        let (node, store, level) = (NodeId(1), StoreId(0), FormatLevel::NEWEST);
-        let description = NodeDescription { node, stores: 1, ..NodeDescription::default() };
-        let config = store_config(Arc::new(ClusterMap::even(9, node, 1, 1)), StoreLocation { node, store });
-        let config = StoreConfig {
-            level,
-            adopted_level: level,
-            founders: Arc::new([description.clone()]),
-            description,
-            ..config
-        };
-        let gateway = GatewayConfig {
-            cluster: config.cluster,
-            node,
-            store,
-            founding_map: Arc::clone(&config.founding_map),
-            addresses: vec![StoreAddress { node, store, address: "db1:7400".into() }],
-            session_secret: SECRET,
-            operator_secrets: vec![SECRET],
-            requires_login,
-            session_age_micros: config.session_age_micros,
-            top_margin: 0,
-            level,
-            adopted_level: level,
-            first_generation: 0,
-        };
+        let wall_clock = WallClock::showing(Micros(0), 1 << 50);
+        let mut cluster = ClusterHost::found(&["db1:7400".into()], 1, wall_clock, |config| config);
+        cluster.hosts[0].restart_gateway(cluster.now, |config| GatewayConfig { requires_login, ..config });
         let mut server = Server {
-            front: RedisFront::new(true, store, Arc::new(RedisShared::new(1))),
-            gateway: Gateway::new(gateway, Micros(0)),
-            host: StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), Micros(0))
-                .expect("an empty log opens"),
+            front: RedisFront::new(true, StoreId(0), Arc::new(RedisShared::new(1))),
+            cluster,
             connection: ConnectionId(0),
             session: Session::new(0),
             is_closed: false,
         };
-        server.host.store.set_wall_clock(WallClock::showing(Micros(0), 1 << 50));
-        // Long enough for the controller to write the first cluster state.
-        server.host.now = Micros(1_000_000);
-        (0..10).for_each(|_| server.turn(&mut Vec::new()));
         let user = User { name: "web".into(), hash: WEB.hash(), rights, revision: Revision(0) };
         server.change_users(CreateUser { user, last_drop: Revision(0) }.into());
         let commands = format!("AUTH {},INCR k,ZINCRBY own 1 m,ZINCRBY foreign 1 m", SECRET.operator_key());
@@ -87,30 +50,23 @@ impl Server {
     }
 
     fn change_users(&mut self, call: AnyCall) {
-        self.host.ask_shard(ShardId::META, PartBody::Call(Arc::new(call)));
+        self.cluster.ask_shard(0, ShardId::META, PartBody::Call(Arc::new(call)));
         (0..5).for_each(|_| self.turn(&mut Vec::new()));
     }
 
     /// A millisecond passes, and gateway and store do their work.
     fn turn(&mut self, out: &mut Vec<u8>) {
-        let now = self.host.now.plus(1_000);
-        self.host.now = now;
-        self.gateway.set_clock(self.host.store.clock());
-        self.gateway.tick(now);
-        let output = self.gateway.take_output();
-        for frame in output.frames.iter().filter(|frame| frame.connection == self.connection) {
-            match frame.unencoded.map(|position| &output.unencoded[position as usize]) {
-                Some((id, Unencoded::Increment(reply))) => self.session.incremented(now, *id, reply, out),
-                Some((id, Unencoded::Read(reply))) => self.session.read_answered(now, *id, reply, out),
-                None => self.session.answered(now, &output.bytes[frame.range.clone()], out),
+        self.cluster.step_by(1_000);
+        let (now, mut unencoded) = (self.cluster.now, self.cluster.unencoded.drain(..));
+        for (frame, bytes) in self.cluster.frames.drain(..) {
+            match frame.unencoded.and_then(|_| unencoded.next()) {
+                _ if frame.connection != self.connection => continue,
+                Some((id, Unencoded::Increment(reply))) => self.session.incremented(now, id, &reply, out),
+                Some((id, Unencoded::Read(reply))) => self.session.read_answered(now, id, &reply, out),
+                None => self.session.answered(now, &bytes, out),
             }
             self.is_closed |= frame.close;
         }
-        let inputs = output.parts.into_iter().map(|(_, part)| Input::Part(part));
-        inputs.chain([Input::Tick, Input::RunLongReads]).for_each(|input| self.host.step(input));
-        let output = self.host.turn().output;
-        output.broadcasts.into_iter().for_each(|broadcast| self.gateway.deliver(now, &mut self.host.store, broadcast));
-        output.replies.into_iter().for_each(|reply| self.gateway.answer(reply));
     }
 
     /// Sends commands, separated by commas, as one pipeline. Returns the first word of each line of the replies.
@@ -123,13 +79,13 @@ impl Server {
         let (bytes, mut out, id) = (commands.replace(',', "\r\n") + "\r\n", Vec::new(), self.connection);
         let mut unread = bytes.as_bytes();
         for _ in 0..10_000 {
-            let now = self.host.now;
-            let (taken, next) = self.front.next(now, (id, &mut self.session), unread, &mut self.gateway, &mut out);
+            let (now, gateway) = (self.cluster.now, &mut self.cluster.hosts[0].gateway);
+            let (taken, next) = self.front.next(now, (id, &mut self.session), unread, gateway, &mut out);
             unread = &unread[taken..];
             match next {
-                Next::Request(frame) => _ = self.gateway.translated(now, id, frame),
-                Next::Increments(request_id, request) => _ = self.gateway.increment(now, id, request_id, request),
-                Next::Namespaces(request_id, request) => _ = self.gateway.namespaces(now, id, request_id, request),
+                Next::Request(frame) => _ = gateway.translated(now, id, frame),
+                Next::Increments(request_id, request) => _ = gateway.increment(now, id, request_id, request),
+                Next::Namespaces(request_id, request) => _ = gateway.namespaces(now, id, request_id, request),
                 Next::Close => self.is_closed = true,
                 Next::Again | Next::Bytes | Next::Answer => {}
             }
@@ -167,7 +123,7 @@ const OF_COUNTERS: [(Right, &str); 2] = [
     ),
 ];
 const OF_SETS: [(Right, &str); 2] = [
-    (Right::Read, "ZSCORE # m,ZMSCORE # m,ZCARD #,ZREVRANGE # 0 1,ZRANGE # 0 1 REV"),
+    (Right::Read, "ZSCORE # m,ZMSCORE # m,ZCARD #,ZREVRANGE # 0 1,ZRANGE # 0 1 REV,ZREVRANK # m"),
     (Right::Count, "ZREM # x,ZINCRBY # 1 m"),
 ];
 const OF_SESSIONS: &str = "DKC.SESSION,DKC.RESOLVE 1-1-0 1";

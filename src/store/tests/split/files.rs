@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::cluster::{CHILDREN, Cluster, PARENT};
+use super::cluster::{CHILDREN, PARENT};
 use crate::mutant::assert_caught;
-use crate::sim::host::MemoryDir;
+use crate::sim::host::{ClusterHost, MemoryDir};
 use crate::store::input::Input;
 use crate::store::scrub::{ScrubFile, ScrubReport};
 use crate::store::{OpenError, Store};
@@ -12,15 +12,15 @@ use crate::types::ids::ShardId;
 use crate::wal::CheckpointFile;
 
 /// A single server whose parent has a checkpoint, and an entry after it.
-fn with_checkpoint() -> Cluster {
-    let mut cluster = Cluster::new(1);
+fn with_checkpoint() -> ClusterHost {
+    let mut cluster = ClusterHost::with_parent(1);
     cluster.hosts[0].store.checkpoints.request_now(PARENT);
     cluster.run_until(|cluster| has_checkpoint(cluster, PARENT));
     cluster.count(&[PARENT]);
     cluster
 }
 
-fn has_checkpoint(cluster: &Cluster, shard: ShardId) -> bool {
+fn has_checkpoint(cluster: &ClusterHost, shard: ShardId) -> bool {
     cluster.hosts[0].store.checkpoints.scheduler.kept(shard).newest.is_some()
 }
 
@@ -28,7 +28,7 @@ fn files(dir: &MemoryDir) -> impl Iterator<Item = CheckpointFile> {
     dir.checkpoints.keys().filter_map(|name| CheckpointFile::parse(name))
 }
 
-fn shards_of_files(cluster: &Cluster) -> Vec<ShardId> {
+fn shards_of_files(cluster: &ClusterHost) -> Vec<ShardId> {
     files(&cluster.hosts[0].dir).map(|file| file.shard).collect()
 }
 
@@ -40,9 +40,9 @@ fn damaged(mut dir: MemoryDir, shard: ShardId) -> MemoryDir {
 
 /// Checks that a start on this disk leads to these shards and counts, and in the end frees all parents.
 #[track_caller]
-fn assert_recovers(cluster: &mut Cluster, mut dir: MemoryDir, shards: &[ShardId], count: i64) {
+fn assert_recovers(cluster: &mut ClusterHost, mut dir: MemoryDir, shards: &[ShardId], count: i64) {
     (dir.unwritable, dir.reserve_full, cluster.has_background_work) = (None, false, true);
-    cluster.hosts[0] = cluster.start(0, dir).expect("it starts");
+    cluster.restart_from(0, dir).expect("it starts");
     cluster.assert_counts(0, shards, count);
     cluster.run_until(|cluster| {
         cluster.has_freed_parents() && shards_of_files(cluster).iter().all(|one| shards.contains(one))
@@ -50,7 +50,7 @@ fn assert_recovers(cluster: &mut Cluster, mut dir: MemoryDir, shards: &[ShardId]
 }
 
 /// Runs until the parents are freed, and returns the disk after each turn that has written to the log.
-fn disks_until_freed(cluster: &mut Cluster) -> Vec<MemoryDir> {
+fn disks_until_freed(cluster: &mut ClusterHost) -> Vec<MemoryDir> {
     let mut disks = vec![cluster.hosts[0].dir.clone()];
     while !(cluster.has_freed_parents() && cluster.hosts[0].store.wal.is_all_durable()) {
         let written = cluster.hosts[0].dir.writes.len();
@@ -99,7 +99,7 @@ fn a_child_that_splits_before_its_checkpoint_keeps_its_parent() {
 fn a_split_ends_the_checkpoint_of_the_parent_at_any_step() {
     let test = || {
         for steps in 1.. {
-            let mut cluster = Cluster::new(1);
+            let mut cluster = ClusterHost::with_parent(1);
             cluster.hosts[0].store.checkpoints.request_now(PARENT);
             (0..steps).for_each(|_| cluster.step());
             let is_last = has_checkpoint(&cluster, PARENT);
@@ -132,7 +132,8 @@ fn a_child_with_a_damaged_checkpoint_starts_from_its_parent_while_that_is_kept()
     let dir = damaged(cluster.hosts[0].dir.clone(), lower);
     assert_recovers(&mut cluster, dir, &CHILDREN, 3);
     cluster.run_until(|cluster| cluster.hosts[0].store.wal.is_all_durable());
-    let refusal = cluster.start(0, damaged(cluster.hosts[0].dir.clone(), lower)).err().expect("the parent is freed");
+    let refusal =
+        cluster.restart_from(0, damaged(cluster.hosts[0].dir.clone(), lower)).expect_err("the parent is freed");
     assert!(matches!(refusal, OpenError::NoCheckpoint(shard, ..) if shard == lower) && refusal.is_damage());
 }
 
@@ -141,9 +142,9 @@ fn a_damaged_checkpoint_of_a_parent_is_repaired_by_those_of_its_children() {
     let mut cluster = with_checkpoint();
     cluster.has_background_work = false;
     cluster.split(PARENT);
-    let unrepaired = |cluster: &Cluster| cluster.hosts[0].store.scrub_status().unrepaired_files;
+    let unrepaired = |cluster: &ClusterHost| cluster.hosts[0].store.scrub_status().unrepaired_files;
     let file = files(&cluster.hosts[0].dir).next().expect("the parent has a checkpoint");
-    cluster.hosts[0].step(Input::Scrub(ScrubReport::Damaged(ScrubFile::Checkpoint(file), String::new())));
+    cluster.input(0, Input::Scrub(ScrubReport::Damaged(ScrubFile::Checkpoint(file), String::new())));
     assert_eq!(unrepaired(&cluster), 1);
     cluster.has_background_work = true;
     cluster.run_until(|cluster| unrepaired(cluster) == 0);

@@ -9,6 +9,7 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::assert_caught;
 use crate::raft::{Envelope, Group, Message};
+use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
 use crate::store::part::PartAnswer;
@@ -16,7 +17,7 @@ use crate::store::peer::PeerMessage;
 use crate::types::cluster::{NodeDescription, Placement};
 use crate::types::ids::{FormatLevel, Micros, Revision, ShardId, Term};
 use crate::types::limits::SHARDS_MAX;
-use cluster::{CHILDREN, Cluster, PARENT, location};
+use cluster::{CHILDREN, PARENT};
 
 /// Longer than an election, and than the wait for the members.
 const LONG_MICROS: u64 = 700_000;
@@ -27,11 +28,12 @@ fn has_parent_entries(message: &PeerMessage) -> bool {
 }
 
 /// Splits the parent, but one follower gets neither the split entry nor word of it. Returns the roles.
-fn split_without_a_follower(cluster: &mut Cluster) -> [usize; 3] {
+fn split_without_a_follower(cluster: &mut ClusterHost) -> [usize; 3] {
     let roles @ [_, _, late] = cluster.roles();
     cluster.assert_counts(late, &[PARENT], 1);
     let is_word = |message: &PeerMessage| matches!(message, PeerMessage::Control(ControlMessage::Splits(_)));
-    cluster.lose(move |to, message| to == late && (has_parent_entries(message) || is_word(message)));
+    cluster
+        .lose(move |SentMessage { to, message, .. }| *to == late && (has_parent_entries(message) || is_word(message)));
     cluster.split(PARENT);
     assert!(!cluster.split_nodes().contains(&late));
     roles
@@ -40,19 +42,23 @@ fn split_without_a_follower(cluster: &mut Cluster) -> [usize; 3] {
 #[test]
 fn all_replicas_split_and_waiting_parts_go_back() {
     for replicas in [1, 3] {
-        let mut cluster = Cluster::new(replicas);
-        let (leader, body) = (cluster.leader(PARENT), cluster.increments(PARENT));
+        let mut cluster = ClusterHost::with_parent(replicas);
+        let (leader, body) = (cluster.await_leader(PARENT), cluster.increments(PARENT));
         let returned = PartAnswer::Split { body: Box::new(body.clone()) };
         cluster.order(PARENT);
-        cluster.hosts[leader].ask_shard(PARENT, body.clone());
+        cluster.ask_shard(leader, PARENT, body.clone());
         assert_eq!(cluster.next_reply(), returned);
-        assert_eq!(CHILDREN.map(|child| cluster.leader(child)), [leader; 2], "they campaign where the parent led");
+        assert_eq!(
+            CHILDREN.map(|child| cluster.await_leader(child)),
+            [leader; 2],
+            "they campaign where the parent led"
+        );
         cluster.count(&CHILDREN);
-        cluster.run_until(Cluster::has_freed_parents);
+        cluster.run_until(ClusterHost::has_freed_parents);
         for node in 0..replicas {
             cluster.restart(node);
             cluster.assert_counts(node, &CHILDREN, 2);
-            cluster.hosts[node].ask_shard(PARENT, body.clone());
+            cluster.ask_shard(node, PARENT, body.clone());
             assert_eq!(cluster.next_reply(), returned);
         }
         assert!(!cluster.events.iter().any(|(_, event)| matches!(event, ReplicaEvent::CaughtUpByCheckpoint { .. })));
@@ -62,10 +68,10 @@ fn all_replicas_split_and_waiting_parts_go_back() {
 /// Otherwise all nodes of a shard would fail their readiness checks at the same moment.
 #[test]
 fn children_are_caught_up_from_the_start() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = ClusterHost::with_parent(3);
     let [_, follower, _] = cluster.roles();
-    cluster.run_for(LONG_MICROS);
-    cluster.lose(|_, message| matches!(message, PeerMessage::Raft(Envelope { shard, .. }) if CHILDREN.contains(shard)));
+    cluster.advance(LONG_MICROS);
+    cluster.lose(|SentMessage { message, .. }| matches!(message, PeerMessage::Raft(Envelope { shard, .. }) if CHILDREN.contains(shard)));
     cluster.order(PARENT);
     cluster.run_until(|cluster| cluster.group(follower, CHILDREN[0]).is_some());
     assert!(cluster.group(follower, CHILDREN[0]).and_then(|child| child.caught_up_at(Micros(0))).is_some());
@@ -74,9 +80,9 @@ fn children_are_caught_up_from_the_start() {
 #[test]
 fn a_split_is_given_up_if_a_member_lacks_entries() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         let [leader, _, late] = cluster.roles();
-        cluster.lose(move |to, message| to == late && has_parent_entries(message));
+        cluster.lose(move |SentMessage { to, message, .. }| *to == late && has_parent_entries(message));
         cluster.count(&[PARENT]);
         cluster.order(PARENT);
         assert!(cluster.group(leader, PARENT).is_some_and(Group::is_splitting));
@@ -85,7 +91,7 @@ fn a_split_is_given_up_if_a_member_lacks_entries() {
         cluster.assert_counts(late, &[PARENT], 3);
         cluster.order(PARENT);
         assert!(!cluster.group(leader, PARENT).is_some_and(Group::is_splitting), "it pauses between attempts");
-        cluster.run_for(1_000_000);
+        cluster.advance(1_000_000);
         cluster.split(PARENT);
         cluster.assert_counts(late, &CHILDREN, 3);
     };
@@ -96,21 +102,21 @@ fn a_split_is_given_up_if_a_member_lacks_entries() {
 #[test]
 fn a_new_leader_commits_the_split_entry_and_counts_nothing_behind_it() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         let [leader, one, other] = cluster.roles();
-        cluster.run_for(LONG_MICROS);
-        cluster.lose(|_, message| {
+        cluster.advance(LONG_MICROS);
+        cluster.lose(|SentMessage { message, .. }| {
             matches!(message, PeerMessage::Raft(Envelope { shard: PARENT, message: Message::Appended { .. }, .. }))
         });
         cluster.order(PARENT);
         cluster.step();
         cluster.down.insert(leader);
-        let successor = |cluster: &Cluster| {
+        let successor = |cluster: &ClusterHost| {
             [one, other].into_iter().find(|node| cluster.group(*node, PARENT).is_some_and(Group::is_leader))
         };
         cluster.run_until(|cluster| successor(cluster).is_some());
         let (successor, body) = (successor(&cluster).expect("it was waited for"), cluster.increments(PARENT));
-        cluster.hosts[successor].ask_shard(PARENT, body.clone());
+        cluster.ask_shard(successor, PARENT, body.clone());
         cluster.step();
         cluster.heal();
         assert_eq!(cluster.next_reply(), PartAnswer::Split { body: Box::new(body) });
@@ -124,12 +130,12 @@ fn a_new_leader_commits_the_split_entry_and_counts_nothing_behind_it() {
 #[test]
 fn a_new_replica_of_a_child_gets_the_counts_of_the_parent() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         let [child, _] = cluster.split(PARENT);
-        let leader = cluster.leader(child);
+        let leader = cluster.await_leader(child);
         let placement =
             Placement { revision: Revision(1), locations: [leader, (leader + 1) % 3, 3].map(location).into() };
-        cluster.hosts[leader].step(Input::Relocate { shard: child, placement });
+        cluster.input(leader, Input::Relocate { shard: child, placement });
         cluster.assert_counts(3, &[child], 1);
     };
     test();
@@ -139,7 +145,7 @@ fn a_new_replica_of_a_child_gets_the_counts_of_the_parent() {
 #[test]
 fn a_member_without_the_split_entry_is_told_and_makes_a_majority() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         cluster.has_background_work = false;
         let [leader, _, late] = split_without_a_follower(&mut cluster);
         cluster.down.insert(leader);
@@ -157,7 +163,7 @@ fn a_member_without_the_split_entry_is_told_and_makes_a_majority() {
 #[test]
 fn a_member_that_nobody_tells_learns_of_the_split_from_the_cluster_state() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         let [leader, _, late] = split_without_a_follower(&mut cluster);
         let entry = cluster.hosts[leader].store.split_entry(PARENT).expect("it has split");
         let founder = |node| NodeDescription { node: location(node).node, stores: 1, ..NodeDescription::default() };
@@ -165,7 +171,7 @@ fn a_member_that_nobody_tells_learns_of_the_split_from_the_cluster_state() {
         state.apply(&ClusterCommand::Found((0..3).map(founder).collect(), 3)).expect("it is empty");
         state.raise_level(FormatLevel::SPLITS);
         state.apply(&ClusterCommand::Split { parent: PARENT, entry, children: CHILDREN }).expect("the level allows it");
-        cluster.hosts[late].step(Input::Cluster(Arc::new(state)));
+        cluster.input(late, Input::Cluster(Arc::new(state)));
         cluster.assert_counts(late, &CHILDREN, 1);
     };
     test();
@@ -174,26 +180,27 @@ fn a_member_that_nobody_tells_learns_of_the_split_from_the_cluster_state() {
 
 #[test]
 fn a_store_reports_its_splits_when_it_is_polled_also_after_a_start() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = ClusterHost::with_parent(3);
     let [_, follower, _] = cluster.roles();
     cluster.split(PARENT);
-    cluster.run_until(Cluster::has_freed_parents);
+    cluster.run_until(ClusterHost::has_freed_parents);
     let entry = cluster.hosts[follower].store.split_entry(PARENT).expect("it has split");
     cluster.restart(follower);
-    let host = &mut cluster.hosts[follower];
-    host.step(Input::Peer(location(3), PeerMessage::Control(ControlMessage::Poll(Term(100)))));
-    host.turn();
-    assert!(host.said.contains(&(location(3), PeerMessage::Control(ControlMessage::Splits(vec![(PARENT, entry)])))));
+    cluster.sent.clear();
+    cluster.input(follower, Input::Peer(location(3), PeerMessage::Control(ControlMessage::Poll(Term(100)))));
+    cluster.turn(follower);
+    let report = PeerMessage::Control(ControlMessage::Splits(vec![(PARENT, entry)]));
+    assert!(cluster.sent.iter().any(|sent| sent.to == 3 && sent.message == report));
 }
 
 #[test]
 fn a_replica_that_was_removed_before_the_split_ends() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         let [leader, staying, removed] = cluster.roles();
         cluster.down.insert(removed);
         let placement = Placement { revision: Revision(1), locations: [leader, staying, 3].map(location).into() };
-        cluster.hosts[leader].step(Input::Relocate { shard: PARENT, placement });
+        cluster.input(leader, Input::Relocate { shard: PARENT, placement });
         cluster.run_until(|cluster| {
             cluster
                 .group(leader, PARENT)
@@ -212,7 +219,7 @@ fn a_replica_that_was_removed_before_the_split_ends() {
 #[test]
 fn a_child_does_not_begin_beside_its_parent() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         let [_, _, late] = split_without_a_follower(&mut cluster);
         cluster.count(&CHILDREN);
         assert!(CHILDREN.into_iter().all(|child| cluster.group(late, child).is_none()));
@@ -226,13 +233,14 @@ fn a_child_does_not_begin_beside_its_parent() {
 #[test]
 fn a_late_append_does_not_begin_the_parent_again() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         cluster.has_background_work = false;
         let [leader, _, late] = split_without_a_follower(&mut cluster);
-        let append = cluster.lost.iter().find(|message| has_parent_entries(message)).expect("one was lost").clone();
+        let lost = cluster.sent.iter().find(|sent| sent.is_lost && has_parent_entries(&sent.message));
+        let append = lost.expect("one was lost").message.clone();
         cluster.heal();
         cluster.assert_counts(late, &CHILDREN, 1);
-        cluster.hosts[late].step(Input::Peer(location(leader), append));
+        cluster.input(late, Input::Peer(location(leader), append));
         assert!(cluster.group(late, PARENT).is_none());
     };
     test();
@@ -242,9 +250,9 @@ fn a_late_append_does_not_begin_the_parent_again() {
 #[test]
 fn a_shard_with_a_diverged_replica_is_not_split_and_children_inherit_the_verdict() {
     let test = || {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = ClusterHost::with_parent(3);
         let [leader, _, forged] = cluster.roles();
-        let is_quarantined = |cluster: &Cluster, shard: ShardId| {
+        let is_quarantined = |cluster: &ClusterHost, shard: ShardId| {
             cluster.hosts[forged].store.replicas.iter().any(|one| one.shard == shard && one.checks.is_quarantined)
         };
         cluster.assert_counts(forged, &[PARENT], 1);
@@ -253,14 +261,14 @@ fn a_shard_with_a_diverged_replica_is_not_split_and_children_inherit_the_verdict
         cluster.run_until(|cluster| is_quarantined(cluster, PARENT));
         cluster.hosts[leader].store.set_scrub_every(0);
         cluster.order(PARENT);
-        cluster.run_for(LONG_MICROS);
+        cluster.advance(LONG_MICROS);
         assert!(cluster.split_nodes().is_empty());
 
         // As if the verdict had been applied while the leader waited for the members.
-        let leader = cluster.leader(PARENT);
+        let leader = cluster.await_leader(PARENT);
         let host = &mut cluster.hosts[leader];
         let position = host.store.position_of(PARENT).expect("it leads");
-        host.store.replicas[position].group.begin_split(host.now).expect("it leads");
+        host.store.replicas[position].group.begin_split(cluster.now).expect("it leads");
         cluster.run_until(|cluster| cluster.split_nodes().len() == 3 && cluster.has_freed_parents());
         assert!(CHILDREN.into_iter().all(|child| is_quarantined(&cluster, child)));
         cluster.restart(forged);
@@ -273,7 +281,7 @@ fn a_shard_with_a_diverged_replica_is_not_split_and_children_inherit_the_verdict
 #[test]
 fn the_narrowest_shard_is_not_split_and_starts_from_its_founder() {
     let test = || {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = ClusterHost::with_parent(1);
         cluster.has_background_work = false;
         let (mut narrowest, mut shards) = (PARENT, Vec::new());
         for _ in 0..SHARDS_MAX.ilog2() {
@@ -282,7 +290,7 @@ fn the_narrowest_shard_is_not_split_and_starts_from_its_founder() {
             shards.push(upper);
         }
         cluster.order(narrowest);
-        cluster.run_for(LONG_MICROS);
+        cluster.advance(LONG_MICROS);
         cluster.restart(0);
         shards.push(narrowest);
         cluster.assert_counts(0, &shards, 1);
@@ -293,9 +301,9 @@ fn the_narrowest_shard_is_not_split_and_starts_from_its_founder() {
 
 #[test]
 fn nothing_is_split_below_the_format_level_or_on_a_full_disk() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = ClusterHost::with_parent(3);
     let [leader, follower, _] = cluster.roles();
-    let begins = |cluster: &mut Cluster| {
+    let begins = |cluster: &mut ClusterHost| {
         cluster.order(PARENT);
         cluster.group(leader, PARENT).is_some_and(Group::is_splitting)
     };
