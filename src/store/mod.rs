@@ -42,13 +42,11 @@ pub mod checkpoint;
 mod checkpoints;
 pub mod command;
 pub(crate) mod counting;
-mod disk_health;
-mod elections;
 mod groups;
+mod health;
 pub mod input;
 #[cfg(any(test, feature = "sim"))]
 mod inspection;
-mod latencies;
 mod machine;
 mod maintenance;
 pub(crate) mod meta;
@@ -65,7 +63,7 @@ mod schedule;
 pub mod scrub;
 mod shutdown;
 mod split;
-mod warnings;
+mod status;
 
 #[cfg(test)]
 mod tests;
@@ -97,9 +95,9 @@ use crate::wal::{RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
 use counting::memory_use::MemoryUse;
-use disk_health::DiskHealth;
-use elections::Elections;
-pub use latencies::Latencies;
+use health::disks::DiskHealth;
+use health::elections::Elections;
+pub use health::latencies::Latencies;
 use maintenance::Membership;
 use meta::cluster_clock::ClusterClock;
 use meta::cluster_view::ClusterView;

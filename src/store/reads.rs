@@ -6,7 +6,7 @@
 //!            └──► its group confirms a read index, and the replica applies it ─► state
 //! ```
 //!
-//! In a shard with deadlines, a linearizable read may also wait for a sweep (`counting/expiry.rs`).
+//! In a shard with deadlines, a linearizable read may also wait for a sweep (`counting/expiry/mod.rs`).
 //!
 //! Long reads (top-k, scans and calls) are queued before they get to the state, and continue once per loop iteration. For
 //! fairness, each gets a bounded piece of time.

@@ -2,24 +2,21 @@
 
 pub mod clock;
 pub mod cluster;
-pub mod consistency;
+mod counting;
 pub mod disk_io;
 pub mod error;
-pub mod escape;
 pub mod ids;
-pub mod keys;
 pub mod latency;
 pub mod limits;
 pub mod location;
-pub mod namespace;
-pub mod operation;
 pub mod operator;
 pub mod prng;
 pub mod session;
 pub mod status;
-pub mod totals;
-pub mod units;
-pub mod update;
+mod text;
 pub mod user;
 pub mod warning;
 pub(crate) mod window;
+
+pub use counting::{consistency, keys, namespace, operation, totals, update};
+pub use text::{escape, units};

@@ -1,5 +1,5 @@
 //! The scrubber: a task of the background executor that reads all files of the node once per `--scrub-every`, and tells
-//! the stores what is damaged. They decide what that means, and repair it (`store/scrub.rs`).
+//! the stores what is damaged. They decide what that means, and repair it (`store/scrub/mod.rs`).
 //!
 //! It reads past the page cache, one chunk at a time, at a limited rate. The first pass comes soon after the start and
 //! begins at a random file, so that frequent restarts hide no file.

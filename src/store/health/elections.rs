@@ -13,8 +13,8 @@ const WARNING_MINUTES: u64 = 5;
 
 /// The elections of a store. Transfers of leadership and splits do not count.
 #[derive(Default)]
-pub(super) struct Elections {
-    pub(super) total: u64,
+pub(crate) struct Elections {
+    pub(crate) total: u64,
     /// When the latest incidents began, oldest first.
     incidents: VecDeque<Micros>,
     /// Until this time, elections have a known cause.
@@ -23,12 +23,12 @@ pub(super) struct Elections {
 
 impl Elections {
     /// A node's process has ended, so the next elections say nothing about the timeouts.
-    pub(super) fn expect(&mut self, now: Micros) {
+    pub(crate) fn expect(&mut self, now: Micros) {
         self.explained_until = now.plus(INCIDENT_MICROS);
     }
 
     /// A replica has started an election.
-    pub(super) fn note(&mut self, now: Micros) {
+    pub(crate) fn note(&mut self, now: Micros) {
         self.total += 1;
         if self.explained_until <= now {
             self.expect(now);
@@ -39,7 +39,7 @@ impl Elections {
         }
     }
 
-    pub(super) fn warning(&self, now: Micros) -> Option<Warning> {
+    pub(crate) fn warning(&self, now: Micros) -> Option<Warning> {
         let recent = self.incidents.iter().filter(|at| now < at.plus(WARNING_MINUTES * 60_000_000));
         (recent.count() == INCIDENTS_MAX).then(|| Warning {
             kind: WarningKind::FrequentElections,
@@ -53,7 +53,7 @@ impl Elections {
 
 #[cfg(test)]
 mod tests {
-    use crate::store::elections::*;
+    use crate::store::health::elections::*;
 
     #[test]
     fn repeated_timeouts_warn_for_a_while_and_killed_processes_do_not() {

@@ -33,7 +33,7 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    pub(super) fn new(fixed_election_micros: Option<u64>) -> Latencies {
+    pub(crate) fn new(fixed_election_micros: Option<u64>) -> Latencies {
         let mut timing = Timing::default();
         timing.election_micros = fixed_election_micros.unwrap_or(timing.election_micros);
         Latencies { fixed_election_micros, nodes: BTreeMap::new(), last_write_micros: 0, base_sync_micros: 0, timing }
@@ -56,7 +56,7 @@ impl Latencies {
         self.nodes.iter().map(|(node, samples)| (*node, samples.micros.into_iter().fold(u64::MAX, u64::min)))
     }
 
-    pub(super) fn note_round_trip(&mut self, now: Micros, node: NodeId, micros: u64) {
+    pub(crate) fn note_round_trip(&mut self, now: Micros, node: NodeId, micros: u64) {
         self.nodes.retain(|_, samples| now < samples.measured_at.plus(SAMPLE_AGE_MICROS_MAX));
         let samples = self.nodes.entry(node).or_insert(Samples { micros: [micros; SAMPLES_MAX], measured_at: now });
         samples.micros.rotate_right(1);
@@ -68,7 +68,7 @@ impl Latencies {
     }
 
     /// A log write has become durable after this time. A single slow write does not count.
-    pub(super) fn note_log_write(&mut self, bytes: usize, micros: u64) {
+    pub(crate) fn note_log_write(&mut self, bytes: usize, micros: u64) {
         let previous = std::mem::replace(&mut self.last_write_micros, micros);
         self.timing.sync_micros = micros.min(previous).min(SYNC_MICROS_MAX);
         if bytes <= SMALL_WRITE_BYTES_MAX || self.timing.sync_micros < self.base_sync_micros {
@@ -79,7 +79,7 @@ impl Latencies {
 
 #[cfg(test)]
 mod tests {
-    use crate::store::latencies::*;
+    use crate::store::health::latencies::*;
 
     #[test]
     fn the_election_timeout_follows_the_farthest_node_and_ignores_a_pause() {

@@ -15,7 +15,7 @@ const RECENT_MICROS: u64 = 10_000_000;
 const STALLED_ENTRIES_MICROS_MAX: u64 = 3 * LOG_STALL_MICROS_MAX;
 
 /// What a store knows about its own disk and those of other stores.
-pub(super) struct DiskHealth {
+pub(crate) struct DiskHealth {
     /// When the log last made progress, or had nothing to do.
     log_progress_at: Micros,
     /// The longest recent wait for the log, and when it ended.
@@ -28,7 +28,7 @@ pub(super) struct DiskHealth {
 }
 
 impl DiskHealth {
-    pub(super) fn new(now: Micros) -> DiskHealth {
+    pub(crate) fn new(now: Micros) -> DiskHealth {
         DiskHealth {
             log_progress_at: now,
             longest_wait_micros: 0,
@@ -39,7 +39,7 @@ impl DiskHealth {
     }
 
     /// Notes the present state of the store's own disk. Called with each event.
-    pub(super) fn observe(&mut self, now: Micros, log_is_idle: bool, disk_full: bool) {
+    pub(crate) fn observe(&mut self, now: Micros, log_is_idle: bool, disk_full: bool) {
         if log_is_idle {
             self.log_progress_at = now;
         }
@@ -49,7 +49,7 @@ impl DiskHealth {
     }
 
     /// More of the log has become durable.
-    pub(super) fn log_progressed(&mut self, now: Micros) {
+    pub(crate) fn log_progressed(&mut self, now: Micros) {
         if self.log_waits_micros(now) >= self.recent_wait_micros(now) {
             (self.longest_wait_micros, self.longest_wait_at) = (self.log_waits_micros(now), now);
         }
@@ -57,38 +57,38 @@ impl DiskHealth {
     }
 
     /// How long the log has made no progress, in microseconds.
-    pub(super) fn log_waits_micros(&self, now: Micros) -> u64 {
+    pub(crate) fn log_waits_micros(&self, now: Micros) -> u64 {
         now.0 - self.log_progress_at.0
     }
 
     /// Whether the log has made no progress for too long. Answers would only queue up behind it.
-    pub(super) fn log_stalls(&self, now: Micros) -> bool {
+    pub(crate) fn log_stalls(&self, now: Micros) -> bool {
         self.log_progress_at.plus(LOG_STALL_MICROS_MAX) < now
     }
 
     /// The longest wait for the log that has ended recently, in microseconds.
-    pub(super) fn recent_wait_micros(&self, now: Micros) -> u64 {
+    pub(crate) fn recent_wait_micros(&self, now: Micros) -> u64 {
         if now < self.longest_wait_at.plus(RECENT_MICROS) { self.longest_wait_micros } else { 0 }
     }
 
     /// Whether the log is stalled, or was within the last seconds.
-    pub(super) fn has_stalled_lately(&self, now: Micros) -> bool {
+    pub(crate) fn has_stalled_lately(&self, now: Micros) -> bool {
         self.log_stalls(now) || self.recent_wait_micros(now) > LOG_STALL_MICROS_MAX
     }
 
     /// Whether an append is dropped because the log is stalled. Entries are accepted for longer: they would be sent again.
-    pub(super) fn drops_append(&self, now: Micros, has_entries: bool) -> bool {
+    pub(crate) fn drops_append(&self, now: Micros, has_entries: bool) -> bool {
         self.log_stalls(now) && (!has_entries || self.log_waits_micros(now) > STALLED_ENTRIES_MICROS_MAX)
     }
 
     /// Whether other stores should lead this store's groups: its disk is full, or was a moment ago. The delay keeps
     /// leaders from moving back and forth while a little room comes and goes.
-    pub(super) fn was_full_lately(&self, now: Micros) -> bool {
+    pub(crate) fn was_full_lately(&self, now: Micros) -> bool {
         now < self.full_until && !mutant!("full-disks-lead")
     }
 
     /// Another store reports whether its disk is full.
-    pub(super) fn note_full(&mut self, store: StoreLocation, disk_full: bool) {
+    pub(crate) fn note_full(&mut self, store: StoreLocation, disk_full: bool) {
         if disk_full {
             self.full_stores.insert(store);
         } else {
@@ -97,7 +97,7 @@ impl DiskHealth {
     }
 
     /// Whether another store has reported a full disk.
-    pub(super) fn is_full_at(&self, store: StoreLocation) -> bool {
+    pub(crate) fn is_full_at(&self, store: StoreLocation) -> bool {
         self.full_stores.contains(&store)
     }
 }

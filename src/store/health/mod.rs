@@ -1,0 +1,11 @@
+//! What a store observes about disks, the network and other replicas.
+//!
+//! | file | what it decides |
+//! |---|---|
+//! | `disks` | whether disks hang or are full, here and at other stores |
+//! | `elections` | whether leaders time out too often |
+//! | `latencies` | which timeouts fit network and disk |
+
+pub(super) mod disks;
+pub(super) mod elections;
+pub(super) mod latencies;

@@ -1,0 +1,8 @@
+//! The data model: keys, namespaces, and the ways to change and read counters.
+
+pub mod consistency;
+pub mod keys;
+pub mod namespace;
+pub mod operation;
+pub mod totals;
+pub mod update;

@@ -1,0 +1,4 @@
+//! The text forms of keys, times and sizes.
+
+pub mod escape;
+pub mod units;
