@@ -105,7 +105,11 @@ impl ControlMessage {
             ControlMessage::NamespacesKnown(_) => FormatLevel::RETENTION,
             ControlMessage::Split(_) | ControlMessage::Splits(_) => FormatLevel::SPLITS,
             ControlMessage::Announce(_) | ControlMessage::Leaders(_) => FormatLevel::SPLITS,
-            _ => FormatLevel::CLUSTERS,
+            ControlMessage::Poll(_)
+            | ControlMessage::Cluster(_)
+            | ControlMessage::Report(_)
+            | ControlMessage::Place(..)
+            | ControlMessage::Describe(_) => FormatLevel::CLUSTERS,
         }
     }
 }

@@ -1,9 +1,8 @@
-//! The handlers of calls (`wire::calls`), and the three moments at which they run.
+//! The handlers of calls (`wire::calls`), and the two moments at which they run.
 //!
 //! | handler | runs | where |
 //! |---|---|---|
 //! | read | after ReadIndex, as a long read; for the controller at once | on one replica |
-//! | check of a write | before the call is proposed | on the leader |
 //! | write | when the entry is applied | on every replica |
 //!
 //! A write is logged as the client has sent it. Like everything that is applied, its handler may depend only on the call
@@ -18,6 +17,7 @@ use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, restore_names};
 use crate::store::meta::{MetaShard, users};
 use crate::store::part::{PartAnswer, PartBody};
+use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, UnixSeconds};
 use crate::wire::calls::{AnyCall, Call, Payload};
@@ -26,12 +26,15 @@ use crate::wire::calls::{AnyCall, Call, Payload};
 fn handler(call: &AnyCall) -> Handler<'_> {
     match call {
         AnyCall::PlanCluster(call) => store_read(call, Store::plan_cluster),
-        AnyCall::LocateShards(call) => store_read(call, Store::locate_shards),
+        AnyCall::LocateShards(call) => store_read(call, |store, _, _| match store.is_controller() {
+            true => store.controller.locate_shards(&store.cluster.state),
+            false => Err(CallError::Postponed),
+        }),
         AnyCall::ListUsers(call) => meta_read(call, users::list),
         AnyCall::CreateUser(call) => meta_write(call, users::create),
         AnyCall::DropUser(call) => meta_write(call, users::remove),
         AnyCall::RestoreUsers(call) => meta_write(call, users::restore),
-        AnyCall::ReadRange(call) => store_read(call, read_range),
+        AnyCall::ReadRange(call) => store_read(call, |store, at, call| read_range(&store.replicas[at], call)),
         AnyCall::ReadCatalog(call) => store_read(call, read_catalog),
         AnyCall::RestoreNames(call) => meta_write(call, restore_names),
         AnyCall::ResetWindows(call) => shard_write(call, reset_windows),
@@ -61,7 +64,7 @@ pub(crate) type CallResult = Result<Vec<u8>, CallError>;
 pub(crate) type Handled<C> = Result<<C as Call>::Reply, CallError>;
 
 /// Runs in a store, with the position of the shard's replica.
-type InStore<'a, T> = Box<dyn FnOnce(&mut Store, usize) -> Result<T, CallError> + 'a>;
+type InStore<'a> = Box<dyn FnOnce(&mut Store, usize) -> CallResult + 'a>;
 type InShard<'a> = Box<dyn FnOnce(&mut CountingShard, Index, Option<UnixSeconds>) -> CallResult + 'a>;
 
 /// A handler, together with its call.
@@ -70,8 +73,8 @@ enum Handler<'a> {
     Gateway,
     /// Reads the store itself, which needs no replica.
     Local(Box<dyn FnOnce(&Store) -> CallResult + 'a>),
-    Read(InStore<'a, Vec<u8>>),
-    MetaWrite(InStore<'a, ()>, Box<dyn FnOnce(&mut MetaShard) -> CallResult + 'a>),
+    Read(InStore<'a>),
+    MetaWrite(Box<dyn FnOnce(&mut MetaShard) -> CallResult + 'a>),
     ShardWrite(InShard<'a>),
 }
 
@@ -91,19 +94,7 @@ fn meta_read<C: Call>(call: &C, read: fn(&MetaShard, &C) -> Handled<C>) -> Handl
 }
 
 fn meta_write<C: Call>(call: &C, write: fn(&mut MetaShard, &C) -> Handled<C>) -> Handler<'_> {
-    checked_meta_write(call, |_, _, _| Ok(()), write)
-}
-
-/// A write with a check that needs what only the leader knows, such as the time.
-fn checked_meta_write<C: Call>(
-    call: &C,
-    check: fn(&mut Store, usize, &C) -> Result<(), CallError>,
-    write: fn(&mut MetaShard, &C) -> Handled<C>,
-) -> Handler<'_> {
-    Handler::MetaWrite(
-        Box::new(move |store, position| check(store, position, call)),
-        Box::new(move |meta| encoded(write(meta, call))),
-    )
+    Handler::MetaWrite(Box::new(move |meta| encoded(write(meta, call))))
 }
 
 /// A write to a counting shard. It also runs in the replay over a fuzzy checkpoint, whose pages may have its effect already.
@@ -133,29 +124,27 @@ impl Store {
     /// Answers a read from the present state.
     pub(super) fn read_call(&mut self, position: usize, call: &Arc<AnyCall>) -> PartAnswer {
         let Handler::Read(read) = handler(call) else { return PartAnswer::Refused { code: ErrorCode::Unsupported } };
-        let result = read(self, position);
-        self.answer_or_postpone(position, call, result)
+        reply_or_postpone(read(self, position), call, &self.replicas[position])
     }
 
     /// As the leader: answers a call, unless it has to be proposed.
     pub(super) fn lead_call(&mut self, position: usize, call: &Arc<AnyCall>) -> Option<PartAnswer> {
         let is_meta = self.replicas[position].machine.meta().is_some();
-        let result = match handler(call) {
-            Handler::Read(read) => read(self, position),
-            Handler::MetaWrite(check, _) if is_meta => Err(check(self, position).err()?),
-            Handler::ShardWrite(_) if !is_meta => return None,
-            Handler::MetaWrite(..) | Handler::ShardWrite(_) | Handler::Local(_) | Handler::Gateway => {
-                Err(ErrorCode::Unsupported.into())
+        match handler(call) {
+            Handler::Read(read) => Some(reply_or_postpone(read(self, position), call, &self.replicas[position])),
+            Handler::MetaWrite(_) if is_meta => None,
+            Handler::ShardWrite(_) if !is_meta => None,
+            Handler::MetaWrite(_) | Handler::ShardWrite(_) | Handler::Local(_) | Handler::Gateway => {
+                Some(answer(Err(ErrorCode::Unsupported.into())))
             }
-        };
-        Some(self.answer_or_postpone(position, call, result))
-    }
-
-    fn answer_or_postpone(&self, position: usize, call: &Arc<AnyCall>, result: CallResult) -> PartAnswer {
-        match result {
-            Err(CallError::Postponed) => self.replicas[position].postpone(PartBody::Call(Arc::clone(call))),
-            result => answer(result),
         }
+    }
+}
+
+fn reply_or_postpone(result: CallResult, call: &Arc<AnyCall>, replica: &Replica) -> PartAnswer {
+    match result {
+        Err(CallError::Postponed) => replica.postpone(PartBody::Call(Arc::clone(call))),
+        result => answer(result),
     }
 }
 
@@ -163,7 +152,7 @@ impl MetaShard {
     /// Applies a call from the log.
     pub(crate) fn apply_call(&mut self, encoded: &[u8]) -> Result<CallResult, ApplyError> {
         let call = AnyCall::decode(encoded).map_err(ApplyError::Call)?;
-        let Handler::MetaWrite(_, write) = handler(&call) else { return Err(ApplyError::WrongShard) };
+        let Handler::MetaWrite(write) = handler(&call) else { return Err(ApplyError::WrongShard) };
         Ok(write(self))
     }
 }

@@ -8,11 +8,12 @@ use crate::raft::snapshot_transfer::CheckpointId;
 use crate::store::checkpoint::loader::LoadOptions;
 use crate::store::checkpoint::scheduler::CheckpointCandidate;
 use crate::store::checkpoint::{CheckpointScheduler, ChunkResult, FileDone, Transfers};
+use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::scans::Scans;
 use crate::store::machine::StateMachine;
 use crate::store::output::{Output, ReplicaEvent};
 use crate::store::recovery::wanted;
-use crate::store::replica::Replica;
+use crate::store::replica::{Replica, position_of};
 use crate::store::{OpenError, Store};
 use crate::types::ids::{CheckpointNumber, EntryId, Index, Micros, ShardId};
 use crate::wal::{CheckpointPair, Record, Wal};
@@ -170,6 +171,21 @@ impl Checkpoints {
         self.transfers.unpin(shard);
         self.next_checkpoint_at_bytes = 0;
     }
+
+    /// Scans one page of a state that came from a checkpoint, to find its highest counts again. Or frees a few pages
+    /// of a dropped table.
+    pub(super) fn maintain_tables(&mut self, replicas: &mut [Replica], memory: &mut MemoryUse) {
+        let Some(&shard) = self.unfinished_tables.first() else { return };
+        let Some(position) = position_of(replicas, shard) else {
+            self.unfinished_tables.remove(&shard);
+            return;
+        };
+        let replica = &mut replicas[position];
+        if !replica.machine.counting_mut().is_some_and(|counting| counting.tables.run_maintenance_slice()) {
+            self.unfinished_tables.remove(&shard);
+        }
+        memory.update(replica);
+    }
 }
 
 impl Store {
@@ -256,21 +272,6 @@ impl Store {
         self.memory.update(replica);
         self.checkpoints.scheduler.install(shard, reference, self.wal.appended(), self.wal.total_disk_bytes());
         self.output.events.push(ReplicaEvent::CaughtUpByCheckpoint { shard, from: reference.from.index });
-    }
-
-    /// Scans one page of a state that came from a checkpoint, to find its highest counts again. Or frees a few pages
-    /// of a dropped table.
-    pub(super) fn maintain_tables(&mut self) {
-        let Some(&shard) = self.checkpoints.unfinished_tables.first() else { return };
-        let Some(position) = self.position_of(shard) else {
-            self.checkpoints.unfinished_tables.remove(&shard);
-            return;
-        };
-        let replica = &mut self.replicas[position];
-        if !replica.machine.counting_mut().is_some_and(|counting| counting.tables.run_maintenance_slice()) {
-            self.checkpoints.unfinished_tables.remove(&shard);
-        }
-        self.memory.update(replica);
     }
 
     /// What a checkpoint of this shard must match, and the settings of its counters.

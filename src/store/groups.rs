@@ -20,6 +20,7 @@ use crate::raft::{
 use crate::store::Store;
 use crate::store::checkpoint::Piece;
 use crate::store::checkpoints::Checkpoints;
+use crate::store::counting::checks::Checksum;
 use crate::store::machine::StateMachine;
 use crate::store::meta::sessions::may_know_sessions;
 use crate::store::output::{Broadcast, ReplicaEvent};
@@ -58,7 +59,7 @@ impl Store {
             PeerMessage::Heartbeats { beats, disk_full, memory_full } => {
                 self.memory.note_full(self.now, from, memory_full);
                 self.disk_health.note_full(from, disk_full);
-                let frame = HeartbeatFrame { to: self.here, beats };
+                let frame = HeartbeatFrame { to: self.cluster.here, beats };
                 frame.envelopes().for_each(|envelope| self.receive_raft(from, envelope));
             }
             PeerMessage::SessionsExpired(_) | PeerMessage::SessionsEnded(_) if !may_know_sessions(from) => {}
@@ -68,20 +69,23 @@ impl Store {
             }
             PeerMessage::SessionsEnded(ranges) => self.output.broadcast(Broadcast::SessionsEnded(ranges)),
             PeerMessage::MembershipQuery { shard, replica } => {
-                if self.has_removed(shard, replica) {
+                if self.position_of(shard).is_some_and(|at| self.replicas[at].has_removed(replica)) {
                     self.output.peers.push((from, PeerMessage::Removed { shard, replica }));
                 }
-                self.tell_split(from, shard);
+                self.send_all(self.splits.tell(&self.cluster, from, shard));
             }
             PeerMessage::Removed { shard, replica } => {
-                if self.believes_removal(from, shard) {
+                if self.position_of(shard).is_some_and(|at| self.replicas[at].believes_removal(self.now, from)) {
                     self.end_replica(shard, replica);
                 }
             }
-            PeerMessage::Leads { shard, term } => self.take_announcement(from, shard, term),
+            PeerMessage::Leads { shard, term } => {
+                self.output.events.extend(self.announcements.receive(&self.cluster, from, shard, term));
+            }
             PeerMessage::Checksum { shard, replica, index, checksum } => {
                 if let Some(position) = self.position_of(shard) {
-                    self.take_checksum(position, from, replica, index, checksum);
+                    let sum = Checksum { from, replica, index, checksum };
+                    self.replicas[position].take_checksum(sum, &mut self.effects, &mut self.output.events);
                     self.handle_effects(position);
                 }
             }
@@ -89,21 +93,12 @@ impl Store {
         }
     }
 
-    /// Whether a committed configuration has removed a replica.
-    fn has_removed(&self, shard: ShardId, replica: ReplicaId) -> bool {
-        let Some(position) = self.position_of(shard) else { return false };
-        let group = &self.replicas[position].group;
-        let at = if mutant!("removed-before-that-is-committed") { group.last() } else { group.applied() };
-        let (_, configuration) = group.configuration_at(at);
-        configuration.member(replica).is_none() && replica < configuration.next_id()
-    }
-
     /// Handles a Raft message for a replica here.
     fn receive_raft(&mut self, from: StoreLocation, mut envelope: Envelope) {
         let shard = envelope.shard;
         let known = self.position_of(shard).filter(|&position| self.replicas[position].group.replica() >= envelope.to);
-        if known.is_none() && !self.splits_allow_replica(shard) {
-            return self.tell_split(from, shard);
+        if known.is_none() && !self.splits.allow_replica(&self.cluster, &self.replicas, shard) {
+            return self.send_all(self.splits.tell(&self.cluster, from, shard));
         }
         if let Message::Chunk(chunk) = &envelope.message {
             let needs_it = known.is_none_or(|position| self.replicas[position].group.commit() < chunk.from.index);
@@ -164,7 +159,7 @@ impl Store {
         }
         self.checkpoints.scheduler.forget(shard, at);
         let nothing = RecoveredReplica::default();
-        let mut group = Group::new(&setup(self.here, self.now, shard, replica), nothing, self.now);
+        let mut group = Group::new(&setup(self.cluster.here, self.now, shard, replica), nothing, self.now);
         group.share_links(&self.outbox.links);
         let machine = StateMachine::new(shard, self.wanted(shard).setup);
         let position = self.replicas.partition_point(|other| other.shard < shard);
@@ -233,8 +228,7 @@ impl Store {
         self.elections.expect(self.now);
         for position in 0..self.replicas.len() {
             let replica = &mut self.replicas[position];
-            let leader = replica.group.leader().and_then(|leader| replica.locate(leader));
-            if leader.is_some_and(|leader| leader.node == node) {
+            if replica.leader_location().is_some_and(|leader| leader.node == node) {
                 replica.group.leader_is_gone(self.now, &mut self.effects);
                 self.handle_effects(position);
             } else if replica.group.is_transferring() {
@@ -251,11 +245,12 @@ impl Store {
         }
         let log_stalled = self.disk_health.log_stalls(self.now);
         let disk_full = self.disk_health.was_full_lately(self.now);
-        let knows_idle_groups = self.level() >= FormatLevel::SPLITS;
+        let knows_idle_groups = self.cluster.level() >= FormatLevel::SPLITS;
         while let Some(shard) = self.schedule.next_due(self.now) {
             let Some(position) = self.position_of(shard) else { continue };
             let campaigns_full = self.schedule.campaigns_besides(shard) >= STORE_CAMPAIGNS_MAX;
-            let may_idle = knows_idle_groups && !(shard == ShardId::META && self.must_replace_controller_fast());
+            let may_idle =
+                knows_idle_groups && !(shard == ShardId::META && self.cluster.must_replace_controller_fast());
             let replica = &mut self.replicas[position];
             let leads_last = disk_full || replica.checks.is_quarantined;
             let conditions = Conditions { log_stalled, campaigns_full, leads_last, may_idle };
@@ -340,7 +335,7 @@ impl Store {
         let replica = &mut self.replicas[position];
         if let Some(leader) = replica.take_leader_change() {
             self.output.events.push(ReplicaEvent::Follows { shard: replica.shard, leader });
-            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| leader != self.here) {
+            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| leader != self.cluster.here) {
                 shutdown.note_leader(self.now, self.latencies.timing(), replica.shard);
             }
         }
@@ -357,7 +352,8 @@ impl Store {
                 replica.became_leader(self.now);
                 let term = replica.group.term();
                 self.output.events.push(ReplicaEvent::Leads { shard, term });
-                self.begin_announcing(position);
+                self.announcements.begin(self.now, shard, term);
+                self.announce_leader(position);
             }
             Notice::SteppedDown => {
                 replica.sweeper.stop(self.now);
@@ -448,13 +444,13 @@ impl Store {
         }
         replica.schedule_sweep(self.now);
         replica.propose_expiry(self.sessions.expired_up_to, &mut self.effects);
-        if replica.checks.has_applied() {
+        if !replica.checks.applied.is_empty() {
             self.handle_applied_checks(position);
         }
         self.write_map(position);
         let group = &self.replicas[position].group;
         if group.is_leader() && group.configuration_at(group.applied()).0 != was_configured {
-            self.notify_removed(position);
+            self.replicas[position].notify_removed(&mut self.output.peers);
             self.step_membership(position);
             self.report_load();
         } else if group.has_applied_own_term() && !has_led {
@@ -463,15 +459,5 @@ impl Store {
             self.run_checks(position);
         }
         self.cluster_changed(position);
-    }
-
-    /// Tells replicas that a committed configuration has removed them, so that they need not ask.
-    fn notify_removed(&mut self, position: usize) {
-        let replica = &self.replicas[position];
-        let shard = replica.shard;
-        let gone: Vec<_> = replica.known_senders().filter(|(id, _)| self.has_removed(shard, *id)).collect();
-        for (replica, to) in gone {
-            self.output.peers.push((to, PeerMessage::Removed { shard, replica }));
-        }
     }
 }

@@ -2,10 +2,13 @@
 
 use crate::cluster::state::ClusterState;
 use crate::counters::Increment;
+use crate::raft::{Entry, Group};
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
+use crate::store::meta::cluster_view::MetaLeader;
 use crate::types::cluster::ClusterStatus;
-use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId, UnixMillis};
+use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId, UnixMillis, UnixSeconds};
+use crate::types::namespace::Periods;
 use crate::types::update::Update;
 
 impl Store {
@@ -79,5 +82,61 @@ impl Store {
             .iter()
             .filter_map(|replica| replica.machine.counting())
             .any(|shard| shard.windows.keeps_any(sessions))
+    }
+
+    /// Replaces `CLOCK_HOLD_MICROS`.
+    pub fn set_clock_hold(&mut self, micros: u64) {
+        self.clock.hold_micros = micros;
+    }
+
+    /// The time by which periods of this kind may be deleted, if any.
+    #[must_use]
+    pub fn retention_time(&self, periods: Periods) -> Option<UnixSeconds> {
+        self.clock.at(self.now, &self.cluster).retention_time(periods)
+    }
+
+    /// From now on, applied entries are kept for [`Store::take_applied_entries`].
+    pub fn keep_applied_entries(&mut self) {
+        self.keeps_applied_entries = true;
+    }
+
+    /// The entries applied since this was last called, in order.
+    pub fn take_applied_entries(&mut self) -> Vec<(ShardId, Entry)> {
+        std::mem::take(&mut self.applied_entries)
+    }
+
+    /// The segment that the log is written to.
+    #[must_use]
+    pub fn segment(&self) -> crate::types::ids::SegmentEpoch {
+        self.wal.segment()
+    }
+
+    /// The group of a shard's replica, if there is one here.
+    #[must_use]
+    pub fn group(&self, shard: ShardId) -> Option<&Group> {
+        self.position_of(shard).map(|position| &self.replicas[position].group)
+    }
+
+    /// The cluster state, if this store is the controller.
+    #[must_use]
+    pub fn controlled_state(&self) -> Option<&ClusterState> {
+        MetaLeader::find(&self.replicas).filter(|_| self.is_controller()).map(|meta| meta.state)
+    }
+
+    /// What the controller cannot do, and why.
+    #[must_use]
+    pub fn planning_problems(&self) -> Vec<String> {
+        self.controller.problems()
+    }
+
+    /// The shards that were split here, and whose log and checkpoints are still kept for their children.
+    pub fn retained_parents(&self) -> impl Iterator<Item = ShardId> {
+        self.splits.retained_parents()
+    }
+
+    /// The split entry of a shard, if this store knows that it was split.
+    #[must_use]
+    pub fn split_entry(&self, shard: ShardId) -> Option<crate::types::ids::EntryId> {
+        self.splits.entry(&self.cluster, shard)
     }
 }

@@ -27,13 +27,21 @@
 //! | `split` | when a shard splits, and when its files are freed |
 //! | `schedule` | which replicas have something to do, and when |
 //! | `peer/outbox` | when a message to another replica leaves: after fsync, in a batch, or coalesced |
-//! | `maintenance` | background maintenance: who should lead, and where a group should be |
+//! | `maintenance` | in which order a leader's periodic tasks run |
+//! | `membership` | how a group moves, and how a replica learns of its removal |
 //! | `checkpoints` | the store's own checkpoints, and snapshot transfers |
-//! | `disk_health` | whether disks hang or are full, here and at other stores |
-//! | `latencies`, `elections` | which timeouts fit network and disk, and whether leaders time out too often |
+//! | `health/` | whether disks, links and followers are healthy, and which timeouts fit them |
 //! | `shutdown` | how long a stopping store goes on redirecting |
 //! | `scrub` | which damage matters, and how it is repaired |
-//! | `warnings` | what operators must be told |
+//! | `status` | what operators see: status, metrics and warnings |
+//!
+//! A feature is a type that owns its state and does not know [`Store`]. It gets the time and its few inputs as arguments, and
+//! returns messages or proposes to one group. The store only routes events, so each type is tested alone.
+//!
+//! | one for each | types |
+//! |---|---|
+//! | store | `ClusterView`, `ClusterClock`, `Controller`, `Announcements`, `Membership`, `Splits`, `Findings` |
+//! | replica | `Sweeper`, `NamespaceProposals`, `ReplicaChecks` |
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
 
@@ -49,6 +57,7 @@ pub mod input;
 mod inspection;
 mod machine;
 mod maintenance;
+mod membership;
 pub(crate) mod meta;
 pub mod output;
 pub mod part;
@@ -68,7 +77,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::cluster::ClusterMap;
@@ -77,38 +86,38 @@ use crate::counters::{Compression, HashSecret, Pool};
 use crate::mutant::mutant;
 use crate::raft::Effects;
 #[cfg(any(test, feature = "sim"))]
-use crate::raft::{Entry, Group};
+use crate::raft::Entry;
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
 use crate::store::output::Output;
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, PartSpec, Target};
 use crate::store::replica::Replica;
 pub use crate::store::replica::SessionLimits;
+use crate::types::clock::WallClock;
 use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NamespaceId, NodeId, ShardId, StoreId};
+use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
-use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
-use crate::wal::{DiskDone, DiskError, DiskOp};
-use crate::wal::{RecoveryError, Wal, WalConfig, WalIdentity};
+use crate::wal::{DiskDone, DiskError, DiskOp, RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
 use counting::memory_use::MemoryUse;
 use health::disks::DiskHealth;
 use health::elections::Elections;
 pub use health::latencies::Latencies;
-use maintenance::Membership;
+use membership::Membership;
 use meta::cluster_clock::ClusterClock;
-use meta::cluster_view::ClusterView;
+use meta::cluster_view::{ClusterView, MetaLeader};
 pub use meta::controller::CONTROLLER_POLL_MICROS;
 use meta::controller::Controller;
 use meta::sessions::SessionExpiry;
+use peer::leaders::Announcements;
 use peer::outbox::Outbox;
 use reads::Reads;
 use recovery::Recovery;
 use schedule::Schedule;
-use scrub::Findings;
+use scrub::findings::Findings;
 use shutdown::Shutdown;
 use split::Splits;
 
@@ -230,8 +239,6 @@ impl OpenError {
 /// The replicas of one core and their log.
 pub struct Store {
     config: StoreConfig,
-    /// The location of this store.
-    here: StoreLocation,
     wal: Wal,
     checkpoints: Checkpoints,
     /// Sorted by shard.
@@ -245,6 +252,7 @@ pub struct Store {
     /// What scrubbing has found.
     findings: Findings,
     membership: Membership,
+    announcements: Announcements,
     splits: Splits,
     memory: MemoryUse,
     sessions: SessionExpiry,
@@ -305,7 +313,6 @@ impl Store {
         let cluster = ClusterView::new(now, &config);
         let ended = opened.log.groups.iter().filter(|(_, group)| group.has_ended);
         let mut store = Store {
-            here: config.location(),
             wal,
             checkpoints: Checkpoints::new(
                 scheduler,
@@ -318,6 +325,7 @@ impl Store {
             replicas,
             membership: Membership::new(ended.map(|(shard, group)| (*shard, group.replica)).collect()),
             splits: Splits::new(&opened.log.groups, retained),
+            announcements: Announcements::default(),
             outbox: Outbox::default(),
             proposing: VecDeque::new(),
             reads: Reads::default(),
@@ -360,10 +368,12 @@ impl Store {
         match input {
             Input::Tick => {
                 self.run_timers();
-                self.run_clock();
+                let requests = self.clock.tick(self.now, &self.cluster, MetaLeader::find(&self.replicas).is_some());
+                self.send_all(requests);
                 self.run_controller();
-                self.relay_announcements();
-                self.end_idle_scans();
+                let announcements = self.announcements.relay(self.now, &self.cluster);
+                self.send_all(announcements);
+                self.reads.end_idle_scans(self.now, &mut self.replicas, &mut self.memory);
             }
             Input::RunLongReads => {
                 self.run_long_reads();
@@ -372,7 +382,7 @@ impl Store {
                 self.continue_repairs();
                 self.run_checkpoints();
                 self.checkpoints.suspend_log_if_lost(&mut self.wal, &self.replicas);
-                self.maintain_tables();
+                self.checkpoints.maintain_tables(&mut self.replicas, &mut self.memory);
             }
             Input::Checkpoint(done) => {
                 self.checkpoint_file(done);
@@ -401,7 +411,7 @@ impl Store {
         if self.splits.has_work() && self.wal.poisoned().is_none() {
             self.continue_splits();
         }
-        self.bound_scans(STORE_SCANS_BYTES_MAX);
+        self.reads.bound_scans(STORE_SCANS_BYTES_MAX, &mut self.replicas, &mut self.memory);
         if self.wal.poisoned().is_none() {
             self.propose_waiting();
             self.maintain_sessions();
@@ -420,8 +430,8 @@ impl Store {
             self.outbox.deadline().filter(|_| !mutant!("commit-updates-wake-nobody")),
             self.checkpoints.deadline(self.now, self.shutdown.is_some()),
         );
-        let controller =
-            self.controller_deadline().into_iter().chain(self.clock_deadline()).chain(self.relay_deadline()).min();
+        let clock = self.clock.deadline(self.now, &self.cluster);
+        let controller = self.controller_deadline().into_iter().chain(clock).chain(self.announcements.deadline()).min();
         let deadlines = [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller];
         let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
         output.deadline = deadlines.into_iter().flatten().chain(scans).min();
@@ -456,7 +466,18 @@ impl Store {
     /// The location of this store.
     #[must_use]
     pub fn location(&self) -> StoreLocation {
-        self.here
+        self.cluster.here
+    }
+
+    /// Sets the clock of this node. It may jump.
+    pub fn set_wall_clock(&mut self, own: WallClock) {
+        self.clock.set_own(self.now, &self.cluster, own);
+    }
+
+    /// The cluster's clock. `None` while this store does not know it.
+    #[must_use]
+    pub fn clock(&self) -> Option<WallClock> {
+        self.clock.at(self.now, &self.cluster).clock()
     }
 
     /// The longest wait for the log in the last seconds, including one that goes on. Microseconds.
@@ -476,7 +497,8 @@ impl Store {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let ready = |replica: &Replica| {
-            let lacks_state = replica.machine.lacks_map() || (replica.shard == ShardId::META && self.awaits_users());
+            let lacks_state =
+                replica.machine.lacks_map() || (replica.shard == ShardId::META && self.cluster.awaits_users());
             replica.has_peers() || (replica.group.read_index().is_some() && !lacks_state)
         };
         self.wal.poisoned().is_none() && self.replicas.iter().all(ready)
@@ -491,10 +513,10 @@ impl Store {
     /// Whether everything that was accepted is finished.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        let quiet = |replica: &Replica| replica.is_quiet() && !(self.shutdown.is_some() && self.has_successor(replica));
+        let hands_over = |replica| self.shutdown.is_some() && self.followers(replica).successor().is_some();
         self.wal.is_all_durable()
             && self.reads.is_empty()
-            && self.replicas.iter().all(quiet)
+            && self.replicas.iter().all(|replica| replica.is_quiet() && !hands_over(replica))
             && self.lingers_until().is_none()
     }
 
@@ -507,12 +529,6 @@ impl Store {
     #[must_use]
     pub fn latencies(&self) -> &Latencies {
         &self.latencies
-    }
-
-    /// How many elections replicas here have started because a quorum had no leader.
-    #[must_use]
-    pub fn timeout_elections(&self) -> u64 {
-        self.elections.total
     }
 
     /// Whether the log has a durable segment. From then on, a start that finds none knows that the log was lost.
@@ -539,64 +555,6 @@ impl Store {
         self.wal.read_only().is_some()
     }
 
-    /// The store's status. The runtime adds what only it knows: connections, and how and where the log is
-    /// written.
-    #[must_use]
-    pub fn status(&self) -> StoreStatus {
-        let segments = self.wal.segment_files();
-        StoreStatus {
-            store: self.config.store,
-            segment: self.wal.segment().0,
-            log_bytes: self.wal.appended().0,
-            log_durable_bytes: self.wal.durable().0,
-            log_waits_micros: if self.wal.is_all_durable() { 0 } else { self.disk_health.log_waits_micros(self.now) },
-            segments: segments as u32,
-            segment_bytes: segments as u64 * self.wal.segment_bytes(),
-            disk_full: self.is_disk_full(),
-            has_users: !self.cluster.state.users().is_empty(),
-            memory_bytes: self.memory.used_bytes(),
-            memory_bytes_max: self.config.memory_bytes_max,
-            checkpoints: self.checkpoints.scheduler.status(),
-            shards: self.replicas.iter().map(|replica| self.shard_status(replica)).collect(),
-            warnings: self.warnings(),
-            // The runtime adds the rest.
-            ..StoreStatus::default()
-        }
-    }
-
-    /// How many more bytes of memory the counters would use without compression.
-    #[must_use]
-    pub fn compression_saved_bytes(&self) -> u64 {
-        self.memory.saved_bytes()
-    }
-
-    /// The size of each namespace in this store, without the default one.
-    #[must_use]
-    pub fn namespace_sizes(&self) -> Vec<NamespaceSize> {
-        let mut sizes: BTreeMap<NamespaceId, NamespaceSize> = BTreeMap::new();
-        for namespace in self.cluster.state.namespaces().all() {
-            sizes.insert(namespace.id, NamespaceSize { name: namespace.name.clone(), keys: 0, memory_bytes: 0 });
-        }
-        for replica in &self.replicas {
-            let Some(shard) = replica.machine.counting() else { continue };
-            for ((namespace, _), table) in shard.tables.iter() {
-                // The default namespace has no name. Nor has a dropped one, whose tables go soon.
-                let Some(size) = sizes.get_mut(&namespace) else { continue };
-                size.keys += if replica.group.is_leader() { table.counters.len() } else { 0 };
-                size.memory_bytes += table.counters.memory_bytes();
-            }
-        }
-        sizes.into_values().collect()
-    }
-
-    fn shard_status(&self, replica: &Replica) -> ShardStatus {
-        let mut status = replica.status(self.now);
-        if let Some(newest) = self.checkpoints.scheduler.kept(replica.shard).newest {
-            (status.checkpoint_index, status.checkpoint_bytes) = (newest.from.index, newest.bytes);
-        }
-        status
-    }
-
     /// Digests of counters and sessions, by shard. They do not depend on order and layout in memory, so equal states
     /// have equal digests. Quarantined replicas are left out.
     pub fn digests(&self) -> impl Iterator<Item = (ShardId, Index, u64)> {
@@ -607,7 +565,7 @@ impl Store {
 
     /// The position of a shard's replica, if there is one here.
     fn position_of(&self, shard: ShardId) -> Option<usize> {
-        self.replicas.binary_search_by_key(&shard, |replica| replica.shard).ok()
+        replica::position_of(&self.replicas, shard)
     }
 
     fn part(&mut self, request: PartRequest) {
@@ -626,7 +584,7 @@ impl Store {
             // Its replicas may have moved since the cluster was formatted. Other stores know where they are.
             let body = match self.cluster.map().locations_of(shard) {
                 [] => PartAnswer::Refused { code: ErrorCode::WrongShard },
-                _ if self.split_entry(shard).is_some() => PartAnswer::Split { body: Box::new(body) },
+                _ if self.splits.entry(&self.cluster, shard).is_some() => PartAnswer::Split { body: Box::new(body) },
                 _ => PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) },
             };
             return self.output.replies.push(PartReply { ticket, shard, body });
@@ -655,31 +613,5 @@ impl Store {
             self.disk_health.log_progressed(self.now);
         }
         self.checkpoints.free_obsolete(&mut self.wal);
-    }
-
-    /// From now on, applied entries are kept for [`Store::take_applied_entries`].
-    #[cfg(any(test, feature = "sim"))]
-    pub fn keep_applied_entries(&mut self) {
-        self.keeps_applied_entries = true;
-    }
-
-    /// The entries applied since this was last called, in order.
-    #[cfg(any(test, feature = "sim"))]
-    pub fn take_applied_entries(&mut self) -> Vec<(ShardId, Entry)> {
-        std::mem::take(&mut self.applied_entries)
-    }
-
-    /// The segment that the log is written to.
-    #[cfg(any(test, feature = "sim"))]
-    #[must_use]
-    pub fn segment(&self) -> crate::types::ids::SegmentEpoch {
-        self.wal.segment()
-    }
-
-    /// The group of a shard's replica, if there is one here.
-    #[cfg(any(test, feature = "sim"))]
-    #[must_use]
-    pub fn group(&self, shard: ShardId) -> Option<&Group> {
-        self.position_of(shard).map(|position| &self.replicas[position].group)
     }
 }

@@ -4,12 +4,13 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::raft::PeerView;
-use crate::store::Store;
-use crate::store::command;
 use crate::store::counting::CountingShard;
+use crate::store::counting::namespaces::Admission;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::store::replica::WaitingPart;
+use crate::store::{Store, command};
 use crate::types::error::ErrorCode;
+use crate::types::ids::ShardId;
 use crate::types::limits::ENTRY_BYTES_TARGET;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
@@ -25,7 +26,7 @@ impl Store {
         let refused = |code| Err(PartAnswer::Refused { code });
         let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
         if !replica.group.is_leader() || hands_over || (self.shutdown.is_some() && replica.has_peers()) {
-            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| ticket.origin.node != self.here.node) {
+            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| ticket.origin.node != self.cluster.here.node) {
                 shutdown.linger(self.now, self.latencies.timing());
             }
             return Err(replica.redirect(body));
@@ -35,7 +36,7 @@ impl Store {
         }
         // An entry without a time admits every period.
         if matches!(&body, PartBody::Increment { encoded, .. } if command::is_for_retries_only(encoded))
-            && self.entry_time().is_none()
+            && self.clock.at(self.now, &self.cluster).entry_time().is_none()
         {
             return refused(ErrorCode::Unavailable);
         }
@@ -50,10 +51,22 @@ impl Store {
                 return Err(self.replicas[position].postpone(body));
             }
             Some(answer) => return Err(answer),
-            None if !self.admits_to_queue(position, &body) => return Err(self.replicas[position].postpone(body)),
             None => {}
         }
+        let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
+        let is_admitted = match replica.namespace_proposals.admit(time, &replica.group, &replica.machine, &body) {
+            Admission::Now => true,
+            Admission::Later => false,
+            Admission::AfterList => {
+                let is_proposed = replica.propose_namespaces(time, &mut self.effects);
+                self.handle_effects(position);
+                is_proposed
+            }
+        };
         let replica = &mut self.replicas[position];
+        if !is_admitted {
+            return Err(replica.postpone(body));
+        }
         let has_room = match &body {
             PartBody::Increment { stamp: Some(stamp), .. } | PartBody::Resolve(stamp) => replica.has_room_for(stamp),
             PartBody::Attach { session, .. } => replica.has_room_for_session(*session),
@@ -87,21 +100,23 @@ impl Store {
         let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
         let routing_seed = self.cluster.map().routing_seed;
-        let (time, millis) = (self.entry_time(), self.entry_millis());
+        let clock = self.clock.at(self.now, &self.cluster);
+        let (time, millis) = (clock.entry_time(), clock.entry_millis());
         // The shards whose timed parts are postponed already. A shard may come up once for each of its parts.
         let mut untimed = BTreeSet::new();
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
-            if time.is_none() && self.replicas[position].has_waiting() && self.entry_waits_for_clock(shard) {
+            let lacks_time = time.is_none() && shard != ShardId::META && self.shutdown.is_none();
+            if lacks_time && self.replicas[position].has_waiting() && self.clock.delays_entry(self.now, &self.cluster) {
                 blocked.push_back(shard);
                 continue;
             }
             if millis.is_none() {
+                let replica = &mut self.replicas[position];
                 if untimed.insert(shard) {
-                    let level = self.level();
-                    self.replicas[position].postpone_timed_parts(routing_seed, level, &mut self.output.replies);
+                    replica.postpone_timed_parts(routing_seed, self.cluster.level(), &mut self.output.replies);
                 }
-                if self.replicas[position].has_waiting() && self.may_get_deadlines(&self.replicas[position]) {
+                if replica.has_waiting() && replica.may_get_deadlines(self.clock.at(self.now, &self.cluster)) {
                     blocked.push_back(shard);
                     continue;
                 }

@@ -18,11 +18,14 @@ use crate::mutant::mutant;
 use crate::raft::Refusal;
 use crate::raft::reads::ReadAnswer;
 use crate::store::Store;
-use crate::store::counting::expiry::ConfirmedRead;
+use crate::store::counting::expiry::{ConfirmedRead, ReadOutcome};
+use crate::store::counting::memory_use::MemoryUse;
+use crate::store::counting::namespaces::ReadObstacle;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
+use crate::store::replica::{Replica, position_of};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{ReadToken, ShardId, UnixMillis, UnixSeconds};
+use crate::types::ids::{Micros, ReadToken, ShardId, UnixMillis, UnixSeconds};
 use crate::types::limits::{SCAN_PIECE_KEYS_MAX, TURN_LONG_READ_KEYS_MAX};
 use crate::types::namespace::PartScope;
 use crate::wire::calls::AnyCall;
@@ -90,6 +93,33 @@ impl Reads {
         taken.extend(of_shard.into_iter().map(|read| (read.ticket, read.what.body().within(read.scope))));
         taken
     }
+
+    /// Ends scans whose clients have not asked for the next piece for too long.
+    pub(super) fn end_idle_scans(&mut self, now: Micros, replicas: &mut [Replica], memory: &mut MemoryUse) {
+        self.scanning.retain(|&shard| {
+            let Some(position) = position_of(replicas, shard) else { return false };
+            let replica = &mut replicas[position];
+            replica.end_idle_scans(now);
+            memory.update(replica);
+            replica.scans.deadline().is_some()
+        });
+    }
+
+    /// Limits the memory of scans. The one that was idle longest is ended first.
+    pub(super) fn bound_scans(&self, bytes_max: usize, replicas: &mut [Replica], memory: &mut MemoryUse) {
+        loop {
+            let scanning = self.scanning().filter_map(|shard| position_of(replicas, shard));
+            let bytes: usize = scanning.clone().map(|position| replicas[position].scans_bytes()).sum();
+            if bytes <= bytes_max {
+                return;
+            }
+            let since = |position: usize| Some((replicas[position].scans.idle_since()?, position));
+            let Some((_, position)) = scanning.filter_map(since).min() else { return };
+            let replica = &mut replicas[position];
+            replica.end_idlest_scan();
+            memory.update(replica);
+        }
+    }
 }
 
 impl Store {
@@ -125,7 +155,7 @@ impl Store {
     }
 
     /// Answers from the present state, or queues a long read. A read that has waited for a sweep has a `time`.
-    pub(super) fn read_state(
+    fn read_state(
         &mut self,
         position: usize,
         ticket: Ticket,
@@ -138,14 +168,18 @@ impl Store {
         let (scope, body) = body.scope_and_read();
         // Long reads are checked when their turn has come.
         if matches!(body, PartBody::Get { .. })
-            && let Some(obstacle) = self.read_obstacle(position, scope, reading)
+            && let Some(obstacle) =
+                ReadObstacle::find(self.clock.at(self.now, &self.cluster), &replica.machine, scope, reading)
         {
-            let body = replica.answer_to(&obstacle, body.within(scope));
+            let body = obstacle.reply(replica, body.within(scope));
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
         let what = match body {
             PartBody::Get { .. } if replica.has_deadlines() => {
-                return self.get_expiring(position, ConfirmedRead { ticket, scope, body, time }, reading);
+                let read = ConfirmedRead { ticket, scope, body, time };
+                let read = if reading == ReadConsistency::Local { Some(read) } else { self.admit_read(position, read) };
+                let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
+                return self.output.replies.extend(read.and_then(|read| read.get(time, replica, reading)));
             }
             PartBody::Get { keys, .. } => {
                 let body =
@@ -190,6 +224,31 @@ impl Store {
         self.reads.long.push_back(LongRead { shard, scope, ticket, what, time });
     }
 
+    /// Returns a read, with its time, if no due key keeps the present state from serving it.
+    fn admit_read(&mut self, position: usize, read: ConfirmedRead) -> Option<ConfirmedRead> {
+        let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
+        let may_skip = read.is_copy() && replica.is_sweep_blocked(self.now, &self.wal, &self.disk_health);
+        let Some(shard) = replica.machine.counting() else { return Some(read) };
+        let Some((read, outcome)) = replica.sweeper.admit(time, &replica.group, shard, read, may_skip) else {
+            self.schedule.set_timer(self.now, replica);
+            return None;
+        };
+        #[cfg(any(test, feature = "sim"))]
+        {
+            self.sweeps.was_skipped |= outcome == ReadOutcome::SkipsSweep;
+        }
+        read.resolve(outcome, replica, &mut self.output.replies)
+    }
+
+    /// Continues the reads that no longer wait for a sweep.
+    pub(super) fn resume_reads(&mut self, position: usize) {
+        for (read, outcome) in self.replicas[position].sweeper.take_released() {
+            let ready = read.resolve(outcome, &self.replicas[position], &mut self.output.replies);
+            let Some(ConfirmedRead { ticket, scope, body, time }) = ready else { continue };
+            self.read_state(position, ticket, body.within(scope), ReadConsistency::Linearizable, time);
+        }
+    }
+
     /// A group has confirmed a read, and applied everything that it has to see; or it has refused the read.
     pub(super) fn read_confirmed(&mut self, position: usize, answer: ReadAnswer) {
         let Some((_, ticket, body)) = self.reads.waiting.remove(&answer.token) else { return };
@@ -210,7 +269,8 @@ impl Store {
 
     /// The replica of a shard is removed, or its state replaced: the reads that wait for it are redirected.
     pub(super) fn redirect_reads(&mut self, position: usize) {
-        self.redirect_sweep_reads(position);
+        self.replicas[position].sweeper.release(ReadOutcome::Postponed, |_| true);
+        self.resume_reads(position);
         let replica = &self.replicas[position];
         let shard = replica.shard;
         let redirect = |(ticket, body)| PartReply { ticket, shard, body: replica.redirect(body) };
@@ -224,9 +284,10 @@ impl Store {
         while keys_left > 0 {
             let Some(LongRead { shard, scope, ticket, what, mut time }) = self.reads.long.pop_front() else { return };
             let Some(position) = self.position_of(shard) else { continue };
-            let until = self.entry_time();
-            let obstacle = what.consistency().and_then(|reading| self.read_obstacle(position, scope, reading));
-            let replica = &mut self.replicas[position];
+            let (clock, replica) = (self.clock.at(self.now, &self.cluster), &self.replicas[position]);
+            let until = clock.entry_time();
+            let obstacle =
+                what.consistency().and_then(|reading| ReadObstacle::find(clock, &replica.machine, scope, reading));
             if !replica.is_readable() {
                 // A checkpoint has replaced its state since, and is not consistent yet.
                 let body = replica.redirect(what.body().within(scope));
@@ -234,7 +295,7 @@ impl Store {
                 continue;
             }
             if let Some(obstacle) = obstacle {
-                let body = replica.answer_to(&obstacle, what.body().within(scope));
+                let body = obstacle.reply(replica, what.body().within(scope));
                 self.output.replies.push(PartReply { ticket, shard, body });
                 continue;
             }
@@ -270,35 +331,6 @@ impl Store {
                 Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
                 None => return self.reads.long.push_back(LongRead { shard, scope, ticket, what, time }),
             }
-        }
-    }
-
-    /// Ends scans whose clients have not asked for the next piece for too long.
-    pub(super) fn end_idle_scans(&mut self) {
-        let mut scanning = std::mem::take(&mut self.reads.scanning);
-        scanning.retain(|&shard| {
-            let Some(position) = self.position_of(shard) else { return false };
-            let replica = &mut self.replicas[position];
-            replica.end_idle_scans(self.now);
-            self.memory.update(replica);
-            replica.scans.deadline().is_some()
-        });
-        self.reads.scanning = scanning;
-    }
-
-    /// Limits the memory of scans. The one that was idle longest is ended first.
-    pub(crate) fn bound_scans(&mut self, bytes_max: usize) {
-        loop {
-            let scanning = self.reads.scanning().filter_map(|shard| self.position_of(shard));
-            let bytes: usize = scanning.clone().map(|position| self.replicas[position].scans_bytes()).sum();
-            if bytes <= bytes_max {
-                return;
-            }
-            let since = |position: usize| Some((self.replicas[position].scans.idle_since()?, position));
-            let Some((_, position)) = scanning.filter_map(since).min() else { return };
-            let replica = &mut self.replicas[position];
-            replica.end_idlest_scan();
-            self.memory.update(replica);
         }
     }
 }

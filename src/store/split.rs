@@ -26,18 +26,21 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::Store;
+use crate::store::checkpoint::CheckpointScheduler;
 use crate::store::groups::setup;
+use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::store::output::ReplicaEvent;
 use crate::store::part::PartAnswer;
-use crate::store::replica::Replica;
+use crate::store::replica::{Replica, position_of};
 use crate::types::ids::{EntryId, FormatLevel, Micros, ReplicaId, ShardId};
 use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
-use crate::wal::{GroupState, Record};
+use crate::wal::{GroupState, Record, Wal};
 
 /// The pause after the first attempt to split a shard. It doubles with each attempt, because increments wait during one.
 const SPLIT_PAUSE_MICROS_MIN: u64 = 1_000_000;
@@ -72,19 +75,74 @@ impl Splits {
     pub(super) fn has_work(&self) -> bool {
         self.has_news || !self.retained.is_empty()
     }
-}
 
-impl Store {
     /// The shards that were split here, and whose log and checkpoints are still kept for their children.
-    pub fn retained_parents(&self) -> impl Iterator<Item = ShardId> {
-        self.splits.retained.keys().copied()
+    pub(super) fn retained_parents(&self) -> impl Iterator<Item = ShardId> {
+        self.retained.keys().copied()
     }
 
     /// The split entry of a shard, if this store knows that it was split.
-    pub(super) fn split_entry(&self, shard: ShardId) -> Option<EntryId> {
-        self.splits.entries.get(&shard).or_else(|| self.cluster.state.splits().get(&shard)).copied()
+    pub(super) fn entry(&self, cluster: &ClusterView, shard: ShardId) -> Option<EntryId> {
+        self.entries.get(&shard).or_else(|| cluster.state.splits().get(&shard)).copied()
     }
 
+    /// Tells another store the split entry of a shard, if it is known here.
+    pub(super) fn tell(&self, cluster: &ClusterView, to: StoreLocation, shard: ShardId) -> Option<Outgoing> {
+        let entry = self.entry(cluster, shard).filter(|_| !mutant!("splits-not-told"))?;
+        Some((to, ControlMessage::Splits(vec![(shard, entry)])))
+    }
+
+    /// Tells the controller of the splits here that the cluster state lacks.
+    pub(super) fn report(&self, cluster: &ClusterView) -> Option<Outgoing> {
+        let ((_, controller), logged) = (cluster.controller?, cluster.state.splits());
+        let unlogged = self.entries.iter().filter(|(shard, _)| !logged.contains_key(shard));
+        let unlogged: Vec<_> = unlogged.map(|(shard, entry)| (*shard, *entry)).collect();
+        (!unlogged.is_empty()).then_some((controller, ControlMessage::Splits(unlogged)))
+    }
+
+    /// Whether splits allow a new, empty replica of a shard here. A split shard never begins again. A child does not begin
+    /// beside its parent, whose split will create it.
+    pub(super) fn allow_replica(&self, cluster: &ClusterView, replicas: &[Replica], shard: ShardId) -> bool {
+        let map = cluster.map();
+        let has_ancestor = map.ancestors_of(shard).any(|ancestor| position_of(replicas, ancestor).is_some());
+        let has_descendant = replicas.iter().any(|other| map.ancestors_of(other.shard).any(|one| one == shard));
+        let is_split = has_descendant || self.entry(cluster, shard).is_some();
+        (!has_ancestor || mutant!("children-begin-beside-their-parent"))
+            && (!is_split || mutant!("split-shards-begin-again"))
+    }
+
+    /// A new checkpoint usually frees an old one, but checkpoints of children free nothing until both exist. So on a full disk
+    /// the parents give up their older checkpoints.
+    fn make_room_for_children(&self, scheduler: &mut CheckpointScheduler, wal: &mut Wal) {
+        for &shard in self.retained.keys() {
+            if let Some(kept) = scheduler.without_older(shard) {
+                let at = wal.append(Record::Checkpoint { shard, kept });
+                scheduler.drop_older(shard, at);
+            }
+        }
+    }
+
+    /// A parent that no start would read: each of its children has a checkpoint, or has left this store.
+    fn unneeded_parent(
+        &self,
+        map: &ClusterMap,
+        replicas: &[Replica],
+        scheduler: &CheckpointScheduler,
+    ) -> Option<(ShardId, ReplicaId)> {
+        let needs_parent = |child: ShardId, replica: ReplicaId| {
+            let running = position_of(replicas, child).map(|position| replicas[position].group.replica());
+            let split_again = self.retained.get(&child).filter(|_| !mutant!("grandparents-freed-early"));
+            running.or(split_again.copied()) == Some(replica) && scheduler.kept(child).newest.is_none()
+        };
+        let mut retained = self.retained.iter().map(|(shard, replica)| (*shard, *replica));
+        retained.find(|&(shard, replica)| {
+            let mut children = map.children_of(shard).into_iter().flatten();
+            !children.any(|child| needs_parent(child, replica)) || mutant!("parents-freed-at-once")
+        })
+    }
+}
+
+impl Store {
     /// The controller orders a split. Only a leader whose members all keep up begins it.
     pub(super) fn begin_split(&mut self, shard: ShardId) {
         let Some(position) = self.position_of(shard).filter(|&position| self.may_split(&self.replicas[position]))
@@ -101,12 +159,12 @@ impl Store {
     }
 
     fn may_split(&self, replica: &Replica) -> bool {
-        let is_allowed = self.level() >= FormatLevel::SPLITS
+        let is_allowed = self.cluster.level() >= FormatLevel::SPLITS
             && (self.config.founding_map.children_of(replica.shard).is_some() || mutant!("splits-at-any-width"));
         // The children's checkpoints need disk space before the parent's are freed.
         let is_ready = |peer: PeerView| {
             let has_room = replica.locate(peer.replica).is_some_and(|at| !self.disk_health.is_full_at(at));
-            has_room && self.keeps_up(replica, peer.replica)
+            has_room && self.followers(replica).keeps_up(peer.replica)
         };
         is_allowed
             && replica.split_attempts.next_at <= self.now
@@ -117,9 +175,13 @@ impl Store {
 
     /// Another store says that shards were split.
     pub(super) fn take_splits(&mut self, from: StoreLocation, splits: &[(ShardId, EntryId)]) {
-        self.note_splits(splits);
+        if let Some(meta) = MetaLeader::find(&self.replicas).filter(|_| self.is_controller()) {
+            // The controller's next run logs them.
+            self.controller.note_splits(meta.state, self.cluster.map(), splits);
+        }
         for &(shard, entry) in splits {
-            self.learn_split(shard, entry, self.believes_removal(from, shard));
+            let may_end = self.position_of(shard).is_some_and(|at| self.replicas[at].believes_removal(self.now, from));
+            self.learn_split(shard, entry, may_end);
         }
     }
 
@@ -170,13 +232,13 @@ impl Store {
             self.output.replies.push(reply);
         }
         // The other members have to split before the children's vote requests arrive.
-        let here = self.here;
-        parent.members().into_iter().filter(|member| *member != here).for_each(|to| self.tell_split(to, shard));
+        let here = self.cluster.here;
+        for to in parent.members().into_iter().filter(|member| *member != here) {
+            self.send_all(self.splits.tell(&self.cluster, to, shard));
+        }
         self.output.events.push(ReplicaEvent::Split { shard, entry, children });
         self.begin_children(parent, entry, children);
-        if let Some((_, controller)) = self.cluster.controller {
-            self.report_splits(controller);
-        }
+        self.send_all(self.splits.report(&self.cluster));
     }
 
     fn begin_children(&mut self, parent: Replica, entry: EntryId, children: [ShardId; 2]) {
@@ -185,7 +247,7 @@ impl Store {
         let machines = machine.divide(&self.config.founding_map, group.shard(), entry);
         for (shard, machine) in children.into_iter().zip(machines.expect("a shard with children is a counting shard")) {
             let range = self.config.founding_map.range_of(shard).expect("a child has a range");
-            let group = group.child(&setup(self.here, self.now, shard, group.replica()), entry, self.now);
+            let group = group.child(&setup(self.cluster.here, self.now, shard, group.replica()), entry, self.now);
             let mut child = Replica::new(shard, group, machine, range, self.config.session_limits);
             child.checks.is_quarantined |= checks.is_quarantined;
             child.maintenance_at = self.now.plus(MAINTENANCE_MICROS);
@@ -201,34 +263,6 @@ impl Store {
         self.divide_cache();
     }
 
-    /// Tells another store the split entry of a shard, if it is known here.
-    pub(super) fn tell_split(&mut self, to: StoreLocation, shard: ShardId) {
-        if let Some(entry) = self.split_entry(shard).filter(|_| !mutant!("splits-not-told")) {
-            self.send_control(to, ControlMessage::Splits(vec![(shard, entry)]));
-        }
-    }
-
-    /// Tells the controller of the splits here that the cluster state lacks.
-    pub(super) fn report_splits(&mut self, controller: StoreLocation) {
-        let logged = self.cluster.state.splits();
-        let unlogged = self.splits.entries.iter().filter(|(shard, _)| !logged.contains_key(shard));
-        let unlogged: Vec<_> = unlogged.map(|(shard, entry)| (*shard, *entry)).collect();
-        if !unlogged.is_empty() {
-            self.send_control(controller, ControlMessage::Splits(unlogged));
-        }
-    }
-
-    /// Whether splits allow a new, empty replica of a shard here. A split shard never begins again. A child does not begin
-    /// beside its parent, whose split will create it.
-    pub(super) fn splits_allow_replica(&self, shard: ShardId) -> bool {
-        let map = &self.config.founding_map;
-        let has_ancestor = map.ancestors_of(shard).any(|ancestor| self.position_of(ancestor).is_some());
-        let has_descendant = self.replicas.iter().any(|other| map.ancestors_of(other.shard).any(|one| one == shard));
-        let is_split = has_descendant || self.split_entry(shard).is_some();
-        (!has_ancestor || mutant!("children-begin-beside-their-parent"))
-            && (!is_split || mutant!("split-shards-begin-again"))
-    }
-
     /// Follows the splits in the cluster state, and frees the parents that no child needs any more.
     #[cold]
     pub(super) fn continue_splits(&mut self) {
@@ -236,39 +270,15 @@ impl Store {
             let state = self.cluster.state.clone();
             state.splits().iter().for_each(|(shard, entry)| self.learn_split(*shard, *entry, true));
         }
-        while let Some((shard, replica)) = self.unneeded_parent() {
+        let (map, scheduler) = (self.cluster.map(), &mut self.checkpoints.scheduler);
+        while let Some((shard, replica)) = self.splits.unneeded_parent(map, &self.replicas, scheduler) {
             let at = self.wal.append(Record::ReplicaRemoved { shard, replica });
             self.splits.retained.remove(&shard);
             self.membership.removed.insert(shard, replica);
-            self.checkpoints.scheduler.forget(shard, at);
+            scheduler.forget(shard, at);
         }
         if self.is_disk_full() && !mutant!("parents-keep-two-checkpoints") {
-            self.make_room_for_children();
+            self.splits.make_room_for_children(&mut self.checkpoints.scheduler, &mut self.wal);
         }
-    }
-
-    /// A new checkpoint usually frees an old one, but those of children free nothing until both exist. So on a full disk
-    /// the parents give up their older checkpoints.
-    fn make_room_for_children(&mut self) {
-        for &shard in self.splits.retained.keys() {
-            if let Some(kept) = self.checkpoints.scheduler.without_older(shard) {
-                let at = self.wal.append(Record::Checkpoint { shard, kept });
-                self.checkpoints.scheduler.drop_older(shard, at);
-            }
-        }
-    }
-
-    /// A parent that no start would read: each of its children has a checkpoint, or has left this store.
-    fn unneeded_parent(&self) -> Option<(ShardId, ReplicaId)> {
-        let needs_parent = |child: ShardId, replica: ReplicaId| {
-            let running = self.position_of(child).map(|position| self.replicas[position].group.replica());
-            let split_again = self.splits.retained.get(&child).filter(|_| !mutant!("grandparents-freed-early"));
-            running.or(split_again.copied()) == Some(replica) && self.checkpoints.scheduler.kept(child).newest.is_none()
-        };
-        let mut retained = self.splits.retained.iter().map(|(shard, replica)| (*shard, *replica));
-        retained.find(|&(shard, replica)| {
-            let mut children = self.config.founding_map.children_of(shard).into_iter().flatten();
-            !children.any(|child| needs_parent(child, replica)) || mutant!("parents-freed-at-once")
-        })
     }
 }

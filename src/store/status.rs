@@ -1,11 +1,16 @@
-//! The warnings of a store: all its states that need an operator.
+//! What a store shows to operators: its status, its metrics, and its warnings.
 
 use std::collections::BTreeMap;
 
 use crate::store::Store;
+use crate::store::meta::MetaShard;
+use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
-use crate::types::ids::{NodeId, NodeNumber};
+use crate::store::scrub::ScrubStatus;
+use crate::types::ids::{NamespaceId, NodeId, NodeNumber};
+use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
 use crate::types::warning::{Warning, WarningKind};
+use crate::wal::Wal;
 
 impl Store {
     /// What needs an operator now.
@@ -16,17 +21,20 @@ impl Store {
             let text = "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys";
             warnings.push(Warning { kind: WarningKind::MemoryFull, text: text.into() });
         }
-        warnings.extend(self.clock_warning().map(|text| Warning { kind: WarningKind::ClockSkew, text }));
+        let clock_warning = self.clock.at(self.now, &self.cluster).warning();
+        warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
         if self.checkpoints.transfers.lacks_disk_space(self.now) {
             let text = "no disk space to receive replicas: free or add space";
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
         warnings.extend(self.elections.warning(self.now));
-        warnings.extend(self.read_only_warning());
-        warnings.extend(self.damage_warning());
+        warnings.extend(read_only_warning(&self.cluster, &self.wal));
+        warnings.extend(self.findings.warning(&self.cluster));
         warnings.extend(self.replicas.iter().filter_map(Replica::check_warning));
-        warnings.extend(self.cluster_warnings());
-        warnings.extend(self.restore_warning());
+        if self.is_controller() {
+            warnings.extend(self.controller.warnings(self.now).cloned());
+            warnings.extend(self.replicas[0].machine.meta().and_then(MetaShard::restore_warning));
+        }
         warnings
     }
 
@@ -40,4 +48,105 @@ impl Store {
     pub fn node_numbers(&self) -> BTreeMap<NodeId, NodeNumber> {
         self.cluster.state.nodes().map(|(number, node)| (node.description.node, number)).collect()
     }
+
+    /// The store's status. The runtime adds what only it knows: connections, and how and where the log is
+    /// written.
+    #[must_use]
+    pub fn status(&self) -> StoreStatus {
+        let segments = self.wal.segment_files();
+        StoreStatus {
+            store: self.config.store,
+            segment: self.wal.segment().0,
+            log_bytes: self.wal.appended().0,
+            log_durable_bytes: self.wal.durable().0,
+            log_waits_micros: if self.wal.is_all_durable() { 0 } else { self.disk_health.log_waits_micros(self.now) },
+            segments: segments as u32,
+            segment_bytes: segments as u64 * self.wal.segment_bytes(),
+            disk_full: self.is_disk_full(),
+            has_users: !self.cluster.state.users().is_empty(),
+            memory_bytes: self.memory.used_bytes(),
+            memory_bytes_max: self.config.memory_bytes_max,
+            checkpoints: self.checkpoints.scheduler.status(),
+            shards: self.replicas.iter().map(|replica| self.shard_status(replica)).collect(),
+            warnings: self.warnings(),
+            // The runtime adds the rest.
+            ..StoreStatus::default()
+        }
+    }
+
+    fn shard_status(&self, replica: &Replica) -> ShardStatus {
+        let mut status = replica.status(self.now);
+        if let Some(newest) = self.checkpoints.scheduler.kept(replica.shard).newest {
+            (status.checkpoint_index, status.checkpoint_bytes) = (newest.from.index, newest.bytes);
+        }
+        status
+    }
+
+    /// The size of each namespace in this store, without the default one.
+    #[must_use]
+    pub fn namespace_sizes(&self) -> Vec<NamespaceSize> {
+        let mut sizes: BTreeMap<NamespaceId, NamespaceSize> = BTreeMap::new();
+        for namespace in self.cluster.state.namespaces().all() {
+            sizes.insert(namespace.id, NamespaceSize { name: namespace.name.clone(), keys: 0, memory_bytes: 0 });
+        }
+        for replica in &self.replicas {
+            let Some(shard) = replica.machine.counting() else { continue };
+            for ((namespace, _), table) in shard.tables.iter() {
+                // The default namespace has no name. Nor has a dropped one, whose tables go soon.
+                let Some(size) = sizes.get_mut(&namespace) else { continue };
+                size.keys += if replica.group.is_leader() { table.counters.len() } else { 0 };
+                size.memory_bytes += table.counters.memory_bytes();
+            }
+        }
+        sizes.into_values().collect()
+    }
+
+    /// How many more bytes of memory the counters would use without compression.
+    #[must_use]
+    pub fn compression_saved_bytes(&self) -> u64 {
+        self.memory.saved_bytes()
+    }
+
+    /// How many elections replicas here have started because a quorum had no leader.
+    #[must_use]
+    pub fn timeout_elections(&self) -> u64 {
+        self.elections.total
+    }
+
+    /// Number of keys with a deadline in the shards that are led here.
+    #[must_use]
+    pub fn expiring_keys(&self) -> u64 {
+        let led = self.replicas.iter().filter(|replica| replica.group.is_leader());
+        let tables =
+            led.filter_map(|replica| replica.machine.counting()).flat_map(|shard| shard.tables.with_deadlines());
+        tables.map(|(_, counters)| counters.deadline_count()).sum()
+    }
+
+    /// How many due keys leaders here have put into sweeps since the start.
+    #[must_use]
+    pub fn swept_keys(&self) -> u64 {
+        self.sweeps.keys
+    }
+
+    /// The counters of scrubbing.
+    #[must_use]
+    pub fn scrub_status(&self) -> ScrubStatus {
+        self.findings.status()
+    }
+
+    /// How far the clock of this node is ahead of the cluster's, in microseconds. `None` while the cluster's is not known.
+    #[must_use]
+    pub fn clock_offset_micros(&self) -> Option<i64> {
+        self.clock.at(self.now, &self.cluster).offset_micros()
+    }
+}
+
+/// A warning while the log is read-only.
+fn read_only_warning(cluster: &ClusterView, wal: &Wal) -> Option<Warning> {
+    let (store, why) = (cluster.here.store, wal.read_only()?);
+    let remedy = match cluster.is_single_server() {
+        true => "run `dkc backup` before you stop the server, and check the disk",
+        false => "check the disk; if files are lost, stop the node and run `dkc-server rebuild`",
+    };
+    Some(Warning { kind: WarningKind::ReadOnly, text: format!("store {store} is read-only ({why}): {remedy}") })
 }

@@ -163,7 +163,17 @@ impl ClusterChange {
     pub fn level(&self) -> FormatLevel {
         match self {
             ClusterChange::SetMinShards(_) => FormatLevel::SPLITS,
-            _ => self.namespaces_level().unwrap_or(FormatLevel::CLUSTERS),
+            ClusterChange::Join { .. }
+            | ClusterChange::Drain { .. }
+            | ClusterChange::Decommission(_)
+            | ClusterChange::Recommission(_)
+            | ClusterChange::Configure(_) => FormatLevel::CLUSTERS,
+            ClusterChange::CreateNamespace(_)
+            | ClusterChange::ClearNamespace { .. }
+            | ClusterChange::DropNamespace(_) => FormatLevel::TIMES,
+            ClusterChange::DropPlainNamespace(_)
+            | ClusterChange::SetNamespace { .. }
+            | ClusterChange::SettleNamespaces(_) => FormatLevel::RETENTION,
         }
     }
 
@@ -173,10 +183,10 @@ impl ClusterChange {
         match self {
             ClusterChange::CreateNamespace(_)
             | ClusterChange::ClearNamespace { .. }
-            | ClusterChange::DropNamespace(_) => Some(FormatLevel::TIMES),
-            ClusterChange::DropPlainNamespace(_)
+            | ClusterChange::DropNamespace(_)
+            | ClusterChange::DropPlainNamespace(_)
             | ClusterChange::SetNamespace { .. }
-            | ClusterChange::SettleNamespaces(_) => Some(FormatLevel::RETENTION),
+            | ClusterChange::SettleNamespaces(_) => Some(self.level()),
             ClusterChange::Join { .. }
             | ClusterChange::Drain { .. }
             | ClusterChange::Decommission(_)

@@ -1,17 +1,16 @@
 //! The handlers of range reads, and of the call that ends a restore.
 
 use crate::counters::{Counters, RangeRead};
-use crate::store::Store;
 use crate::store::calls::Handled;
 use crate::store::counting::CountingShard;
 use crate::store::counting::expiry::omit_if_none;
+use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, UnixSeconds};
 use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange, ResetWindows};
 
 /// Reads a table as it is, also a period that has expired and is not deleted yet.
-pub(crate) fn read_range(store: &mut Store, position: usize, call: &ReadRange) -> Handled<ReadRange> {
-    let replica = &store.replicas[position];
+pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handled<ReadRange> {
     let (first, last_hash) = replica.range();
     let shard = replica.machine.counting().filter(|_| (first..=last_hash).contains(&call.from.hash));
     let tables = &shard.ok_or(ErrorCode::WrongShard)?.tables;

@@ -4,34 +4,35 @@
 //! A request waits while a clear or a drop of its namespace is not settled (`cluster/namespaces.rs`), and until its shard
 //! knows the settings. It waits in its gateway: the store redirects it to the same leader.
 //!
-//! The gateway that was asked for a clear or a drop settles it. In case that one fails, stores answer each poll of the
+//! The gateway that got a clear or a drop settles it. In case that gateway fails, stores reply to each poll of the
 //! controller with the list that their shards know, for as long as something is unsettled.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use crate::cluster::control::ControlMessage;
+use crate::cluster::ClusterMap;
 use crate::cluster::namespaces::Namespaces;
-use crate::cluster::state::ClusterCommand;
+use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::mutant;
-use crate::store::Store;
+use crate::raft::{Effects, Group};
 use crate::store::command::{self, BoundsFrom, ExpiredPeriods};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::TableKey;
+use crate::store::machine::StateMachine;
+use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartAnswer, PartBody};
-use crate::store::replica::Replica;
+use crate::store::replica::{Replica, WaitingPart};
 use crate::types::cluster::ClusterChange;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, NamespaceId, Revision, ShardId, Term};
-use crate::types::location::StoreLocation;
 use crate::types::namespace::{PartScope, Periods};
 
-/// What a replica has done about namespaces as a leader. Not part of the replicated state.
+/// A leader's proposals about namespaces. Not part of the replicated state.
 #[derive(Default)]
-pub(crate) struct NamespaceProposals {
+pub(in crate::store) struct NamespaceProposals {
     /// The term in which it has last proposed a list, and the version of that list.
     list: (Term, (Revision, bool)),
-    /// The newest list of format level 4 that a gateway has sent. This store may not have heard of it otherwise.
+    /// The newest list of format level 4 that a gateway has sent. This store may not know it otherwise.
     received: Revision,
     /// Its last entry that deletes periods or settles changes. One is under way at a time.
     entry: (Term, Index),
@@ -43,24 +44,25 @@ pub(crate) struct NamespaceProposals {
 
 /// Why a read of a namespace is not answered from the present state.
 pub(crate) enum ReadObstacle {
-    /// It has to be asked again in a moment.
+    /// Its gateway tries again in a moment.
     Wait,
     /// Its period is not kept.
     NoPeriod,
 }
 
-impl Replica {
-    fn has_namespace_entry_under_way(&self) -> bool {
-        let (term, index) = self.namespace_proposals.entry;
-        term == self.group.term() && self.group.applied() < index
-    }
+/// Whether a part may join a leader's queue, as far as namespaces are concerned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Now,
+    /// Once the list of namespaces is in the shard's log.
+    AfterList,
+    /// Its gateway has to try again.
+    Later,
+}
 
-    /// The answer to a read that has met an obstacle.
-    pub(crate) fn answer_to(&self, obstacle: &ReadObstacle, body: PartBody) -> PartAnswer {
-        match obstacle {
-            ReadObstacle::Wait => self.postpone(body),
-            ReadObstacle::NoPeriod => PartAnswer::Refused { code: ErrorCode::NoPeriod },
-        }
+impl Admission {
+    fn now_if(is_admitted: bool) -> Admission {
+        if is_admitted { Admission::Now } else { Admission::Later }
     }
 }
 
@@ -81,55 +83,16 @@ fn has_newer_retention(known: &Namespaces, shard: &CountingShard, id: NamespaceI
     known.revision() > list.revision && in_store > in_shard
 }
 
-impl Store {
-    /// As a leader: whether a part may join the queue now, as far as namespaces are concerned.
-    pub(crate) fn admits_to_queue(&mut self, position: usize, body: &PartBody) -> bool {
-        match body {
-            PartBody::Increment { encoded, .. } => command::scope_of_part(encoded)
-                .is_none_or(|(scope, from)| self.admits_increments(position, scope, from)),
-            PartBody::LearnNamespaces(list) if list.settings.is_some() => {
-                let has_time = self.entry_time().is_some();
-                let replica = &mut self.replicas[position];
-                replica.namespace_proposals.received = list.revision.max(replica.namespace_proposals.received);
-                has_time || replica.machine.counting().is_none_or(|shard| !shard.tables.needs_time_to_learn())
-            }
-            _ => true,
-        }
-    }
-
-    fn admits_increments(&mut self, position: usize, scope: PartScope, from: BoundsFrom) -> bool {
-        let (replica, known) = (&self.replicas[position], self.cluster.state.namespaces());
-        let Some(shard) = replica.machine.counting() else { return true };
-        let list = &shard.tables.list;
-        // Otherwise the log may have a clear that neither the state nor this store knows.
-        let knows_log = replica.group.has_applied_own_term()
-            && replica.namespace_proposals.received <= list.revision.max(known.revision());
-        let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && self.entry_time().is_none();
-        if !knows_log || lacks_time || is_unsettled(known, shard, scope.namespace) {
-            return false;
-        }
-        match list.settings_of(scope.namespace) {
-            // A gateway that has not heard of format level 4 has put the first bounds into the part.
-            Some(settings) => from != BoundsFrom::Gateway || settings.first_kept.is_none(),
-            None if list.was_dropped(scope.namespace) => true,
-            None if known.has_settings() && scope.namespace <= known.last() => {
-                let is_proposed = self.propose_namespaces(position);
-                self.handle_effects(position);
-                is_proposed
-            }
-            None => from == BoundsFrom::Gateway,
-        }
-    }
-
+impl ReadObstacle {
     /// Why a read cannot be answered from the present state, if it cannot.
-    pub(crate) fn read_obstacle(
-        &self,
-        position: usize,
+    pub(crate) fn find(
+        clock: ClusterTime<'_>,
+        machine: &StateMachine,
         scope: PartScope,
         reading: ReadConsistency,
     ) -> Option<ReadObstacle> {
-        let shard = self.replicas[position].machine.counting().filter(|_| !scope.is_default())?;
-        let (known, id) = (self.cluster.state.namespaces(), scope.namespace);
+        let shard = machine.counting().filter(|_| !scope.is_default())?;
+        let (known, id) = (clock.cluster.state.namespaces(), scope.namespace);
         if reading == ReadConsistency::Linearizable && is_unsettled(known, shard, id) {
             return Some(ReadObstacle::Wait);
         }
@@ -138,110 +101,227 @@ impl Store {
         }
         let in_shard = shard.tables.list.settings_of(id).map(|settings| settings.periods);
         let periods = in_shard.or_else(|| known.find(id).map(|namespace| namespace.periods)).flatten();
-        match periods.zip(self.entry_time()) {
+        match periods.zip(clock.entry_time()) {
             Some((periods, time)) => shard.tables.lacks(scope, periods, time).then_some(ReadObstacle::NoPeriod),
             // Below format level 4 the gateway has checked the period.
             None => (known.has_settings() || in_shard.is_some()).then_some(ReadObstacle::Wait),
         }
     }
 
+    /// The reply to a read that has met this obstacle.
+    pub(in crate::store) fn reply(&self, replica: &Replica, body: PartBody) -> PartAnswer {
+        match self {
+            ReadObstacle::Wait => replica.postpone(body),
+            ReadObstacle::NoPeriod => PartAnswer::Refused { code: ErrorCode::NoPeriod },
+        }
+    }
+}
+
+impl NamespaceProposals {
+    /// Decides whether a part may join the queue.
+    #[inline]
+    pub(crate) fn admit(
+        &mut self,
+        clock: ClusterTime<'_>,
+        group: &Group,
+        machine: &StateMachine,
+        body: &PartBody,
+    ) -> Admission {
+        let Some(shard) = machine.counting() else { return Admission::Now };
+        match body {
+            PartBody::Increment { encoded, .. } => command::scope_of_part(encoded)
+                .map_or(Admission::Now, |(scope, from)| self.admit_increments(clock, group, shard, scope, from)),
+            PartBody::LearnNamespaces(list) if list.settings.is_some() => {
+                self.received = list.revision.max(self.received);
+                Admission::now_if(clock.entry_time().is_some() || !shard.tables.needs_time_to_learn())
+            }
+            _ => Admission::Now,
+        }
+    }
+
+    fn admit_increments(
+        &self,
+        clock: ClusterTime<'_>,
+        group: &Group,
+        shard: &CountingShard,
+        scope: PartScope,
+        from: BoundsFrom,
+    ) -> Admission {
+        let (known, list) = (clock.cluster.state.namespaces(), &shard.tables.list);
+        // Otherwise the log may have a clear that neither the state nor this store knows.
+        let knows_log = group.has_applied_own_term() && self.received <= list.revision.max(known.revision());
+        let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && clock.entry_time().is_none();
+        if !knows_log || lacks_time || is_unsettled(known, shard, scope.namespace) {
+            return Admission::Later;
+        }
+        match list.settings_of(scope.namespace) {
+            // A gateway that does not know of format level 4 has put the first bounds into the part.
+            Some(settings) => Admission::now_if(from != BoundsFrom::Gateway || settings.first_kept.is_none()),
+            None if list.was_dropped(scope.namespace) => Admission::Now,
+            None if known.has_settings() && scope.namespace <= known.last() => Admission::AfterList,
+            None => Admission::now_if(from == BoundsFrom::Gateway),
+        }
+    }
+
     /// As a leader: tells the shard the namespaces that this store knows. Returns whether its log has them now.
-    pub(crate) fn propose_namespaces(&mut self, position: usize) -> bool {
-        let (time, known) = (self.entry_time(), self.cluster.state.namespaces());
-        let replica = &mut self.replicas[position];
-        let Some(shard) = replica.machine.counting() else { return false };
-        let proposal = (replica.group.term(), known.version());
+    pub(crate) fn propose_list(
+        &mut self,
+        clock: ClusterTime<'_>,
+        group: &mut Group,
+        shard: &CountingShard,
+        waiting: &VecDeque<WaitingPart>,
+        effects: &mut Effects,
+    ) -> bool {
+        let (time, known) = (clock.entry_time(), clock.cluster.state.namespaces());
+        let proposal = (group.term(), known.version());
         let is_known = known.last() == NamespaceId::DEFAULT || shard.tables.list.version() >= known.version();
-        if is_known || replica.namespace_proposals.list == proposal {
+        if is_known || self.list == proposal {
             return true;
         }
         let needs_time = known.has_settings() && shard.tables.needs_time_to_learn();
         // Increments that were admitted before a clear was known have to come before it.
         let is_cleared = |(scope, _): (PartScope, _)| is_unsettled(known, shard, scope.namespace);
-        let would_overtake =
-            replica.waiting().any(|part| command::scope_of_part(&part.encoded).is_some_and(is_cleared));
+        let would_overtake = waiting.iter().any(|part| command::scope_of_part(&part.encoded).is_some_and(is_cleared));
         if would_overtake || (needs_time && time.is_none()) {
             return false;
         }
         let mut entry = Vec::new();
         command::begin_batch(&mut entry, shard.epoch, time.filter(|_| needs_time));
         entry.extend(command::namespaces_part(&known.list()));
-        let is_proposed = replica.group.propose(entry, &mut self.effects).is_ok();
+        let is_proposed = group.propose(entry, effects).is_ok();
         if is_proposed {
-            replica.namespace_proposals.list = proposal;
+            self.list = proposal;
         }
         is_proposed
     }
 
     /// As a leader: deletes the periods that are due (`tables/retention.rs`).
-    pub(crate) fn propose_expired_periods(&mut self, position: usize) {
-        let replica = &self.replicas[position];
-        let (Some(shard), Some(time)) = (replica.machine.counting(), self.entry_time()) else { return };
-        if replica.has_namespace_entry_under_way() {
-            return;
-        }
+    pub(crate) fn propose_expired_periods(
+        &mut self,
+        clock: ClusterTime<'_>,
+        group: &mut Group,
+        shard: &CountingShard,
+        effects: &mut Effects,
+    ) {
+        let Some(time) = clock.entry_time().filter(|_| !self.has_entry_under_way(group)) else { return };
         let (mut entry, mut ahead_since) = (Vec::new(), BTreeMap::new());
         if !shard.tables.deletes_by_entry_time() {
             let has_outlived = |key, periods: Periods| {
-                let since = replica.namespace_proposals.ahead_since.get(&key).copied().unwrap_or(self.now);
+                let since = self.ahead_since.get(&key).copied().unwrap_or(clock.now);
                 ahead_since.insert(key, since);
-                (self.now.0 - since.0) / 1_000_000 > periods.start(u64::from(periods.kept) + 1).0
+                (clock.now.0 - since.0) / 1_000_000 > periods.start(u64::from(periods.kept) + 1).0
             };
-            let mut periods = shard.tables.due(time, |periods| self.retention_time(periods), has_outlived);
-            periods.retain(|(id, _)| !has_newer_retention(self.cluster.state.namespaces(), shard, *id));
+            let mut periods = shard.tables.due(time, |periods| clock.retention_time(periods), has_outlived);
+            periods.retain(|(id, _)| !has_newer_retention(clock.cluster.state.namespaces(), shard, *id));
             if !periods.is_empty() {
                 entry = ExpiredPeriods { time, revision: shard.tables.list.revision, periods }.entry();
             }
-        } else if shard.tables.expired(time).any(|(_, periods)| self.retention_time(periods).is_some()) {
+        } else if shard.tables.expired(time).any(|(_, periods)| clock.retention_time(periods).is_some()) {
             command::begin_batch(&mut entry, shard.epoch, Some(time));
         }
-        let replica = &mut self.replicas[position];
-        replica.namespace_proposals.ahead_since = ahead_since;
+        self.ahead_since = ahead_since;
         if !entry.is_empty()
-            && let Ok(index) = replica.group.propose(entry, &mut self.effects)
+            && let Ok(index) = group.propose(entry, effects)
         {
-            replica.namespace_proposals.entry = (replica.group.term(), index);
+            self.note_entry(group, index);
         }
     }
 
-    /// The controller polls this store. If a clear or a drop is not settled, says which list the shards here know.
-    pub(crate) fn report_namespaces(&mut self, controller: StoreLocation) {
-        if self.cluster.state.namespaces().unsettled().is_none() || mutant!("only-gateways-settle") {
-            return;
-        }
-        let led = self.replicas.iter().filter(|replica| replica.group.is_leader());
-        let known: Vec<_> =
-            led.filter_map(|replica| Some((replica.shard, replica.machine.counting()?.tables.list.revision))).collect();
-        // A shard with one replica and no tables has no maintenance that would do it.
-        for (shard, _) in &known {
-            if let Some(position) = self.position_of(*shard) {
-                self.propose_namespaces(position);
-                self.handle_effects(position);
-            }
-        }
-        self.send_control(controller, ControlMessage::NamespacesKnown(known));
-    }
-
-    /// As the controller: settles what all shards know.
-    pub(crate) fn settle_namespaces(&mut self, reported: &[(ShardId, Revision)]) {
-        let Some(position) = self.position_of(ShardId::META) else { return };
-        let (meta, map) = (&mut self.replicas[position], self.cluster.map());
-        let known = &mut meta.namespace_proposals.known;
+    /// In the meta shard: notes which lists shards know. Returns the command that settles what all shards know, if one is due.
+    pub(crate) fn settle(
+        &mut self,
+        group: &Group,
+        state: &ClusterState,
+        map: &ClusterMap,
+        reported: &[(ShardId, Revision)],
+    ) -> Option<ClusterCommand> {
         for &(shard, revision) in reported.iter().filter(|(shard, _)| !map.locations_of(*shard).is_empty()) {
-            let known = known.entry(shard).or_default();
+            let known = self.known.entry(shard).or_default();
             *known = revision.max(*known);
         }
-        let Some(state) = meta.machine.cluster() else { return };
         // If the state lacks a split, the parent's last report counts: its children know at least as much.
-        let by_all = state.shards(map).map(|shard| known.get(&shard).copied().unwrap_or_default()).min();
+        let by_all = state.shards(map).map(|shard| self.known.get(&shard).copied().unwrap_or_default()).min();
         let by_all = by_all.unwrap_or_default();
-        if !state.namespaces().would_settle(by_all) || meta.has_namespace_entry_under_way() {
-            return;
+        let is_due = state.namespaces().would_settle(by_all) && !self.has_entry_under_way(group);
+        is_due.then_some(ClusterCommand::Change(ClusterChange::SettleNamespaces(by_all)))
+    }
+
+    /// An entry that deletes periods or settles changes was proposed.
+    pub(crate) fn note_entry(&mut self, group: &Group, index: Index) {
+        self.entry = (group.term(), index);
+    }
+
+    fn has_entry_under_way(&self, group: &Group) -> bool {
+        self.entry.0 == group.term() && group.applied() < self.entry.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::meta::cluster_view::ClusterView;
+    use crate::store::tests::fixtures::{NOW, TestGroup, clock_of, view_of};
+    use crate::types::cluster::NodeDescription;
+    use crate::types::ids::FormatLevel;
+    use crate::types::namespace::Namespace;
+    use std::sync::Arc;
+
+    const SCOPE: PartScope = PartScope { namespace: NamespaceId(1), periods: None, period: 0 };
+
+    /// A cluster with one namespace, whose clear may be under way.
+    fn with_namespace(is_cleared: bool) -> ClusterView {
+        let (mut cluster, mut state) = (view_of(1), ClusterState::default());
+        state.apply(&ClusterCommand::Found(vec![NodeDescription::default()], 1)).unwrap();
+        state.raise_level(FormatLevel::NEWEST);
+        let create = ClusterChange::CreateNamespace(Namespace { name: "a".into(), ..Namespace::default() });
+        let clear = ClusterChange::ClearNamespace { id: SCOPE.namespace, after: Revision(0) };
+        for change in [create].into_iter().chain(is_cleared.then_some(clear)) {
+            state.apply(&ClusterCommand::Change(change)).unwrap();
         }
-        let settle = ClusterCommand::Change(ClusterChange::SettleNamespaces(by_all));
-        if let Some(index) = meta.propose_cluster(self.now, &[settle], &mut self.effects) {
-            meta.namespace_proposals.entry = (meta.group.term(), index);
-        }
-        self.handle_effects(position);
+        cluster.state = Arc::new(state);
+        cluster
+    }
+
+    fn admit(cluster: &ClusterView, leader: &Replica) -> Admission {
+        let (clock, shard) = (clock_of(cluster, 100), leader.machine.counting().unwrap());
+        leader.namespace_proposals.admit_increments(
+            clock.at(NOW, cluster),
+            &leader.group,
+            shard,
+            SCOPE,
+            BoundsFrom::Gateway,
+        )
+    }
+
+    #[test]
+    fn the_list_is_proposed_once_before_the_first_increment() {
+        let (cluster, mut all) = (with_namespace(false), TestGroup::elect());
+        let (clock, last) = (clock_of(&cluster, 100), all.replicas[0].group.last());
+        assert_eq!(admit(&cluster, &all.replicas[0]), Admission::AfterList);
+        assert!((0..2).all(|_| all.replicas[0].propose_namespaces(clock.at(NOW, &cluster), &mut all.effects)));
+        all.replicate();
+        assert_eq!((admit(&cluster, &all.replicas[0]), all.replicas[0].group.last()), (Admission::Now, last.next()));
+    }
+
+    #[test]
+    fn increments_and_linearizable_reads_wait_for_a_clear() {
+        let (cluster, [leader, ..]) = (with_namespace(true), TestGroup::elect().replicas);
+        assert_eq!(admit(&cluster, &leader), Admission::Later);
+        let clock = clock_of(&cluster, 100);
+        let waits = |reading| ReadObstacle::find(clock.at(NOW, &cluster), &leader.machine, SCOPE, reading).is_some();
+        assert_eq!([ReadConsistency::Linearizable, ReadConsistency::Local].map(waits), [true, false]);
+    }
+
+    #[test]
+    fn a_clear_is_settled_by_one_entry_once_all_shards_know_it() {
+        let (cluster, [Replica { group, .. }, ..]) = (with_namespace(true), TestGroup::elect().replicas);
+        let (mut proposals, cleared) = (NamespaceProposals::default(), cluster.state.namespaces().revision());
+        let settles = |proposals: &mut NamespaceProposals, known| {
+            proposals.settle(&group, &cluster.state, cluster.map(), &[(ShardId(1), known)]).is_some()
+        };
+        assert!(!settles(&mut proposals, Revision(cleared.0 - 1)));
+        assert!(settles(&mut proposals, cleared));
+        proposals.note_entry(&group, group.last().next());
+        assert!(!settles(&mut proposals, cleared));
     }
 }

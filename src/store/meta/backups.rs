@@ -20,7 +20,7 @@ pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadCatalo
         cluster: store.config.cluster,
         routing_seed: store.config.founding_map.routing_seed,
         applied: replica.group.applied_entry_id(),
-        time: store.entry_time(),
+        time: store.clock.at(store.now, &store.cluster).entry_time(),
         settings: *cluster.settings(),
         last_namespace: cluster.namespaces().last(),
         namespaces: cluster.namespaces().staying().filter(|_| is_last).cloned().collect(),
@@ -47,11 +47,10 @@ pub(crate) fn restore_names(meta: &mut MetaShard, call: &RestoreNames) -> Handle
     Ok(())
 }
 
-impl Store {
-    /// The warning that counts are missing, if this store is the controller.
+impl MetaShard {
+    /// The warning that counts are missing.
     pub(crate) fn restore_warning(&self) -> Option<Warning> {
-        let meta = self.replicas.first().filter(|_| self.is_controller())?.machine.meta()?;
-        meta.registry.has_unfinished_restore().then(|| Warning {
+        self.registry.has_unfinished_restore().then(|| Warning {
             kind: WarningKind::RestoreUnfinished,
             text: format!(
                 "a restore is unfinished, so counts may be missing: if it has stopped, run the same `dkc restore` again; to \

@@ -1,20 +1,13 @@
-//! What every store knows of the cluster, and its side of the exchange with the controller: it learns the cluster state,
-//! and reports its load.
+//! What every store knows of the cluster: its nodes, its format level, and the controller.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
-use crate::mutant::mutant;
-use crate::raft::PeerView;
-use crate::store::output::Broadcast;
-use crate::store::peer::PeerMessage;
+use crate::store::StoreConfig;
 use crate::store::replica::Replica;
-use crate::store::{Store, StoreConfig};
-use crate::types::cluster::{LoadReport, MemberLoad, ShardLoad, since};
-use crate::types::ids::{FormatLevel, Micros, NodeId, Revision, StoreId, Term};
+use crate::types::ids::{FormatLevel, Micros, NodeId, Revision, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 
 /// A node that was not polled for this number of intervals asks another one whether it was removed from the cluster.
@@ -26,8 +19,38 @@ const ASK_AGAIN_POLLS: u64 = 2;
 /// Number of nodes that are asked at once.
 const ASKED_AT_ONCE: usize = 8;
 
-/// What a store knows of the cluster, and of the controller.
+/// A control message and its receiver, which may be the sending store.
+pub(crate) type Outgoing = (StoreLocation, ControlMessage);
+
+/// The meta shard, in the store that leads it.
+#[derive(Clone, Copy)]
+pub(crate) struct MetaLeader<'a> {
+    pub(crate) term: Term,
+    pub(crate) state: &'a ClusterState,
+}
+
+impl MetaLeader<'_> {
+    /// `None` unless one of a store's replicas leads the meta shard, in a cluster with a state.
+    #[inline]
+    pub(in crate::store) fn find(replicas: &[Replica]) -> Option<MetaLeader<'_>> {
+        let Replica { group, machine, .. } = replicas.first().filter(|replica| replica.shard == ShardId::META)?;
+        let state =
+            machine.cluster().filter(|_| group.has_applied_own_term() && machine.level() > FormatLevel::FIRST)?;
+        Some(MetaLeader { term: group.term(), state })
+    }
+}
+
+/// A store's knowledge of the cluster and the controller.
 pub(crate) struct ClusterView {
+    /// The location of the store.
+    pub(crate) here: StoreLocation,
+    /// The format level that the cluster was founded with.
+    pub(crate) founding_level: FormatLevel,
+    /// The format level that the node had adopted at its start.
+    pub(crate) adopted_level: FormatLevel,
+    /// The controller's poll interval.
+    pub(crate) poll_micros: u64,
+    has_founders: bool,
     /// The latest cluster state that it knows, without placements.
     pub(crate) state: Arc<ClusterState>,
     /// The revision of the users that its node has saved.
@@ -38,7 +61,7 @@ pub(crate) struct ClusterView {
     /// The latest controller, and the term in which it leads the meta shard.
     pub(crate) controller: Option<(Term, StoreLocation)>,
     /// When the controller last polled this store.
-    polled_at: Micros,
+    pub(super) polled_at: Micros,
     /// When this store last asked other nodes, because the controller did not poll it.
     asked_at: Micros,
     /// The node that was asked last.
@@ -51,6 +74,11 @@ impl ClusterView {
         let stores = if state.is_empty() { Arc::clone(&config.stores) } else { state.stores().into() };
         let saved_users = state.users().revision();
         ClusterView {
+            here: config.location(),
+            founding_level: config.level,
+            adopted_level: config.adopted_level,
+            poll_micros: config.controller_poll_micros,
+            has_founders: !config.founders.is_empty(),
             state,
             saved_users,
             map,
@@ -78,166 +106,71 @@ impl ClusterView {
     }
 
     /// When a store has to ask whether its node was removed, unless the controller polls it before.
-    pub(super) fn ask_deadline(&self, store: StoreId, poll_micros: u64) -> Option<Micros> {
-        (store == StoreId(0) && !self.state.is_empty()).then(|| {
+    pub(super) fn ask_deadline(&self) -> Option<Micros> {
+        (self.here.store == StoreId(0) && !self.state.is_empty()).then(|| {
             // A node that has just started may have a new address, at which the controller cannot find it.
             let polls = if self.controller.is_none() { FIRST_POLL_POLLS_MAX } else { UNPOLLED_POLLS_MAX };
-            self.polled_at.plus(polls * poll_micros).max(self.asked_at.plus(ASK_AGAIN_POLLS * poll_micros))
+            self.polled_at.plus(polls * self.poll_micros).max(self.asked_at.plus(ASK_AGAIN_POLLS * self.poll_micros))
         })
     }
-}
 
-impl Store {
-    /// Handles a message from or to the controller.
-    pub(crate) fn control(&mut self, from: StoreLocation, message: ControlMessage) {
-        match message {
-            ControlMessage::Poll(term) => {
-                if self.cluster.controller.is_none_or(|(known, _)| known <= term) {
-                    if self.cluster.controller.replace((term, from)) != Some((term, from)) {
-                        self.controller_changed(from, term);
-                    }
-                    self.cluster.polled_at = self.now;
-                    self.report_load();
-                    self.report_namespaces(from);
-                    self.synchronize_with(from);
-                }
-            }
-            ControlMessage::Cluster(state) => self.learn_cluster(state),
-            ControlMessage::Report(report) => self.take_report(from, &report),
-            ControlMessage::NamespacesKnown(known) => self.settle_namespaces(&known),
-            ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
-            ControlMessage::Split(shard) => self.begin_split(shard),
-            ControlMessage::Splits(splits) => self.take_splits(from, &splits),
-            ControlMessage::Announce(announcement) => self.queue_announcement(announcement),
-            ControlMessage::Leaders(leaders) => {
-                leaders.into_iter().for_each(|(shard, (leader, term))| self.take_announcement(leader, shard, term));
-            }
-            ControlMessage::DiskFull => self.controller.note_disk_full(self.now, from.node),
-            // It is for the connections, which need the address.
-            ControlMessage::Describe(_) => {}
-            ControlMessage::Clock(unix_micros) => self.note_clock(from.node, unix_micros),
-            ControlMessage::Time(unix_micros) => self.set_time(from, unix_micros),
-            ControlMessage::ClockRequest(probe) => self.answer_clock_request(from, probe),
-            ControlMessage::ClockReply(reading) => self.take_clock_reply(from, reading),
-        }
+    /// The cluster's format level, as far as this store knows.
+    pub(crate) fn level(&self) -> FormatLevel {
+        self.founding_level.max(self.state.level())
+    }
+
+    /// Whether the cluster has no other node.
+    pub(crate) fn is_single_server(&self) -> bool {
+        let stores = self.stores();
+        [stores.first(), stores.last()].into_iter().flatten().all(|store| store.node == self.here.node)
+    }
+
+    /// Store 0 of each node.
+    pub(crate) fn first_stores(&self) -> impl Iterator<Item = StoreLocation> {
+        self.stores().iter().copied().filter(|location| location.store == StoreId(0))
+    }
+
+    /// Store 0 of each other node.
+    pub(crate) fn other_nodes(&self) -> impl Iterator<Item = StoreLocation> {
+        self.first_stores().filter(|at| at.node != self.here.node)
     }
 
     /// Whether logins have to wait for the cluster state, which a new cluster gets with the controller's first entry.
     pub(crate) fn awaits_users(&self) -> bool {
-        let has_users = self.config.adopted_level >= FormatLevel::CALLS && !self.config.founders.is_empty();
-        has_users && self.cluster.state.is_empty()
+        self.adopted_level >= FormatLevel::CALLS && self.has_founders && self.state.is_empty()
     }
 
-    /// Notes a newer cluster state, and passes it on to the whole node.
-    pub(crate) fn learn_cluster(&mut self, state: Arc<ClusterState>) {
-        if state.nodes_revision() <= self.cluster.state.nodes_revision() {
-            return;
+    /// Notes a newer cluster state, and returns whether it is newer.
+    pub(crate) fn learn(&mut self, state: &Arc<ClusterState>) -> bool {
+        let is_newer = state.nodes_revision() > self.state.nodes_revision();
+        if is_newer {
+            (self.stores, self.state) = (state.stores().into(), Arc::clone(state));
         }
-        self.cluster.stores = state.stores().into();
-        self.cluster.state = Arc::clone(&state);
-        self.splits.has_news = true;
-        self.output.broadcast(Broadcast::Cluster(state));
+        is_newer
     }
 
-    pub(crate) fn send_control(&mut self, to: StoreLocation, message: ControlMessage) {
-        if to == self.here {
-            self.control(to, message);
-        } else if to.node == self.here.node {
-            self.output.neighbours.push((to.store, message));
-        } else {
-            self.output.peers.push((to, PeerMessage::Control(message)));
-        }
-    }
-
-    /// Reports to the controller, if one has asked.
-    pub(crate) fn report_load(&mut self) {
-        let Some((_, controller)) = self.cluster.controller else { return };
-        if self.lacks_disk_for_replicas() && self.level() >= ControlMessage::DiskFull.level() {
-            self.send_control(controller, ControlMessage::DiskFull);
-        }
-        self.report_splits(controller);
-        let report = self.load_report();
-        self.send_control(controller, ControlMessage::Report(Arc::new(report)));
-    }
-
-    fn load_report(&self) -> LoadReport {
-        let led = self.replicas.iter().filter(|replica| replica.group.has_applied_own_term());
-        LoadReport {
-            revision: self.cluster.state.nodes_revision(),
-            description: self.config.description.clone(),
-            memory_bytes: self.memory.replica_bytes(),
-            shards: led.map(|replica| self.shard_load(replica)).collect(),
-        }
-    }
-
-    /// A shard that is led here, with its last committed configuration.
-    fn shard_load(&self, replica: &Replica) -> ShardLoad {
-        let group = &replica.group;
-        let (at, latest) = group.configuration();
-        let (_, committed) = group.configuration_at(group.applied());
-        let members = committed.members().iter().map(|member| {
-            let peer = group.peers().find(|peer| peer.replica == member.replica);
-            let silent = |peer: &PeerView| if peer.is_lost { u64::MAX } else { since(self.now, peer.last_contact) };
-            MemberLoad {
-                location: member.location,
-                is_voter: member.incoming,
-                is_caught_up: peer.is_none_or(|peer| self.is_close(replica, &peer)),
-                silent_micros: peer.as_ref().map_or(0, silent),
-            }
-        });
-        ShardLoad {
-            shard: replica.shard,
-            revision: committed.placement(),
-            is_stable: at <= group.applied() && !latest.is_joint(),
-            bytes: replica.machine.memory_bytes(),
-            members: members.collect(),
-        }
+    /// Whether some nodes learn of new leaders only through the controller. Then the meta shard is never idle. Otherwise
+    /// a node that hangs with the controller would delay the announcements of active shards, too.
+    pub(crate) fn must_replace_controller_fast(&self) -> bool {
+        let state = &self.state;
+        let replication_factor =
+            if state.is_empty() { self.map.replication_factor() } else { state.settings().copies.into() };
+        self.first_stores().nth(replication_factor).is_some()
     }
 
     /// The controller does not poll this store. Perhaps the node was removed, and the message about it was lost. Every
     /// other node refuses its connections then, and says why. Or the node has a new address: the controller learns it from
     /// the report. Which node that is may not be known here, so all are asked in turn.
-    pub(super) fn ask_other_nodes(&mut self) {
-        self.cluster.asked_at = self.now;
-        let others = self.cluster.stores.iter().filter(|at| at.store == StoreId(0) && at.node != self.here.node);
-        let (before, after): (Vec<_>, Vec<_>) = others.copied().partition(|at| at.node <= self.cluster.asked);
-        let report = Arc::new(self.load_report());
+    pub(super) fn nodes_to_ask(&mut self, now: Micros) -> Vec<StoreLocation> {
+        self.asked_at = now;
+        let (before, after): (Vec<_>, Vec<_>) = self.other_nodes().partition(|at| at.node <= self.asked);
         let mut asked: Vec<StoreLocation> = after.into_iter().chain(before).take(ASKED_AT_ONCE).collect();
-        self.cluster.asked = asked.last().map_or(self.cluster.asked, |to| to.node);
+        self.asked = asked.last().map_or(self.asked, |to| to.node);
         // The controller is mostly where the meta shard was created.
-        let is_other = |at: &&StoreLocation| at.node != self.here.node && self.cluster.stores.contains(at);
+        let is_other = |at: &&StoreLocation| at.node != self.here.node && self.stores.contains(at);
         let likely: Vec<StoreLocation> =
-            self.config.founding_map.meta.iter().filter(is_other).filter(|at| !asked.contains(at)).copied().collect();
+            self.map.meta.iter().filter(is_other).filter(|at| !asked.contains(at)).copied().collect();
         asked.extend(likely);
-        for to in asked {
-            self.send_control(to, ControlMessage::Report(Arc::clone(&report)));
-        }
-    }
-
-    /// The cluster state has changed by an applied entry: tells every node.
-    pub(crate) fn cluster_changed(&mut self, position: usize) {
-        let Some(state) = self.replicas[position].machine.cluster() else { return };
-        if state.nodes_revision() <= self.cluster.state.nodes_revision() {
-            return;
-        }
-        // The node has lost its copy of the state. Old entries would bring dropped users back, so it waits for another
-        // node's copy, unless it leads.
-        let may_have_lost_users = self.cluster.state.is_empty() && self.config.adopted_level >= FormatLevel::CALLS;
-        if may_have_lost_users
-            && !self.replicas[position].group.has_applied_own_term()
-            && !mutant!("users-learned-from-replay")
-        {
-            return;
-        }
-        let shared = Arc::new(state.without_placements());
-        // A node that was removed is told so, too.
-        let stores: BTreeSet<StoreLocation> = self.cluster.stores.iter().copied().chain(state.stores()).collect();
-        self.learn_cluster(Arc::clone(&shared));
-        if self.is_controller() {
-            let here = self.here.node;
-            for store in stores.into_iter().filter(|at| at.store == StoreId(0) && at.node != here) {
-                self.send_control(store, ControlMessage::Cluster(Arc::clone(&shared)));
-            }
-        }
+        asked
     }
 }

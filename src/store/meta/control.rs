@@ -7,14 +7,14 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::store::Store;
 use crate::store::calls::{CallError, Handled};
+use crate::store::meta::cluster_view::MetaLeader;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::replica::Replica;
 use crate::types::cluster::LoadReport;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{EntryId, FormatLevel, Micros, ShardId, StoreId};
+use crate::types::ids::{FormatLevel, Micros, Revision, ShardId, StoreId};
 use crate::types::location::StoreLocation;
 use crate::types::operator::{ClusterPlan, PlannedNode};
-use crate::types::warning::Warning;
 use crate::wire::calls::PlanCluster;
 
 /// The position of the meta shard's replica in a store that has one. That shard has the lowest id.
@@ -26,45 +26,18 @@ fn state_of(replicas: &[Replica]) -> &ClusterState {
 }
 
 impl Store {
-    /// Whether the meta shard is led here, in a cluster with a state.
-    pub(crate) fn leads_meta(&self) -> bool {
-        let meta = self.replicas.first().filter(|replica| replica.shard == ShardId::META);
-        meta.is_some_and(|meta| meta.group.has_applied_own_term() && meta.machine.level() > FormatLevel::FIRST)
-    }
-
     /// Whether this store is the controller: it leads the meta shard, and has run in this term.
     pub(crate) fn is_controller(&self) -> bool {
-        self.leads_meta() && self.controller.term == self.replicas[META].group.term()
-    }
-
-    /// The cluster state, if this store is the controller.
-    #[cfg(any(test, feature = "sim"))]
-    #[must_use]
-    pub fn controlled_state(&self) -> Option<&ClusterState> {
-        self.is_controller().then(|| state_of(&self.replicas))
-    }
-
-    /// What the controller cannot do, and why.
-    #[cfg(any(test, feature = "sim"))]
-    #[must_use]
-    pub fn planning_problems(&self) -> Vec<String> {
-        self.controller.problems()
-    }
-
-    /// The warnings about the whole cluster, if this store is the controller.
-    pub(crate) fn cluster_warnings(&self) -> impl Iterator<Item = Warning> {
-        let is_controller = self.is_controller();
-        self.controller.warnings(self.now).filter(move |_| is_controller).cloned()
+        MetaLeader::find(&self.replicas).is_some_and(|meta| meta.term == self.controller.term)
     }
 
     /// When the controller has to run again, or this store has to ask whether its node was removed.
     pub(crate) fn controller_deadline(&self) -> Option<Micros> {
-        let poll_micros = self.config.controller_poll_micros;
-        match self.leads_meta() {
-            // A new cluster gets its state at once: nobody can log in before.
-            true if self.awaits_users() && !self.is_controller() => Some(self.now),
-            true => Some(self.controller.deadline(state_of(&self.replicas), poll_micros)),
-            false => self.cluster.ask_deadline(self.here.store, poll_micros),
+        match MetaLeader::find(&self.replicas) {
+            // A new cluster gets its state at once: no user can log in before.
+            Some(_) if self.cluster.awaits_users() && !self.is_controller() => Some(self.now),
+            Some(meta) => Some(self.controller.deadline(meta.state, self.cluster.poll_micros)),
+            None => self.cluster.ask_deadline(),
         }
     }
 
@@ -73,8 +46,9 @@ impl Store {
         if self.controller_deadline().is_none_or(|at| self.now < at) || self.wal.poisoned().is_some() {
             return;
         }
-        if !self.leads_meta() {
-            return self.ask_other_nodes();
+        if MetaLeader::find(&self.replicas).is_none() {
+            let (nodes, report) = (self.cluster.nodes_to_ask(self.now), Arc::new(self.load_report()));
+            return self.send_all(nodes.into_iter().map(|to| (to, ControlMessage::Report(Arc::clone(&report)))));
         }
         let (now, term) = (self.now, self.replicas[META].group.term());
         self.controller.begin_run(now, term, self.config.controller_poll_micros);
@@ -88,7 +62,9 @@ impl Store {
         self.propose_cluster(changes);
         let (stores, is_due) = self.controller.stores_to_poll(now, state_of(&self.replicas));
         stores.into_iter().for_each(|store| self.send_control(store, ControlMessage::Poll(term)));
-        self.sample_clocks(is_due);
+        let meta = MetaLeader { term, state: state_of(&self.replicas) };
+        let requests = self.clock.sample(now, &self.cluster, meta, is_due);
+        self.send_all(requests);
         self.run_planner();
         for (leader, message) in self.controller.placements_to_send(now, state_of(&self.replicas), self.cluster.map()) {
             self.send_control(leader, message);
@@ -110,11 +86,15 @@ impl Store {
         }
     }
 
-    /// As the controller: notes the splits that a store has carried out. Its next run logs them.
-    pub(crate) fn note_splits(&mut self, splits: &[(ShardId, EntryId)]) {
-        if self.is_controller() {
-            self.controller.note_splits(state_of(&self.replicas), self.cluster.map(), splits);
+    /// As the controller: settles the clears and drops that all shards know.
+    pub(super) fn settle_namespaces(&mut self, reported: &[(ShardId, Revision)]) {
+        let Some(meta) = self.replicas.get_mut(META) else { return };
+        let settle = |state| meta.namespace_proposals.settle(&meta.group, state, self.cluster.map(), reported);
+        let Some(settle) = meta.machine.cluster().and_then(settle) else { return };
+        if let Some(index) = meta.propose_cluster(self.now, &[settle], &mut self.effects) {
+            meta.namespace_proposals.note_entry(&meta.group, index);
         }
+        self.handle_effects(META);
     }
 
     /// Whether a change by the controller or by an operator is on its way into the cluster state.
@@ -128,7 +108,7 @@ impl Store {
         if !self.is_cluster_changing() {
             let decisions = self.controller.plan(self.now, state_of(&self.replicas), self.cluster.map());
             self.propose_cluster(decisions.commands);
-            decisions.orders.into_iter().for_each(|(leader, order)| self.send_control(leader, order));
+            self.send_all(decisions.orders);
         }
     }
 

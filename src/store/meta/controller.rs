@@ -320,12 +320,12 @@ impl Controller {
 
     /// What it cannot do, and why.
     #[cfg(any(test, feature = "sim"))]
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         self.problems.lines()
     }
 
     /// The warnings about the whole cluster.
-    pub(super) fn warnings(&self, now: Micros) -> impl Iterator<Item = &Warning> {
+    pub(crate) fn warnings(&self, now: Micros) -> impl Iterator<Item = &Warning> {
         self.problems.warnings(now, self.poll_micros)
     }
 }

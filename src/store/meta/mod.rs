@@ -5,7 +5,8 @@
 //! |---|---|
 //! | `controller` | where the replicas of all shards should be |
 //! | `control` | when the controller runs |
-//! | `cluster_view` | what every store knows of the cluster, and reports |
+//! | `cluster_view` | what every store knows of the cluster |
+//! | `messages` | where control messages go, and what a store reports |
 //! | `cluster_clock` | what time it is, by the clocks of most nodes |
 //! | `backups` | what a backup reads here, and which session names a restore adds |
 //! | `clears` | what the clear of a namespace does to session names |
@@ -18,6 +19,7 @@ pub(super) mod cluster_clock;
 pub(super) mod cluster_view;
 mod control;
 pub(super) mod controller;
+mod messages;
 pub(super) mod sessions;
 pub(super) mod users;
 

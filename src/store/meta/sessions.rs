@@ -12,7 +12,8 @@ use crate::cluster::META_STORE;
 use crate::mutant::mutant;
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
-use crate::store::output::Broadcast;
+use crate::store::meta::cluster_view::ClusterView;
+use crate::store::output::{Broadcast, Output};
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
 use crate::types::ids::{Micros, SessionId, ShardId};
@@ -43,6 +44,40 @@ pub(crate) struct SessionExpiry {
     announced_at: Micros,
     /// When the meta shard's leader has to check the age of sessions again.
     pub(crate) deadline: Option<Micros>,
+}
+
+impl SessionExpiry {
+    /// As the leader of the meta shard: tells all nodes which sessions have expired or ended. Repeated again and again,
+    /// because messages may be lost.
+    pub(in crate::store) fn announce(
+        &mut self,
+        now: Micros,
+        cluster: &ClusterView,
+        meta: &mut Replica,
+        output: &mut Output,
+    ) {
+        if now < self.announced_at.plus(SESSION_EXPIRY_MICROS) {
+            return;
+        }
+        self.announced_at = now;
+        let expired_up_to = meta.expired_up_to();
+        let ended: Arc<[SessionRange]> = meta.next_ended().into();
+        let nodes = cluster.stores().chunk_by(|a, b| a.node == b.node).map(|stores| stores[0]);
+        for to in nodes.filter(|to| to.node != cluster.here.node) {
+            if expired_up_to > SessionId::NONE {
+                output.peers.push((to, PeerMessage::SessionsExpired(expired_up_to)));
+            }
+            if !ended.is_empty() {
+                output.peers.push((to, PeerMessage::SessionsEnded(Arc::clone(&ended))));
+            }
+        }
+        if expired_up_to > SessionId::NONE {
+            output.broadcast(Broadcast::SessionsExpired(expired_up_to));
+        }
+        if !ended.is_empty() {
+            output.broadcast(Broadcast::SessionsEnded(ended));
+        }
+    }
 }
 
 impl Store {
@@ -80,36 +115,6 @@ impl Store {
         for position in 0..self.replicas.len() {
             self.replicas[position].propose_ended(ranges, &mut self.effects);
             self.handle_effects(position);
-        }
-    }
-
-    /// As the leader of the meta shard: tells all nodes which sessions have expired or ended. Repeated again and again,
-    /// because messages may be lost.
-    pub(crate) fn announce_sessions(&mut self, position: usize) {
-        if self.now < self.sessions.announced_at.plus(SESSION_EXPIRY_MICROS) {
-            return;
-        }
-        self.sessions.announced_at = self.now;
-        let expired_up_to = self.replicas[position].expired_up_to();
-        let ended: Arc<[SessionRange]> = self.replicas[position].next_ended().into();
-        let stores = Arc::clone(self.cluster.stores());
-        for one_node in stores.chunk_by(|a, b| a.node == b.node) {
-            let to = one_node[0];
-            if to.node == self.here.node {
-                continue;
-            }
-            if expired_up_to > SessionId::NONE {
-                self.output.peers.push((to, PeerMessage::SessionsExpired(expired_up_to)));
-            }
-            if !ended.is_empty() {
-                self.output.peers.push((to, PeerMessage::SessionsEnded(Arc::clone(&ended))));
-            }
-        }
-        if expired_up_to > SessionId::NONE {
-            self.output.broadcast(Broadcast::SessionsExpired(expired_up_to));
-        }
-        if !ended.is_empty() {
-            self.output.broadcast(Broadcast::SessionsEnded(ended));
         }
     }
 }

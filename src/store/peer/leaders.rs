@@ -16,9 +16,10 @@ use std::collections::BTreeMap;
 use super::PeerMessage;
 use crate::cluster::control::{Announcement, ControlMessage};
 use crate::mutant::mutant;
-use crate::store::Store;
+use crate::store::meta::cluster_view::{ClusterView, Outgoing};
 use crate::store::output::ReplicaEvent;
-use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, StoreId, Term};
+use crate::store::replica::Replica;
+use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
 /// How long a new leader repeats its announcement, because a message may be lost.
@@ -38,106 +39,123 @@ pub(in crate::store) struct Announcements {
     next_relay: Micros,
 }
 
-impl Store {
+impl Announcements {
     /// A replica here has become leader. In the first term there is no former leader to warn of.
-    pub(in crate::store) fn begin_announcing(&mut self, position: usize) {
-        let replica = &self.replicas[position];
-        if replica.group.term() > Term(1) {
-            self.membership.announcements.until.insert(replica.shard, self.now.plus(ANNOUNCE_MICROS));
-            self.announce_leader(position);
+    pub(crate) fn begin(&mut self, now: Micros, shard: ShardId, term: Term) {
+        if term > Term(1) {
+            self.until.insert(shard, now.plus(ANNOUNCE_MICROS));
         }
     }
 
-    /// As a leader that is still new: tells the controller, or the nodes without a replica.
-    pub(in crate::store) fn announce_leader(&mut self, position: usize) {
-        let replica = &self.replicas[position];
+    /// As a leader that is still new: tells the nodes without a replica, or returns a message for the controller.
+    pub(crate) fn announce(
+        &self,
+        now: Micros,
+        cluster: &ClusterView,
+        replica: &Replica,
+        peers: &mut Vec<(StoreLocation, PeerMessage)>,
+    ) -> Option<Outgoing> {
         let (shard, term) = (replica.shard, replica.group.term());
-        let is_new = self.membership.announcements.until.get(&shard).is_some_and(|until| self.now < *until);
-        if !is_new || self.level() < FormatLevel::RETENTION || mutant!("leaders-not-announced") {
-            return;
+        let is_new = self.until.get(&shard).is_some_and(|until| now < *until);
+        if !is_new || cluster.level() < FormatLevel::RETENTION || mutant!("leaders-not-announced") {
+            return None;
         }
-        let nodes: Vec<NodeId> = replica.members().iter().map(|member| member.node).chain([self.here.node]).collect();
-        let uninformed: Vec<_> = self.first_stores().filter(|store| !nodes.contains(&store.node)).collect();
-        if self.level() < FormatLevel::SPLITS || shard == ShardId::META {
-            self.output.peers.extend(uninformed.into_iter().map(|to| (to, PeerMessage::Leads { shard, term })));
-        } else if let Some((_, controller)) = self.cluster.controller.filter(|_| !uninformed.is_empty()) {
-            let announcement = Announcement { shard, term, leader: self.here, nodes };
-            self.send_control(controller, ControlMessage::Announce(announcement));
+        let nodes: Vec<NodeId> =
+            replica.members().iter().map(|member| member.node).chain([cluster.here.node]).collect();
+        let uninformed: Vec<_> = cluster.first_stores().filter(|store| !nodes.contains(&store.node)).collect();
+        if cluster.level() < FormatLevel::SPLITS || shard == ShardId::META {
+            peers.extend(uninformed.into_iter().map(|to| (to, PeerMessage::Leads { shard, term })));
+            return None;
         }
-    }
-
-    /// Another controller has polled this store. The former one may have failed together with the former leaders.
-    pub(in crate::store) fn controller_changed(&mut self, controller: StoreLocation, term: Term) {
-        if self.level() < FormatLevel::SPLITS {
-            return;
-        }
-        // After a restart, the gateways know only where the meta shard was created.
-        if self.here.store == StoreId(0) && self.position_of(ShardId::META).is_none() {
-            self.take_announcement(controller, ShardId::META, term);
-        }
-        for position in 0..self.replicas.len() {
-            if self.replicas[position].group.is_leader() {
-                self.announce_leader(position);
-            }
-        }
-    }
-
-    /// Whether some nodes learn of new leaders only through the controller. Then the meta shard is never idle. Otherwise
-    /// a node that hangs with the controller would delay the announcements of active shards, too.
-    pub(in crate::store) fn must_replace_controller_fast(&self) -> bool {
-        let state = &self.cluster.state;
-        let replication_factor = if state.is_empty() {
-            self.config.founding_map.replication_factor()
-        } else {
-            state.settings().copies.into()
-        };
-        self.first_stores().nth(replication_factor).is_some()
-    }
-
-    fn first_stores(&self) -> impl Iterator<Item = StoreLocation> {
-        self.cluster.stores().iter().copied().filter(|location| location.store == StoreId(0))
+        let (_, controller) = cluster.controller.filter(|_| !uninformed.is_empty())?;
+        Some((controller, ControlMessage::Announce(Announcement { shard, term, leader: cluster.here, nodes })))
     }
 
     /// As the controller: adds an announcement to the next batch.
-    pub(in crate::store) fn queue_announcement(&mut self, announcement: Announcement) {
-        let unrelayed = &mut self.membership.announcements.unrelayed;
-        let is_latest = unrelayed.get(&announcement.shard).is_none_or(|queued| queued.term <= announcement.term);
-        if is_latest && self.cluster.map().founder_of(announcement.shard).is_some() {
-            unrelayed.insert(announcement.shard, announcement);
+    pub(crate) fn queue(&mut self, cluster: &ClusterView, announcement: Announcement) {
+        let is_latest = self.unrelayed.get(&announcement.shard).is_none_or(|queued| queued.term <= announcement.term);
+        if is_latest && cluster.map().founder_of(announcement.shard).is_some() {
+            self.unrelayed.insert(announcement.shard, announcement);
         }
     }
 
-    /// When the next batch of announcements is due.
-    pub(in crate::store) fn relay_deadline(&self) -> Option<Micros> {
-        let announcements = &self.membership.announcements;
-        (!announcements.unrelayed.is_empty()).then_some(announcements.next_relay)
+    /// When the next batch is due.
+    pub(crate) fn deadline(&self) -> Option<Micros> {
+        (!self.unrelayed.is_empty()).then_some(self.next_relay)
     }
 
-    /// Sends the batch of announcements if it is due.
-    pub(in crate::store) fn relay_announcements(&mut self) {
-        if self.relay_deadline().is_none_or(|due| self.now < due) {
-            return;
+    /// Returns the messages of the batch, if it is due.
+    pub(crate) fn relay(&mut self, now: Micros, cluster: &ClusterView) -> Vec<Outgoing> {
+        if self.deadline().is_none_or(|due| now < due) {
+            return Vec::new();
         }
-        self.membership.announcements.next_relay = self.now.plus(RELAY_MICROS_MIN);
-        let batch = std::mem::take(&mut self.membership.announcements.unrelayed);
-        for to in self.first_stores().collect::<Vec<_>>() {
+        self.next_relay = now.plus(RELAY_MICROS_MIN);
+        let batch = std::mem::take(&mut self.unrelayed);
+        let message = |to: StoreLocation| {
             let news = batch.values().filter(|announcement| !announcement.nodes.contains(&to.node));
             let leaders: Vec<_> = news.map(|news| (news.shard, (news.leader, news.term))).collect();
-            if !leaders.is_empty() {
-                self.send_control(to, ControlMessage::Leaders(leaders));
-            }
-        }
+            (!leaders.is_empty()).then_some((to, ControlMessage::Leaders(leaders)))
+        };
+        cluster.first_stores().filter_map(message).collect()
     }
 
     /// Notes that a store leads a shard. A former leader's late announcement is ignored.
-    pub(in crate::store) fn take_announcement(&mut self, leader: StoreLocation, shard: ShardId, term: Term) {
-        if self.cluster.map().locations_of(shard).is_empty() {
-            return;
+    pub(crate) fn receive(
+        &mut self,
+        cluster: &ClusterView,
+        leader: StoreLocation,
+        shard: ShardId,
+        term: Term,
+    ) -> Option<ReplicaEvent> {
+        if cluster.map().locations_of(shard).is_empty() {
+            return None;
         }
-        let known = self.membership.announcements.terms.entry(shard).or_default();
-        if term >= *known {
-            *known = term;
-            self.output.events.push(ReplicaEvent::LeaderAnnounced { shard, leader });
+        let known = self.terms.entry(shard).or_default();
+        *known = term.max(*known);
+        (term == *known).then_some(ReplicaEvent::LeaderAnnounced { shard, leader })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tests::fixtures::{NOW, TestGroup, node_at, view_of};
+
+    const SHARD: ShardId = ShardId(1);
+
+    #[test]
+    fn a_new_leader_tells_the_controller_for_a_while_but_not_in_the_first_term() {
+        let (mut cluster, mut announcements, all) = (view_of(4), Announcements::default(), TestGroup::elect());
+        cluster.controller = Some((Term(1), node_at(2)));
+        for (term, micros, expected) in [(1, 0, None), (2, 0, Some(node_at(2))), (2, ANNOUNCE_MICROS, None)] {
+            announcements.begin(NOW, SHARD, Term(term));
+            let message = announcements.announce(NOW.plus(micros), &cluster, &all.replicas[0], &mut Vec::new());
+            assert_eq!(message.map(|(to, _)| to), expected);
         }
+    }
+
+    #[test]
+    fn the_latest_leader_is_relayed_in_batches_to_nodes_without_a_replica() {
+        let (cluster, mut announcements) = (view_of(4), Announcements::default());
+        let of_term = |term| Announcement {
+            shard: SHARD,
+            term: Term(term),
+            leader: node_at(2),
+            nodes: [1, 2, 3].map(NodeId).into(),
+        };
+        announcements.queue(&cluster, of_term(3));
+        announcements.queue(&cluster, of_term(2));
+        let leaders = ControlMessage::Leaders(vec![(SHARD, (node_at(2), Term(3)))]);
+        assert_eq!(announcements.relay(NOW, &cluster), [(node_at(4), leaders)]);
+        announcements.queue(&cluster, of_term(4));
+        assert_eq!(announcements.relay(NOW, &cluster), []);
+        assert_eq!(announcements.deadline(), Some(NOW.plus(RELAY_MICROS_MIN)));
+    }
+
+    #[test]
+    fn a_late_announcement_is_ignored() {
+        let (cluster, mut announcements) = (view_of(4), Announcements::default());
+        let is_taken = |term| announcements.receive(&cluster, node_at(2), SHARD, Term(term)).is_some();
+        assert_eq!([3, 2, 3, 4].map(is_taken), [true, false, true, true]);
     }
 }

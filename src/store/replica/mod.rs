@@ -21,8 +21,6 @@ use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
 use crate::mutant::mutant;
 use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
-use crate::store::calls;
-use crate::store::command;
 use crate::store::counting::batch::{overflowed, values};
 use crate::store::counting::checks::ReplicaChecks;
 use crate::store::counting::expiry::Sweeper;
@@ -30,8 +28,10 @@ use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
 use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine};
+use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
 use crate::store::split::SplitAttempts;
+use crate::store::{calls, command};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
@@ -118,10 +118,16 @@ impl WaitingPart {
     }
 }
 
+/// The position of a shard's replica among replicas that are sorted by shard.
+#[inline]
+pub(super) fn position_of(replicas: &[Replica], shard: ShardId) -> Option<usize> {
+    replicas.binary_search_by_key(&shard, |replica| replica.shard).ok()
+}
+
 pub(super) struct Replica {
     pub(super) shard: ShardId,
     /// How many sessions there is room for.
-    room: SessionLimits,
+    session_limits: SessionLimits,
     pub(super) group: Group,
     pub(super) machine: StateMachine,
     first_hash: KeyHash,
@@ -172,11 +178,11 @@ impl Replica {
         group: Group,
         machine: StateMachine,
         (first, last): (KeyHash, KeyHash),
-        room: SessionLimits,
+        session_limits: SessionLimits,
     ) -> Replica {
         Replica {
             shard,
-            room,
+            session_limits,
             checks: ReplicaChecks::new(&group, &machine),
             group,
             machine,
@@ -273,6 +279,11 @@ impl Replica {
         written.or_else(|| self.group.configuration().1.member(replica).map(|member| member.location))
     }
 
+    /// The location of the group's leader, if it is known.
+    pub(super) fn leader_location(&self) -> Option<StoreLocation> {
+        self.locate(self.group.leader()?)
+    }
+
     /// Where other replicas have sent messages from.
     pub(super) fn known_senders(&self) -> impl Iterator<Item = (ReplicaId, StoreLocation)> {
         self.known_senders.iter().copied()
@@ -314,8 +325,7 @@ impl Replica {
     /// The redirect for a part that cannot be answered yet. It names the leader even if that is this replica, so the gateway
     /// asks there again after a pause.
     pub(super) fn postpone(&self, body: PartBody) -> PartAnswer {
-        let leader = self.group.leader().and_then(|leader| self.locate(leader));
-        PartAnswer::Redirect { leader, members: self.members(), body: Box::new(body) }
+        PartAnswer::Redirect { leader: self.leader_location(), members: self.members(), body: Box::new(body) }
     }
 
     /// First and last hash of the shard's range.
@@ -393,6 +403,12 @@ impl Replica {
                 self.waiting.push_back(part);
             }
         }
+    }
+
+    /// As a leader: tells the shard the namespaces that this store knows. Returns whether its log has them now.
+    pub(super) fn propose_namespaces(&mut self, time: ClusterTime<'_>, effects: &mut Effects) -> bool {
+        let Some(shard) = self.machine.counting() else { return false };
+        self.namespace_proposals.propose_list(time, &mut self.group, shard, &self.waiting, effects)
     }
 
     /// Proposes one entry of the parts that have waited longest: as many as fit in `bytes_target`, but at least one.
@@ -555,8 +571,10 @@ impl Replica {
 
     pub(super) fn status(&self, now: Micros) -> ShardStatus {
         let (keys, sessions, sessions_max) = match &self.machine {
-            StateMachine::Counters(shard) => (shard.tables.key_count(), shard.windows.len(), self.room.shard_max),
-            StateMachine::Meta(meta) => (0, meta.registry.len(), self.room.open_max),
+            StateMachine::Counters(shard) => {
+                (shard.tables.key_count(), shard.windows.len(), self.session_limits.shard_max)
+            }
+            StateMachine::Meta(meta) => (0, meta.registry.len(), self.session_limits.open_max),
         };
         let (_, configuration) = self.group.configuration();
         let peer = |peer: PeerView| PeerStatus {

@@ -109,7 +109,7 @@ impl Replica {
     /// Whether the shard remembers a session already, or has room for one more.
     pub(crate) fn has_room_for_session(&self, session: SessionId) -> bool {
         let Some(shard) = self.machine.counting() else { return false };
-        shard.windows.len() < self.room.shard_max || shard.windows.knows(session)
+        shard.windows.len() < self.session_limits.shard_max || shard.windows.knows(session)
     }
 
     /// Whether the meta shard has room for one more session, with this name if it is not empty. Sessions with a name
@@ -117,7 +117,7 @@ impl Replica {
     pub(crate) fn has_room_to_open(&self, name: &[u8]) -> bool {
         let Some(registry) = self.registry() else { return false };
         let under_way = self.waiting.len() + self.proposed.iter().map(|proposal| proposal.parts.len()).sum::<usize>();
-        let open_max = self.room.open_max;
+        let open_max = self.session_limits.open_max;
         let named_max = if registry.level() == FormatLevel::FIRST { open_max } else { open_max / 2 };
         let has_name_left = registry.knows(name) || registry.names() + under_way < SESSION_NAMES_MAX;
         let is_admitted = name.is_empty() || (has_name_left && registry.named_open() + under_way < named_max);
@@ -127,7 +127,7 @@ impl Replica {
     /// As the leader of the meta shard: the oldest sessions without a name, if there is hardly any room left. One entry
     /// that evicts some is under way at a time, because the registry counts them until it is applied.
     fn evictable(&mut self, now: Micros) -> Vec<SessionId> {
-        let SessionLimits { open_max, spare, evictable_micros, .. } = self.room;
+        let SessionLimits { open_max, spare, evictable_micros, .. } = self.session_limits;
         let Some(registry) = self.registry().filter(|registry| registry.level() > FormatLevel::FIRST) else {
             return Vec::new();
         };
@@ -209,7 +209,7 @@ impl Replica {
 
     /// Up to which session one entry may drop these sessions, which are in ascending order. At most up to `last`.
     fn end_of_step(&self, mut sessions: impl Iterator<Item = SessionId>, last: SessionId) -> SessionId {
-        let step = self.room.shard_max / DROPPED_AT_ONCE_DIVISOR;
+        let step = self.session_limits.shard_max / DROPPED_AT_ONCE_DIVISOR;
         sessions.nth(step + 1).map_or(last, |next| last.min(SessionId(next.0 - 1)))
     }
 
@@ -280,7 +280,7 @@ impl Replica {
     pub(crate) fn sessions(&self, after: &[u8], limit: u32) -> Option<SessionList> {
         let registry = self.registry()?;
         let (names, last): (Vec<NamedSession>, bool) = registry.names_after(after, limit as usize);
-        Some(SessionList { names, last, open: registry.len() as u64, open_max: self.room.open_max as u64 })
+        Some(SessionList { names, last, open: registry.len() as u64, open_max: self.session_limits.open_max as u64 })
     }
 }
 

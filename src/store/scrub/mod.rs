@@ -19,20 +19,20 @@
 //!
 //! Nothing about a repair is durable. A store that stops before it is complete finds the damage at its next start.
 
+pub(super) mod findings;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::Store;
 use crate::mutant::mutant;
+use crate::store::checkpoint::CheckpointScheduler;
 use crate::store::checkpoint::scrub::CheckpointCheck;
+use crate::store::replica::{Replica, position_of};
 use crate::types::ids::{Index, Lsn, SegmentEpoch, StoreId};
 use crate::types::limits::WAL_BLOCK_BYTES;
-use crate::types::warning::{Warning, WarningKind};
 use crate::wal::scrub::SegmentCheck;
-use crate::wal::{CheckpointFile, CheckpointRef, segment_file_name};
-
-/// How many files a warning names.
-const NAMED_FILES_MAX: usize = 3;
+use crate::wal::{CheckpointFile, CheckpointRef, Wal, segment_file_name};
 
 /// A file that is scrubbed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +43,22 @@ pub enum ScrubFile {
     Checkpoint(CheckpointFile),
     /// A file of the node, by its path in the data directory. The store only keeps the record.
     Other(String),
+}
+
+impl ScrubFile {
+    /// Whether a start no longer depends on the damaged bytes.
+    fn is_repaired(&self, wal: &Wal, scheduler: &CheckpointScheduler, replicas: &[Replica]) -> bool {
+        match *self {
+            ScrubFile::Segment(epoch) if mutant!("rotation-taken-for-repair") => epoch < wal.segment(),
+            ScrubFile::Segment(epoch) => !wal.has_file(epoch),
+            ScrubFile::Checkpoint(file) => {
+                let lacks_one =
+                    position_of(replicas, file.shard).is_some() && scheduler.kept(file.shard).older.is_none();
+                !lacks_one && !scheduler.awaits_replacement(file)
+            }
+            ScrubFile::Other(_) => false,
+        }
+    }
 }
 
 /// The file's name.
@@ -179,18 +195,6 @@ pub struct ScrubStatus {
     pub unrepaired_files: u64,
 }
 
-/// What scrubbing has found in a store.
-#[derive(Debug, Default)]
-pub(super) struct Findings {
-    passes: u64,
-    damaged_files: u64,
-    unrepaired: Vec<ScrubFile>,
-    /// Files that were repaired since the last pass without damage.
-    repaired: Vec<ScrubFile>,
-    /// Whether the current pass has found damage.
-    is_pass_damaged: bool,
-}
-
 impl Store {
     /// The files that a start would read: the log up to its durable end, and all valid checkpoints.
     #[must_use]
@@ -198,7 +202,7 @@ impl Store {
         let (store, bytes) = (self.config.store, self.wal.segment_bytes());
         let segments =
             self.wal.durable_segments().map(|(epoch, end)| ScrubTarget::Segment { store, epoch, end, bytes });
-        let shards = self.replicas.iter().map(|replica| replica.shard).chain(self.retained_parents());
+        let shards = self.replicas.iter().map(|replica| replica.shard).chain(self.splits.retained_parents());
         let checkpoints = shards.flat_map(|shard| {
             let kept = self.checkpoints.scheduler.kept(shard);
             let target =
@@ -208,133 +212,46 @@ impl Store {
         segments.chain(checkpoints).collect()
     }
 
-    /// The counters of scrubbing.
-    #[must_use]
-    pub fn scrub_status(&self) -> ScrubStatus {
-        let Findings { passes, damaged_files, ref unrepaired, .. } = self.findings;
-        ScrubStatus { passes, damaged_files, unrepaired_files: unrepaired.len() as u64 }
-    }
-
     pub(super) fn take_scrub_report(&mut self, report: ScrubReport) {
-        match report {
-            ScrubReport::Damaged(file, what) => self.begin_repair(file, what),
-            ScrubReport::Intact(file) => self.end_repair(&file),
-            ScrubReport::PassEnded => {
-                self.findings.passes += 1;
-                if !std::mem::take(&mut self.findings.is_pass_damaged) && self.findings.unrepaired.is_empty() {
-                    self.findings.repaired.clear();
-                }
+        let (file, what) = match report {
+            ScrubReport::Damaged(file, what) => (file, what),
+            ScrubReport::Intact(file) => {
+                return self.output.scrub.extend(self.findings.end_repair(&self.cluster, &file));
             }
-        }
-    }
-
-    fn begin_repair(&mut self, file: ScrubFile, what: String) {
+            ScrubReport::PassEnded => return self.findings.end_pass(),
+        };
         let is_needed =
             matches!(file, ScrubFile::Other(_)) || self.scrub_targets().iter().any(|target| target.file() == file);
-        if !(is_needed || mutant!("stale-findings-believed")) || self.findings.unrepaired.contains(&file) {
-            return;
-        }
-        match file {
-            ScrubFile::Segment(epoch) => self.wal.abandon(epoch),
-            ScrubFile::Checkpoint(CheckpointFile { shard, number }) => {
-                self.checkpoints.mark_corrupt(&mut self.wal, shard, number);
+        if (is_needed || mutant!("stale-findings-believed"))
+            && let Some(notice) = self.findings.begin_repair(&self.cluster, &file, what)
+        {
+            self.output.scrub.push(notice);
+            match file {
+                ScrubFile::Segment(epoch) => self.wal.abandon(epoch),
+                ScrubFile::Checkpoint(file) => self.checkpoints.mark_corrupt(&mut self.wal, file.shard, file.number),
+                ScrubFile::Other(_) => {}
             }
-            ScrubFile::Other(_) => {}
         }
-        self.findings.damaged_files += 1;
-        self.findings.is_pass_damaged = true;
-        self.findings.unrepaired.push(file.clone());
-        self.output.scrub.push(ScrubNotice::Damaged { file, what, advice: self.advice_during_repair() });
     }
 
-    fn end_repair(&mut self, file: &ScrubFile) {
-        let Some(position) = self.findings.unrepaired.iter().position(|one| one == file) else { return };
-        self.findings.unrepaired.remove(position);
-        self.findings.repaired.retain(|one| one != file);
-        self.findings.repaired.insert(0, file.clone());
-        // One more than is named shows that there are more.
-        self.findings.repaired.truncate(NAMED_FILES_MAX + 1);
-        self.output.scrub.push(ScrubNotice::Repaired { file: file.clone(), advice: self.advice_after_repair() });
-    }
-
-    /// Ends the repairs that are complete, and requests the checkpoints that the others need.
+    /// Ends the repairs that are complete, and requests the checkpoints that the remaining repairs need.
     pub(super) fn continue_repairs(&mut self) {
-        if self.findings.unrepaired.is_empty() {
+        if self.findings.unrepaired().is_empty() {
             return;
         }
-        let repaired = self.findings.unrepaired.iter().filter(|file| self.is_repaired(file));
-        for file in repaired.cloned().collect::<Vec<_>>() {
-            self.end_repair(&file);
-        }
+        let is_repaired = |file: &&ScrubFile| file.is_repaired(&self.wal, &self.checkpoints.scheduler, &self.replicas);
+        let repaired: Vec<_> = self.findings.unrepaired().iter().filter(is_repaired).cloned().collect();
+        self.output.scrub.extend(repaired.iter().filter_map(|file| self.findings.end_repair(&self.cluster, file)));
         let mut to_release = BTreeMap::new();
-        for file in &self.findings.unrepaired {
+        for file in self.findings.unrepaired() {
             if let ScrubFile::Checkpoint(file) = file {
                 // The first entry counts as released once there are two checkpoints.
                 to_release.insert(file.shard, Index(1));
             }
         }
-        if !self.findings.unrepaired.is_empty() {
+        if !self.findings.unrepaired().is_empty() {
             to_release.extend(self.wal.entries_to_release().map(|last| (last.shard, last.index)));
         }
         self.checkpoints.request_repairs(to_release);
-    }
-
-    fn is_repaired(&self, file: &ScrubFile) -> bool {
-        let scheduler = &self.checkpoints.scheduler;
-        match *file {
-            ScrubFile::Segment(epoch) if mutant!("rotation-taken-for-repair") => epoch < self.wal.segment(),
-            ScrubFile::Segment(epoch) => !self.wal.has_file(epoch),
-            ScrubFile::Checkpoint(file) => {
-                let lacks_one = self.position_of(file.shard).is_some() && scheduler.kept(file.shard).older.is_none();
-                !lacks_one && !scheduler.awaits_replacement(file)
-            }
-            ScrubFile::Other(_) => false,
-        }
-    }
-
-    /// A warning while files are damaged. It stays after their repair until a whole pass has found no damage, because
-    /// the disk may be failing.
-    pub(super) fn damage_warning(&self) -> Option<Warning> {
-        let name = |file: &ScrubFile| match file {
-            ScrubFile::Other(name) => name.clone(),
-            own => format!("{own} of store {}", self.config.store),
-        };
-        let names = |files: &[ScrubFile]| {
-            let named: Vec<String> = files.iter().take(NAMED_FILES_MAX).map(name).collect();
-            named.join(", ") + if files.len() > NAMED_FILES_MAX { " and more" } else { "" }
-        };
-        let text = match (&self.findings.unrepaired[..], &self.findings.repaired[..]) {
-            ([], []) => return None,
-            ([], files) => format!("damage in {} was repaired: {}", names(files), self.advice_after_repair()),
-            (files, _) => format!("damage in {} is not repaired yet: {}", names(files), self.advice_during_repair()),
-        };
-        Some(Warning { kind: WarningKind::DamagedFile, text })
-    }
-
-    /// A warning while the log is read-only.
-    pub(super) fn read_only_warning(&self) -> Option<Warning> {
-        let (store, why) = (self.config.store, self.wal.read_only()?);
-        let remedy = match self.is_single_server() {
-            true => "run `dkc backup` before you stop the server, and check the disk",
-            false => "check the disk; if files are lost, stop the node and run `dkc-server rebuild`",
-        };
-        Some(Warning { kind: WarningKind::ReadOnly, text: format!("store {store} is read-only ({why}): {remedy}") })
-    }
-
-    fn advice_during_repair(&self) -> String {
-        let remedy = match self.is_single_server() {
-            true => "run `dkc backup` now; if the server does not start again, run `dkc-server salvage`",
-            false => "stop the node and run `dkc-server rebuild`",
-        };
-        format!(
-            "keep the server running while it repairs this from memory. If that does not end, free disk space, or {remedy}"
-        )
-    }
-
-    fn advice_after_repair(&self) -> &'static str {
-        match self.is_single_server() {
-            true => "nothing was lost, but check the disk, and run `dkc backup`",
-            false => "nothing was lost, but check the disk; `dkc node decommission` moves the replicas off it",
-        }
     }
 }

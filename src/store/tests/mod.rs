@@ -6,6 +6,7 @@ mod checks;
 mod compression;
 mod deposed;
 mod expiry;
+pub(super) mod fixtures;
 mod follower;
 mod idle;
 mod install;

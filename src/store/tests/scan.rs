@@ -147,10 +147,10 @@ fn memory_of_scans_is_bounded_and_released() {
     count_all(&mut subject);
     let taken = memory(&subject) - before;
     assert!(taken > 2 * 64 * KEYS as u64 / 2, "{taken} bytes for two scans, most of whose keys are ahead");
-    subject.store.bound_scans(taken as usize * 3 / 4);
+    subject.store.reads.bound_scans(taken as usize * 3 / 4, &mut subject.store.replicas, &mut subject.store.memory);
     assert_eq!(paused.piece(&mut subject, 1), Err(ErrorCode::ScanLost), "it was idle longest");
     assert!(busy.piece(&mut subject, 1).is_ok());
-    subject.store.bound_scans(0);
+    subject.store.reads.bound_scans(0, &mut subject.store.replicas, &mut subject.store.memory);
     assert_eq!(busy.piece(&mut subject, 2), Err(ErrorCode::ScanLost));
     let rest = memory(&subject);
     assert!(rest < before + taken / 4, "{rest} bytes are left, there were {before}");

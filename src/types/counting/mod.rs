@@ -3,6 +3,5 @@
 pub mod consistency;
 pub mod keys;
 pub mod namespace;
-pub mod operation;
 pub mod totals;
 pub mod update;

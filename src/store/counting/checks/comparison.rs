@@ -36,12 +36,7 @@ impl Comparison {
     }
 
     /// Adds the checksum of a replica. Returns the replicas that are now known to differ from a majority of the `voters`.
-    pub(super) fn add(
-        &mut self,
-        index: Index,
-        (from, checksum): (ReplicaId, u64),
-        voters: &[ReplicaId],
-    ) -> Vec<ReplicaId> {
+    pub(super) fn add(&mut self, index: Index, from: ReplicaId, checksum: u64, voters: &[ReplicaId]) -> Vec<ReplicaId> {
         let Ok(at) = self.open.binary_search_by_key(&index, |check| check.index) else { return Vec::new() };
         let checksums = &mut self.open[at].checksums;
         if checksums.iter().all(|(replica, _)| *replica != from) {
@@ -82,7 +77,7 @@ mod tests {
         for (index, checksums) in (1..).map(Index).zip(checks) {
             comparison.begin(Micros(0), index);
             for &(replica, sum) in *checksums {
-                named.extend(comparison.add(index, (ReplicaId(replica), sum), &voters).iter().map(|replica| replica.0));
+                named.extend(comparison.add(index, ReplicaId(replica), sum, &voters).iter().map(|replica| replica.0));
             }
         }
         assert_eq!(comparison.expire(Micros(CHECKSUM_WAIT_MICROS - 1)), 0, "more checksums may come");

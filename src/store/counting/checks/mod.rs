@@ -1,4 +1,4 @@
-//! Replica checks: find a replica whose counters differ from those of the others, and take it out of service.
+//! Replica checks: find a replica whose counters differ from the majority, and take it out of service.
 //!
 //! ```text
 //! leader ── entry: table, hash range ──► every replica sums that range when it applies the entry
@@ -25,19 +25,16 @@
 mod comparison;
 pub(crate) mod state;
 
-use std::mem;
-
 use crate::mutant::mutant;
-use crate::raft::{Entry, Group};
-use crate::store::Store;
+use crate::raft::{Effects, Entry, Group};
+use crate::store::StoreConfig;
 use crate::store::command::{self, CheckEntry, CheckedRange, Command};
 use crate::store::machine::StateMachine;
-use crate::store::output::ReplicaEvent;
+use crate::store::output::{Output, ReplicaEvent};
 use crate::store::part::PartReply;
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
-use crate::types::ids::{FormatLevel, Index, Micros, ReplicaId, Term};
-use crate::types::limits::ENTRY_BYTES_TARGET;
+use crate::types::ids::{Index, Micros, ReplicaId, Term};
 use crate::types::location::StoreLocation;
 use crate::types::warning::{Warning, WarningKind};
 use comparison::Comparison;
@@ -51,19 +48,29 @@ const FIRST_PAUSE_DIVISOR: u64 = 256;
 /// A mismatch without a majority is reported until this many passes have ended: its own, and a whole one.
 const WARNING_PASSES: u8 = 2;
 
-/// What a replica knows of checks besides the replicated state.
+/// A replica's checks, without their replicated state.
 #[derive(Default)]
 pub(crate) struct ReplicaChecks {
     /// Whether this replica has diverged.
     pub(crate) is_quarantined: bool,
     /// Entries that were applied, and that the store has yet to act on.
-    applied: Vec<AppliedCheck>,
+    pub(crate) applied: Vec<AppliedCheck>,
     leader: LeaderChecks,
 }
 
-enum AppliedCheck {
+/// An applied entry of replica checks.
+pub(crate) enum AppliedCheck {
     Summed(Index, CheckedRange, RangeSum),
     Quarantined,
+}
+
+/// One replica's result of the check entry at `index`.
+#[derive(Clone, Copy)]
+pub(crate) struct Checksum {
+    pub(crate) from: StoreLocation,
+    pub(crate) replica: ReplicaId,
+    pub(crate) index: Index,
+    pub(crate) checksum: u64,
 }
 
 /// The checks of a leader. They begin again in each term.
@@ -92,9 +99,76 @@ impl ReplicaChecks {
         ReplicaChecks { is_quarantined, ..ReplicaChecks::default() }
     }
 
-    /// Whether [`Store::handle_applied_checks`] has something to do.
-    pub(crate) fn has_applied(&self) -> bool {
-        !self.applied.is_empty()
+    /// Whether the replica leads, and has begun its checks in this term.
+    fn leads(&self, group: &Group) -> bool {
+        group.is_leader() && self.leader.term == group.term()
+    }
+
+    /// As a leader: reports undecided checks, and proposes verdicts. Returns when the next check is due, unless one is under way.
+    pub(crate) fn tick(
+        &mut self,
+        now: Micros,
+        pass_micros: u64,
+        group: &mut Group,
+        effects: &mut Effects,
+        events: &mut Vec<ReplicaEvent>,
+    ) -> Option<Micros> {
+        if !self.leads(group) {
+            let next_at = Some(now.plus(pass_micros / FIRST_PAUSE_DIVISOR));
+            self.leader = LeaderChecks { term: group.term(), next_at, ..LeaderChecks::default() };
+        }
+        for _ in 0..self.leader.comparison.expire(now) {
+            self.leader.warning_passes = WARNING_PASSES;
+            events.push(ReplicaEvent::Mismatch { shard: group.shard(), diverged: None });
+        }
+        self.propose_verdicts(group, effects);
+        self.leader.next_at
+    }
+
+    /// Proposes the check of a range. Returns an event if a pass has ended before that range.
+    pub(crate) fn propose(
+        &mut self,
+        now: Micros,
+        range: CheckedRange,
+        has_pass_ended: bool,
+        group: &mut Group,
+        effects: &mut Effects,
+    ) -> Option<ReplicaEvent> {
+        let index = group.propose(CheckEntry::Range(range).encode(), effects).ok()?;
+        (self.leader.next_at, self.leader.proposed_at) = (None, now);
+        self.leader.comparison.begin(now, index);
+        self.leader.warning_passes = self.leader.warning_passes.saturating_sub(has_pass_ended.into());
+        has_pass_ended.then(|| ReplicaEvent::CheckPassEnded { shard: group.shard() })
+    }
+
+    /// Schedules the next check, and returns its time. Each range gets its share of the time of a pass.
+    fn pause(&mut self, pass_micros: u64, weight: u64, pass_weight: u64) -> Micros {
+        let pause = u128::from(pass_micros) * u128::from(weight) / u128::from(pass_weight.max(weight));
+        *self.leader.next_at.insert(self.leader.proposed_at.plus((pause as u64).max(CHECK_PAUSE_MICROS_MIN)))
+    }
+
+    /// As a leader: compares the checksum of a replica that has not diverged, and proposes the verdicts that follow.
+    fn compare(&mut self, sum: Checksum, group: &mut Group, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
+        let (_, configuration) = group.configuration();
+        let locate = |replica| configuration.member(replica).map(|member| member.location);
+        if !self.leads(group) || locate(sum.replica) != Some(sum.from) {
+            return;
+        }
+        let members = configuration.members().iter().map(|member| member.replica);
+        let mut voters: Vec<ReplicaId> = members.filter(|member| configuration.votes(*member)).collect();
+        if mutant!("the-leader-is-always-right") {
+            voters = vec![group.replica()];
+        }
+        for id in self.leader.comparison.add(sum.index, sum.replica, sum.checksum, &voters) {
+            self.leader.unlogged.push(id);
+            events.push(ReplicaEvent::Mismatch { shard: group.shard(), diverged: locate(id) });
+        }
+        self.propose_verdicts(group, effects);
+    }
+
+    fn propose_verdicts(&mut self, group: &mut Group, effects: &mut Effects) {
+        // Refused during a transfer of the leadership, which may fail.
+        self.leader.unlogged.retain(|id| group.propose(CheckEntry::Diverged(*id).encode(), effects).is_err());
     }
 }
 
@@ -109,7 +183,7 @@ impl Replica {
     pub(crate) fn knows_mismatch(&self) -> bool {
         let mut members = self.group.configuration().1.members().iter();
         members.any(|member| self.has_diverged(member.replica))
-            || (self.leads_checks() && self.checks.leader.warning_passes > 0)
+            || (self.checks.leads(&self.group) && self.checks.leader.warning_passes > 0)
     }
 
     /// To be called right after an entry of replica checks was applied, before the next one.
@@ -133,12 +207,7 @@ impl Replica {
         }
     }
 
-    /// Whether it leads, and has begun its checks in this term.
-    fn leads_checks(&self) -> bool {
-        self.group.is_leader() && self.checks.leader.term == self.group.term()
-    }
-
-    /// What an operator has to know of its checks.
+    /// A warning about a mismatch.
     pub(crate) fn check_warning(&self) -> Option<Warning> {
         let shard = self.shard;
         let text = if self.checks.is_quarantined {
@@ -146,7 +215,7 @@ impl Replica {
                 "its replica of shard {shard} differs from the others, and serves no requests: stop this node, run \
                  `dkc-server rebuild --data-dir DIR`, and start it"
             )
-        } else if self.leads_checks() && self.checks.leader.warning_passes > 0 {
+        } else if self.checks.leads(&self.group) && self.checks.leader.warning_passes > 0 {
             format!(
                 "the replicas of shard {shard} differ, and no majority shows which one is right: start unreachable nodes, \
                  and see \"Replica checks\" in docs/operating/recovery.md before you run `dkc-server rebuild` on any"
@@ -156,133 +225,80 @@ impl Replica {
         };
         Some(Warning { kind: WarningKind::ReplicaMismatch, text })
     }
+
+    /// Gives the leader the result of a check that was applied here.
+    pub(crate) fn send_checksum(
+        &mut self,
+        config: &StoreConfig,
+        index: Index,
+        RangeSum { checksum, weight }: RangeSum,
+        effects: &mut Effects,
+        output: &mut Output,
+    ) {
+        let (shard, replica) = (self.shard, self.group.replica());
+        if !self.group.is_leader() {
+            let message = PeerMessage::Checksum { shard, replica, index, checksum };
+            return output.peers.extend(self.leader_location().map(|to| (to, message)));
+        }
+        let pass_weight = self.machine.counting().map_or(1, |shard| shard.pass_weight());
+        let next_at = self.checks.pause(config.scrub_every_micros, weight, pass_weight);
+        self.maintenance_at = self.maintenance_at.min(next_at);
+        self.take_checksum(Checksum { from: config.location(), replica, index, checksum }, effects, &mut output.events);
+    }
+
+    /// As a leader: takes the checksum of a replica.
+    pub(crate) fn take_checksum(&mut self, sum: Checksum, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
+        if !self.has_diverged(sum.replica) {
+            self.checks.compare(sum, &mut self.group, effects, events);
+        }
+    }
 }
 
-impl Store {
-    /// As a leader: proposes the verdicts and the check that are due.
-    pub(crate) fn run_checks(&mut self, position: usize) {
-        let (now, pass_micros) = (self.now, self.config.scrub_every_micros);
-        let is_on = pass_micros > 0 && (self.level() >= FormatLevel::CALLS || mutant!("checks-below-their-level"));
-        let replica = &mut self.replicas[position];
-        if !is_on || replica.machine.counting().is_none() || !replica.group.has_applied_own_term() {
-            return;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tests::fixtures::{NOW, TestGroup, node_at};
+    use crate::types::ids::ShardId;
+
+    /// Runs one check, and waits for a minute. Each result has a node, a replica and a checksum.
+    fn check(results: [(u64, u64, u64); 3]) -> (TestGroup, Vec<ReplicaEvent>) {
+        let (mut all, mut events) = (TestGroup::elect(), Vec::new());
+        let (leader, effects) = (&mut all.replicas[0], &mut all.effects);
+        let (range, _) = leader.machine.counting().unwrap().next_check(leader.range(), 10);
+        let Replica { checks, group, .. } = leader;
+        assert_eq!(checks.tick(NOW, FIRST_PAUSE_DIVISOR, group, effects, &mut events), Some(NOW.plus(1)));
+        checks.propose(NOW, range, false, group, effects);
+        let index = group.last();
+        for (node, id, checksum) in results {
+            checks.compare(
+                Checksum { from: node_at(node), replica: ReplicaId(id), index, checksum },
+                group,
+                effects,
+                &mut events,
+            );
         }
-        if !replica.leads_checks() {
-            let next_at = Some(now.plus(pass_micros / FIRST_PAUSE_DIVISOR));
-            replica.checks.leader = LeaderChecks { term: replica.group.term(), next_at, ..LeaderChecks::default() };
-        }
-        let undecided = replica.checks.leader.comparison.expire(now);
-        if undecided > 0 {
-            replica.checks.leader.warning_passes = WARNING_PASSES;
-            self.output
-                .events
-                .extend((0..undecided).map(|_| ReplicaEvent::Mismatch { shard: replica.shard, diverged: None }));
-        }
-        self.propose_verdicts(position);
-        let replica = &mut self.replicas[position];
-        match replica.checks.leader.next_at {
-            Some(at) if at <= now => self.propose_check(position),
-            Some(at) => replica.maintenance_at = replica.maintenance_at.min(at),
-            None => {}
-        }
+        checks.tick(NOW.plus(60_000_000), 1, group, effects, &mut events);
+        all.replicate();
+        (all, events)
     }
 
-    /// Proposes the next check, if there is room. Otherwise the next maintenance tries again.
-    fn propose_check(&mut self, position: usize) {
-        let has_room = !self.is_disk_full() && self.wal.accepts(ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max()));
-        let replica = &mut self.replicas[position];
-        let may_check = has_room && replica.has_peers() && replica.machine.is_consistent();
-        let Some(shard) = replica.machine.counting().filter(|_| may_check) else { return };
-        let (range, has_pass_ended) = shard.next_check(replica.range(), self.config.page_keys_max);
-        let Ok(index) = replica.group.propose(CheckEntry::Range(range).encode(), &mut self.effects) else { return };
-        let leader = &mut replica.checks.leader;
-        (leader.next_at, leader.proposed_at) = (None, self.now);
-        leader.comparison.begin(self.now, index);
-        if has_pass_ended {
-            leader.warning_passes = leader.warning_passes.saturating_sub(1);
-            self.output.events.push(ReplicaEvent::CheckPassEnded { shard: replica.shard });
-        }
+    #[test]
+    fn a_replica_that_differs_from_the_majority_is_quarantined() {
+        let (all, events) = check([(1, 1, 8), (2, 2, 7), (3, 3, 7)]);
+        assert_eq!(events, [ReplicaEvent::Mismatch { shard: ShardId(1), diverged: Some(node_at(1)) }]);
+        assert_eq!(all.replicas.map(|replica| replica.checks.is_quarantined), [true, false, false]);
     }
 
-    fn propose_verdicts(&mut self, position: usize) {
-        let Replica { group, checks, .. } = &mut self.replicas[position];
-        // Refused during a transfer of the leadership, which may fail.
-        checks
-            .leader
-            .unlogged
-            .retain(|id| group.propose(CheckEntry::Diverged(*id).encode(), &mut self.effects).is_err());
+    #[test]
+    fn a_checksum_from_the_wrong_store_makes_no_majority() {
+        let (all, events) = check([(1, 1, 8), (2, 2, 7), (2, 3, 7)]);
+        assert_eq!(events, [ReplicaEvent::Mismatch { shard: ShardId(1), diverged: None }]);
+        assert!(all.replicas[0].knows_mismatch() && !all.replicas[0].checks.is_quarantined);
     }
 
-    /// Sends the checksums of the entries that a replica has applied, and begins its quarantine.
-    #[cold]
-    pub(crate) fn handle_applied_checks(&mut self, position: usize) {
-        for applied in mem::take(&mut self.replicas[position].checks.applied) {
-            let replica = &self.replicas[position];
-            match applied {
-                AppliedCheck::Summed(index, range, _) if mutant!("sums-include-later-entries") => {
-                    let late = replica.machine.counting().map(|shard| shard.sum_range(range, replica.range()));
-                    late.into_iter().for_each(|sum| self.send_checksum(position, index, sum));
-                }
-                AppliedCheck::Summed(index, _, sum) => self.send_checksum(position, index, sum),
-                AppliedCheck::Quarantined => {
-                    self.redirect_reads(position);
-                    let replica = &mut self.replicas[position];
-                    while replica.scans.deadline().is_some() {
-                        replica.end_idlest_scan();
-                    }
-                    self.memory.update(replica);
-                    // A leader hands over in its maintenance.
-                    replica.maintenance_at = self.now;
-                }
-            }
-        }
-    }
-
-    fn send_checksum(&mut self, position: usize, index: Index, RangeSum { checksum, weight }: RangeSum) {
-        let replica = &mut self.replicas[position];
-        let (shard, me) = (replica.shard, replica.group.replica());
-        if !replica.group.is_leader() {
-            let leader = replica.group.leader().and_then(|leader| replica.locate(leader));
-            return self
-                .output
-                .peers
-                .extend(leader.map(|to| (to, PeerMessage::Checksum { shard, replica: me, index, checksum })));
-        }
-        // Each range gets its share of the time of a pass.
-        let pass_weight = replica.machine.counting().map_or(1, |shard| shard.pass_weight()).max(weight);
-        let pause = u128::from(self.config.scrub_every_micros) * u128::from(weight) / u128::from(pass_weight);
-        let next_at = replica.checks.leader.proposed_at.plus((pause as u64).max(CHECK_PAUSE_MICROS_MIN));
-        replica.checks.leader.next_at = Some(next_at);
-        replica.maintenance_at = replica.maintenance_at.min(next_at);
-        self.take_checksum(position, self.here, me, index, checksum);
-    }
-
-    /// As a leader: compares the checksum of a replica with those of the others.
-    pub(crate) fn take_checksum(
-        &mut self,
-        position: usize,
-        from: StoreLocation,
-        sender: ReplicaId,
-        index: Index,
-        checksum: u64,
-    ) {
-        let replica = &mut self.replicas[position];
-        let (_, configuration) = replica.group.configuration();
-        let is_member = configuration.member(sender).is_some_and(|member| member.location == from);
-        if !replica.leads_checks() || !is_member || replica.has_diverged(sender) {
-            return;
-        }
-        let members = configuration.members().iter().map(|member| member.replica);
-        let mut voters: Vec<ReplicaId> = members.filter(|member| configuration.votes(*member)).collect();
-        if mutant!("the-leader-is-always-right") {
-            voters = vec![replica.group.replica()];
-        }
-        let (shard, leader) = (replica.shard, &mut replica.checks.leader);
-        for id in leader.comparison.add(index, (sender, checksum), &voters) {
-            leader.unlogged.push(id);
-            let diverged = configuration.member(id).map(|member| member.location);
-            self.output.events.push(ReplicaEvent::Mismatch { shard, diverged });
-        }
-        self.propose_verdicts(position);
+    #[test]
+    fn a_range_gets_its_share_of_a_pass() {
+        let pause = |weight| ReplicaChecks::default().pause(1_000_000, weight, 1_000).0;
+        assert_eq!([1, 250, 2_000].map(pause), [CHECK_PAUSE_MICROS_MIN, 250_000, 1_000_000]);
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct CheckState {
 
 /// The result of a check on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RangeSum {
+pub(crate) struct RangeSum {
     pub(super) checksum: u64,
     /// Its share of [`CountingShard::pass_weight`].
     pub(super) weight: u64,
@@ -62,11 +62,7 @@ impl CheckState {
 impl CountingShard {
     /// The next range to check, of about `keys_max` keys, and whether a pass has ended before it. The shard owns the hashes
     /// from `start` to `end`.
-    pub(in crate::store::counting) fn next_check(
-        &self,
-        (start, end): (KeyHash, KeyHash),
-        keys_max: usize,
-    ) -> (CheckedRange, bool) {
+    pub(crate) fn next_check(&self, (start, end): (KeyHash, KeyHash), keys_max: usize) -> (CheckedRange, bool) {
         let next = self.checks.last.map(|CheckedRange { table, last, .. }| match self.tables.get(table) {
             // The last check may have been one of the parent, before the shard's first hash.
             Some(_) if last < end => Some((table, KeyHash(last.0 + 1).max(start))),
@@ -79,7 +75,7 @@ impl CountingShard {
     }
 
     /// Sums the counters in a range. Replicas of different versions compare the result, so it must never change.
-    pub(super) fn sum_range(&self, range: CheckedRange, (start, end): (KeyHash, KeyHash)) -> RangeSum {
+    pub(crate) fn sum_range(&self, range: CheckedRange, (start, end): (KeyHash, KeyHash)) -> RangeSum {
         let hashes = range.first.max(start)..=range.last.min(end);
         let table = self.tables.get(range.table).filter(|_| !hashes.is_empty());
         let counters = table.into_iter().flat_map(|table| table.counters.counters_in(hashes.clone()));

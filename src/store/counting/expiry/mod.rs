@@ -24,25 +24,22 @@
 mod sweep;
 mod untimed;
 
-pub(crate) use sweep::{SweepTotals, Sweeper};
+pub(crate) use sweep::{SweepConditions, SweepTotals, Sweeper};
 
 use crate::counters::Counters;
 use crate::mutant::mutant;
-use crate::store::Store;
 use crate::store::counting::CountingShard;
 use crate::store::counting::backups::keys_in_range;
 use crate::store::counting::tables::{TableKey, key_of};
+use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
 use crate::store::replica::Replica;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, KeyHash, UnixMillis};
+use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::wire::calls::AnyCall;
-
-/// How many reads of a shard may wait for a sweep.
-const WAITING_READS_MAX: usize = 4_096;
 
 /// A linearizable read that its group has confirmed.
 pub(crate) struct ConfirmedRead {
@@ -53,7 +50,19 @@ pub(crate) struct ConfirmedRead {
     pub(crate) time: Option<UnixMillis>,
 }
 
-/// What keeps a read from being answered.
+/// The outcome of a read that does not wait for a sweep, or no longer waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadOutcome {
+    /// The present state may serve it.
+    Ready,
+    /// The same, although keys are due.
+    SkipsSweep,
+    /// Its gateway tries again, at the leader.
+    Postponed,
+    Refused(ErrorCode),
+}
+
+/// The reason why a read has to wait.
 enum Due {
     /// The store does not know the time.
     Unknown,
@@ -74,7 +83,7 @@ impl ConfirmedRead {
     }
 
     /// Whether it copies keys with their deadlines, for a backup or an export.
-    fn is_copy(&self) -> bool {
+    pub(crate) fn is_copy(&self) -> bool {
         matches!(self.body, PartBody::Scan(_) | PartBody::Call(_))
     }
 
@@ -85,15 +94,15 @@ impl ConfirmedRead {
         let seed = table.0.routing_seed(routing_seed);
         let Some(now) = now else {
             // Any deadline may have passed.
-            return self.due_at((table, counters), seed, UnixMillis(u64::MAX)).map(|_| Due::Unknown);
+            return self.due_at(table, counters, seed, UnixMillis(u64::MAX)).map(|_| Due::Unknown);
         };
         // If the time moved on, a table whose keys expire all the time would never be read.
         let noted = self.time.filter(|_| !mutant!("read-time-moves-on"));
         let time = *self.time.insert(noted.map_or(now, |noted| noted.min(now)));
-        self.due_at((table, counters), seed, time)
+        self.due_at(table, counters, seed, time)
     }
 
-    fn due_at(&self, (table, counters): (TableKey, &Counters), seed: u64, time: UnixMillis) -> Option<Due> {
+    fn due_at(&self, table: TableKey, counters: &Counters, seed: u64, time: UnixMillis) -> Option<Due> {
         if !counters.may_have_due(time) {
             return None;
         }
@@ -110,6 +119,50 @@ impl ConfirmedRead {
         }
         (!due.is_empty()).then_some(Due::Keys(table, due))
     }
+
+    /// Returns the read if it is ready. Otherwise replies to it.
+    #[inline]
+    pub(in crate::store) fn resolve(
+        self,
+        outcome: ReadOutcome,
+        replica: &Replica,
+        replies: &mut Vec<PartReply>,
+    ) -> Option<Self> {
+        let body = match outcome {
+            ReadOutcome::Ready | ReadOutcome::SkipsSweep => return Some(self),
+            ReadOutcome::Postponed => replica.postpone(self.body.within(self.scope)),
+            ReadOutcome::Refused(code) => PartAnswer::Refused { code },
+        };
+        replies.push(PartReply { ticket: self.ticket, shard: replica.shard, body });
+        None
+    }
+
+    /// Serves a get. Without a time, a local get hides nothing, and its time left is by this node's clock.
+    #[inline(never)]
+    pub(in crate::store) fn get(
+        self,
+        time: ClusterTime<'_>,
+        replica: &mut Replica,
+        reading: ReadConsistency,
+    ) -> Option<PartReply> {
+        let PartBody::Get { keys, .. } = self.body else { return None };
+        let noted = if reading == ReadConsistency::Local { time.entry_millis() } else { self.time };
+        if mutant!("replicas-expire-by-their-clocks") {
+            delete_without_entry(time, replica, self.scope, &keys);
+        }
+        let seed = time.cluster.map().routing_seed;
+        let mut body = replica.get(seed, self.scope, &keys, replica.age_micros(time.now, reading));
+        if let PartAnswer::Counts { counts, deadlines, time: read_at, .. } = &mut body {
+            for (count, deadline) in counts.iter_mut().zip(deadlines.iter_mut()) {
+                if deadline.zip(noted).is_some_and(|(deadline, noted)| deadline <= noted) {
+                    (*count, *deadline) = (None, None);
+                }
+            }
+            omit_if_none(deadlines);
+            *read_at = noted.or_else(|| time.own_clock().map(|clock| clock.millis(time.now))).unwrap_or_default();
+        }
+        Some(PartReply { ticket: self.ticket, shard: replica.shard, body })
+    }
 }
 
 fn find_among(counters: &Counters, seed: u64, keys: &PackedKeys, time: UnixMillis, due: &mut PackedKeys) {
@@ -125,114 +178,12 @@ impl Replica {
     }
 }
 
-impl Store {
-    /// The time by which keys expire, if it is known and the cluster's format level allows for deadlines.
-    pub(crate) fn entry_millis(&self) -> Option<UnixMillis> {
-        let clock = self.clock().or_else(|| self.own_clock().filter(|_| mutant!("keys-expire-by-the-own-clock")));
-        clock.filter(|_| self.level() >= FormatLevel::DEADLINES).map(|clock| clock.millis(self.now))
-    }
-
-    /// As a leader without the time: whether entries that are not applied yet may set deadlines.
-    pub(in crate::store) fn may_get_deadlines(&self, replica: &Replica) -> bool {
-        self.level().max(self.config.adopted_level) >= FormatLevel::DEADLINES
-            && self.own_clock().is_some()
-            && !mutant!("unapplied-deadlines-overlooked")
-            && replica.machine.counting().is_some()
-            && (!replica.group.has_applied_own_term()
-                || replica.group.applied() < replica.sweeper.last_timed().min(replica.group.last()))
-    }
-
-    /// Returns a read, with its time, if the present state may answer it. Otherwise the read waits for a sweep, or is
-    /// redirected.
-    pub(crate) fn admit_read(&mut self, position: usize, mut read: ConfirmedRead) -> Option<ConfirmedRead> {
-        let (seed, now) = (self.config.founding_map.routing_seed, self.entry_millis());
-        let skips_sweep = read.is_copy() && self.is_sweep_blocked(&self.replicas[position]);
-        let replica = &mut self.replicas[position];
-        let Some(due) = replica.machine.counting().and_then(|shard| read.find_due(shard, seed, now)) else {
-            return Some(read);
-        };
-        let ticket = read.ticket;
-        let body = if matches!(due, Due::Unknown) || !replica.group.is_leader() {
-            replica.postpone(read.body.within(read.scope))
-        } else if skips_sweep {
-            #[cfg(any(test, feature = "sim"))]
-            {
-                self.sweeps.was_skipped = true;
-            }
-            return Some(read);
-        } else if replica.sweeper.reads.len() >= WAITING_READS_MAX {
-            PartAnswer::Refused { code: ErrorCode::Overloaded }
-        } else {
-            replica.sweeper.wait(self.now, read);
-            self.schedule.set_timer(self.now, replica);
-            return None;
-        };
-        self.output.replies.push(PartReply { ticket, shard: replica.shard, body });
-        None
-    }
-
-    /// Handles a get in a shard with deadlines. Without a time, a local get hides nothing, and its time left is by this node's
-    /// clock.
-    #[inline(never)]
-    pub(crate) fn get_expiring(&mut self, position: usize, read: ConfirmedRead, reading: ReadConsistency) {
-        let read = match reading {
-            ReadConsistency::Linearizable => self.admit_read(position, read),
-            ReadConsistency::Local => Some(ConfirmedRead { time: self.entry_millis(), ..read }),
-        };
-        let Some(ConfirmedRead { ticket, scope, body: PartBody::Get { keys, .. }, time }) = read else { return };
-        if mutant!("replicas-expire-by-their-clocks") {
-            self.delete_without_entry(position, scope, &keys);
-        }
-        let (replica, seed) = (&self.replicas[position], self.config.founding_map.routing_seed);
-        let mut answer = replica.get(seed, scope, &keys, replica.age_micros(self.now, reading));
-        if let PartAnswer::Counts { counts, deadlines, time: read_at, .. } = &mut answer {
-            for (count, deadline) in counts.iter_mut().zip(deadlines.iter_mut()) {
-                if deadline.zip(time).is_some_and(|(deadline, time)| deadline <= time) {
-                    (*count, *deadline) = (None, None);
-                }
-            }
-            omit_if_none(deadlines);
-            *read_at = time.or_else(|| self.own_clock().map(|clock| clock.millis(self.now))).unwrap_or_default();
-        }
-        self.output.replies.push(PartReply { ticket, shard: replica.shard, body: answer });
-    }
-
-    /// Number of keys with a deadline in the shards that are led here.
-    #[must_use]
-    pub fn expiring_keys(&self) -> u64 {
-        let led = self.replicas.iter().filter(|replica| replica.group.is_leader());
-        let tables =
-            led.filter_map(|replica| replica.machine.counting()).flat_map(|shard| shard.tables.with_deadlines());
-        tables.map(|(_, counters)| counters.deadline_count()).sum()
-    }
-
-    /// How many due keys leaders here have put into sweeps since the start.
-    #[must_use]
-    pub fn swept_keys(&self) -> u64 {
-        self.sweeps.keys
-    }
-
-    /// The injected bug `replicas-expire-by-their-clocks`.
-    fn delete_without_entry(&mut self, position: usize, scope: PartScope, keys: &PackedKeys) {
-        let (seed, time) = (scope.namespace.routing_seed(self.config.founding_map.routing_seed), self.entry_millis());
-        if let Some(counters) =
-            self.replicas[position].machine.counting_mut().and_then(|shard| shard.counters_of_mut(scope))
-        {
-            counters.set_entry_millis(time);
-            keys.iter().for_each(|key| _ = counters.operate(KeyHash::of(seed, key), key, |state| state));
-        }
-    }
-
-    /// Redirects the reads of a replica that wait for a sweep.
-    pub(crate) fn redirect_sweep_reads(&mut self, position: usize) {
-        let replica = &mut self.replicas[position];
-        for (_, ConfirmedRead { ticket, scope, body, .. }) in std::mem::take(&mut replica.sweeper.reads) {
-            self.output.replies.push(PartReply {
-                ticket,
-                shard: replica.shard,
-                body: replica.postpone(body.within(scope)),
-            });
-        }
+/// The injected bug `replicas-expire-by-their-clocks`.
+fn delete_without_entry(time: ClusterTime<'_>, replica: &mut Replica, scope: PartScope, keys: &PackedKeys) {
+    let seed = scope.namespace.routing_seed(time.cluster.map().routing_seed);
+    if let Some(counters) = replica.machine.counting_mut().and_then(|shard| shard.counters_of_mut(scope)) {
+        counters.set_entry_millis(time.entry_millis());
+        keys.iter().for_each(|key| _ = counters.operate(KeyHash::of(seed, key), key, |state| state));
     }
 }
 

@@ -4,15 +4,16 @@
 //! maintenance tick, so keys go without any request. The table of a waiting read comes first. Nothing here is replicated:
 //! if an entry is lost, the bounds still show its keys to the next pass.
 
-use super::{ConfirmedRead, Due};
+use super::{ConfirmedRead, Due, ReadOutcome};
 use crate::counters::PageCursor;
 use crate::mutant::mutant;
-use crate::store::Store;
+use crate::raft::{Effects, Group};
 use crate::store::command::{self, CaseListsWriter};
+use crate::store::counting::CountingShard;
 use crate::store::counting::tables::{TableKey, Tables};
-use crate::store::part::{PartAnswer, PartReply};
+use crate::store::health::disks::DiskHealth;
+use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::replica::Replica;
-use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
@@ -20,11 +21,16 @@ use crate::types::limits::{ENTRY_BYTES_TARGET, MAINTENANCE_MICROS, REQUEST_WAIT_
 use crate::types::namespace::PartScope;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
 use crate::types::update::Update;
+use crate::wal::Wal;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
-/// Keys that one entry names, at most. Applying them takes well under a millisecond.
+/// How many reads of a shard may wait for a sweep.
+const WAITING_READS_MAX: usize = 4_096;
+/// Capacity that the list of waiting reads keeps while it is empty.
+const IDLE_READS_CAPACITY: usize = 4;
+/// Maximum keys per sweep entry. Applying them takes well under a millisecond.
 const ENTRY_KEYS_MAX: usize = 4_096;
-/// Pages that one slice visits, at most.
+/// Maximum pages per slice.
 const SLICE_PAGES_MAX: usize = 4;
 /// The rate limit of a store's passes, in keys that they visit. It is about 5 % of a core.
 const VISITS_PER_MICRO_MAX: usize = 5;
@@ -38,10 +44,41 @@ const BLOCKED_MICROS_MIN: u64 = 1_000_000;
 /// A read that waits for a sweep, and since when.
 type WaitingRead = (Micros, ConfirmedRead);
 
-/// What the sweeps of a store share.
+/// The conditions under which a slice runs.
+pub(crate) struct SweepConditions<'a> {
+    pub(crate) time: ClusterTime<'a>,
+    pub(crate) is_readable: bool,
+    /// See [`Replica::is_sweep_blocked`].
+    pub(crate) is_blocked: bool,
+    pub(crate) is_stopping: bool,
+    pub(crate) is_memory_full: bool,
+    /// The log is read-only, and no other replica could commit an entry.
+    pub(crate) is_read_only: bool,
+    pub(crate) log_can_grow: bool,
+    /// Whether the log has room for a record of this size.
+    pub(crate) log_accepts: &'a dyn Fn(usize) -> bool,
+    pub(crate) record_bytes_max: usize,
+}
+
+impl SweepConditions<'_> {
+    /// Whether passes wait because the clock may be wrong. They do not once memory is full: new keys would be refused.
+    fn pause_passes(&self, tables: &Tables, millis: UnixMillis) -> bool {
+        let overdue_millis = || {
+            let earliest = tables.with_deadlines().filter_map(|(_, counters)| counters.earliest_deadline()).min();
+            earliest.map_or(0, |earliest| millis.0.saturating_sub(earliest.0))
+        };
+        if self.is_memory_full {
+            mutant!("no-sweeps-when-memory-is-full")
+        } else {
+            self.time.pauses_expiry(overdue_millis)
+        }
+    }
+}
+
+/// The state that the sweeps of a store share.
 #[derive(Default)]
 pub(crate) struct SweepTotals {
-    /// The slices so far have used the rate limit up to this time. Each shard pauses behind the others, so they take turns.
+    /// The slices so far have used the rate limit up to this time. Each shard pauses behind the other shards, so they take turns.
     booked_until: Micros,
     /// How many keys their entries have named.
     pub(crate) keys: u64,
@@ -56,14 +93,16 @@ pub(crate) struct Sweeper {
     /// When its next slice runs.
     pub(crate) run_at: Option<Micros>,
     /// In the order in which they came.
-    pub(super) reads: Vec<WaitingRead>,
+    reads: Vec<WaitingRead>,
+    /// Reads that no longer wait. The store takes them after each slice.
+    released: Vec<(ConfirmedRead, ReadOutcome)>,
     /// Its entry, until that is applied.
     entry: Option<Index>,
     proposed_at: Micros,
     search: Option<Search>,
     /// The last table that the present pass has begun.
     passed: Option<TableKey>,
-    /// Its search does not go on before this time, unless a read waits for it.
+    /// Its search does not continue before this time, unless a read waits for it.
     paused_until: Micros,
     /// The last entry of clients' parts that the replica has proposed with a time, and that time.
     last_timed: (Index, UnixMillis),
@@ -81,6 +120,7 @@ struct Search {
 
 /// An entry of sweeps that is being written.
 struct SweepEntry {
+    time: UnixMillis,
     parts: Vec<u8>,
     keys: usize,
     bytes_max: usize,
@@ -112,14 +152,6 @@ impl SweepEntry {
 }
 
 impl Sweeper {
-    /// Makes a read wait for the next slice.
-    pub(super) fn wait(&mut self, now: Micros, read: ConfirmedRead) {
-        self.reads.push((now, read));
-        if self.entry.is_none() {
-            self.run_at = Some(now);
-        }
-    }
-
     /// Whether reads wait.
     pub(crate) fn has_reads(&self) -> bool {
         !self.reads.is_empty()
@@ -143,9 +175,157 @@ impl Sweeper {
         self.last_timed.1
     }
 
-    /// The last entry that may have set a deadline, of those that the replica has proposed in its term.
+    /// The last entry of this term that may have set a deadline.
     pub(super) fn last_timed(&self) -> Index {
         self.last_timed.0
+    }
+
+    /// Keeps a read if it has to wait for a sweep. Otherwise returns it, with its time. A read `may_skip` a blocked sweep if it
+    /// copies deadlines.
+    #[inline]
+    pub(crate) fn admit(
+        &mut self,
+        time: ClusterTime<'_>,
+        group: &Group,
+        shard: &CountingShard,
+        mut read: ConfirmedRead,
+        may_skip: bool,
+    ) -> Option<(ConfirmedRead, ReadOutcome)> {
+        let outcome = match read.find_due(shard, time.cluster.map().routing_seed, time.entry_millis()) {
+            None => ReadOutcome::Ready,
+            Some(due) if matches!(due, Due::Unknown) || !group.is_leader() => ReadOutcome::Postponed,
+            Some(_) if may_skip => ReadOutcome::SkipsSweep,
+            Some(_) if self.reads.len() >= WAITING_READS_MAX => ReadOutcome::Refused(ErrorCode::Overloaded),
+            Some(_) => {
+                self.reads.push((time.now, read));
+                if self.entry.is_none() {
+                    self.run_at = Some(time.now);
+                }
+                return None;
+            }
+        };
+        Some((read, outcome))
+    }
+
+    /// Runs one slice. Afterwards [`Sweeper::take_released`] has the reads that no longer wait.
+    pub(crate) fn run(
+        &mut self,
+        conditions: &SweepConditions<'_>,
+        totals: &mut SweepTotals,
+        group: &mut Group,
+        shard: &mut CountingShard,
+        effects: &mut Effects,
+    ) {
+        let SweepConditions { time, is_readable, .. } = *conditions;
+        let (now, tick) = (time.now, time.now.next_tick(MAINTENANCE_MICROS));
+        self.run_at = (group.is_leader() && (shard.tables.has_deadlines() || self.has_reads())).then_some(tick);
+        let Some(millis) = time.entry_millis().filter(|_| group.is_leader() && is_readable) else {
+            return self.release(ReadOutcome::Postponed, |_| true);
+        };
+        let has_timed_out = |(since, _): &WaitingRead| since.plus(REQUEST_WAIT_MICROS_MAX) <= now;
+        self.release(ReadOutcome::Refused(ErrorCode::Unavailable), has_timed_out);
+        if conditions.is_blocked {
+            // A backup must be possible without a log write.
+            self.release(ReadOutcome::Ready, |(_, read)| read.is_copy());
+        }
+        if self.entry.is_some() {
+            // On a read-only log the entry would keep the reads waiting until they time out.
+            return self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |_| conditions.is_read_only);
+        }
+        // The keys of waiting reads come first. The pass gets the rest of the entry.
+        let bytes_max = entry_bytes_max(conditions.record_bytes_max);
+        let mut entry = SweepEntry { time: millis, parts: Vec::new(), keys: 0, bytes_max };
+        let wanted = self.resume_reads(shard, time.cluster.map().routing_seed, &mut entry);
+        let mut continue_at = self.continue_pass(conditions, totals, &mut shard.tables, wanted, &mut entry);
+        if entry.keys > 0 {
+            // Full memory does not stop the entry, because it frees memory.
+            let mut payload = Vec::new();
+            command::begin_batch_at(&mut payload, shard.epoch, millis);
+            payload.append(&mut entry.parts);
+            if (conditions.log_accepts)(payload.len() + RECORD_HEADER_BYTES) {
+                (self.entry, self.proposed_at) = (group.propose(payload, effects).ok(), now);
+            } else if !conditions.log_can_grow {
+                self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |_| true);
+            }
+            if self.entry.is_some() {
+                totals.keys += entry.keys as u64;
+                return;
+            }
+            // The search has passed the keys of the refused entry, so it has to begin again.
+            self.search = None;
+            continue_at = self.has_reads().then(|| now.plus(RETRY_MICROS));
+        }
+        self.run_at = continue_at.map(|at| at.min(tick)).or(self.run_at);
+    }
+
+    /// Takes the reads that no longer wait.
+    pub(crate) fn take_released(&mut self) -> Vec<(ConfirmedRead, ReadOutcome)> {
+        // A burst of reads must leave no large buffer behind.
+        self.reads.shrink_to(2 * self.reads.len() + IDLE_READS_CAPACITY);
+        std::mem::take(&mut self.released)
+    }
+
+    /// Ends the wait of the chosen reads.
+    pub(crate) fn release(&mut self, outcome: ReadOutcome, is_chosen: impl Fn(&WaitingRead) -> bool) {
+        self.released.extend(self.reads.extract_if(.., |read| is_chosen(read)).map(|(_, read)| (read, outcome)));
+    }
+
+    /// Releases the reads without due keys, and adds the due keys of the other reads to the entry. Returns the first table that
+    /// a read covers as a whole, with the latest time of its reads.
+    fn resume_reads(
+        &mut self,
+        shard: &CountingShard,
+        routing_seed: u64,
+        entry: &mut SweepEntry,
+    ) -> Option<(TableKey, UnixMillis)> {
+        let mut wanted = None;
+        let is_ready = |(_, read): &mut WaitingRead| {
+            if entry.is_full() {
+                return false;
+            }
+            match read.find_due(shard, routing_seed, Some(entry.time)) {
+                None => return true,
+                Some(Due::Unknown) => {}
+                Some(Due::Keys(table, keys)) => _ = entry.add(table, &keys, 0),
+                Some(Due::Table(table, time)) => match &mut wanted {
+                    None => wanted = Some((table, time)),
+                    Some((first, latest)) if *first == table => *latest = time.max(*latest),
+                    Some(_) => {}
+                },
+            }
+            false
+        };
+        self.released.extend(self.reads.extract_if(.., is_ready).map(|(_, read)| (read, ReadOutcome::Ready)));
+        wanted
+    }
+
+    /// Does one slice of the search for due keys, if one is due or a read `wanted` it. Returns when the next one is due,
+    /// unless the pass has ended.
+    fn continue_pass(
+        &mut self,
+        conditions: &SweepConditions<'_>,
+        totals: &mut SweepTotals,
+        tables: &mut Tables,
+        wanted: Option<(TableKey, UnixMillis)>,
+        entry: &mut SweepEntry,
+    ) -> Option<Micros> {
+        let (now, time) = (conditions.time.now, wanted.map_or(entry.time, |(_, time)| time));
+        if wanted.is_none() && now < self.paused_until {
+            return Some(self.paused_until);
+        }
+        if wanted.is_none() && (conditions.is_stopping || conditions.pause_passes(tables, time)) {
+            return None;
+        }
+        if !self.choose_table(tables, time, wanted.map(|(table, _)| table)) {
+            self.paused_until = now.next_tick(MAINTENANCE_MICROS);
+            return None;
+        }
+        let (visited, due) = self.search(tables, time, entry);
+        if wanted.is_none() && due * DUE_DIVISOR <= visited {
+            self.paused_until = totals.booked_until.max(now).plus((visited / VISITS_PER_MICRO_MAX) as u64);
+            totals.booked_until = self.paused_until;
+        }
+        Some(now)
     }
 
     /// Begins the search of the next table, unless one is under way. Returns false at the end of the pass.
@@ -199,165 +379,91 @@ impl Replica {
             self.sweeper.run_at = Some(now);
         }
     }
-}
-
-impl Store {
-    /// Runs one slice of a replica's sweep.
-    pub(crate) fn run_sweep(&mut self, position: usize) {
-        let (now, time) = (self.now, self.entry_millis());
-        let (replica, tick) = (&mut self.replicas[position], now.next_tick(MAINTENANCE_MICROS));
-        let leads = replica.group.is_leader();
-        replica.sweeper.run_at = (leads && (replica.has_deadlines() || replica.sweeper.has_reads())).then_some(tick);
-        let Some(time) = time.filter(|_| leads && replica.is_readable()) else {
-            return self.redirect_sweep_reads(position);
-        };
-        self.refuse_sweep_reads(position, ErrorCode::Unavailable, |since| since.plus(REQUEST_WAIT_MICROS_MAX) <= now);
-        if self.is_sweep_blocked(&self.replicas[position]) {
-            self.resume_copies(position);
-        }
-        if self.replicas[position].sweeper.entry.is_some() {
-            if self.is_read_only() && !self.replicas[position].has_peers() {
-                // The entry waits for the log.
-                self.refuse_sweep_reads(position, ErrorCode::DiskFull, |_| true);
-            }
-            return;
-        }
-        let mut entry = SweepEntry { parts: Vec::new(), keys: 0, bytes_max: self.sweep_bytes_max() };
-        let wanted = self.resume_reads(position, time, &mut entry);
-        let continue_at = self.continue_pass(position, time, wanted, &mut entry);
-        let continue_at = if entry.keys > 0 { self.propose_sweep(position, time, entry) } else { continue_at };
-        if let Some(at) = continue_at {
-            self.replicas[position].sweeper.run_at = Some(at.min(tick));
-        }
-    }
-
-    fn sweep_bytes_max(&self) -> usize {
-        ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 4)
-    }
 
     /// Whether full or read-only disks, here or at other replicas, keep a leader's sweep from being committed.
-    pub(super) fn is_sweep_blocked(&self, replica: &Replica) -> bool {
-        let is_late =
-            replica.sweeper.entry.is_some() && replica.sweeper.proposed_at.plus(BLOCKED_MICROS_MIN) <= self.now;
+    pub(crate) fn is_sweep_blocked(&self, now: Micros, wal: &Wal, disks: &DiskHealth) -> bool {
+        let is_late = self.sweeper.entry.is_some() && self.sweeper.proposed_at.plus(BLOCKED_MICROS_MIN) <= now;
         // The last key of an entry goes beyond its limit.
-        let lacks_room = !self.wal.can_grow() && !self.wal.accepts(2 * self.sweep_bytes_max());
-        lacks_room || (is_late && replica.members().into_iter().any(|at| self.disk_health.is_full_at(at)))
+        let lacks_room = !wal.can_grow() && !wal.accepts(2 * entry_bytes_max(wal.record_bytes_max()));
+        lacks_room || (is_late && self.members().into_iter().any(|at| disks.is_full_at(at)))
+    }
+}
+
+fn entry_bytes_max(record_bytes_max: usize) -> usize {
+    ENTRY_BYTES_TARGET.min(record_bytes_max / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::part::{PartBody, Ticket};
+    use crate::store::tests::fixtures::{NOW, TestGroup, clock_of, node_at, view_of};
+    use crate::types::consistency::ReadConsistency;
+    use crate::types::ids::ShardEpoch;
+
+    /// A shard with one key, which is due from second 101 on.
+    fn with_deadline() -> TestGroup {
+        let (mut all, mut lists, mut entry) = (TestGroup::elect(), CaseListsWriter::default(), Vec::new());
+        let offset = lists.add(&[Case::new(Guard::Always, CountEffect::Add(1), DeadlineEffect::In(1_000))]);
+        command::begin_batch_at(&mut entry, ShardEpoch(1), UnixMillis(100_000));
+        lists.lists().push_to(&mut entry);
+        command::begin_part(&mut entry, Update::Add, 1, None);
+        command::push_increment(&mut entry, b"a", offset);
+        all.replicas[0].group.propose(entry, &mut all.effects).unwrap();
+        all.replicate();
+        all
     }
 
-    /// Lets the scans and range reads go on that wait for a blocked sweep.
-    fn resume_copies(&mut self, position: usize) {
-        let reads = &mut self.replicas[position].sweeper.reads;
-        let copies: Vec<WaitingRead> = reads.extract_if(.., |(_, read)| read.is_copy()).collect();
-        for (_, ConfirmedRead { ticket, scope, body, time }) in copies {
-            self.read_state(position, ticket, body.within(scope), ReadConsistency::Linearizable, time);
-        }
+    /// Begins a TopK. Returns `None` if it waits.
+    fn read(replica: &mut Replica, unix_seconds: u64) -> Option<ReadOutcome> {
+        let (cluster, ticket) = (view_of(1), Ticket { origin: node_at(1), slot: 0, generation: 0, part: 0 });
+        let body = PartBody::TopK { k: 1, reading: ReadConsistency::Linearizable };
+        let read = ConfirmedRead { ticket, scope: PartScope::DEFAULT, body, time: None };
+        let (clock, shard) = (clock_of(&cluster, unix_seconds), replica.machine.counting().unwrap());
+        Some(replica.sweeper.admit(clock.at(NOW, &cluster), &replica.group, shard, read, false)?.1)
     }
 
-    /// Answers the reads that no longer wait, and adds the due keys of the others to the entry. Returns the first table that
-    /// a read covers as a whole, with the latest time of its reads.
-    fn resume_reads(
-        &mut self,
-        position: usize,
-        now: UnixMillis,
-        entry: &mut SweepEntry,
-    ) -> Option<(TableKey, UnixMillis)> {
-        let (seed, mut wanted) = (self.config.founding_map.routing_seed, None);
-        for (since, mut read) in std::mem::take(&mut self.replicas[position].sweeper.reads) {
-            let replica = &mut self.replicas[position];
-            if entry.is_full() {
-                replica.sweeper.reads.push((since, read));
-                continue;
-            }
-            match replica.machine.counting().and_then(|shard| read.find_due(shard, seed, Some(now))) {
-                None => {
-                    let ConfirmedRead { ticket, scope, body, time } = read;
-                    self.read_state(position, ticket, body.within(scope), ReadConsistency::Linearizable, time);
-                    continue;
-                }
-                Some(Due::Unknown) => {}
-                Some(Due::Keys(table, keys)) => _ = entry.add(table, &keys, 0),
-                Some(Due::Table(table, time)) => match &mut wanted {
-                    None => wanted = Some((table, time)),
-                    Some((first, latest)) if *first == table => *latest = time.max(*latest),
-                    Some(_) => {}
-                },
-            }
-            replica.sweeper.reads.push((since, read));
-        }
-        wanted
-    }
-
-    /// Does one slice of the search for due keys, if one is due or a read `wanted` it. Returns when the next one is due,
-    /// unless the pass has ended.
-    fn continue_pass(
-        &mut self,
-        position: usize,
-        now: UnixMillis,
-        wanted: Option<(TableKey, UnixMillis)>,
-        entry: &mut SweepEntry,
-    ) -> Option<Micros> {
-        let paused_until = self.replicas[position].sweeper.paused_until;
-        if wanted.is_none() && self.now < paused_until {
-            return Some(paused_until);
-        }
-        if wanted.is_none() && (self.shutdown.is_some() || self.pauses_sweep(position, now)) {
-            return None;
-        }
-        let Replica { machine, sweeper, .. } = &mut self.replicas[position];
-        let (tables, time) = (&mut machine.counting_mut()?.tables, wanted.map_or(now, |(_, time)| time));
-        if !sweeper.choose_table(tables, time, wanted.map(|(table, _)| table)) {
-            sweeper.paused_until = self.now.next_tick(MAINTENANCE_MICROS);
-            return None;
-        }
-        let (visited, due) = sweeper.search(tables, time, entry);
-        if wanted.is_none() && due * DUE_DIVISOR <= visited {
-            sweeper.paused_until = self.sweeps.booked_until.max(self.now).plus((visited / VISITS_PER_MICRO_MAX) as u64);
-            self.sweeps.booked_until = sweeper.paused_until;
-        }
-        Some(self.now)
-    }
-
-    /// Whether passes wait because the clock may be wrong. They do not once memory is full: new keys would be refused.
-    fn pauses_sweep(&self, position: usize, now: UnixMillis) -> bool {
-        let is_full = self.memory.is_full(self.config.memory_bytes_max);
-        let overdue_millis = || {
-            let tables =
-                self.replicas[position].machine.counting().into_iter().flat_map(|shard| shard.tables.with_deadlines());
-            let earliest = tables.filter_map(|(_, counters)| counters.earliest_deadline()).min();
-            earliest.map_or(0, |earliest| now.0.saturating_sub(earliest.0))
+    /// Runs a few slices in second 102. Returns the number of swept keys, and the outcomes of reads.
+    fn sweep(all: &mut TestGroup, has_room: bool) -> (u64, Vec<ReadOutcome>) {
+        let (cluster, mut totals) = (view_of(1), SweepTotals::default());
+        let clock = clock_of(&cluster, 102);
+        let conditions = SweepConditions {
+            time: clock.at(NOW, &cluster),
+            is_readable: true,
+            is_blocked: !has_room,
+            is_stopping: false,
+            is_memory_full: false,
+            is_read_only: false,
+            log_can_grow: has_room,
+            log_accepts: &|_| has_room,
+            record_bytes_max: 4_096,
         };
-        if is_full { mutant!("no-sweeps-when-memory-is-full") } else { self.distrusts_clock(overdue_millis) }
+        for _ in 0..3 {
+            let Replica { sweeper, group, machine, .. } = &mut all.replicas[0];
+            sweeper.run(&conditions, &mut totals, group, machine.counting_mut().unwrap(), &mut all.effects);
+            all.replicate();
+        }
+        (totals.keys, all.replicas[0].sweeper.take_released().into_iter().map(|(_, outcome)| outcome).collect())
     }
 
-    /// Proposes an entry, also when memory is full. Returns when to try again, if it was not accepted and reads wait.
-    fn propose_sweep(&mut self, position: usize, time: UnixMillis, mut entry: SweepEntry) -> Option<Micros> {
-        let replica = &mut self.replicas[position];
-        let mut payload = Vec::new();
-        command::begin_batch_at(&mut payload, replica.machine.counting()?.epoch, time);
-        payload.append(&mut entry.parts);
-        if self.wal.accepts(payload.len() + RECORD_HEADER_BYTES) {
-            replica.sweeper.entry = replica.group.propose(payload, &mut self.effects).ok();
-            replica.sweeper.proposed_at = self.now;
-        } else if !self.wal.can_grow() {
-            self.refuse_sweep_reads(position, ErrorCode::DiskFull, |_| true);
-        }
-        let sweeper = &mut self.replicas[position].sweeper;
-        if sweeper.entry.is_some() {
-            self.sweeps.keys += entry.keys as u64;
-            return None;
-        }
-        sweeper.search = None;
-        sweeper.has_reads().then(|| self.now.plus(RETRY_MICROS))
+    #[test]
+    fn a_due_key_goes_without_a_read() {
+        let mut all = with_deadline();
+        assert_eq!(sweep(&mut all, true), (1, vec![]));
+        assert!(!all.replicas[0].has_deadlines());
     }
 
-    /// Refuses waiting reads, chosen by the time since which they wait.
-    fn refuse_sweep_reads(&mut self, position: usize, code: ErrorCode, is_chosen: impl Fn(Micros) -> bool) {
-        let Replica { shard, sweeper, .. } = &mut self.replicas[position];
-        let refusal = |(_, read): WaitingRead| PartReply {
-            ticket: read.ticket,
-            shard: *shard,
-            body: PartAnswer::Refused { code },
-        };
-        self.output.replies.extend(sweeper.reads.extract_if(.., |(since, _)| is_chosen(*since)).map(refusal));
+    #[test]
+    fn a_read_of_a_due_key_waits_for_the_sweep() {
+        let mut all = with_deadline();
+        assert_eq!([100, 102].map(|second| read(&mut all.replicas[0], second)), [Some(ReadOutcome::Ready), None]);
+        assert_eq!(sweep(&mut all, true), (1, vec![ReadOutcome::Ready]));
+    }
+
+    #[test]
+    fn a_full_disk_refuses_waiting_reads() {
+        let mut all = with_deadline();
+        assert_eq!(read(&mut all.replicas[0], 102), None);
+        assert_eq!(sweep(&mut all, false), (0, vec![ReadOutcome::Refused(ErrorCode::DiskFull)]));
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! An entry without a time deletes no due key. It could add to one, and the next sweep would delete that increment. So it must
 //! touch no key that has a deadline when it is applied. The applied state shows that once no unapplied entry can set a deadline
-//! (`Store::may_get_deadlines`). Entries without a time set none, so they do not wait for each other.
+//! (`Replica::may_get_deadlines`). Entries without a time set none, so they do not wait for each other.
 
 use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandError, CommandPart};
 use crate::store::counting::CountingShard;
+use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::PartReply;
 use crate::store::replica::{Replica, WaitingPart};
 use crate::types::ids::FormatLevel;
@@ -27,6 +28,16 @@ impl Replica {
                 .is_some_and(|shard| needs_time(shard, routing_seed, level, &part.encoded) != Ok(false))
         };
         self.postpone_waiting(is_timed, replies);
+    }
+
+    /// As a leader without the time: whether entries that are not applied yet may set deadlines.
+    pub(crate) fn may_get_deadlines(&self, time: ClusterTime<'_>) -> bool {
+        time.cluster.level().max(time.cluster.adopted_level) >= FormatLevel::DEADLINES
+            && time.own_clock().is_some()
+            && !mutant!("unapplied-deadlines-overlooked")
+            && self.machine.counting().is_some()
+            && (!self.group.has_applied_own_term()
+                || self.group.applied() < self.sweeper.last_timed().min(self.group.last()))
     }
 }
 

@@ -8,8 +8,11 @@ use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
 use crate::store::input::Input;
 use crate::store::meta::cluster_clock::*;
+use crate::store::meta::cluster_view::MetaLeader;
 use crate::store::peer::PeerMessage;
-use crate::types::ids::Term;
+use crate::store::tests::fixtures::{NOW, clock_of, view_of};
+use crate::types::ids::{StoreId, Term, UnixSeconds};
+use crate::types::namespace::Periods;
 
 const SECOND: u64 = 1_000_000;
 const HOUR: u64 = 3_600 * SECOND;
@@ -61,6 +64,10 @@ fn reply_to_poll(host: &mut StoreHost) -> ControlMessage {
     })
 }
 
+fn warning(host: &StoreHost) -> Option<String> {
+    host.store.clock.at(host.now, &host.store.cluster).warning()
+}
+
 /// How far the store's time is from the true time.
 fn error_micros(host: &StoreHost) -> Option<u64> {
     host.store.clock().map(|clock| clock.unix_micros(Micros(0)).abs_diff(BOOT))
@@ -69,13 +76,13 @@ fn error_micros(host: &StoreHost) -> Option<u64> {
 #[test]
 fn a_node_has_no_time_until_it_is_told_and_warns_of_its_wrong_clock() {
     let mut host = boot(3, 2 * HOUR);
-    assert_eq!((error_micros(&host), host.store.clock_warning()), (None, None));
+    assert_eq!((error_micros(&host), warning(&host)), (None, None));
     wait(&mut host, 5 * SECOND);
-    assert!(host.store.clock_warning().is_some_and(|text| text.contains("not known")));
+    assert!(warning(&host).is_some_and(|text| text.contains("not known")));
     let reply = reply_to_poll(&mut host);
     hear(&mut host, reply);
     assert_eq!((error_micros(&host), host.store.clock_offset_micros()), (Some(0), Some(2 * HOUR as i64)));
-    assert!(host.store.clock_warning().is_some_and(|text| text.contains("7200 s ahead")));
+    assert!(warning(&host).is_some_and(|text| text.contains("7200 s ahead")));
     let daily = Periods { seconds: 86_400, kept: 1 };
     assert!(host.store.retention_time(daily).is_some(), "the cluster's time has held for long");
 }
@@ -90,7 +97,7 @@ fn a_late_reply_neither_sets_nor_moves_the_clock() {
     let reply = reply_to_poll(&mut host);
     hear(&mut host, reply);
     hear(&mut host, late);
-    assert_eq!((error_micros(&host), host.store.clock_warning()), (Some(0), None));
+    assert_eq!((error_micros(&host), warning(&host)), (Some(0), None));
 }
 
 #[test]
@@ -124,4 +131,37 @@ fn a_single_server_deletes_nothing_until_a_new_time_has_held() {
         wait(&mut host, CLOCK_HOLD_MICROS - 20 * SECOND);
         assert_eq!(may_delete(&host), [true, true]);
     }
+}
+
+#[test]
+fn a_clock_without_a_time_asks_the_other_nodes_in_turn_with_backoff() {
+    let cluster = view_of(5);
+    let mut clock = clock_of(&cluster, 100);
+    let pause = cluster.poll_micros / RETRY_DIVISORS.0;
+    let receivers = [0, pause - 1, pause, 3 * pause - 1, 3 * pause].map(|micros| {
+        clock.tick(NOW.plus(micros), &cluster, false).iter().map(|(to, _)| to.node.0).collect::<Vec<_>>()
+    });
+    assert_eq!(receivers, [vec![2, 3], vec![], vec![4, 5], vec![], vec![2, 3]]);
+}
+
+#[test]
+fn a_controller_with_a_wrong_clock_takes_the_median_and_then_polls_all_stores() {
+    let cluster = view_of(3);
+    let (mut clock, meta) = (clock_of(&cluster, 900), MetaLeader { term: Term(4), state: &cluster.state });
+    let mut steps = Vec::new();
+    for (node, request) in clock.sample(NOW, &cluster, meta, true) {
+        let ControlMessage::ClockRequest(probe) = request else { panic!("{request:?}") };
+        let reply = clock_of(&cluster, 100).reply(NOW, cluster.here, probe);
+        let Some((_, ControlMessage::ClockReply(reading))) = reply else { panic!("{reply:?}") };
+        let polls = clock.take_reply(NOW, &cluster, Some(meta), node, reading);
+        steps.push((polls.len(), clock.at(NOW.plus(SECOND / 2), &cluster).entry_time()));
+    }
+    assert_eq!(steps, [(0, None), (3, Some(UnixSeconds(100)))]);
+}
+
+#[test]
+fn entries_wait_for_the_time_only_briefly() {
+    let cluster = view_of(3);
+    let (mut clock, wait) = (clock_of(&cluster, 100), cluster.poll_micros / ENTRY_WAIT_DIVISOR);
+    assert_eq!([0, wait - 1, wait].map(|micros| clock.delays_entry(NOW.plus(micros), &cluster)), [true, true, false]);
 }

@@ -37,7 +37,7 @@ impl Problems {
     }
 
     /// The problems that have lasted.
-    pub(super) fn warnings(&self, now: Micros, poll_micros: u64) -> impl Iterator<Item = &Warning> {
+    pub(crate) fn warnings(&self, now: Micros, poll_micros: u64) -> impl Iterator<Item = &Warning> {
         let has_lasted = move |began: &Micros| since(now, *began) >= WARNING_POLLS_MIN * poll_micros;
         self.all().filter(move |one| self.began.get(&one.kind).is_some_and(has_lasted))
     }

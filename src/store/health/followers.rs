@@ -1,0 +1,128 @@
+//! A leader's view of its followers: which keep up, and which should lead next.
+
+use crate::mutant::mutant;
+use crate::raft::PeerView;
+use crate::store::health::disks::DiskHealth;
+use crate::store::health::latencies::Latencies;
+use crate::store::meta::cluster_view::ClusterView;
+use crate::store::replica::Replica;
+use crate::types::cluster::{MemberLoad, ShardLoad, since};
+use crate::types::ids::{Index, Micros, ReplicaId};
+use crate::types::limits::MAINTENANCE_MICROS;
+use crate::types::location::StoreLocation;
+
+/// The followers of one replica at one moment. A replica that does not lead has none.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct Followers<'a> {
+    pub(crate) now: Micros,
+    pub(crate) leader: &'a Replica,
+    pub(crate) latencies: &'a Latencies,
+    pub(crate) disks: &'a DiskHealth,
+    pub(crate) cluster: &'a ClusterView,
+}
+
+impl Followers<'_> {
+    /// Whether a follower replies and has almost all of the log. A new leader knows that only after a reply.
+    pub(crate) fn keeps_up(&self, other: ReplicaId) -> bool {
+        let is_close = |peer: PeerView| peer.matched > Index(0) && self.is_close(&peer);
+        self.leader.group.peers().any(|peer| peer.replica == other && is_close(peer))
+    }
+
+    fn is_close(&self, peer: &PeerView) -> bool {
+        let slack =
+            if mutant!("idle-followers-taken-for-late") { 0 } else { self.leader.group.idle_slack_micros(self.now) };
+        let is_reachable =
+            peer.last_contact.plus(MAINTENANCE_MICROS / 2 + self.latencies.timing().round_trip_micros + slack)
+                >= self.now;
+        is_reachable && !peer.is_lost && peer.keeps_up
+    }
+
+    /// The best successor of a leader here: a voter that has caught up and not diverged, if possible one that is fit to lead.
+    pub(crate) fn successor(&self) -> Option<ReplicaId> {
+        let (_, configuration) = self.leader.group.configuration();
+        let votes = |peer: &PeerView| configuration.member(peer.replica).is_some_and(|member| member.incoming);
+        let able = self
+            .leader
+            .group
+            .peers()
+            .filter(|peer| votes(peer) && self.is_close(peer) && !self.leader.has_diverged(peer.replica));
+        able.max_by_key(|peer| (self.is_fit_to_lead(peer.replica), peer.matched, peer.replica)).map(|peer| peer.replica)
+    }
+
+    /// Whether a follower's disk has room, and its node is not drained.
+    pub(crate) fn is_fit_to_lead(&self, follower: ReplicaId) -> bool {
+        self.leader.locate(follower).is_some_and(|at| self.is_fit(at))
+    }
+
+    fn is_fit(&self, store: StoreLocation) -> bool {
+        !self.disks.is_full_at(store) && !self.cluster.is_drained(store.node)
+    }
+
+    /// The follower in the preferred leader's store, if it should take over now. This spreads the leaders again after a restart.
+    pub(crate) fn preferred_successor(&self, preferred: StoreLocation) -> Option<ReplicaId> {
+        let Followers { now, leader, .. } = *self;
+        if preferred == self.cluster.here || !self.is_fit(preferred) {
+            return None;
+        }
+        // Stalls come in bursts. A leader serves reads during a stall, but a transfer serves nothing until the disks go on.
+        if self.disks.has_stalled_lately(now) {
+            return None;
+        }
+        // Only this leader keeps the entries that a follower needs during its catch-up; under another leader it would
+        // have to start again. The wait is limited, because the follower may never catch up.
+        let catches_up = |peer: PeerView| peer.is_catching_up && !self.is_close(&peer);
+        if leader.is_new_leader(now) && leader.group.peers().any(catches_up) {
+            return None;
+        }
+        let to = leader.group.configuration().1.member_at(preferred)?.replica;
+        (!leader.has_diverged(to) && leader.may_transfer_leadership(now) && self.keeps_up(to)).then_some(to)
+    }
+
+    /// The report for the controller, with the last committed configuration.
+    pub(crate) fn shard_load(&self) -> ShardLoad {
+        let group = &self.leader.group;
+        let (at, latest) = group.configuration();
+        let (_, committed) = group.configuration_at(group.applied());
+        let members = committed.members().iter().map(|member| {
+            let peer = group.peers().find(|peer| peer.replica == member.replica);
+            let unseen = |peer: &PeerView| if peer.is_lost { u64::MAX } else { since(self.now, peer.last_contact) };
+            MemberLoad {
+                location: member.location,
+                is_voter: member.incoming,
+                is_caught_up: peer.is_none_or(|peer| self.is_close(&peer)),
+                silent_micros: peer.as_ref().map_or(0, unseen),
+            }
+        });
+        ShardLoad {
+            shard: self.leader.shard,
+            revision: committed.placement(),
+            is_stable: at <= group.applied() && !latest.is_joint(),
+            bytes: self.leader.machine.memory_bytes(),
+            members: members.collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tests::fixtures::{NOW, TestGroup, node_at, view_of};
+
+    #[test]
+    fn a_successor_is_reachable_and_has_disk_space_if_possible() {
+        let (cluster, latencies, [leader, ..]) = (&view_of(3), &Latencies::new(None), &TestGroup::elect().replicas);
+        for (full, fit) in [(2, 3), (3, 2)] {
+            let mut disks = DiskHealth::new(NOW);
+            disks.note_full(node_at(full), true);
+            let followers = Followers { now: NOW, leader, latencies, disks: &disks, cluster };
+            assert_eq!(followers.successor(), Some(ReplicaId(fit)));
+            assert_eq!(
+                [full, fit].map(|node| followers.preferred_successor(node_at(node))),
+                [None, Some(ReplicaId(fit))]
+            );
+            assert_eq!(Followers { now: NOW.plus(60_000_000), ..followers }.successor(), None);
+            let stalled = Followers { disks: &DiskHealth::new(Micros(0)), ..followers };
+            assert_eq!(stalled.preferred_successor(node_at(fit)), None, "the leader's log is stalled");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Which time may be used for what: log entries, deadlines, and the deletion of periods.
+
+use super::{ClusterClock, Search, Synchronization};
+use crate::mutant::mutant;
+use crate::store::meta::cluster_view::ClusterView;
+use crate::types::clock::WallClock;
+use crate::types::cluster::since;
+use crate::types::ids::{FormatLevel, Micros, StoreId, UnixMillis, UnixSeconds};
+use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
+use crate::types::namespace::Periods;
+
+/// A store warns once it has had no time for this number of poll intervals.
+const SEARCH_POLLS_MAX: u64 = 2;
+
+/// The cluster's clock at one moment. The cluster's format level and size decide which readings are valid.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterTime<'a> {
+    /// The monotonic clock.
+    pub(crate) now: Micros,
+    pub(crate) cluster: &'a ClusterView,
+    pub(super) clock: &'a ClusterClock,
+}
+
+impl ClusterTime<'_> {
+    /// The cluster's clock. `None` while this store does not know it.
+    pub(crate) fn clock(self) -> Option<WallClock> {
+        if mutant!("every-node-has-its-own-time") {
+            return self.clock.own;
+        }
+        if self.cluster.level() >= FormatLevel::RETENTION || self.cluster.is_single_server() {
+            return self.clock.synchronized().or(self.clock.own.filter(|_| mutant!("own-clock-used-after-a-start")));
+        }
+        // A node that has adopted the level may not have saved yet that the cluster has reached it.
+        self.clock.announced.or(self.clock.own.filter(|_| self.cluster.adopted_level < FormatLevel::RETENTION))
+    }
+
+    /// The clock of this node, which may be wrong.
+    pub(crate) fn own_clock(self) -> Option<WallClock> {
+        self.clock.own
+    }
+
+    /// The time for new log entries, if it is known and the cluster's format level allows for one.
+    pub(crate) fn entry_time(self) -> Option<UnixSeconds> {
+        self.clock().filter(|_| self.cluster.level() >= FormatLevel::TIMES).map(|clock| clock.seconds(self.now))
+    }
+
+    /// The time by which keys expire, if it is known and the cluster's format level allows for deadlines.
+    pub(crate) fn entry_millis(self) -> Option<UnixMillis> {
+        let clock = self.clock().or_else(|| self.own_clock().filter(|_| mutant!("keys-expire-by-the-own-clock")));
+        clock.filter(|_| self.cluster.level() >= FormatLevel::DEADLINES).map(|clock| clock.millis(self.now))
+    }
+
+    /// The time by which periods of this kind may be deleted. `None` until the clock has run without a step for
+    /// `CLOCK_HOLD_MICROS`, or for as long as such periods are kept: then all from before the step have expired by any clock.
+    pub(crate) fn retention_time(self, periods: Periods) -> Option<UnixSeconds> {
+        if self.cluster.level() < FormatLevel::RETENTION && !self.cluster.is_single_server() {
+            // Any entry deletes periods at this level, so nothing is gained by waiting.
+            return self.clock.announced.map(|clock| clock.seconds(self.now));
+        }
+        let kept_micros = (u64::from(periods.kept) + 1).saturating_mul(u64::from(periods.seconds) * 1_000_000);
+        let has_held = self.clock.held_micros(self.now) >= kept_micros.min(self.clock.hold_micros);
+        self.clock
+            .synchronized()
+            .filter(|_| has_held || mutant!("new-time-deletes"))
+            .map(|clock| clock.seconds(self.now))
+    }
+
+    /// Whether a single server must pause background expiry, because its clock has jumped and not held since. It cannot see a
+    /// jump before its start. It assumes one if a key is overdue by more than `CLOCK_HOLD_MICROS`.
+    pub(crate) fn pauses_expiry(self, overdue_millis: impl FnOnce() -> u64) -> bool {
+        let hold_micros = self.clock.hold_micros;
+        self.cluster.is_single_server()
+            && self.clock.held_micros(self.now) < hold_micros
+            && (self.clock.has_jumped || overdue_millis() > hold_micros / 1_000)
+            && !mutant!("sweeps-right-after-a-jump")
+    }
+
+    /// How far the clock of this node is ahead of the cluster's, in microseconds. `None` while the cluster's is not known.
+    pub(crate) fn offset_micros(self) -> Option<i64> {
+        Some(self.clock.own?.micros_ahead_of(self.clock()?))
+    }
+
+    /// A warning about the time of this node. Only its first store reports it.
+    pub(crate) fn warning(self) -> Option<String> {
+        if self.cluster.here.store != StoreId(0) {
+            return None;
+        }
+        if let Synchronization::Searching(Search { began: Some(began), .. }) = self.clock.state {
+            let text = "the cluster's time is not known here, so requests about periods, windows and keys with a TTL are refused; \
+                        most nodes must be reachable, and their clocks must agree: start the missing nodes, and check NTP";
+            return (since(self.now, began) > SEARCH_POLLS_MAX * self.cluster.poll_micros).then(|| text.into());
+        }
+        let offset = self.offset_micros().filter(|micros| micros.unsigned_abs() > CLOCK_SKEW_MICROS_MAX)?;
+        let (seconds, side) = (offset.unsigned_abs() / 1_000_000, if offset > 0 { "ahead of" } else { "behind" });
+        Some(format!(
+            "clock skew: this node's clock is {seconds} s {side} the cluster's, which is used instead; check NTP"
+        ))
+    }
+}

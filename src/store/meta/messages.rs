@@ -1,0 +1,155 @@
+//! Every store's side of the exchange with the controller: it routes control messages, learns the cluster state, and reports.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::cluster::control::ControlMessage;
+use crate::cluster::state::ClusterState;
+use crate::mutant::mutant;
+use crate::store::Store;
+use crate::store::meta::cluster_view::{MetaLeader, Outgoing};
+use crate::store::output::Broadcast;
+use crate::store::peer::PeerMessage;
+use crate::types::cluster::LoadReport;
+use crate::types::ids::{FormatLevel, ShardId, StoreId, Term};
+use crate::types::location::StoreLocation;
+
+impl Store {
+    /// Handles a message from or to the controller.
+    pub(crate) fn control(&mut self, from: StoreLocation, message: ControlMessage) {
+        match message {
+            ControlMessage::Poll(term) => self.take_poll(from, term),
+            ControlMessage::Cluster(state) => self.learn_cluster(state),
+            ControlMessage::Report(report) => self.take_report(from, &report),
+            ControlMessage::NamespacesKnown(known) => self.settle_namespaces(&known),
+            ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
+            ControlMessage::Split(shard) => self.begin_split(shard),
+            ControlMessage::Splits(splits) => self.take_splits(from, &splits),
+            ControlMessage::Announce(announcement) => self.announcements.queue(&self.cluster, announcement),
+            ControlMessage::Leaders(leaders) => {
+                for (shard, (leader, term)) in leaders {
+                    self.output.events.extend(self.announcements.receive(&self.cluster, leader, shard, term));
+                }
+            }
+            ControlMessage::DiskFull => self.controller.note_disk_full(self.now, from.node),
+            // It is for the connections, which need the address.
+            ControlMessage::Describe(_) => {}
+            ControlMessage::Clock(unix_micros) => self.clock.note_clock(self.now, from.node, unix_micros),
+            ControlMessage::Time(unix_micros) => self.clock.set_time(self.now, &self.cluster, from, unix_micros),
+            ControlMessage::ClockRequest(probe) => self.send_all(self.clock.reply(self.now, from, probe)),
+            ControlMessage::ClockReply(reading) => {
+                let meta = MetaLeader::find(&self.replicas);
+                let polls = self.clock.take_reply(self.now, &self.cluster, meta, from, reading);
+                self.send_all(polls);
+            }
+        }
+    }
+
+    /// Replies to a poll, unless it comes from a former controller.
+    fn take_poll(&mut self, from: StoreLocation, term: Term) {
+        if self.cluster.controller.is_some_and(|(known, _)| term < known) {
+            return;
+        }
+        let is_new = self.cluster.controller.replace((term, from)) != Some((term, from));
+        if is_new && self.cluster.level() >= FormatLevel::SPLITS {
+            // After a restart, the gateways know only where the meta shard was created.
+            if self.cluster.here.store == StoreId(0) && self.position_of(ShardId::META).is_none() {
+                self.output.events.extend(self.announcements.receive(&self.cluster, from, ShardId::META, term));
+            }
+            // The former controller may have failed together with the former leaders.
+            for position in 0..self.replicas.len() {
+                if self.replicas[position].group.is_leader() {
+                    self.announce_leader(position);
+                }
+            }
+        }
+        self.cluster.polled_at = self.now;
+        self.report_load();
+        if self.cluster.state.namespaces().unsettled().is_some() && !mutant!("only-gateways-settle") {
+            // A clear or a drop is settled once all shards have reported a list that has it.
+            let mut known = Vec::new();
+            for position in 0..self.replicas.len() {
+                let replica = &mut self.replicas[position];
+                let Some(shard) = replica.machine.counting().filter(|_| replica.group.is_leader()) else { continue };
+                known.push((replica.shard, shard.tables.list.revision));
+                // A shard with one replica and no tables has no maintenance that would do it.
+                replica.propose_namespaces(self.clock.at(self.now, &self.cluster), &mut self.effects);
+                self.handle_effects(position);
+            }
+            self.send_control(from, ControlMessage::NamespacesKnown(known));
+        }
+        self.send_all(self.clock.reply_to_poll(self.now, &self.cluster, from));
+    }
+
+    /// Notes a newer cluster state, and passes it on to the whole node.
+    pub(crate) fn learn_cluster(&mut self, state: Arc<ClusterState>) {
+        if self.cluster.learn(&state) {
+            self.splits.has_news = true;
+            self.output.broadcast(Broadcast::Cluster(state));
+        }
+    }
+
+    /// Sends control messages in order.
+    pub(crate) fn send_all(&mut self, messages: impl IntoIterator<Item = Outgoing>) {
+        messages.into_iter().for_each(|(to, message)| self.send_control(to, message));
+    }
+
+    /// Sends a control message. A message to this store is handled at once.
+    pub(super) fn send_control(&mut self, to: StoreLocation, message: ControlMessage) {
+        if to == self.cluster.here {
+            self.control(to, message);
+        } else if to.node == self.cluster.here.node {
+            self.output.neighbours.push((to.store, message));
+        } else {
+            self.output.peers.push((to, PeerMessage::Control(message)));
+        }
+    }
+
+    /// Reports to the controller, if one has asked.
+    pub(crate) fn report_load(&mut self) {
+        let Some((_, controller)) = self.cluster.controller else { return };
+        if self.lacks_disk_for_replicas() && self.cluster.level() >= ControlMessage::DiskFull.level() {
+            self.send_control(controller, ControlMessage::DiskFull);
+        }
+        self.send_all(self.splits.report(&self.cluster));
+        let report = self.load_report();
+        self.send_control(controller, ControlMessage::Report(Arc::new(report)));
+    }
+
+    pub(super) fn load_report(&self) -> LoadReport {
+        let led = self.replicas.iter().filter(|replica| replica.group.has_applied_own_term());
+        LoadReport {
+            revision: self.cluster.state.nodes_revision(),
+            description: self.config.description.clone(),
+            memory_bytes: self.memory.replica_bytes(),
+            shards: led.map(|replica| self.followers(replica).shard_load()).collect(),
+        }
+    }
+
+    /// The cluster state has changed by an applied entry: tells every node.
+    pub(crate) fn cluster_changed(&mut self, position: usize) {
+        let Some(state) = self.replicas[position].machine.cluster() else { return };
+        if state.nodes_revision() <= self.cluster.state.nodes_revision() {
+            return;
+        }
+        // The node has lost its copy of the state. Old entries would bring dropped users back, so it waits for another
+        // node's copy, unless it leads.
+        let may_have_lost_users = self.cluster.state.is_empty() && self.config.adopted_level >= FormatLevel::CALLS;
+        if may_have_lost_users
+            && !self.replicas[position].group.has_applied_own_term()
+            && !mutant!("users-learned-from-replay")
+        {
+            return;
+        }
+        let shared = Arc::new(state.without_placements());
+        // A node that was removed is told so, too.
+        let stores: BTreeSet<StoreLocation> = self.cluster.stores().iter().copied().chain(state.stores()).collect();
+        self.learn_cluster(Arc::clone(&shared));
+        if self.is_controller() {
+            let here = self.cluster.here.node;
+            for store in stores.into_iter().filter(|at| at.store == StoreId(0) && at.node != here) {
+                self.send_control(store, ControlMessage::Cluster(Arc::clone(&shared)));
+            }
+        }
+    }
+}
