@@ -290,6 +290,21 @@ impl Operations {
         key_bytes + 2 * size_of::<u32>() + cases * OPERATION_CASE_BYTES
     }
 
+    /// An empty list with room for this many operations, bytes of keys, and cases.
+    #[must_use]
+    pub fn with_capacity(operations: usize, key_bytes: usize, cases: usize) -> Operations {
+        let keys = PackedKeys::with_capacity(operations, key_bytes);
+        Operations { keys, cases: Vec::with_capacity(cases), case_ends: Vec::with_capacity(operations) }
+    }
+
+    /// Removes all operations, and keeps the memory.
+    pub fn clear(&mut self) {
+        self.keys.bytes.clear();
+        self.keys.ends.clear();
+        self.cases.clear();
+        self.case_ends.clear();
+    }
+
     /// Adds an operation. One without cases only reads its key.
     pub fn push(&mut self, key: &[u8], cases: &[Case]) {
         self.keys.push(key);

@@ -70,7 +70,8 @@ impl OperateRequest<'_> {
 impl Encoder {
     /// A batch of conditional operations. With a stamp it is idempotent.
     pub fn operate(&mut self, out: &mut Vec<u8>, request_id: u64, operations: &Operations, options: OperateOptions) {
-        let (mut cases, mut case_ends) = (Vec::new(), Vec::with_capacity(operations.len()));
+        let mut cases = Vec::with_capacity(operations.iter().map(|(_, own)| own.len()).sum());
+        let mut case_ends = Vec::with_capacity(operations.len());
         for (_, own) in operations.iter() {
             cases.extend(own.iter().map(encode_case));
             case_ends.push(cases.len() as u32);
@@ -96,7 +97,8 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
     let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
     let (all, ends) = (table.cases(), table.case_ends());
     expect_length("case_ends", ends.len(), keys.len())?;
-    let (mut operations, mut cases, mut start) = (Operations::default(), Vec::new(), 0);
+    let mut operations = Operations::with_capacity(keys.len(), keys.bytes().len(), all.len());
+    let (mut cases, mut decoded, mut start) = (Vec::new(), &[][..], 0);
     for (key, end) in keys.iter().zip(ends.iter().map(|end| end as usize)) {
         if end < start || end > all.len() {
             return Err(PayloadError::malformed("`case_ends` must ascend, up to the length of `cases`"));
@@ -104,9 +106,14 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
         if end - start > OPERATION_CASES_MAX {
             return Err(PayloadError::too_large("cases of an operation", end - start, OPERATION_CASES_MAX));
         }
-        cases.clear();
-        for position in start..end {
-            cases.push(decode_case(all.get(position)).ok_or_else(unknown_case)?);
+        // Most operations have the cases of the operation before them.
+        let encoded = &all.bytes()[start * OPERATION_CASE_BYTES..end * OPERATION_CASE_BYTES];
+        if encoded != decoded {
+            cases.clear();
+            for position in start..end {
+                cases.push(decode_case(all.get(position)).ok_or_else(unknown_case)?);
+            }
+            decoded = encoded;
         }
         operations.push(key, &cases);
         start = end;
