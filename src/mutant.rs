@@ -370,6 +370,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     },
     Mutant { name: "divergence-not-in-checkpoints", what: "a checkpoint forgets which replicas have diverged" },
     Mutant { name: "transactions-sent-in-pieces", what: "the commands of a Redis transaction are sent one by one" },
+    Mutant { name: "scripts-cached-despite-key-names", what: "a script that reads its key's name serves other keys" },
     Mutant { name: "pipelined-reads-commute", what: "a read in a Redis pipeline overtakes an earlier read of its key" },
     Mutant { name: "pipelined-writes-pass-table-reads", what: "a Redis pipeline sends a write together with a DBSIZE" },
     Mutant {

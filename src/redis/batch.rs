@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::{iter, mem};
 
-use super::counter::plan::Plan;
+use super::counter::cache::OperationCache;
+use super::counter::plan::KeyedPlan;
 use super::node::{Context, Node};
 use super::order::Waves;
 use super::reply::{Failure, KeyResult, Outcome};
@@ -30,7 +31,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::types::operation::{KeyState, Operations};
+use crate::types::operation::KeyState;
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
 
@@ -43,6 +44,8 @@ pub(super) const REPLY_MICROS_MAX: u64 = 2_600_000;
 const COMMANDS_MAX: usize = 4_096;
 /// Maximum number of requests of a batch that wait for answers.
 const REQUESTS_MAX: usize = 128;
+/// The first capacity for replies that wait. It fits `OK` and each `QUEUED` of a short transaction.
+const HELD_REPLIES_BYTES: usize = 48;
 
 /// What the gateway has answered to a request that did not fail as a whole.
 #[derive(Clone, Copy)]
@@ -173,11 +176,10 @@ impl Batch {
     }
 
     /// Adds a command, a script or a transaction on one counter.
-    pub(super) fn push_plan(&mut self, mut plan: Box<Plan>, version: RespVersion) {
+    pub(super) fn push_plan(&mut self, KeyedPlan { key, plan }: KeyedPlan<'_>, version: RespVersion) {
         self.held_bytes += plan.held_bytes;
-        self.scripts.add(&plan.scripts);
+        self.scripts.add(plan.invocations());
         self.has_operations |= plan.writes;
-        let key = plan.key.take();
         self.push(None, key.as_deref().into_iter(), Work::Plan(plan), version);
     }
 
@@ -202,7 +204,7 @@ impl Batch {
     /// Adds a reply that needs no request. It goes to `out` if no command is before it.
     pub(super) fn reply(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         if matches!(self.entries.last(), Some(Entry::Unfinished(_))) {
-            self.entries.push(Entry::Finished(Vec::new()));
+            self.entries.push(Entry::Finished(Vec::with_capacity(HELD_REPLIES_BYTES)));
         }
         let Some(Entry::Finished(held)) = self.entries.last_mut() else { return write(out) };
         let before = held.len();
@@ -211,9 +213,9 @@ impl Batch {
     }
 
     /// Assigns the waves, once all commands are added.
-    pub(super) fn plan(&mut self) {
+    pub(super) fn plan(&mut self, cache: &mut OperationCache) {
         if self.has_operations {
-            self.convert_writes_to_operations();
+            self.convert_writes_to_operations(cache);
         }
         let mut works = self.entries.iter().filter_map(|entry| match entry {
             Entry::Unfinished(command) => Some(&command.task.work),
@@ -222,6 +224,7 @@ impl Batch {
         // The usual pipelines repeat one command, and need no locks.
         let is_one_wave = works.next().is_none_or(|first| works.all(|work| work.never_conflicts_with(first)));
         let mut waves = Waves::default();
+        self.planned.reserve(self.entries.len());
         for (position, entry) in self.entries.iter_mut().enumerate() {
             let Entry::Unfinished(command) = entry else { continue };
             if !is_one_wave {
@@ -235,11 +238,11 @@ impl Batch {
     }
 
     /// Lets all writes of single counters share a request.
-    fn convert_writes_to_operations(&mut self) {
+    fn convert_writes_to_operations(&mut self, cache: &mut OperationCache) {
         for entry in &mut self.entries {
             let Entry::Unfinished(command @ Unfinished { set: None, .. }) = entry else { continue };
             if command.keys.len() == 1 {
-                command.task.work.become_operation(command.arguments(&self.words).key(0));
+                command.task.work.become_operation(cache);
             }
         }
     }
@@ -269,17 +272,16 @@ impl Batch {
                 continue;
             }
             scratch.clear();
-            let mut operations = Operations::default();
             for position in request.commands.iter().filter(|_| request.call.has_keys()) {
                 let Entry::Unfinished(command) = &self.entries[*position as usize] else { continue };
                 let (work, keys) = (&command.task.work, command.arguments(&self.words).valid_keys());
                 match request.call {
-                    Call::Operate => keys.for_each(|key| work.push_operations(key, &mut operations)),
+                    Call::Operate => keys.for_each(|key| work.push_operations(key, &mut scratch.operations)),
                     _ => keys.for_each(|key| scratch.push(key, work.delta())),
                 }
             }
             *last_request += 1;
-            let next = scratch.encode(*last_request, &request.call, &operations);
+            let next = scratch.encode(*last_request, &request.call);
             self.sent.insert(*last_request, request);
             self.note_replies(now);
             return Some(next);
@@ -349,9 +351,8 @@ impl Batch {
         };
         if round.is_empty() {
             self.wave = self.planned.last().map(|(wave, _)| *wave).into_iter().chain(long).min().unwrap_or(self.wave);
-            while let Some((_, position)) = self.planned.pop_if(|(wave, _)| *wave == self.wave) {
-                round.push(position);
-            }
+            let later = self.planned.partition_point(|(wave, _)| *wave > self.wave);
+            round.extend(self.planned.drain(later..).rev().map(|(_, position)| position));
         }
         if long == Some(self.wave) {
             round.push(self.oldest as u32);

@@ -2,7 +2,7 @@
 
 use super::command_table::CommandEntry;
 use super::counter::command::Returned;
-use super::counter::plan::Plan;
+use super::counter::plan::KeyedPlan;
 use super::login::Login;
 use super::request::Size;
 use super::words::Refusal;
@@ -30,7 +30,7 @@ pub(super) enum Command<'a> {
     /// The words of a command within `MULTI`.
     Queued(WordsOf<'a>),
     /// Conditional operations on one counter.
-    Plan(Box<Plan>),
+    Plan(KeyedPlan<'a>),
     /// It is done, and this is its reply.
     Reply(Returned),
     /// It concerns only the connection.

@@ -61,7 +61,6 @@ use std::mem;
 use crate::mutant::mutant;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{Micros, NamespaceId};
-use crate::types::operation::Operations;
 use crate::wire::client::{IncrementReply, Reply, decode_reply};
 use crate::wire::frame::Frame;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
@@ -70,7 +69,7 @@ use command::{Command, Local};
 use local::ConnectionState;
 use login::LoginFailure;
 pub use node::Node;
-use prepare::{LargeTransactions, Preparer, Transaction};
+use prepare::{Preparer, Shared, Transaction};
 use reply::{Effect, Failure};
 pub use request::Next;
 use request::{Call, RequestScratch};
@@ -85,20 +84,19 @@ const NOT_HTTP: &str = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent
                         This port counts, and speaks no HTTP. Metrics and status are on the port for operators, \
                         usually 2000 above this one.\n";
 
-/// Scratch buffers. The connections of a store share them.
+/// Scratch buffers and caches. The connections of a store share them.
 #[derive(Debug, Default)]
 pub struct Scratch {
     words: Words,
     request: RequestScratch,
-    scripts: Scripts,
-    large_transactions: LargeTransactions,
+    shared: Shared,
 }
 
 impl Scratch {
     /// For a store of the node that has these scripts.
     #[must_use]
     pub fn new(scripts: Scripts) -> Scratch {
-        Scratch { scripts, ..Scratch::default() }
+        Scratch { shared: Shared::new(scripts), ..Scratch::default() }
     }
 }
 
@@ -191,7 +189,7 @@ impl Session {
         scratch: &'s mut Scratch,
         progress: &mut Progress,
     ) -> (usize, Next<'s>) {
-        let Scratch { words, request, scripts, large_transactions } = scratch;
+        let Scratch { words, request, shared } = scratch;
         if !mem::replace(&mut self.has_greeted, true) {
             self.connection.lacks_login = node.requires_login();
             return (0, request.hello());
@@ -204,14 +202,12 @@ impl Session {
                 self.last_request += 1;
                 self.running = Running::Plain { effect, count, deadline: now.plus(batch::REPLY_MICROS_MAX) };
                 let next = match effect {
-                    Effect::Reads => {
-                        request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT), &Operations::default())
-                    }
+                    Effect::Reads => request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT)),
                     _ => request.increments(self.last_request, NamespaceId::DEFAULT),
                 };
                 return (taken, next);
             }
-            taken = self.read_batch(now, bytes, node, (words, &*scripts, &*large_transactions), progress);
+            taken = self.read_batch(now, bytes, node, (words, shared), progress);
         }
         if let Running::Batch(batch) = &mut self.running {
             if let Some(next) = batch.next_request(now, node, &mut self.last_request, request, &mut progress.replies) {
@@ -283,7 +279,7 @@ impl Session {
         now: Micros,
         bytes: &[u8],
         node: &mut impl Node,
-        (words, scripts, large_transactions): (&mut Words, &Scripts, &LargeTransactions),
+        (words, shared): (&mut Words, &mut Shared),
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
@@ -300,7 +296,7 @@ impl Session {
                 }
                 Read::Nothing => break,
             };
-            let mut preparer = Preparer { node: &*node, scripts, large_transactions, steps: &mut steps };
+            let mut preparer = Preparer { node: &*node, shared, steps: &mut steps };
             let command = match (command, &mut self.connection.transaction) {
                 (Command::Unprepared(entry, rest), _) => preparer.command(entry, rest).unwrap_or_else(Command::Refused),
                 (Command::Queued(words), Some(open)) => preparer.queue(open, words).unwrap_or_else(Command::Refused),
@@ -326,7 +322,7 @@ impl Session {
         }
         self.steps = self.steps.saturating_add(steps);
         if !batch.is_empty() {
-            batch.plan();
+            batch.plan(&mut shared.operations);
             self.running = Running::Batch(Box::new(batch));
         }
         taken
@@ -355,9 +351,9 @@ impl Session {
             Command::Local(Local::Exec) if let Some(transaction) = self.connection.transaction.take() => {
                 match transaction.end() {
                     Ok(plan) if mutant!("transactions-sent-in-pieces") => {
-                        let pieces = plan.into_pieces();
+                        let pieces = plan.pieces();
                         batch.reply(out, |out| Replies { out, version }.array(pieces.len()));
-                        pieces.for_each(|piece| batch.push_plan(Box::new(piece), version));
+                        pieces.for_each(|piece| batch.push_plan(piece, version));
                     }
                     Ok(plan) => {
                         self.is_refusing = node.is_cut_off();

@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use super::command::Command;
 use super::command_table::{self, CommandEntry};
+use super::counter::cache::OperationCache;
 use super::counter::command::{KeyCommand, Renewal, Returned};
-use super::counter::plan::Plan;
+use super::counter::plan::KeyedPlan;
 use super::counter::syntax::{self, ONE_KEY, Rejection};
 use super::node::Node;
 use super::reply::{Effect, Failure};
 use super::request::Size;
-use super::script::{Invocation, STEPS_MAX, Scripts};
+use super::script::{HeldScripts, STEPS_MAX, ScriptCall, Scripts};
 use super::unsupported;
 use super::words::{Refusal, readable, wrong_arity};
 use super::work::Work;
@@ -53,7 +54,8 @@ impl LargeTransactions {
 #[derive(Debug)]
 pub(super) enum Transaction {
     Open {
-        plan: Box<Plan>,
+        queued: KeyedPlan<'static>,
+        scripts: HeldScripts,
         steps: usize,
         /// Once it is large.
         permit: Option<LargeTransactions>,
@@ -64,7 +66,7 @@ pub(super) enum Transaction {
 
 impl Transaction {
     pub(super) fn new() -> Transaction {
-        Transaction::Open { plan: Box::new(Plan::transaction()), steps: 0, permit: None }
+        Transaction::Open { queued: KeyedPlan::transaction(), scripts: HeldScripts::default(), steps: 0, permit: None }
     }
 
     /// Notes that a command was refused.
@@ -76,14 +78,14 @@ impl Transaction {
 
     /// What `EXEC` takes of a request.
     pub(super) fn size(&self) -> Option<Size> {
-        if let Transaction::Open { plan, .. } = self { Some(plan.size()) } else { None }
+        if let Transaction::Open { queued, .. } = self { Some(queued.size()) } else { None }
     }
 
     /// What `EXEC` runs, or its error. Many libraries show only this error, so it repeats what is not supported.
-    pub(super) fn end(self) -> Result<Box<Plan>, String> {
+    pub(super) fn end(self) -> Result<KeyedPlan<'static>, String> {
         const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors";
         match self {
-            Transaction::Open { plan, .. } => Ok(plan),
+            Transaction::Open { queued, .. } => Ok(queued),
             Transaction::Failed(error) => Err(match error.strip_prefix("UNSUPPORTED ") {
                 Some(why) => format!("{ABORTED}: {why}"),
                 None => format!("{ABORTED}."),
@@ -91,15 +93,17 @@ impl Transaction {
         }
     }
 
-    fn append(&mut self, next: Plan, next_steps: usize, large: &LargeTransactions) -> Result<(), Refusal> {
-        let Transaction::Open { plan, steps, permit } = self else { return Ok(()) };
-        if plan.key.as_ref().zip(next.key.as_ref()).is_some_and(|(key, next)| key != next) {
+    fn append(&mut self, next: KeyedPlan<'_>, large: &LargeTransactions) -> Result<(), Refusal> {
+        let Transaction::Open { queued, scripts, steps, permit } = self else { return Ok(()) };
+        if queued.key.as_ref().zip(next.key.as_ref()).is_some_and(|(key, next)| key != next) {
             return Err(format!("UNSUPPORTED {ONE_KEY}; {USE_A_PIPELINE}").into());
         }
-        plan.append(next);
-        *steps += next_steps;
-        let is_too_large = !plan.size().fits()
-            || plan.held_bytes + plan.scripts.bytes > REQUEST_BYTES_MAX
+        *steps += next.plan.steps();
+        scripts.add(next.plan.invocations());
+        queued.append(next);
+        let plan = &queued.plan;
+        let is_too_large = !queued.size().fits()
+            || plan.held_bytes + scripts.bytes > REQUEST_BYTES_MAX
             || *steps > TRANSACTION_STEPS_MAX;
         if is_too_large || plan.operations().len() > TRANSACTION_COMMANDS_MAX {
             return Err(format!(
@@ -108,18 +112,31 @@ impl Transaction {
             )
             .into());
         }
-        if permit.is_none() && plan.memory_bytes() > SMALL_TRANSACTION_BYTES_MAX {
+        if permit.is_none() && plan.memory_bytes() + scripts.bytes > SMALL_TRANSACTION_BYTES_MAX {
             *permit = Some(large.permit()?);
         }
         Ok(())
     }
 }
 
+/// What the connections of a store share to prepare commands.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    scripts: Scripts,
+    pub(super) operations: OperationCache,
+    large_transactions: LargeTransactions,
+}
+
+impl Shared {
+    pub(super) fn new(scripts: Scripts) -> Shared {
+        Shared { scripts, ..Shared::default() }
+    }
+}
+
 /// Prepares the commands of a batch.
 pub(super) struct Preparer<'a> {
     pub(super) node: &'a dyn Node,
-    pub(super) scripts: &'a Scripts,
-    pub(super) large_transactions: &'a LargeTransactions,
+    pub(super) shared: &'a mut Shared,
     /// The work so far.
     pub(super) steps: &'a mut usize,
 }
@@ -139,10 +156,10 @@ impl Preparer<'_> {
         if entry.name == "script" {
             let flushes = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"FLUSH"));
             self.check_right(if flushes { Right::Count } else { Right::Read })?;
-            return Ok(Command::Reply(self.scripts.command(&words)?));
+            return Ok(Command::Reply(self.shared.scripts.command(&words)?));
         }
         match self.plan(entry, &words) {
-            Ok(plan) => Ok(Command::Plan(Box::new(plan))),
+            Ok(plan) => Ok(Command::Plan(plan)),
             // Libraries expect `NOSCRIPT`, so it is not counted and logged as a refusal.
             Err(Rejection::Invalid(error)) if entry.name == "evalsha" => Ok(Command::Reply(Returned::Error(error))),
             Err(rejection) => Err(rejection.into_text()),
@@ -155,7 +172,7 @@ impl Preparer<'_> {
         transaction: &mut Transaction,
         words: WordsOf<'_>,
     ) -> Result<Command<'static>, Refusal> {
-        let (words, steps_before) = (words.collect::<Vec<_>>(), *self.steps);
+        let words: Vec<_> = words.collect();
         let Some((name, rest)) = words.split_first() else { return Ok(Command::Nothing) };
         let entry = command_table::find(name).ok_or_else(|| unsupported::refusal(name))?;
         if !entry.takes(words.len()) {
@@ -163,23 +180,22 @@ impl Preparer<'_> {
         }
         self.check_level()?;
         let plan = match (entry.name, rest) {
-            ("ping", []) => Ok(Plan::constant(Returned::Status("PONG".into()))),
-            ("ping" | "echo", [text]) => Ok(Plan::constant(Returned::Text(text.to_vec()))),
+            ("ping", []) => Ok(KeyedPlan::constant(Returned::Status("PONG".into()))),
+            ("ping" | "echo", [text]) => Ok(KeyedPlan::constant(Returned::Text(text.to_vec()))),
             _ => self.plan(entry, rest),
         };
         let plan = match plan {
             Ok(plan) => plan,
-            Err(Rejection::Invalid(error)) => Plan::constant(Returned::Error(error)),
+            Err(Rejection::Invalid(error)) => KeyedPlan::constant(Returned::Error(error)),
             Err(Rejection::Unsupported(error)) => return Err(error),
         };
-        transaction.append(plan, *self.steps - steps_before, self.large_transactions)?;
+        transaction.append(plan, &self.shared.large_transactions)?;
         Ok(Command::Reply(Returned::Status("QUEUED".into())))
     }
 
-    fn plan(&mut self, entry: &CommandEntry, words: &[&[u8]]) -> Result<Plan, Rejection> {
+    fn plan<'w>(&mut self, entry: &CommandEntry, words: &[&'w [u8]]) -> Result<KeyedPlan<'w>, Rejection> {
         if entry.is_about_counters() {
-            let (key, command) = syntax::parse(entry.name, words)?;
-            return Ok(Plan::command(key, command, self.steps));
+            return self.shared.operations.command(entry.name, words, self.steps);
         }
         if !matches!(entry.name, "eval" | "evalsha") {
             let name = readable(entry.name.as_bytes()).to_uppercase();
@@ -187,8 +203,8 @@ impl Preparer<'_> {
             return Err(Rejection::Unsupported(format!("UNSUPPORTED {name} in MULTI: {why}; {USE_A_PIPELINE}").into()));
         }
         self.check_right(Right::Read).map_err(Rejection::Unsupported)?;
-        let invocation = Invocation::parse(entry.name == "evalsha", words, self.scripts)?;
-        Plan::script(invocation, self.steps).map_err(Rejection::Unsupported)
+        let call = ScriptCall::parse(entry.name == "evalsha", words, &self.shared.scripts)?;
+        self.shared.operations.script(&call, self.steps).map_err(Rejection::Unsupported)
     }
 
     fn check_level(&self) -> Result<(), Refusal> {

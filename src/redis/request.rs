@@ -154,6 +154,8 @@ pub(super) struct RequestScratch {
     /// The other columns of increments, as a frame would have them.
     key_ends: Vec<[u8; 4]>,
     deltas: Vec<[u8; 8]>,
+    /// The content of a [`Call::Operate`].
+    pub(super) operations: Operations,
     frame: Vec<u8>,
 }
 
@@ -163,6 +165,7 @@ impl RequestScratch {
         self.keys.ends.clear();
         self.key_ends.clear();
         self.deltas.clear();
+        self.operations.clear();
         self.frame.clear();
     }
 
@@ -196,8 +199,8 @@ impl RequestScratch {
         Next::Increments(id, IncrementRequest::of_columns(&self.keys.bytes, &self.key_ends, &self.deltas, scope))
     }
 
-    /// The request for a call, with the keys that were gathered, or with `operations`.
-    pub(super) fn encode(&mut self, id: u64, call: &Call, operations: &Operations) -> Next<'_> {
+    /// The request for a call, with the keys or operations that were gathered.
+    pub(super) fn encode(&mut self, id: u64, call: &Call) -> Next<'_> {
         let namespace = match *call {
             Call::Read(namespace) | Call::Write(namespace, _) | Call::Top { namespace, .. } => namespace,
             _ => NamespaceId::DEFAULT,
@@ -218,7 +221,7 @@ impl RequestScratch {
             }
             Call::Read(_) => encoder.get(frame, id, &self.keys, Linearizable),
             Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
-            Call::Operate => encoder.operate(frame, id, operations, OperateOptions::default()),
+            Call::Operate => encoder.operate(frame, id, &self.operations, OperateOptions::default()),
             Call::Numbered(credentials, number) => {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));

@@ -1,7 +1,7 @@
 //! The work of a command in the cluster, and which commands can share a request.
 
 use super::command_table::CommandQuery;
-use super::counter::command::KeyCommand;
+use super::counter::cache::OperationCache;
 use super::counter::plan::Plan;
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
@@ -17,7 +17,7 @@ pub(super) enum Work {
     /// Adds to a count or a score.
     Add(i64),
     /// Conditional operations on one counter.
-    Plan(Box<Plan>),
+    Plan(Plan),
     /// `INCREX` below the format level that has operations.
     Bounded {
         delta: i64,
@@ -93,9 +93,9 @@ impl Work {
     }
 
     /// Lets an increment or a delete of one counter share a request with operations.
-    pub(super) fn become_operation(&mut self, key: &[u8]) {
+    pub(super) fn become_operation(&mut self, cache: &mut OperationCache) {
         match self {
-            Work::Add(delta) => *self = Work::Plan(Box::new(Plan::command(key, KeyCommand::Add(*delta), &mut 0))),
+            Work::Add(delta) => *self = Work::Plan(cache.increment(*delta)),
             Work::Keyspace(keyspace) => keyspace.is_operation = keyspace.deletes,
             _ => {}
         }

@@ -9,7 +9,7 @@ use crate::types::update::Bounds;
 use crate::wire::resp::Replies;
 
 /// A command on one counter.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum KeyCommand {
     Get,
     /// `MGET` with one key.
@@ -44,7 +44,7 @@ pub(in crate::redis) enum KeyCommand {
 }
 
 /// What a write does to the deadline.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum Renewal {
     Keep,
     Clear,
@@ -53,7 +53,7 @@ pub(in crate::redis) enum Renewal {
 }
 
 /// What a form of `SET` returns.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum SetReply {
     Status,
     /// Whether it has set the key.
@@ -63,7 +63,7 @@ pub(in crate::redis) enum SetReply {
 }
 
 /// The options of `EXPIRE`.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::redis) struct ExpireIf {
     /// `NX`.
     pub(super) has_none: bool,

@@ -71,7 +71,7 @@ impl Integer {
 }
 
 /// When a key is to expire, in milliseconds. It may be in the past.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum Expiry {
     In(i64),
     At(i64),

@@ -16,9 +16,13 @@
 //! | `syntax` | what the words of a command mean |
 //! | `command` | what a command does to a key, and what it returns |
 //! | `key` | what is known about a key during a run, and where a region is split |
-//! | `plan` | the cases of an operation, and the replies of a command, a script or a transaction |
+//! | `operation` | the cases of a command or a script |
+//! | `cache` | which calls share an operation |
+//! | `plan` | the size and the reply of a command, a script or a transaction |
 
+pub(super) mod cache;
 pub(super) mod command;
 pub(super) mod key;
+mod operation;
 pub(super) mod plan;
 pub(super) mod syntax;

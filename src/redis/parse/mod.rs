@@ -29,10 +29,13 @@ pub(super) fn command(mut words: WordsOf<'_>) -> Command<'_> {
 
 /// Parses a command within `MULTI`.
 pub(super) fn command_in_transaction(words: WordsOf<'_>) -> Command<'_> {
-    match command(words.clone()) {
-        at_once @ Command::Local(Local::Exec | Local::Discard | Local::Multi | Local::Reset | Local::Quit) => at_once,
-        _ => Command::Queued(words),
+    let name = words.clone().next().unwrap_or_default();
+    if ["EXEC", "DISCARD", "MULTI", "RESET", "QUIT"].iter().any(|at_once| is(name, at_once))
+        && let at_once @ Command::Local(_) = command(words.clone())
+    {
+        return at_once;
     }
+    Command::Queued(words)
 }
 
 /// The key of a `GET`, if it is one that can exist.

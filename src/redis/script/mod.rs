@@ -12,17 +12,20 @@
 //! | `lexer`, `parser` | source to syntax tree |
 //! | `run` | the interpreter |
 //! | `value`, `number` | values, some of them unknown |
+//! | `name_use` | which key a call uses, and whether its name matters |
 //! | `limits` | the limits of a script, and its refusals |
 //! | `cache` | the scripts of a node |
 
 mod cache;
 mod lexer;
 mod limits;
+mod name_use;
 mod number;
 mod parser;
 mod run;
 mod value;
 
+use std::iter;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sha1::{Digest, Sha1};
@@ -30,30 +33,33 @@ use sha1::{Digest, Sha1};
 use super::counter::command::Returned;
 use super::counter::key::{Key, Stop};
 use super::counter::syntax::{Rejection, canonical};
-use super::words::{NOT_A_NUMBER, Refusal, is, readable};
+use super::words::{NOT_A_NUMBER, Refusal, is, is_valid_key, readable};
 use crate::types::keys::PackedKeys;
 use cache::ScriptCache;
 use limits::{ARGUMENTS_MAX, LoadError, SOURCE_BYTES_MAX};
 pub(super) use limits::{STEPS_MAX, refusal, too_long};
+pub(super) use name_use::NameUse;
 use parser::Script;
 
 /// About how much memory the syntax tree takes for each token.
 const TOKEN_BYTES: usize = 96;
 /// Hexadecimal digits of a SHA-1.
 const NAME_BYTES: usize = 40;
+/// Stands for `KEYS[1]` in an invocation that serves all keys.
+const ANY_KEY: &[u8] = b"*";
 
-/// A script with its keys and arguments.
-#[derive(Debug)]
-pub(super) struct Invocation {
+/// A call of a script, with the words that the client has sent.
+pub(super) struct ScriptCall<'a, 'w> {
     script: Arc<Script>,
-    words: PackedKeys,
+    /// Its keys, and then its arguments.
+    pub(super) words: &'a [&'w [u8]],
     /// How many of the words are `KEYS`.
     key_count: usize,
 }
 
-impl Invocation {
+impl<'a, 'w> ScriptCall<'a, 'w> {
     /// From the words behind `EVAL` or `EVALSHA`.
-    pub(super) fn parse(is_named: bool, words: &[&[u8]], scripts: &Scripts) -> Result<Invocation, Rejection> {
+    pub(super) fn parse(is_named: bool, words: &'a [&'w [u8]], scripts: &Scripts) -> Result<Self, Rejection> {
         let invalid = |text: &'static str| Rejection::Invalid(text.into());
         let no_script = || invalid("NOSCRIPT No matching script. Please use EVAL.");
         let [script, key_count, arguments @ ..] = words else { return Err(no_script()) };
@@ -72,23 +78,65 @@ impl Invocation {
             true => scripts.find(script).ok_or_else(no_script)?,
             false => scripts.load(script).map_err(Rejection::Unsupported)?,
         };
-        let mut words = PackedKeys::default();
-        arguments.iter().for_each(|word| words.push(word));
-        Ok(Invocation { script, words, key_count })
+        Ok(ScriptCall { script, words: arguments, key_count })
     }
 
-    /// Runs the script once. `name` is the key that it has used so far.
-    pub(super) fn run(&self, key: &mut Key, name: &mut Option<Vec<u8>>) -> Result<Returned, Stop> {
+    /// The name of its script.
+    pub(super) fn name(&self) -> &str {
+        &self.script.name
+    }
+
+    /// `KEYS[1]`, if it is a key that can exist.
+    pub(super) fn first_key(&self) -> Option<&'w [u8]> {
+        self.words[..self.key_count].first().copied().filter(|key| is_valid_key(key))
+    }
+
+    /// Size of its keys and arguments in an invocation.
+    pub(super) fn bytes(&self) -> usize {
+        self.words.iter().map(|word| word.len() + size_of::<u32>()).sum()
+    }
+
+    /// Whether it differs from an invocation at most in its first word.
+    pub(super) fn repeats(&self, earlier: &Invocation) -> bool {
+        Arc::ptr_eq(&self.script, &earlier.script)
+            && self.key_count == earlier.key_count
+            && self.words.iter().copied().skip(1).eq(earlier.words.iter().skip(1))
+    }
+
+    pub(super) fn invocation(&self) -> Invocation {
+        self.with_words(self.words.iter().copied())
+    }
+
+    /// The invocation without the name of its key. See [`NameUse::only_addresses`].
+    pub(super) fn invocation_for_any_key(&self) -> Invocation {
+        self.with_words(iter::once(ANY_KEY).chain(self.words.iter().copied().skip(1)))
+    }
+
+    fn with_words(&self, words: impl Iterator<Item = &'w [u8]> + Clone) -> Invocation {
+        let mut packed = PackedKeys::with_capacity(self.words.len(), words.clone().map(<[u8]>::len).sum());
+        words.for_each(|word| packed.push(word));
+        Invocation { script: Arc::clone(&self.script), words: packed, key_count: self.key_count }
+    }
+}
+
+/// A script with a copy of its keys and arguments.
+#[derive(Debug)]
+pub(super) struct Invocation {
+    script: Arc<Script>,
+    words: PackedKeys,
+    /// How many of the words are `KEYS`.
+    key_count: usize,
+}
+
+impl Invocation {
+    /// Runs the script once. All runs of a call share `name`.
+    pub(super) fn run<'a>(&'a self, key: &mut Key, name: &mut NameUse<'a>) -> Result<Returned, Stop> {
         run::run(&self.script, &self.words, self.key_count, key, name)
     }
 
-    /// Size of its keys and arguments.
-    pub(super) fn bytes(&self) -> usize {
-        self.words.size_bytes()
-    }
-
-    pub(super) fn script(&self) -> HeldScripts {
-        HeldScripts { scripts: vec![Arc::clone(&self.script)], bytes: self.script.bytes }
+    /// About how much memory it keeps, with its script.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.words.size_bytes() + self.script.bytes
     }
 }
 
@@ -101,8 +149,8 @@ pub(super) struct HeldScripts {
 }
 
 impl HeldScripts {
-    pub(super) fn add(&mut self, other: &HeldScripts) {
-        for script in &other.scripts {
+    pub(super) fn add<'a>(&mut self, invocations: impl Iterator<Item = &'a Invocation>) {
+        for Invocation { script, .. } in invocations {
             if !self.scripts.iter().any(|held| Arc::ptr_eq(held, script)) {
                 self.scripts.push(Arc::clone(script));
                 self.bytes += script.bytes;
@@ -122,24 +170,26 @@ impl Scripts {
     }
 
     fn find(&self, name: &[u8]) -> Option<Arc<Script>> {
-        let name = std::str::from_utf8(name).ok().filter(|name| name.len() == NAME_BYTES)?.to_ascii_lowercase();
-        self.cache().find(&name)
+        let mut name: [u8; NAME_BYTES] = name.try_into().ok()?;
+        name.make_ascii_lowercase();
+        let name = std::str::from_utf8(&name).ok()?;
+        self.cache().find(name)
     }
 
     fn load(&self, source: &[u8]) -> Result<Arc<Script>, Refusal> {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(refusal(&format!("it has more than {SOURCE_BYTES_MAX} bytes")));
         }
-        let digits = Sha1::digest(source).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        let name: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
-        if let Some(script) = self.cache().find(&name) {
+        if let Some(script) = self.cache().find_by_source(source) {
             return Ok(script);
         }
+        let digits = Sha1::digest(source).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        let name: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
         let parsed = lexer::tokens(source).and_then(|tokens| Ok((parser::parse(&tokens)?, tokens.len())));
         let ((body, slots), tokens) =
             parsed.map_err(|LoadError { line, what }| refusal(&format!("line {line}: {what}")))?;
         let script = Arc::new(Script { name, body, slots, bytes: source.len() + tokens * TOKEN_BYTES });
-        self.cache().insert(Arc::clone(&script));
+        self.cache().insert(source, Arc::clone(&script));
         Ok(script)
     }
 

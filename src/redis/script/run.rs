@@ -2,8 +2,10 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::mem;
 
 use super::limits::{Line, STEPS_MAX, VALUE_BYTES_MAX, no_command, too_long};
+use super::name_use::NameUse;
 use super::number::{Number, Step};
 use super::parser::{Comparison, Expression, Function, Kind, Script, Statement};
 use super::value::{Value, refused};
@@ -34,17 +36,18 @@ impl From<Stop> for Exit {
 }
 
 /// Runs a script. The first `key_count` words are its `KEYS`, and the rest its `ARGV`.
-/// `name` is the key that it has used so far, in this run or in others.
-pub(super) fn run(
-    script: &Script,
-    words: &PackedKeys,
+pub(super) fn run<'a>(
+    script: &'a Script,
+    words: &'a PackedKeys,
     key_count: usize,
     key: &mut Key,
-    name: &mut Option<Vec<u8>>,
+    name: &mut NameUse<'a>,
 ) -> Result<Returned, Stop> {
     key.steps += script.slots + words.len();
-    let mut words = words.iter().map(|word| Value::Text(word.into()));
-    let mut variables = vec![Value::list(words.by_ref().take(key_count).collect()), Value::list(words.collect())];
+    let text = |position| Value::Text(words.key(position).into());
+    let keys = (0..key_count).map(|position| if position == 0 { Value::KeyName(words.key(0)) } else { text(position) });
+    let mut variables = Vec::with_capacity(script.slots);
+    variables.extend([Value::list(keys.collect()), Value::list((key_count..words.len()).map(text).collect())]);
     variables.resize(script.slots, Value::Nil);
     let mut run = Run { key, name, variables, line: 1 };
     let result = run.block(&script.body).and_then(|value| Ok(value.unwrap_or(Value::Nil).limited()?));
@@ -52,6 +55,7 @@ pub(super) fn run(
     let error = |text: &str| Returned::Error(format!("{text} script: {}, on @user_script:{line}.", script.name).into());
     match result {
         Ok(value) => {
+            run.name.note_read(&value);
             // Shared lists are copied here, so a few steps can make a reply of many items.
             let returned = value.returned();
             run.key.steps += returned.bytes().saturating_sub(VALUE_BYTES_MAX) / BYTES_PER_STEP;
@@ -66,7 +70,7 @@ pub(super) fn run(
 
 struct Run<'a, 'k> {
     key: &'k mut Key,
-    name: &'k mut Option<Vec<u8>>,
+    name: &'k mut NameUse<'a>,
     /// By slot.
     variables: Vec<Value<'a>>,
     /// Where the last function was applied.
@@ -78,20 +82,22 @@ impl<'a> Run<'a, '_> {
     fn block(&mut self, statements: &'a [Statement]) -> Result<Option<Value<'a>>, Exit> {
         for statement in statements {
             match statement {
-                Statement::Assign(slots, values) => {
-                    let mut values = self.evaluate_all(values)?;
-                    values.resize(slots.len(), Value::Nil);
-                    self.key.steps += slots.len();
+                Statement::Assign(slots, values) => self.with_values(values, |run, values| {
+                    run.key.steps += slots.len();
                     // Lua assigns from right to left.
-                    slots.iter().zip(values).rev().for_each(|(slot, value)| self.variables[*slot] = value);
-                }
+                    for (position, slot) in slots.iter().enumerate().rev() {
+                        run.variables[*slot] = values.get_mut(position).map(mem::take).unwrap_or_default();
+                    }
+                    Ok(())
+                })?,
                 Statement::If(branches) => {
                     if let Some(returned) = self.first_branch(branches)? {
                         return Ok(Some(returned));
                     }
                 }
                 Statement::Return(values) => {
-                    return Ok(Some(self.evaluate_all(values)?.into_iter().next().unwrap_or(Value::Nil)));
+                    let first = self.with_values(values, |_, values| Ok(values.first_mut().map(mem::take)))?;
+                    return Ok(Some(first.unwrap_or_default()));
                 }
             }
         }
@@ -107,8 +113,19 @@ impl<'a> Run<'a, '_> {
         Ok(None)
     }
 
-    fn evaluate_all(&mut self, expressions: &'a [Expression]) -> Result<Vec<Value<'a>>, Exit> {
-        expressions.iter().map(|expression| self.evaluate(expression)).collect()
+    /// Evaluates expressions in order, and passes their values on. Short lists need no allocation.
+    fn with_values<T>(
+        &mut self,
+        expressions: &'a [Expression],
+        then: impl FnOnce(&mut Self, &mut [Value<'a>]) -> Result<T, Exit>,
+    ) -> Result<T, Exit> {
+        let values: &mut [Value<'a>] = match expressions {
+            [first] => &mut [self.evaluate(first)?],
+            [first, second] => &mut [self.evaluate(first)?, self.evaluate(second)?],
+            [first, second, third] => &mut [self.evaluate(first)?, self.evaluate(second)?, self.evaluate(third)?],
+            _ => &mut expressions.iter().map(|expression| self.evaluate(expression)).collect::<Result<Vec<_>, _>>()?,
+        };
+        then(self, values)
     }
 
     fn evaluate(&mut self, expression: &'a Expression) -> Result<Value<'a>, Exit> {
@@ -122,18 +139,18 @@ impl<'a> Run<'a, '_> {
                 left if left.is_true() == matches!(expression.kind, Kind::Or(_)) => left,
                 _ => self.evaluate(&pair[1])?,
             },
-            Kind::Apply(function, operands) => {
-                let operands = self.evaluate_all(operands)?;
-                self.line = expression.line;
-                self.apply(*function, operands)?.limited()?
-            }
+            Kind::Apply(function, operands) => self.with_values(operands, |run, operands| {
+                run.line = expression.line;
+                run.key.steps += run.name.note_operands(*function, operands) / BYTES_PER_STEP;
+                Ok(run.apply(*function, operands)?.limited()?)
+            })?,
         };
-        // A list is shared, and not copied.
-        self.key.steps += 1 + if matches!(value, Value::List(_)) { 0 } else { value.bytes() / BYTES_PER_STEP };
+        let is_shared = matches!(value, Value::List(_) | Value::KeyName(_));
+        self.key.steps += 1 + if is_shared { 0 } else { value.bytes() / BYTES_PER_STEP };
         if self.key.steps > STEPS_MAX { Err(refused(too_long()).into()) } else { Ok(value) }
     }
 
-    fn apply(&mut self, function: Function, operands: Vec<Value<'a>>) -> Result<Value<'a>, Exit> {
+    fn apply(&mut self, function: Function, operands: &mut [Value<'a>]) -> Result<Value<'a>, Exit> {
         let (first, second) = (operands.first().unwrap_or(&Value::Nil), operands.get(1).unwrap_or(&Value::Nil));
         let number = |value: &Value<'_>| value.number()?.ok_or_else(|| wrong_type("perform arithmetic on", value));
         Ok(match function {
@@ -159,7 +176,7 @@ impl<'a> Run<'a, '_> {
             }
             Function::Length => Value::Number(Number::Known(length(first)? as f64)),
             Function::Index => index(first, second)?,
-            Function::List => Value::list(operands),
+            Function::List => Value::list(operands.iter_mut().map(mem::take).collect()),
             Function::Status => Value::Status(message(first)?.into()),
             Function::Error => Value::Error(message(first)?.into()),
             Function::ErrorReply => {
@@ -167,11 +184,11 @@ impl<'a> Run<'a, '_> {
                 let text = text.strip_prefix('-').unwrap_or(&text);
                 Value::Error(if text.contains(' ') { text.to_owned() } else { format!("ERR {text}") }.into())
             }
-            Function::Call => match self.call(&operands)? {
+            Function::Call => match self.call(operands)? {
                 Returned::Error(text) => return Err(Exit::Command(text)),
                 returned => Value::of(returned),
             },
-            Function::ProtectedCall => Value::of(self.call(&operands)?),
+            Function::ProtectedCall => Value::of(self.call(operands)?),
             Function::ToNumber => first.number()?.map_or(Value::Nil, Value::Number),
             Function::ToString => match first {
                 Value::Nil => Value::Text(Cow::Borrowed(b"nil")),
@@ -217,18 +234,18 @@ impl<'a> Run<'a, '_> {
     fn call(&mut self, arguments: &[Value<'a>]) -> Result<Returned, Stop> {
         let error = |text: &'static str| Ok(Returned::Error(text.into()));
         self.key.steps += COMMAND_STEPS;
-        let words: Option<Vec<_>> = arguments.iter().map(Value::argument).collect::<Result<_, _>>()?;
-        let Some(words) = words else {
+        let texts: Option<Vec<_>> = arguments.iter().map(Value::argument).collect::<Result<_, _>>()?;
+        let Some(texts) = texts else {
             return error("ERR Lua redis lib command arguments must be strings or integers");
         };
-        let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
+        let words: Vec<&[u8]> = texts.iter().map(|text| &**text).collect();
         let entry = command_table::find(words[0]).filter(|entry| entry.is_about_counters());
         let entry = entry.ok_or_else(|| refused(no_command(words[0])))?;
         if !entry.takes(words.len()) {
             return error("ERR Wrong number of args calling Redis command from script");
         }
         match syntax::parse(entry.name, &words[1..]) {
-            Ok((name, command)) if *self.name.get_or_insert_with(|| name.to_vec()) == name => command.run(self.key),
+            Ok((_, command)) if self.name.note_key(texts[1].clone()) => command.run(self.key),
             Ok(_) => Err(refused(ONE_KEY)),
             Err(Rejection::Invalid(text)) => Ok(Returned::Error(text)),
             // The refusal of the script has a code of its own.

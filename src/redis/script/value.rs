@@ -16,12 +16,15 @@ const PRINTED_MAX: f64 = 1e14;
 /// Redis passes whole numbers up to this to a command with all their digits.
 const PASSED_MAX: f64 = (1_u64 << 62) as f64;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) enum Value<'a> {
+    #[default]
     Nil,
     Boolean(bool),
     Number(Number),
     Text(Cow<'a, [u8]>),
+    /// The string `KEYS[1]`, until a function reads it (`name_use`).
+    KeyName(&'a [u8]),
     /// The count as a string, as `GET` returns it.
     Digits(Integer),
     List(Rc<List<'a>>),
@@ -69,6 +72,7 @@ impl<'a> Value<'a> {
             Value::Boolean(true) => Returned::number(1),
             Value::Number(number) => Returned::Integer(number.truncated()),
             Value::Text(text) => Returned::Text(text.to_vec()),
+            Value::KeyName(name) => Returned::Text(name.to_vec()),
             Value::Digits(count) => Returned::Digits(*count),
             Value::List(list) => {
                 let items = list.items.iter().take_while(|item| !matches!(item, Value::Nil));
@@ -83,6 +87,7 @@ impl<'a> Value<'a> {
         OVERHEAD_BYTES
             + match self {
                 Value::Text(text) => text.len(),
+                Value::KeyName(name) => name.len(),
                 Value::Status(text) | Value::Error(text) => text.len(),
                 Value::List(list) => list.bytes,
                 Value::Nil | Value::Boolean(_) | Value::Number(_) | Value::Digits(_) => 0,
@@ -110,7 +115,7 @@ impl<'a> Value<'a> {
             Value::Nil => "nil",
             Value::Boolean(_) => "boolean",
             Value::Number(_) => "number",
-            Value::Text(_) | Value::Digits(_) => "string",
+            Value::Text(_) | Value::KeyName(_) | Value::Digits(_) => "string",
             Value::List(_) | Value::Status(_) | Value::Error(_) => "table",
         }
     }
@@ -152,6 +157,7 @@ impl<'a> Value<'a> {
     fn printed(&self, magnitude_max: f64, if_unknown: &'static str) -> Result<Option<Cow<'a, [u8]>>, Stop> {
         let whole = match *self {
             Value::Text(ref text) => return Ok(Some(text.clone())),
+            Value::KeyName(name) => return Ok(Some(name.into())),
             Value::Digits(Integer::Known(count)) => count,
             Value::Number(Number::Known(number)) if number.fract() == 0.0 && number.abs() <= magnitude_max => {
                 number as i64
@@ -162,6 +168,6 @@ impl<'a> Value<'a> {
             Value::Digits(_) | Value::Number(_) => return Err(refused(if_unknown)),
             _ => return Ok(None),
         };
-        Ok(Some(whole.to_string().into_bytes().into()))
+        Ok(Some(itoa::Buffer::new().format(whole).as_bytes().to_vec().into()))
     }
 }

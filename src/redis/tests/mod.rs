@@ -1,5 +1,6 @@
 //! Commands and replies of one connection, with a gateway that answers from a map.
 
+mod cache;
 mod commands;
 mod expiry;
 mod failures;
@@ -39,6 +40,7 @@ struct View {
     namespaces: Vec<Namespace>,
     level: FormatLevel,
     is_cut_off: bool,
+    has_rights: bool,
 }
 
 impl Node for View {
@@ -73,7 +75,7 @@ impl Node for View {
     fn log_out(&mut self) {}
 
     fn may(&self, _: Right, _: Option<&str>) -> bool {
-        true
+        self.has_rights
     }
 }
 
@@ -111,7 +113,7 @@ impl Subject {
             session: Session::new(7),
             scratch: Scratch::default(),
             progress: Progress::default(),
-            view: View { namespaces: Vec::new(), level: FormatLevel::NEWEST, is_cut_off: false },
+            view: View { namespaces: Vec::new(), level: FormatLevel::NEWEST, is_cut_off: false, has_rights: true },
             counts: Table::new(),
             deadlines: BTreeMap::new(),
             time: START,

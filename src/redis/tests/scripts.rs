@@ -4,7 +4,7 @@ use super::{START, Subject};
 use crate::redis::BATCH_STEPS_MAX;
 use crate::redis::script::STEPS_MAX;
 
-fn array(words: &[&str]) -> String {
+pub(super) fn array(words: &[&str]) -> String {
     words.iter().fold(format!("*{}\r\n", words.len()), |all, word| format!("{all}${}\r\n{word}\r\n", word.len()))
 }
 
@@ -15,7 +15,7 @@ impl Subject {
     }
 }
 
-const LIMITER: &str = "
+pub(super) const LIMITER: &str = "
     -- Returns what is left of the limit, and of the window.
     local limit, window = tonumber(ARGV[1]), ARGV[2]
     local used = tonumber(redis.call('GET', KEYS[1]) or '0')

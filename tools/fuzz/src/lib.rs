@@ -22,7 +22,8 @@
 //! - [`peer_frame`]: the same, without slices.
 //! - [`gateway`]: every request is answered once, by a reply of its kind, and nothing stays in flight.
 //! - [`redis`]: the replies do not depend on how the stream is sliced.
-//! - [`lua`]: a script is refused before any request, or gets its reply in every state of the key.
+//! - [`lua`]: a script is refused before any request, or gets its reply in every state of the key. Cached and uncached
+//!   calls agree.
 //! - [`before_login`]: no request reaches a shard, and little plain text is buffered.
 //! - [`wal_record`]: what can be read is what was written. What can be decoded is the same after encoding and decoding
 //!   it again.

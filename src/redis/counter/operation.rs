@@ -1,0 +1,127 @@
+//! The conditional operation for one command or script, without its key.
+
+use super::command::{KeyCommand, NO_RESULT, Returned};
+use super::key::{Key, Region, Stop};
+use crate::redis::script::{self, Invocation, NameUse, STEPS_MAX};
+use crate::redis::words::Refusal;
+use crate::types::ids::UnixMillis;
+use crate::types::limits::OPERATION_CASES_MAX;
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, evaluate};
+use crate::types::update::Bounds;
+
+/// Steps that one run counts for, besides what it does.
+const RUN_STEPS: usize = 8;
+
+/// What becomes one operation.
+#[derive(Debug)]
+pub(super) enum Program {
+    Command(KeyCommand),
+    Script(Invocation),
+    /// A command in a transaction whose reply does not depend on the key.
+    Constant(Returned),
+}
+
+/// What all paths through a program do.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Paths {
+    pub(super) cases: Vec<Case>,
+    /// Whether any path writes.
+    pub(super) writes: bool,
+    pub(super) reply_bytes_max: usize,
+    /// The work of finding them.
+    pub(super) steps: usize,
+    /// The work of the longest path. A reply takes no more.
+    pub(super) reply_steps_max: usize,
+}
+
+impl Paths {
+    /// Runs a program on each region, depth first. So the cases for earlier times come first. Adds its work to `steps`,
+    /// also if the program is refused.
+    pub(super) fn explore(
+        steps: &mut usize,
+        mut run: impl FnMut(&mut Key) -> Result<Returned, Stop>,
+    ) -> Result<Paths, Refusal> {
+        let (mut paths, mut regions) = (Paths::default(), vec![Region::EXISTS, Region::MISSING]);
+        while let Some(region) = regions.pop() {
+            let mut key = Key::within(region);
+            let result = run(&mut key);
+            *steps += RUN_STEPS + key.steps;
+            paths.steps += RUN_STEPS + key.steps;
+            match result {
+                Ok(returned) => paths.add(&key, &returned),
+                Err(Stop::Split(halves)) => regions.extend([halves[1], halves[0]]),
+                Err(Stop::Refused(why)) => return Err(why),
+            }
+            if paths.cases.len() > OPERATION_CASES_MAX {
+                return Err(format!("it has more than {OPERATION_CASES_MAX} paths that write").into());
+            }
+            if paths.steps > STEPS_MAX {
+                return Err(script::too_long().into());
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Adds the path of a complete run.
+    fn add(&mut self, key: &Key, returned: &Returned) {
+        self.cases.extend(key.case());
+        if key.has_read_time && !self.cases.iter().any(Case::needs_time) {
+            // This case never holds. It makes the shard report the time, which the reply needs.
+            let keep = Case::new(Guard::Always, CountEffect::Keep, DeadlineEffect::Keep);
+            self.cases.push(Case { until: Some(UnixMillis(1)), ..keep });
+        }
+        self.writes |= key.is_written;
+        self.reply_bytes_max = self.reply_bytes_max.max(returned.bytes());
+        self.reply_steps_max = self.reply_steps_max.max(RUN_STEPS + key.steps);
+    }
+}
+
+/// A program and its paths. It never changes, so calls can share it.
+#[derive(Debug)]
+pub(super) struct Operation {
+    pub(super) program: Program,
+    pub(super) paths: Paths,
+}
+
+impl Operation {
+    pub(super) fn constant(returned: Returned) -> Operation {
+        let paths = Paths { reply_bytes_max: returned.bytes(), ..Paths::default() };
+        Operation { program: Program::Constant(returned), paths }
+    }
+
+    /// Adds its work to `steps`.
+    pub(super) fn command(command: KeyCommand, steps: &mut usize) -> Operation {
+        let paths = Paths::explore(steps, |key| command.run(key))
+            .expect("one command has a few paths, and each decides by one range");
+        Operation { program: Program::Command(command), paths }
+    }
+
+    pub(super) fn invocation(&self) -> Option<&Invocation> {
+        if let Program::Script(invocation) = &self.program { Some(invocation) } else { None }
+    }
+
+    pub(super) fn applies_to_sets(&self) -> bool {
+        matches!(&self.program, Program::Command(command) if command.applies_to_sets())
+    }
+
+    /// About how much memory it keeps, with its script.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let cases = self.paths.cases.capacity() * size_of::<Case>();
+        size_of::<Operation>() + cases + self.invocation().map_or(0, Invocation::memory_bytes)
+    }
+
+    /// Runs the program on the state that the shard has found.
+    pub(super) fn returned(&self, before: Option<KeyState>, time: UnixMillis) -> Returned {
+        let mut key = Key::known(before, time);
+        let returned = match &self.program {
+            Program::Command(command) => command.run(&mut key),
+            Program::Script(invocation) => invocation.run(&mut key, &mut NameUse::default()),
+            Program::Constant(returned) => Ok(returned.clone()),
+        };
+        debug_assert!(
+            returned.is_ok() && key.after() == evaluate(self.paths.cases.iter().copied(), before, time, Bounds::NONE).1,
+            "an operation does what its program does: {self:?} on {before:?} at {time:?}"
+        );
+        returned.unwrap_or(Returned::Error(NO_RESULT.into()))
+    }
+}
