@@ -1,7 +1,13 @@
-//! Parts that come back because another replica has to answer them, and parts that wait for a leader.
+//! Parts that come back, because another replica has to answer them or because their shard was split.
+//!
+//! While a shard has no leader, its parts wait in `timers` and are retried. After some election timeouts (`timing`) they
+//! are refused.
 
-use super::reply_builder::ReplyBuilder;
-use super::{Gateway, Pending, Wait};
+use super::Gateway;
+use super::output::Wait;
+use super::requests::RequestState;
+use super::routing::children::parts_for_children;
+use super::timers::Timer;
 use crate::store::part::{PartAnswer, PartBody, PartRequest};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
@@ -26,41 +32,36 @@ impl Gateway {
         leader: Option<StoreLocation>,
         members: Vec<StoreLocation>,
     ) {
-        if self.routes.map().is_split(part.shard) {
+        if self.router.routes.map().is_split(part.shard) {
             return self.follow_split(part);
         }
         // Only a client can name such a shard.
-        if part.shard != ShardId::META && !self.routes.map().contains(part.shard) {
-            return self.take_answer(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::WrongShard });
+        if part.shard != ShardId::META && !self.router.routes.map().contains(part.shard) {
+            return self.merge(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::WrongShard });
         }
         let now = self.now;
-        let known = self.routes.redirected(now, part.shard, leader, members);
-        if !known && self.routes.needs_lookup(now, part.shard) {
-            self.look_up();
+        let known = self.router.routes.redirected(now, part.shard, leader, members);
+        if !known && self.router.routes.needs_lookup(now, part.shard) {
+            self.router.look_up(now);
         }
-        let Some(pending) = self.pending(part.ticket) else { return };
+        let Some(pending) = self.in_flight.get(part.ticket) else { return };
         let redirects = pending.redirects.entry(part.ticket.part).or_default();
         *redirects += 1;
         let redirects = *redirects;
         if !known || redirects > REDIRECTS_AT_ONCE {
-            pending.asked.wait = Wait::Leader;
+            pending.envelope.info.wait = Wait::Leader;
         }
-        let (connection, arrived, started) = (pending.connection, pending.asked.since, pending.started);
-        let until = match self.connections.get(&connection).is_some_and(|state| state.is_translated) {
+        let until = match self.connections.get(pending.envelope.connection).is_some_and(|state| state.is_translated) {
             // The timeout of a Redis command is fixed, and runs from its arrival. After it, a write would be `UNKNOWN`.
-            true => arrived.plus(LEADER_WAIT_MICROS_MAX),
-            false => started.plus(self.timing.leader_wait_micros()),
+            true => pending.envelope.info.since.plus(LEADER_WAIT_MICROS_MAX),
+            false => pending.started.plus(self.timing.leader_wait_micros()),
         };
         if until <= now {
             // A leader keeps sending the part back. If it knew the time, this node would have learned it by now.
-            if known
-                && part.shard != ShardId::META
-                && self.clock.is_none()
-                && let Some(pending) = self.pending(part.ticket)
-            {
-                pending.asked.wait = Wait::Clock;
+            if known && part.shard != ShardId::META && self.view.clock.is_none() {
+                pending.envelope.info.wait = Wait::Clock;
             }
-            return self.take_answer(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
+            return self.merge(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
         }
         if known && redirects <= REDIRECTS_AT_ONCE {
             self.resend(part);
@@ -70,41 +71,59 @@ impl Gateway {
                 PartBody::Increment { encoded, .. } => wait.max(encoded.len() as u64 / RETRY_BYTES_PER_MICRO),
                 _ => wait,
             };
-            self.last_retry += 1;
-            self.retries.insert((now.plus(wait), self.last_retry), part);
+            self.timers.set(now.plus(wait), Timer::Resend(part));
         }
     }
 
     /// Sends a redirected part again. A read is not recorded as sent to the leader: any replica may answer it, so its
     /// answer would not show that the leader is alive.
     pub(super) fn resend(&mut self, part: PartRequest) {
-        if self.routes.map().is_split(part.shard) {
+        if self.router.routes.map().is_split(part.shard) {
             return self.follow_split(part);
         }
         let leader = match part.body.is_read() {
-            true => self.routes.leader(part.shard),
-            false => self.routes.route_to_leader(self.now, part.shard),
+            true => self.router.routes.leader(part.shard),
+            false => self.router.routes.route_to_leader(self.now, part.shard),
         };
         self.send_again(leader, part);
     }
 
     fn send_again(&mut self, to: StoreLocation, part: PartRequest) {
-        if let Some(Pending { answer: ReplyBuilder::Scan { location, .. }, .. }) = self.pending(part.ticket) {
-            *location = to;
+        if let Some(RequestState::Scan(scan)) = self.in_flight.state(part.ticket) {
+            scan.location = to;
         }
-        self.output.parts.push((to, part));
+        self.router.send_to(to, part);
+    }
+
+    /// A part has come back because its shard was split: notes the split, and sends the part to the children.
+    #[cold]
+    pub(super) fn follow_split(&mut self, part: PartRequest) {
+        self.router.routes.add_splits([part.shard]);
+        let (ticket, parent) = (part.ticket, part.shard);
+        let Some(pending) = self.in_flight.get(ticket) else { return };
+        pending.redirects.remove(&ticket.part);
+        match parts_for_children(self.router.routes.map(), part, pending.state.key_parts()) {
+            Err(code) => self.merge(ticket, parent, PartAnswer::Refused { code }),
+            Ok(parts) => {
+                pending.parts_outstanding = pending.parts_outstanding - 1 + parts.len();
+                for part in parts {
+                    self.router.send(self.now, part);
+                }
+                if pending.parts_outstanding == 0 {
+                    self.continue_or_finish(ticket);
+                }
+            }
+        }
     }
 
     /// A replica on this node has learned who leads its shard. Parts that wait for a leader are sent there at once.
     pub fn leader_changed(&mut self, shard: ShardId, leader: StoreLocation) {
         // A child with a leader shows that its parent was split.
-        self.routes.add_splits(self.config.founding_map.parent_of(shard));
-        self.routes.redirected(self.now, shard, Some(leader), Vec::new());
-        self.stalled.remove(&shard);
-        let waiting = self.retries.extract_if(.., |_, part| part.shard == shard);
-        let parts: Vec<_> = waiting.map(|(_, part)| (leader, part)).collect();
-        for (leader, part) in parts {
-            if self.pending(part.ticket).is_some() {
+        self.router.routes.add_splits(self.view.config.founding_map.parent_of(shard));
+        self.router.routes.redirected(self.now, shard, Some(leader), Vec::new());
+        self.in_flight.end_stall(shard);
+        for part in self.timers.take_parts(shard) {
+            if self.in_flight.get(part.ticket).is_some() {
                 self.send_again(leader, part);
             }
         }
@@ -112,6 +131,6 @@ impl Gateway {
 
     /// The process of another node has died, so its shards need new leaders.
     pub fn peer_down(&mut self, node: NodeId) {
-        self.routes.peer_down(self.now, node);
+        self.router.routes.peer_down(self.now, node);
     }
 }

@@ -383,7 +383,11 @@ fn one_stuck_request_does_not_pile_up_deadlines() {
         subject.gateway.answer(applied(&parts[0], id, Vec::new()));
         subject.output();
     }
-    assert!(subject.gateway.deadlines() < 4_096, "{} deadlines are kept", subject.gateway.deadlines());
+    assert!(
+        subject.gateway.in_flight.deadlines() < 4_096,
+        "{} deadlines are kept",
+        subject.gateway.in_flight.deadlines()
+    );
     assert_eq!(subject.gateway.in_flight(), 1);
 }
 
@@ -438,7 +442,8 @@ const CREDENTIALS: Credentials = Credentials { session: SessionId(5), epoch: Ses
 fn answers_to_the_process_before_are_not_accepted() {
     fn tickets_begin_with_the_generation_of_the_process() {
         let mut subject = Subject::new(1);
-        subject.gateway.config.first_generation = 7;
+        subject.gateway =
+            Gateway::new(GatewayConfig { first_generation: 7, ..subject.gateway.view.config }, subject.now);
         let mut subject = subject.greet();
         subject.increment(1, &keys(1));
         assert_eq!(subject.output().1[0].ticket.generation, 7);
@@ -454,7 +459,7 @@ fn the_answer_to_a_status_request_counts_as_in_flight() {
     const SHARDS: u32 = 500;
     let mut subject = Subject::greeted(SHARDS);
     subject.send(|encoder, out| encoder.status(out, 1));
-    let reserved = subject.gateway.in_flight_bytes;
+    let reserved = subject.gateway.in_flight.charged_bytes();
     // Fields that are 0 take no room.
     let shard = ShardStatus {
         role: "leader".to_owned(),
@@ -486,7 +491,7 @@ fn the_answer_to_a_status_request_counts_as_in_flight() {
     }
     let bytes = subject.gateway.take_output().bytes.len();
     assert!(bytes <= reserved, "{bytes} bytes, {reserved} reserved");
-    assert_eq!(subject.gateway.in_flight_bytes, 0);
+    assert_eq!(subject.gateway.in_flight.charged_bytes(), 0);
 }
 
 /// Answers the requests to the session registry that are in flight.
@@ -502,7 +507,7 @@ fn a_connection_may_have_opened_a_limited_number_of_sessions() {
     let mut subject = Subject::greeted(1);
     let open = |subject: &mut Subject| {
         subject.send(|encoder, out| encoder.open_session(out, 1, None));
-        subject.gateway.output.frames.is_empty()
+        subject.gateway.connections.frames().is_empty()
     };
     let opened = |number| Registered::Opened {
         session: SessionId(100 + number),
@@ -875,7 +880,7 @@ fn bounds_need_a_program_on_every_node_that_knows_them() {
     let mut keys = PackedKeys::default();
     keys.push(b"stock");
     let mut ask = |level, update| {
-        subject.gateway.config.level = level;
+        subject.gateway.view.config.level = level;
         subject.send(|encoder, out| match update {
             Update::Add => encoder.increment(out, 1, &keys, &[0], true, None),
             update => encoder.update(out, 1, (&keys, &[0]), update, None),
@@ -904,9 +909,9 @@ fn a_window_begins_with_a_whole_minute_hour_or_day() {
             _ => Err(replies.len()),
         }
     };
-    subject.gateway.config.level = FormatLevel::UPDATES;
+    subject.gateway.view.config.level = FormatLevel::UPDATES;
     assert_eq!(ask(&mut subject, 60), Err(1), "older programs keep no windows");
-    subject.gateway.config.level = FormatLevel::TIMES;
+    subject.gateway.view.config.level = FormatLevel::TIMES;
     let now = 1_700_000_000_000_000;
     subject.gateway.set_clock(Some(WallClock::showing(subject.gateway.now, now)));
     let begin = |seconds: u64, unit| (1_700_000_000 - seconds) / unit * unit;
@@ -924,7 +929,7 @@ fn no_bound_is_ignored_by_an_older_node() {
 #[test]
 fn the_level_comes_with_the_nodes_of_the_cluster() {
     let mut subject = Subject::greeted(1);
-    subject.gateway.config.level = FormatLevel::CLUSTERS;
+    subject.gateway.view.config.level = FormatLevel::CLUSTERS;
     let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
     let mut nodes = ClusterState::default();
     nodes.apply(&ClusterCommand::Found(vec![description], 1)).expect("founded");

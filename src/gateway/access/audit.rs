@@ -3,10 +3,9 @@
 //! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a second
 //! is reported, with the number of those that were left out. No event has a key, a token or a hash.
 
-use crate::gateway::{ConnectionId, Gateway};
-use crate::types::error::ErrorCode;
+use crate::cluster::namespaces::Namespaces;
 use crate::types::ids::{Micros, NamespaceId};
-use crate::types::user::{Right, Token};
+use crate::types::user::Right;
 use crate::wire::calls::AnyCall;
 use crate::wire::client::{NamespacesRequest, Request};
 use crate::wire::spec::{Access, Spec};
@@ -84,7 +83,7 @@ impl AuditTrail {
 
 /// Whether a request with this row changes users, nodes, settings or namespaces.
 #[inline]
-pub(in crate::gateway) fn is_audited(spec: &Spec<'_>) -> bool {
+pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
     let is_privileged = match spec.access {
         Access::Cluster(right)
         | Access::Namespace(right, _)
@@ -98,83 +97,44 @@ pub(in crate::gateway) fn is_audited(spec: &Spec<'_>) -> bool {
     is_privileged && !spec.is_read
 }
 
-impl Gateway {
-    pub(super) fn audit(&mut self, event: AuditEvent) {
-        self.output.audit.extend(self.audit_trail.admit(self.now, event));
-    }
-
-    /// A secure port has refused a request in plain text, which had this token in it.
-    pub fn audit_plain_text(&mut self, now: Micros, connection: ConnectionId, token: Option<Token>) {
-        let address = self.address_of(connection);
-        let event = match token.and_then(|token| self.authenticate(token).ok()) {
-            Some(user) => AuditEvent::new(AuditKind::LeakedToken, Some(&user.name), address, "drop this user".into()),
-            None => AuditEvent::new(AuditKind::Refusal, None, address, "plain text on a secure port".into()),
-        };
-        self.output.audit.extend(self.audit_trail.admit(now, event));
-    }
-
-    /// The event for a request of a connection, without the outcome.
-    #[cold]
-    pub(in crate::gateway) fn audit_event(&self, connection: ConnectionId, request: &Request<'_>) -> Box<AuditEvent> {
-        let user = self.user_name(connection);
-        Box::new(AuditEvent::new(AuditKind::Change, user, self.address_of(connection), self.describe(request)))
-    }
-
-    pub(super) fn audit_denial(&mut self, connection: ConnectionId, request: &Request<'_>, code: ErrorCode) {
-        let event = self.audit_event(connection, request);
-        self.audit_outcome(*event, Some(code));
-    }
-
-    /// Reports an event, with the error code of its reply.
-    pub(in crate::gateway) fn audit_outcome(&mut self, event: AuditEvent, code: Option<ErrorCode>) {
-        let (kind, outcome) = match code {
-            None => (AuditKind::Change, "ok".to_owned()),
-            Some(code) => {
-                (if code.is_definite() { AuditKind::Refusal } else { AuditKind::Change }, format!("{code:?}"))
-            }
-        };
-        self.audit(AuditEvent { kind, detail: format!("{}: {outcome}", event.detail), ..event });
-    }
-
-    /// Names a request and its subject. Texts of clients are escaped.
-    fn describe(&self, request: &Request<'_>) -> String {
-        let namespace = |id: NamespaceId| match self.namespaces.all().find(id) {
-            Some(namespace) => format!("namespace {:?}", namespace.name),
-            None if id == NamespaceId::DEFAULT => "the default namespace".to_owned(),
-            None => format!("namespace {id}"),
-        };
-        let counters = namespace(request.scope().namespace);
-        match request {
-            Request::Hello(_) | Request::Login(..) => "log in".into(),
-            Request::Increment(_) | Request::Operate(_) => format!("count in {counters}"),
-            Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. } | Request::Scan { .. } => {
-                format!("read {counters}")
-            }
-            Request::Namespaces(NamespacesRequest::List) => "list namespaces".into(),
-            Request::Namespaces(NamespacesRequest::Create(new)) => format!("create namespace {:?}", new.name),
-            Request::Namespaces(NamespacesRequest::Clear { id, .. }) => format!("clear {}", namespace(*id)),
-            Request::Namespaces(NamespacesRequest::Drop(id) | NamespacesRequest::DropPlain(id)) => {
-                format!("drop {}", namespace(*id))
-            }
-            Request::Namespaces(NamespacesRequest::Set { id, change, .. }) => {
-                format!("set {} to {change:?}", namespace(*id))
-            }
-            Request::OpenSession { .. }
-            | Request::AttachSession(_)
-            | Request::CloseSession { .. }
-            | Request::Resolve { .. } => "use a session".into(),
-            Request::ListSessions { .. } => "list session names".into(),
-            Request::ForgetSession { .. } => "forget a session name".into(),
-            Request::Status | Request::ClusterStatus | Request::PlanCluster { .. } => "read the status".into(),
-            Request::Finalize { .. } => "finalize the upgrade".into(),
-            Request::ChangeCluster { change, .. } => format!("change the cluster: {change:?}"),
-            Request::JoinCluster { description, .. } => format!("join as {:?}", description.clients),
-            Request::Call(AnyCall::CreateUser(call)) => {
-                format!("create user {} with {:?}", call.user.name, call.user.rights)
-            }
-            Request::Call(AnyCall::Admit(call)) => format!("join as {:?}", call.description.clients),
-            Request::Call(AnyCall::DropUser(call)) => format!("drop user {}", call.name),
-            Request::Call(call) => call.name().into(),
+/// Names a request and its subject. Texts of clients are escaped.
+pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String {
+    let namespace = |id: NamespaceId| match namespaces.find(id) {
+        Some(namespace) => format!("namespace {:?}", namespace.name),
+        None if id == NamespaceId::DEFAULT => "the default namespace".to_owned(),
+        None => format!("namespace {id}"),
+    };
+    let counters = namespace(request.scope().namespace);
+    match request {
+        Request::Hello(_) | Request::Login(..) => "log in".into(),
+        Request::Increment(_) | Request::Operate(_) => format!("count in {counters}"),
+        Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. } | Request::Scan { .. } => {
+            format!("read {counters}")
         }
+        Request::Namespaces(NamespacesRequest::List) => "list namespaces".into(),
+        Request::Namespaces(NamespacesRequest::Create(new)) => format!("create namespace {:?}", new.name),
+        Request::Namespaces(NamespacesRequest::Clear { id, .. }) => format!("clear {}", namespace(*id)),
+        Request::Namespaces(NamespacesRequest::Drop(id) | NamespacesRequest::DropPlain(id)) => {
+            format!("drop {}", namespace(*id))
+        }
+        Request::Namespaces(NamespacesRequest::Set { id, change, .. }) => {
+            format!("set {} to {change:?}", namespace(*id))
+        }
+        Request::OpenSession { .. }
+        | Request::AttachSession(_)
+        | Request::CloseSession { .. }
+        | Request::Resolve { .. } => "use a session".into(),
+        Request::ListSessions { .. } => "list session names".into(),
+        Request::ForgetSession { .. } => "forget a session name".into(),
+        Request::Status | Request::ClusterStatus | Request::PlanCluster { .. } => "read the status".into(),
+        Request::Finalize { .. } => "finalize the upgrade".into(),
+        Request::ChangeCluster { change, .. } => format!("change the cluster: {change:?}"),
+        Request::JoinCluster { description, .. } => format!("join as {:?}", description.clients),
+        Request::Call(AnyCall::CreateUser(call)) => {
+            format!("create user {} with {:?}", call.user.name, call.user.rights)
+        }
+        Request::Call(AnyCall::Admit(call)) => format!("join as {:?}", call.description.clients),
+        Request::Call(AnyCall::DropUser(call)) => format!("drop user {}", call.name),
+        Request::Call(call) => call.name().into(),
     }
 }

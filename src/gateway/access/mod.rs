@@ -2,229 +2,155 @@
 //!
 //! | file | what it decides |
 //! |---|---|
-//! | `mod` | whether a connection may send a request, by the request's row in `wire::spec` |
-//! | `login` | whose token it is, and when a login ends |
-//! | `listing` | which names of sessions a user sees |
-//! | `users` | when a change of the users has reached every node |
+//! | `rights` | whether a connection may send a request, by the request's row in `wire::spec` |
+//! | `login` | whose token it is |
+//! | `admission` | whether a new node may join |
 //! | `audit` | what goes into the audit log |
 //!
 //! A node decides by its own copy of the cluster state, so it needs no quorum for that. A request that was admitted before
 //! its user was dropped runs to its end.
 
+pub(crate) mod admission;
 pub mod audit;
-mod listing;
 pub mod login;
-pub(super) mod users;
+pub(crate) mod rights;
 
-use super::{ConnectionId, Gateway, admission};
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::sync::Arc;
+
+use super::ConnectionId;
+use super::view::ClusterView;
+use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NamespaceId};
-use crate::types::operator::{Invitation, OperatorKey};
-use crate::types::session::namespace_of_session;
-use crate::types::user::{LoginError, Right, Rights};
-use crate::wire::calls::admission::Admit;
+use crate::types::ids::Micros;
+use crate::types::user::LoginError;
 use crate::wire::client::Request;
-use crate::wire::spec::Access;
-use login::{Identity, Login};
+use audit::{AuditEvent, AuditKind, AuditTrail, describe};
+use login::{ClientOrigin, Identity, Login};
+use rights::Caller;
 
-/// Why a request is not admitted.
-pub(super) struct Denial {
-    pub(super) code: ErrorCode,
-    pub(super) text: String,
+/// The logins and origins of connections, and the audit trail.
+#[derive(Default)]
+pub(crate) struct AccessControl {
+    /// Anonymous connections have no entry.
+    logins: BTreeMap<ConnectionId, Login>,
+    /// Where connections come from, as far as the runtime has said.
+    origins: BTreeMap<ConnectionId, ClientOrigin>,
+    trail: AuditTrail,
+    /// Lines of the audit log that wait for the runtime.
+    events: Vec<AuditEvent>,
 }
 
-impl Denial {
-    fn new(code: ErrorCode, text: impl Into<String>) -> Denial {
-        Denial { code, text: text.into() }
+impl AccessControl {
+    pub(crate) fn connect(&mut self, connection: ConnectionId, origin: ClientOrigin) {
+        self.origins.insert(connection, origin);
     }
 
-    /// It does not name the namespace: the user may know only its number.
-    fn forbidden(user: &Identity, right: Right, place: &str) -> Denial {
-        let text = format!(
-            "user {} lacks the right `{}`{place}; an admin can create a user that has it",
-            user.name,
-            right.name()
-        );
-        Denial::new(ErrorCode::Forbidden, text)
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
+        self.log_out(connection);
+        self.origins.remove(&connection);
     }
-}
 
-impl From<LoginError> for Denial {
-    fn from(error: LoginError) -> Denial {
-        let code = match error {
-            LoginError::Wrong => ErrorCode::Unauthenticated,
-            LoginError::NotYetKnown => ErrorCode::Unavailable,
+    /// Records the result of an attempt to log in. After an error the previous login stays.
+    pub(crate) fn log_in(
+        &mut self,
+        now: Micros,
+        connection: ConnectionId,
+        user: Result<Identity, LoginError>,
+    ) -> Result<(), LoginError> {
+        if let Err(error) = &user {
+            // The name that the client claims is left out: it may be a token in the wrong field.
+            let detail = match error {
+                LoginError::Wrong => "wrong token",
+                LoginError::NotYetKnown => "a token that this node does not know yet",
+            };
+            self.audit(now, AuditEvent::new(AuditKind::FailedLogin, None, self.address_of(connection), detail.into()));
+        }
+        self.logins.insert(connection, Login::User(Arc::new(user?)));
+        Ok(())
+    }
+
+    pub(crate) fn log_out(&mut self, connection: ConnectionId) {
+        self.logins.remove(&connection);
+    }
+
+    #[inline]
+    pub(crate) fn login_of(&self, connection: ConnectionId) -> &Login {
+        self.logins.get(&connection).unwrap_or(&Login::Anonymous)
+    }
+
+    /// The rights of a connection.
+    #[inline]
+    pub(crate) fn caller<'a>(&'a self, now: Micros, view: &'a ClusterView, connection: ConnectionId) -> Caller<'a> {
+        Caller { now, view, connection, login: self.login_of(connection), origins: &self.origins }
+    }
+
+    /// Confirms provisional logins, and revokes the logins of dropped users. Returns the connections of these users.
+    pub(crate) fn review_logins(&mut self, state: &ClusterState) -> BTreeSet<ConnectionId> {
+        let mut revoked = BTreeSet::new();
+        for (connection, login) in &mut self.logins {
+            let Login::User(user) = login else { continue };
+            if state.users().revision_of(&user.name) != Some(user.revision) && !mutant!("dropped-users-stay-connected")
+            {
+                *login = Login::Revoked(user.name.clone());
+                revoked.insert(*connection);
+            } else if user.is_provisional {
+                *login = Login::User(Arc::new(Identity::operator(user.revision, false)));
+            }
+        }
+        revoked
+    }
+
+    /// Reports plain text on a secure port. `user` is the owner of the token in it.
+    pub(crate) fn audit_plain_text(&mut self, now: Micros, connection: ConnectionId, user: Option<Identity>) {
+        let address = self.address_of(connection);
+        let event = match user {
+            Some(user) => AuditEvent::new(AuditKind::LeakedToken, Some(&user.name), address, "drop this user".into()),
+            None => AuditEvent::new(AuditKind::Refusal, None, address, "plain text on a secure port".into()),
         };
-        Denial::new(code, error.to_string())
-    }
-}
-
-impl Gateway {
-    /// Whether a connection has a right in the namespace with this name; `None` is the default namespace.
-    #[must_use]
-    pub fn may(&self, connection: ConnectionId, right: Right, namespace: Option<&str>) -> bool {
-        self.satisfies(connection, |rights| rights.has_in(right, namespace))
+        self.audit(now, event);
     }
 
-    /// Whether the rights of a connection pass a test. On an open port, a client without a login passes every one.
-    fn satisfies(&self, connection: ConnectionId, test: impl FnOnce(&Rights) -> bool) -> bool {
-        match self.login_of(connection) {
-            Login::Anonymous => !self.config.requires_login,
-            Login::User(user) => test(&user.rights),
-            Login::Revoked(_) => false,
-        }
-    }
-
-    /// Decides whether a connection with this login may send a request.
-    #[inline]
-    pub(super) fn authorize(
+    /// The event for a request of a connection, without the outcome.
+    #[cold]
+    pub(crate) fn audit_event(
         &self,
-        (connection, login): (ConnectionId, &Login),
+        view: &ClusterView,
+        connection: ConnectionId,
         request: &Request<'_>,
-        access: Access<'_>,
-    ) -> Result<(), Denial> {
-        match login {
-            Login::Anonymous if !self.config.requires_login || connection == ConnectionId::PROBE => {
-                self.authorize_on_open_port(connection, access)
+    ) -> Box<AuditEvent> {
+        let user = match self.login_of(connection) {
+            Login::Anonymous => None,
+            Login::User(user) => Some(user.name.as_str()),
+            Login::Revoked(name) => Some(name.as_str()),
+        };
+        let detail = describe(view.namespaces.all(), request);
+        Box::new(AuditEvent::new(AuditKind::Change, user, self.address_of(connection), detail))
+    }
+
+    /// Reports an event, with the error code of its reply.
+    pub(crate) fn audit_outcome(&mut self, now: Micros, event: AuditEvent, code: Option<ErrorCode>) {
+        let (kind, outcome) = match code {
+            None => (AuditKind::Change, "ok".to_owned()),
+            Some(code) => {
+                (if code.is_definite() { AuditKind::Refusal } else { AuditKind::Change }, format!("{code:?}"))
             }
-            Login::Anonymous => self.authorize_before_login(connection, access),
-            // Enough to see why the cluster has not formed, and to give a cluster of the first format level its state.
-            Login::User(user) if user.is_provisional => match request {
-                Request::Status | Request::Finalize { .. } => Ok(()),
-                _ => Err(LoginError::NotYetKnown.into()),
-            },
-            Login::User(user) => self.authorize_user(connection, user, access),
-            Login::Revoked(_) => Err(LoginError::Wrong.into()),
-        }
+        };
+        self.audit(now, AuditEvent { kind, detail: format!("{}: {outcome}", event.detail), ..event });
     }
 
-    #[inline]
-    fn authorize_on_open_port(&self, connection: ConnectionId, access: Access<'_>) -> Result<(), Denial> {
-        match access {
-            Access::Anyone
-            | Access::AnyUser
-            | Access::Cluster(_)
-            | Access::Namespace(..)
-            | Access::NamespaceNamed(..)
-            | Access::AllNamespaces(_)
-            | Access::SessionName(_) => Ok(()),
-            Access::Operator => Err(Denial::new(
-                ErrorCode::Forbidden,
-                "this needs a login as an admin; on a node of this cluster, `dkc-server credentials` prints one",
-            )),
-            Access::OperatorKey(key) => self.check_operator_key(key),
-            Access::Invitation(invitation) => self.check_invitation(invitation),
-            Access::Admission(call) => self.check_admission(connection, call),
-        }
+    fn audit(&mut self, now: Micros, event: AuditEvent) {
+        self.events.extend(self.trail.admit(now, event));
     }
 
-    fn authorize_before_login(&self, connection: ConnectionId, access: Access<'_>) -> Result<(), Denial> {
-        match access {
-            Access::Anyone => Ok(()),
-            Access::Invitation(invitation) => self.check_invitation(invitation),
-            Access::Admission(call) => self.check_admission(connection, call),
-            Access::AnyUser
-            | Access::Cluster(_)
-            | Access::Namespace(..)
-            | Access::NamespaceNamed(..)
-            | Access::AllNamespaces(_)
-            | Access::SessionName(_)
-            | Access::Operator
-            | Access::OperatorKey(_) => Err(Denial::new(
-                ErrorCode::Unauthenticated,
-                "this port needs a login; use the credentials that `dkc user create` or `dkc-server credentials` prints",
-            )),
-        }
+    /// Exchanges the lines of the audit log for an empty buffer.
+    pub(crate) fn swap_events(&mut self, events: &mut Vec<AuditEvent>) {
+        mem::swap(&mut self.events, events);
     }
 
-    fn authorize_user(&self, connection: ConnectionId, user: &Identity, access: Access<'_>) -> Result<(), Denial> {
-        let rights = &user.rights;
-        let require =
-            |has_it: bool, right, place| if has_it { Ok(()) } else { Err(Denial::forbidden(user, right, place)) };
-        match access {
-            Access::Anyone | Access::AnyUser => Ok(()),
-            Access::Cluster(right) => require(rights.has(right), right, ""),
-            Access::AllNamespaces(right) => require(rights.has_everywhere(right), right, " in all namespaces"),
-            Access::NamespaceNamed(right, name) => {
-                require(rights.has_in(right, Some(name)), right, " in this namespace")
-            }
-            Access::Namespace(right, id) => {
-                // The number of a dropped namespace is never used again. The request gets the usual reply.
-                let has_it = self.has_in(rights, right, id)?.unwrap_or(true);
-                require(
-                    has_it,
-                    right,
-                    if id == NamespaceId::DEFAULT { " in the default namespace" } else { " in this namespace" },
-                )
-            }
-            Access::SessionName(_) if mutant!("session-names-belong-to-all") => Ok(()),
-            Access::SessionName(name) => {
-                let has_it = self.has_in(rights, Right::Count, namespace_of_session(name))?.unwrap_or(false);
-                require(has_it, Right::Count, " in the namespace of this session name")
-            }
-            Access::OperatorKey(key) if self.check_operator_key(key).is_ok() => Ok(()),
-            Access::Operator | Access::OperatorKey(_) => require(rights.has(Right::Admin), Right::Admin, ""),
-            Access::Invitation(invitation) => self.check_invitation(invitation),
-            Access::Admission(call) => self.check_admission(connection, call),
-        }
-    }
-
-    /// Whether a user has a right in a namespace. `None` if that depends on its name, and it was dropped.
-    ///
-    /// # Errors
-    /// It depends on the name, which this node has not learned yet.
-    fn has_in(&self, rights: &Rights, right: Right, id: NamespaceId) -> Result<Option<bool>, Denial> {
-        if id == NamespaceId::DEFAULT || rights.has_everywhere(right) || !rights.has(right) {
-            return Ok(Some(rights.has_in(right, None)));
-        }
-        match self.namespaces.all().find(id) {
-            Some(namespace) => Ok(Some(rights.has_in(right, Some(&namespace.name)))),
-            None if self.namespaces.all().was_dropped(id) || mutant!("unknown-namespaces-passed-on") => Ok(None),
-            None => {
-                Err(Denial::new(ErrorCode::Unavailable, "this node has not yet learned of the namespace; try again"))
-            }
-        }
-    }
-
-    fn check_operator_key(&self, key: OperatorKey) -> Result<(), Denial> {
-        match self.authenticate(key.into()) {
-            Ok(user) if user.is_provisional => Err(LoginError::NotYetKnown.into()),
-            Ok(user) if user.rights.has(Right::Admin) => Ok(()),
-            Ok(_) | Err(_) => Err(Denial::new(
-                ErrorCode::Refused,
-                "the operator's key is wrong; on a node of this cluster, `dkc-server operator-key` prints it",
-            )),
-        }
-    }
-
-    fn check_invitation(&self, invitation: &Invitation) -> Result<(), Denial> {
-        // Such a code never expires, and it has crossed the network in clear.
-        // A node that has lost its cluster state still knows the level that it has adopted.
-        if self.level().max(self.config.adopted_level) >= FormatLevel::CALLS && !mutant!("old-invitations-accepted") {
-            let text = "this invitation is from before the upgrade; make another one with `dkc-server invite`";
-            return Err(Denial::new(ErrorCode::Refused, text));
-        }
-        if self.config.operator_secrets.iter().any(|secret| secret.has_made(invitation)) {
-            return Ok(());
-        }
-        let text = "no node of this cluster has made this invitation; make one with `dkc-server invite`";
-        Err(Denial::new(ErrorCode::Refused, text))
-    }
-
-    #[cold]
-    fn check_admission(&self, connection: ConnectionId, call: &Admit) -> Result<(), Denial> {
-        let now = self.clock.map(|_| self.unix_time());
-        admission::check(&self.config.operator_secrets, now, self.is_encrypted(connection), call)
-            .map_err(|error| Denial::new(error.code(), error.to_string()))
-    }
-
-    /// Refuses a request that was not admitted.
-    #[cold]
-    pub(super) fn deny(&mut self, connection: ConnectionId, id: u64, request: &Request<'_>, denial: &Denial) {
-        if !denial.code.is_transient() {
-            self.audit_denial(connection, request, denial.code);
-        }
-        self.reply_error(connection, id, denial.code, &denial.text, denial.code == ErrorCode::Unauthenticated);
+    fn address_of(&self, connection: ConnectionId) -> &str {
+        self.origins.get(&connection).map_or("", |origin| &origin.address)
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of an upgrade that is finalized without a node.
 
 use super::*;
-use crate::gateway::finalize::LOST_AFTER_MICROS;
+use crate::gateway::requests::finalize::LOST_AFTER_MICROS;
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::wire::client::{FinalizeReply, Readiness};
 

@@ -16,7 +16,7 @@ const LEAVE: ClusterChange = ClusterChange::Decommission(NodeNumber(2));
 fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartAnswer) -> (PartBody, Reply) {
     let mut subject = Subject::greeted(2);
     // From the next level on, a plan is a call.
-    subject.gateway.config.level = FormatLevel::RETENTION;
+    subject.gateway.view.config.level = FormatLevel::RETENTION;
     subject.send(request);
     let (replies, mut parts) = subject.output();
     assert_eq!((replies.len(), parts.len(), parts[0].shard), (0, 1, ShardId::META), "{replies:?}");
@@ -78,7 +78,7 @@ fn only_invited_nodes_may_join() {
         move |encoder: &mut Encoder, out: &mut Vec<u8>| encoder.join_cluster(out, 1, &invitation, &description)
     };
     let mut subject = Subject::greeted(2);
-    subject.gateway.config.level = FormatLevel::RETENTION;
+    subject.gateway.view.config.level = FormatLevel::RETENTION;
     subject.send(join(Invitation { replaces: None, ..invitation }));
     assert!(matches!(subject.output().0[..], [(1, Reply::Error { code: ErrorCode::Refused, .. })]));
     let answer = PartAnswer::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
@@ -102,7 +102,8 @@ fn an_invitation_from_before_the_upgrade_is_refused() {
 fn a_node_that_has_lost_its_cluster_state_refuses_old_invitations_too() {
     let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
     let mut subject = Subject::greeted(2);
-    (subject.gateway.config.level, subject.gateway.config.adopted_level) = (FormatLevel::FIRST, FormatLevel::CALLS);
+    (subject.gateway.view.config.level, subject.gateway.view.config.adopted_level) =
+        (FormatLevel::FIRST, FormatLevel::CALLS);
     subject.send(|encoder, out| encoder.join_cluster(out, 1, &invitation, &Default::default()));
     let (replies, parts) = subject.output();
     assert!(matches!(&replies[..], [(1, Reply::Error { text, .. })] if text.contains("before the upgrade")));
@@ -119,7 +120,7 @@ pub(super) fn admit(purpose: InvitationPurpose) -> Admit {
 #[test]
 fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
     let mut subject = Subject::greeted(2);
-    subject.gateway.config.requires_login = true;
+    subject.gateway.view.config.requires_login = true;
     subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1_000_000_000)));
     let request = |subject: &mut Subject, expires, answer: PartAnswer| {
         let call = admit(InvitationPurpose::Join { expires: UnixSeconds(expires) });

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::gateway::Timing;
-use crate::gateway::overload::{GRACE_BYTES, STALL_MICROS};
-use crate::gateway::throttle::{QUEUE_BYTES_MAX, QUEUE_MICROS_MAX};
+use crate::gateway::in_flight::stalled::{GRACE_BYTES, STALL_MICROS};
+use crate::gateway::in_flight::throttle::{QUEUE_BYTES_MAX, QUEUE_MICROS_MAX};
 
 const LIGHT: ConnectionId = ConnectionId(5);
 const SECOND: u64 = 1_000_000;
@@ -33,7 +33,7 @@ struct Bottleneck {
 impl Bottleneck {
     fn new(bytes_per_second: u64, round_trip_micros: u64, sync_micros: u64) -> Bottleneck {
         let mut subject = Subject::greeted(2);
-        subject.gateway.connections.entry(LIGHT).or_default();
+        subject.gateway.connections.open(LIGHT);
         subject.gateway.set_timing(Timing {
             round_trip_micros,
             sync_micros,
@@ -55,7 +55,7 @@ impl Bottleneck {
 
     /// Sends `count` requests with `keys` keys of the shard at a position of the map.
     fn offer(&mut self, connection: ConnectionId, position: usize, keys: u64, count: u64) {
-        let map = self.subject.gateway.routes.map();
+        let map = self.subject.gateway.router.routes.map();
         let is_owned = |key: &[u8; 1_000]| map.shard_of(KeyHash::of(9, key)) == map.shards()[position].shard;
         let key = (0..=u8::MAX).map(|byte| [byte; 1_000]).find(is_owned).expect("a key");
         let (mut packed, mut bytes) = (PackedKeys::default(), Vec::new());
@@ -86,7 +86,7 @@ impl Bottleneck {
                 self.light_micros_max = self.light_micros_max.max(now.0 - frame.asked.since.0);
             }
         }
-        assert_eq!(self.reserved_bytes, self.subject.gateway.in_flight_bytes);
+        assert_eq!(self.reserved_bytes, self.subject.gateway.in_flight.charged_bytes());
         for (_, part) in output.parts.into_iter().filter(|(_, part)| Some(part.shard) != self.hung) {
             self.free_at = self.free_at.max(now).plus(size(&part) * SECOND / self.bytes_per_second);
             self.queue.push_back((self.free_at.plus(self.latency_micros), part));
@@ -163,9 +163,9 @@ fn a_stall_of_all_disks_gives_no_error() {
 #[test]
 fn a_stalled_shard_gets_a_bounded_number_of_further_batches() {
     let mut cluster = Bottleneck::new(100_000_000, 0, 0);
-    cluster.hung = Some(cluster.subject.gateway.routes.map().shards()[1].shard);
-    while cluster.subject.gateway.stalled.is_empty() {
-        let count = u64::from(!cluster.subject.gateway.throttle.has_queue());
+    cluster.hung = Some(cluster.subject.gateway.router.routes.map().shards()[1].shard);
+    while !cluster.subject.gateway.in_flight.has_stalled_shards() {
+        let count = u64::from(!cluster.subject.gateway.in_flight.throttle().has_queue());
         cluster.offer(CLIENT, 1, BATCH_KEYS, count);
         cluster.step();
     }
@@ -178,7 +178,7 @@ fn a_stalled_shard_gets_a_bounded_number_of_further_batches() {
 #[test]
 fn a_shard_that_hangs_holds_up_the_others_only_once() {
     let mut cluster = Bottleneck::new(100_000_000, 0, 0);
-    cluster.hung = Some(cluster.subject.gateway.routes.map().shards()[1].shard);
+    cluster.hung = Some(cluster.subject.gateway.router.routes.map().shards()[1].shard);
     cluster.run(STALL_MICROS + SECOND, 1);
     for _ in 0..12 {
         cluster.applied_bytes = 0;
@@ -187,7 +187,7 @@ fn a_shard_that_hangs_holds_up_the_others_only_once() {
     }
     cluster.hung = None;
     cluster.run(REQUEST_WAIT_MICROS_MAX, 1);
-    assert!(cluster.subject.gateway.stalled.is_empty(), "a probe finds that it works again");
+    assert!(!cluster.subject.gateway.in_flight.has_stalled_shards(), "a probe finds that it works again");
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn the_wait_for_a_leader_follows_the_election_timeout_except_for_redis_clients()
     for (is_redis, seconds) in [(false, 5), (true, 2)] {
         let mut subject = Subject::greeted(1);
         subject.gateway.set_timing(Timing { round_trip_micros: 300_000, sync_micros: 0, election_micros: SECOND });
-        subject.gateway.connections.entry(CLIENT).or_default().is_translated = is_redis;
+        subject.gateway.connections.open(CLIENT).is_translated = is_redis;
         subject.increment(1, &keys(1));
         while let Some(PartRequest { ticket, shard, body }) = subject.output().1.pop() {
             let body = PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };

@@ -40,7 +40,8 @@ pub(super) fn cluster(rights: Rights) -> ClusterState {
 /// The gateway of a node with this cluster state, and no connection yet.
 pub(super) fn gateway(state: &ClusterState, is_secure: bool) -> Subject {
     let mut subject = Subject::new(2);
-    (subject.gateway.config.requires_login, subject.gateway.config.adopted_level) = (is_secure, FormatLevel::NEWEST);
+    (subject.gateway.view.config.requires_login, subject.gateway.view.config.adopted_level) =
+        (is_secure, FormatLevel::NEWEST);
     subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1 << 50)));
     subject.gateway.cluster_changed(&Arc::new(state.clone()));
     subject.gateway.connect(CLIENT, ClientOrigin { is_encrypted: true, ..ClientOrigin::default() });

@@ -35,7 +35,7 @@ fn state(map: &ClusterMap, splits: &[u32]) -> Arc<ClusterState> {
 /// A gateway that knows of these splits from the cluster state.
 fn informed(shards: u32, splits: &[u32]) -> Subject {
     let mut subject = Subject::of(ClusterMap::even(9, NodeId(1), 2, shards), 0);
-    subject.gateway.cluster_changed(&state(&subject.gateway.config.founding_map, splits));
+    subject.gateway.cluster_changed(&state(&subject.gateway.view.config.founding_map, splits));
     subject.greet()
 }
 
@@ -159,7 +159,7 @@ impl Shards {
 fn counts_reads_and_top_lists_are_exact_while_shards_split() {
     for seed in 0..60 {
         let mut subject = informed(1 + seed % 3, &[]);
-        let map = PresentMap::new(Arc::clone(&subject.gateway.config.founding_map));
+        let map = PresentMap::new(Arc::clone(&subject.gateway.view.config.founding_map));
         let mut shards = Shards { map, counts: BTreeMap::new(), prng: Prng::new(seed.into()) };
         let mut expected = BTreeMap::<Vec<u8>, i64>::new();
         for _ in 0..4 {
@@ -276,7 +276,7 @@ fn a_clear_reaches_all_children() {
     let clear = NamespacesRequest::Clear { id: SCOPE.namespace, after: Revision(0) };
     subject.send(|encoder, out| encoder.namespaces(out, 1, &clear));
     let PartRequest { ticket, shard, .. } = subject.output().1.remove(0);
-    let state = subject.gateway.namespaces.all().encode();
+    let state = subject.gateway.view.namespaces.all().encode();
     subject.gateway.answer(PartReply {
         ticket,
         shard,
@@ -326,8 +326,9 @@ fn a_scan_of_a_split_shard_is_lost_and_one_of_a_future_shard_is_refused() {
 #[test]
 fn a_part_that_waits_for_a_leader_follows_a_split_that_is_learned_otherwise() {
     let child_leads = |subject: &mut Subject| subject.gateway.leader_changed(ShardId(3), StoreLocation::default());
-    let state_arrives =
-        |subject: &mut Subject| subject.gateway.cluster_changed(&state(&subject.gateway.config.founding_map, &[1]));
+    let state_arrives = |subject: &mut Subject| {
+        subject.gateway.cluster_changed(&state(&subject.gateway.view.config.founding_map, &[1]))
+    };
     for learn in [child_leads, state_arrives] {
         let mut subject = Subject::greeted(1);
         subject.increment(1, &keys(20));

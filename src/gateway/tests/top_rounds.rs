@@ -1,9 +1,9 @@
 //! TopK requests that share a round.
 
 use super::rights;
+use crate::gateway::in_flight::parked::{TOP_BYTES_MAX, TOP_QUEUE_MICROS_MAX};
 use crate::gateway::tests::*;
-use crate::gateway::top_queue::{TOP_BYTES_MAX, TOP_QUEUE_MICROS_MAX};
-use crate::gateway::top_rounds::{OPEN_MICROS_MAX, ROUND_KEYS_MAX, ROUND_REQUESTS_MAX, RUNNING_ROUNDS_MAX};
+use crate::gateway::top::rounds::{OPEN_MICROS_MAX, ROUND_KEYS_MAX, ROUND_REQUESTS_MAX, RUNNING_ROUNDS_MAX};
 use crate::types::consistency::ReadConsistency::{Linearizable, Local};
 use crate::types::limits::TOP_KEYS_MAX;
 use crate::types::user::{NamespaceFilter, Right, Rights};
@@ -53,8 +53,8 @@ impl Subject {
 
     fn assert_holds_nothing(&mut self) {
         assert_eq!(self.gateway.take_output().deadline, None);
-        let Gateway { in_flight, in_flight_bytes, top_rounds, .. } = &self.gateway;
-        assert_eq!((*in_flight, *in_flight_bytes, top_rounds.kinds()), (0, 0, 0));
+        let Gateway { in_flight, top_rounds, .. } = &self.gateway;
+        assert_eq!((in_flight.requests(), in_flight.charged_bytes(), top_rounds.kinds()), (0, 0, 0));
     }
 }
 
@@ -205,7 +205,7 @@ fn a_round_whose_requests_have_timed_out_does_not_begin() {
 fn a_refusal_reaches_every_request_and_releases_what_it_held() {
     let mut subject = Subject::greeted(1);
     [1, 2].into_iter().for_each(|id| subject.top(id, 3));
-    let held = subject.gateway.in_flight_bytes;
+    let held = subject.gateway.in_flight.charged_bytes();
     let PartRequest { ticket, shard, .. } = subject.output().1.remove(0);
     subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Refused { code: ErrorCode::NoNamespace } });
     let frames = subject.gateway.take_output().frames;
@@ -219,7 +219,7 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
     const REQUESTS: u64 = 60;
     let mut subject = Subject::greeted(1);
     (0..REQUESTS).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
-    assert!(subject.gateway.in_flight_bytes > 2 * TOP_BYTES_MAX, "without waiting, most would be refused");
+    assert!(subject.gateway.in_flight.charged_bytes() > 2 * TOP_BYTES_MAX, "without waiting, most would be refused");
     subject.increment(100, &keys(1_000));
     let (replies, mut parts) = subject.output();
     let increment = parts.iter().position(|part| matches!(part.body, PartBody::Increment { .. }));
@@ -227,7 +227,7 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
     assert!(replies.is_empty() && matches!(subject.output().0[..], [(100, Reply::Increment(_))]));
     let mut answered = Vec::new();
     while !parts.is_empty() {
-        assert!(subject.gateway.reserved_bytes() <= TOP_BYTES_MAX);
+        assert!(subject.gateway.in_flight.reserved_bytes() <= TOP_BYTES_MAX);
         subject.answer_tops(&parts, 9);
         let (replies, next) = subject.tops();
         answered.extend(replies.into_iter().map(|(id, _)| id));
@@ -241,7 +241,7 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
 fn a_request_that_gets_no_memory_is_refused_in_time() {
     let mut subject = Subject::greeted(1);
     subject.top(0, TOP_KEYS_MAX as u32);
-    let bytes = subject.gateway.in_flight_bytes;
+    let bytes = subject.gateway.in_flight.charged_bytes();
     let queued = (TOP_BYTES_MAX / bytes) as u64;
     (1..=queued).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
     subject.pass(TOP_QUEUE_MICROS_MAX - 1);
@@ -260,7 +260,7 @@ fn a_round_outlives_the_connection_that_carries_it_and_follows_a_split() {
     let mut subject = Subject::greeted(1);
     subject.top(1, 2);
     let (other, mut bytes) = (ConnectionId(5), Vec::new());
-    subject.gateway.connections.entry(other).or_default();
+    subject.gateway.connections.open(other);
     subject.encoder.top_k(&mut bytes, 2, 2, Linearizable);
     subject.gateway.request(
         subject.now,

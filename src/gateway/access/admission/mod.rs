@@ -1,0 +1,97 @@
+//! The admission of a new node, from format level 5 on.
+//!
+//! An invitation does not contain the cluster's secret. The new node gets the secret in the reply to [`Admit`], and only
+//! if all of this holds:
+//!
+//! | rule | without it |
+//! |---|---|
+//! | the connection is encrypted | the secret crosses the network in clear |
+//! | a node with an accepted secret has made the invitation | anybody joins |
+//! | the invitation has not expired, by the cluster's clock | a forgotten file is a key for ever |
+//! | the node shows the proof behind its id ([`identity_of`]) | a used invitation and the id of its node get the secret |
+//! | no other node has used the invitation; the meta shard checks that | one invitation admits many nodes |
+//! | this node is not in a rotation | an old disk invites itself, and gets the new secret |
+//!
+//! The gateway sends only the node's description to the meta shard, and adds the secret to the reply itself. So neither
+//! the secret nor the proof crosses a link between nodes, or gets into the log.
+//!
+//! A node that rebuilds itself has the secret already, and gets none. So it is admitted during a rotation, too.
+//! A node that is invited during a rotation gets the secrets from the operator, and sends the same request.
+
+use crate::mutant::mutant;
+use crate::sessions::admission::identity_of;
+use crate::sessions::token::SessionSecret;
+use crate::types::error::ErrorCode;
+use crate::types::ids::UnixSeconds;
+use crate::types::operator::InvitationPurpose;
+use crate::wire::calls::admission::{Admit, GrantedSecrets};
+
+/// Why a gateway does not pass a request for admission on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AdmissionError {
+    #[error("a node is admitted only over TLS")]
+    NotEncrypted,
+    #[error(
+        "no node of this cluster has made this invitation, or the secret was rotated since; make another one with `dkc-server invite`"
+    )]
+    Forged,
+    #[error("the invitation has expired; make another one with `dkc-server invite`")]
+    Expired,
+    #[error("this node does not know the cluster's time yet, so it cannot check the invitation")]
+    NoClock,
+    #[error("the request has the id of another node")]
+    WrongProof,
+    #[error(
+        "the cluster's secret is being rotated; make another invitation with `dkc-server invite --secret FILE`, on a \
+         node that has the new secret"
+    )]
+    Rotating,
+}
+
+impl AdmissionError {
+    pub(crate) fn code(self) -> ErrorCode {
+        if self == AdmissionError::NoClock { ErrorCode::Unavailable } else { ErrorCode::Refused }
+    }
+}
+
+/// Checks a request for admission. `accepted` are the secrets of this node, and `now` is the cluster's time, if it is known.
+pub(crate) fn check(
+    accepted: &[SessionSecret],
+    now: Option<UnixSeconds>,
+    is_encrypted: bool,
+    call: &Admit,
+) -> Result<(), AdmissionError> {
+    let Admit { invitation, purpose, proof, description } = call;
+    if !is_encrypted && !mutant!("admitted-in-plain-text") {
+        return Err(AdmissionError::NotEncrypted);
+    }
+    if !accepted.iter().any(|secret| secret.has_issued(invitation, *purpose)) {
+        return Err(AdmissionError::Forged);
+    }
+    if identity_of(*proof) != (description.node, description.incarnation) && !mutant!("id-taken-for-proof") {
+        return Err(AdmissionError::WrongProof);
+    }
+    let InvitationPurpose::Join { expires } = *purpose else { return Ok(()) };
+    if accepted.len() > 1 && !mutant!("admitted-during-a-rotation") {
+        return Err(AdmissionError::Rotating);
+    }
+    if expires <= now.ok_or(AdmissionError::NoClock)? && !mutant!("expired-invitations-accepted") {
+        return Err(AdmissionError::Expired);
+    }
+    Ok(())
+}
+
+/// The secrets for a node that the meta shard has admitted.
+pub(crate) fn grant(
+    session: &SessionSecret,
+    accepted: &[SessionSecret],
+    purpose: InvitationPurpose,
+) -> Option<GrantedSecrets> {
+    match purpose {
+        InvitationPurpose::Join { .. } => Some(GrantedSecrets { session: session.0, signing: accepted.first()?.0 }),
+        InvitationPurpose::Rebuild => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

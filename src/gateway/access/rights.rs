@@ -1,0 +1,228 @@
+//! The rights of a connection, and the requests that they allow.
+
+use std::collections::BTreeMap;
+
+use super::admission;
+use super::login::{ClientOrigin, Identity, Login};
+use crate::gateway::ConnectionId;
+use crate::gateway::view::ClusterView;
+use crate::mutant::mutant;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, Micros, NamespaceId};
+use crate::types::operator::{Invitation, OperatorKey};
+use crate::types::session::namespace_of_session;
+use crate::types::user::{LoginError, Right, Rights};
+use crate::wire::calls::admission::Admit;
+use crate::wire::client::Request;
+use crate::wire::spec::Access;
+
+/// Why a request is not admitted.
+pub(crate) struct Denial {
+    pub(crate) code: ErrorCode,
+    pub(crate) text: String,
+}
+
+impl Denial {
+    fn new(code: ErrorCode, text: impl Into<String>) -> Denial {
+        Denial { code, text: text.into() }
+    }
+
+    /// It does not name the namespace: the user may know only its number.
+    fn forbidden(user: &Identity, right: Right, place: &str) -> Denial {
+        let text = format!(
+            "user {} lacks the right `{}`{place}; an admin can create a user that has it",
+            user.name,
+            right.name()
+        );
+        Denial::new(ErrorCode::Forbidden, text)
+    }
+}
+
+impl From<LoginError> for Denial {
+    fn from(error: LoginError) -> Denial {
+        let code = match error {
+            LoginError::Wrong => ErrorCode::Unauthenticated,
+            LoginError::NotYetKnown => ErrorCode::Unavailable,
+        };
+        Denial::new(code, error.to_string())
+    }
+}
+
+/// A connection with its login.
+pub(crate) struct Caller<'a> {
+    pub(super) now: Micros,
+    pub(super) view: &'a ClusterView,
+    pub(super) connection: ConnectionId,
+    pub(super) login: &'a Login,
+    pub(super) origins: &'a BTreeMap<ConnectionId, ClientOrigin>,
+}
+
+impl Caller<'_> {
+    pub(crate) fn is_logged_in(&self) -> bool {
+        matches!(self.login, Login::User(_))
+    }
+
+    pub(crate) fn is_revoked(&self) -> bool {
+        matches!(self.login, Login::Revoked(_))
+    }
+
+    /// Whether the connection may read the namespace of a session name.
+    pub(crate) fn may_see_session(&self, name: &[u8]) -> bool {
+        self.satisfies(|rights| matches!(self.has_in(rights, Right::Read, namespace_of_session(name)), Ok(Some(true))))
+    }
+
+    /// Whether the connection has a right in the namespace with this name; `None` is the default namespace.
+    pub(crate) fn may(&self, right: Right, namespace: Option<&str>) -> bool {
+        self.satisfies(|rights| rights.has_in(right, namespace))
+    }
+
+    /// Whether the rights of the connection pass a test. On an open port, a client without a login passes every one.
+    fn satisfies(&self, test: impl FnOnce(&Rights) -> bool) -> bool {
+        match self.login {
+            Login::Anonymous => !self.view.config.requires_login,
+            Login::User(user) => test(&user.rights),
+            Login::Revoked(_) => false,
+        }
+    }
+
+    /// Decides whether the connection may send a request.
+    #[inline]
+    pub(crate) fn authorize(&self, request: &Request<'_>, access: Access<'_>) -> Result<(), Denial> {
+        match self.login {
+            Login::Anonymous if !self.view.config.requires_login || self.connection == ConnectionId::PROBE => {
+                self.authorize_on_open_port(access)
+            }
+            Login::Anonymous => self.authorize_before_login(access),
+            // Enough to see why the cluster has not formed, and to give a cluster of the first format level its state.
+            Login::User(user) if user.is_provisional => match request {
+                Request::Status | Request::Finalize { .. } => Ok(()),
+                _ => Err(LoginError::NotYetKnown.into()),
+            },
+            Login::User(user) => self.authorize_user(user, access),
+            Login::Revoked(_) => Err(LoginError::Wrong.into()),
+        }
+    }
+
+    #[inline]
+    fn authorize_on_open_port(&self, access: Access<'_>) -> Result<(), Denial> {
+        match access {
+            Access::Anyone
+            | Access::AnyUser
+            | Access::Cluster(_)
+            | Access::Namespace(..)
+            | Access::NamespaceNamed(..)
+            | Access::AllNamespaces(_)
+            | Access::SessionName(_) => Ok(()),
+            Access::Operator => Err(Denial::new(
+                ErrorCode::Forbidden,
+                "this needs a login as an admin; on a node of this cluster, `dkc-server credentials` prints one",
+            )),
+            Access::OperatorKey(key) => self.check_operator_key(key),
+            Access::Invitation(invitation) => self.check_invitation(invitation),
+            Access::Admission(call) => self.check_admission(call),
+        }
+    }
+
+    fn authorize_before_login(&self, access: Access<'_>) -> Result<(), Denial> {
+        match access {
+            Access::Anyone => Ok(()),
+            Access::Invitation(invitation) => self.check_invitation(invitation),
+            Access::Admission(call) => self.check_admission(call),
+            Access::AnyUser
+            | Access::Cluster(_)
+            | Access::Namespace(..)
+            | Access::NamespaceNamed(..)
+            | Access::AllNamespaces(_)
+            | Access::SessionName(_)
+            | Access::Operator
+            | Access::OperatorKey(_) => Err(Denial::new(
+                ErrorCode::Unauthenticated,
+                "this port needs a login; use the credentials that `dkc user create` or `dkc-server credentials` prints",
+            )),
+        }
+    }
+
+    fn authorize_user(&self, user: &Identity, access: Access<'_>) -> Result<(), Denial> {
+        let rights = &user.rights;
+        let require =
+            |has_it: bool, right, place| if has_it { Ok(()) } else { Err(Denial::forbidden(user, right, place)) };
+        match access {
+            Access::Anyone | Access::AnyUser => Ok(()),
+            Access::Cluster(right) => require(rights.has(right), right, ""),
+            Access::AllNamespaces(right) => require(rights.has_everywhere(right), right, " in all namespaces"),
+            Access::NamespaceNamed(right, name) => {
+                require(rights.has_in(right, Some(name)), right, " in this namespace")
+            }
+            Access::Namespace(right, id) => {
+                // The number of a dropped namespace is never used again. The request gets the usual reply.
+                let has_it = self.has_in(rights, right, id)?.unwrap_or(true);
+                require(
+                    has_it,
+                    right,
+                    if id == NamespaceId::DEFAULT { " in the default namespace" } else { " in this namespace" },
+                )
+            }
+            Access::SessionName(_) if mutant!("session-names-belong-to-all") => Ok(()),
+            Access::SessionName(name) => {
+                let has_it = self.has_in(rights, Right::Count, namespace_of_session(name))?.unwrap_or(false);
+                require(has_it, Right::Count, " in the namespace of this session name")
+            }
+            Access::OperatorKey(key) if self.check_operator_key(key).is_ok() => Ok(()),
+            Access::Operator | Access::OperatorKey(_) => require(rights.has(Right::Admin), Right::Admin, ""),
+            Access::Invitation(invitation) => self.check_invitation(invitation),
+            Access::Admission(call) => self.check_admission(call),
+        }
+    }
+
+    /// Whether a user has a right in a namespace. `None` if that depends on its name, and it was dropped.
+    ///
+    /// # Errors
+    /// It depends on the name, which this node has not learned yet.
+    fn has_in(&self, rights: &Rights, right: Right, id: NamespaceId) -> Result<Option<bool>, Denial> {
+        if id == NamespaceId::DEFAULT || rights.has_everywhere(right) || !rights.has(right) {
+            return Ok(Some(rights.has_in(right, None)));
+        }
+        match self.view.namespaces.all().find(id) {
+            Some(namespace) => Ok(Some(rights.has_in(right, Some(&namespace.name)))),
+            None if self.view.namespaces.all().was_dropped(id) || mutant!("unknown-namespaces-passed-on") => Ok(None),
+            None => {
+                Err(Denial::new(ErrorCode::Unavailable, "this node has not yet learned of the namespace; try again"))
+            }
+        }
+    }
+
+    fn check_operator_key(&self, key: OperatorKey) -> Result<(), Denial> {
+        match self.view.authenticate(key.into()) {
+            Ok(user) if user.is_provisional => Err(LoginError::NotYetKnown.into()),
+            Ok(user) if user.rights.has(Right::Admin) => Ok(()),
+            Ok(_) | Err(_) => Err(Denial::new(
+                ErrorCode::Refused,
+                "the operator's key is wrong; on a node of this cluster, `dkc-server operator-key` prints it",
+            )),
+        }
+    }
+
+    fn check_invitation(&self, invitation: &Invitation) -> Result<(), Denial> {
+        // Such a code never expires, and it has crossed the network in clear.
+        // A node that has lost its cluster state still knows the level that it has adopted.
+        if self.view.level().max(self.view.config.adopted_level) >= FormatLevel::CALLS
+            && !mutant!("old-invitations-accepted")
+        {
+            let text = "this invitation is from before the upgrade; make another one with `dkc-server invite`";
+            return Err(Denial::new(ErrorCode::Refused, text));
+        }
+        if self.view.config.operator_secrets.iter().any(|secret| secret.has_made(invitation)) {
+            return Ok(());
+        }
+        let text = "no node of this cluster has made this invitation; make one with `dkc-server invite`";
+        Err(Denial::new(ErrorCode::Refused, text))
+    }
+
+    #[cold]
+    fn check_admission(&self, call: &Admit) -> Result<(), Denial> {
+        let now = self.view.clock.map(|clock| clock.seconds(self.now));
+        let is_encrypted = self.origins.get(&self.connection).is_some_and(|origin| origin.is_encrypted);
+        admission::check(&self.view.config.operator_secrets, now, is_encrypted, call)
+            .map_err(|error| Denial::new(error.code(), error.to_string()))
+    }
+}

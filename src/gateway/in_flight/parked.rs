@@ -1,0 +1,162 @@
+//! Requests that have passed all checks and cannot start yet. They wait for the clock, for memory, or in the throttle.
+//! Nothing of them has been sent, so a refusal is definite.
+
+use super::{InFlight, OVERLOADED};
+use crate::cluster::PresentMap;
+use crate::gateway::connections::Envelope;
+use crate::gateway::output::Wait;
+use crate::gateway::timing::Timing;
+use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
+use crate::types::ids::Micros;
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
+use crate::types::update::Update;
+use crate::wire::client::{Encoder, Request, decode_request};
+use crate::wire::frame::Frame;
+use crate::wire::payload::PayloadError;
+
+/// A TopK waits if the requests in flight would reserve more than this with it.
+pub(crate) const TOP_BYTES_MAX: usize = STORE_REQUEST_BYTES_MAX / 8 * 7;
+/// A TopK that has waited this long is refused.
+pub(crate) const TOP_QUEUE_MICROS_MAX: u64 = 2_000_000;
+
+/// The reason why a request waits.
+#[derive(Clone, Copy)]
+pub(crate) enum Queue {
+    /// It is about a period or a window, and the store does not know the cluster's clock. That usually takes one round
+    /// trip after a start.
+    Clock,
+    /// A TopK reserves memory for `k` keys of the maximum size, so a few dozen large ones reach the budget. Further ones
+    /// wait in order, and leave room for other requests.
+    Memory,
+    /// It is a write, and the throttle's window is full.
+    Throttle,
+}
+
+/// A request that waits.
+pub(crate) struct Parked {
+    pub(crate) envelope: Envelope,
+    /// Its kind and payload as a frame.
+    frame: (u8, Vec<u8>),
+}
+
+/// A request that has left its queue, and no longer counts as in flight.
+pub(crate) struct Unparked {
+    pub(crate) parked: Parked,
+    /// The error, if it has waited too long.
+    pub(crate) refusal: Option<(ErrorCode, &'static str)>,
+}
+
+impl Parked {
+    /// Copies a request. `payload` is that of its frame, if it came in one.
+    #[cold]
+    pub(crate) fn new(encoder: &mut Encoder, envelope: Envelope, payload: &[u8], request: &Request<'_>) -> Parked {
+        let frame = match request {
+            Request::Increment(increment) if !envelope.is_framed => {
+                let (mut keys, mut encoded) = (PackedKeys::default(), Vec::new());
+                increment.keys.iter().for_each(|key| keys.push(key));
+                let (deltas, stamp): (Vec<i64>, _) = (increment.deltas().collect(), increment.stamp.as_ref());
+                encoder.within(increment.scope);
+                match increment.update {
+                    Update::Add => encoder.increment(&mut encoded, 0, &keys, &deltas, true, stamp),
+                    update => encoder.update(&mut encoded, 0, (&keys, &deltas), update, stamp),
+                }
+                // A request that is too large for a frame is refused when it is decoded.
+                let frame = Frame::parse(&encoded, REQUEST_BYTES_MAX).ok().flatten();
+                frame.map_or((envelope.info.kind, Vec::new()), |frame| (frame.kind, frame.payload.to_vec()))
+            }
+            _ => (envelope.info.kind, payload.to_vec()),
+        };
+        Parked { envelope, frame }
+    }
+
+    pub(crate) fn decode(&self) -> Result<Request<'_>, PayloadError> {
+        decode_request(self.frame.0, &self.frame.1)
+    }
+
+    fn reply_bytes(&self) -> usize {
+        self.envelope.charged_bytes - self.envelope.payload_bytes
+    }
+}
+
+impl InFlight {
+    pub(crate) fn has_room_for_top(&self, bytes: usize) -> bool {
+        self.reserved_bytes() + bytes <= TOP_BYTES_MAX
+    }
+
+    /// Whether any request waits for the clock.
+    pub(crate) fn awaits_clock(&self) -> bool {
+        !self.awaiting_clock.is_empty()
+    }
+
+    /// Whether any request waits for memory or in the throttle.
+    pub(crate) fn awaits_room(&self) -> bool {
+        self.throttle.has_queue() || !self.awaiting_memory.is_empty()
+    }
+
+    #[cold]
+    pub(crate) fn park(&mut self, queue: Queue, mut parked: Parked) {
+        self.requests += 1;
+        self.charged_bytes += parked.envelope.charged_bytes;
+        match queue {
+            Queue::Clock => {
+                parked.envelope.info.wait = Wait::Clock;
+                self.awaiting_clock.push_back(parked);
+            }
+            Queue::Memory => {
+                self.unreserved_bytes += parked.reply_bytes();
+                self.awaiting_memory.push_back(parked);
+            }
+            Queue::Throttle => self.throttle.push(parked),
+        }
+    }
+
+    fn unpark(&mut self, parked: Parked, refusal: Option<(ErrorCode, &'static str)>) -> Unparked {
+        self.requests -= 1;
+        self.charged_bytes -= parked.envelope.charged_bytes;
+        Unparked { parked, refusal }
+    }
+
+    pub(super) fn clock_deadline(&self, has_clock: bool) -> Option<Micros> {
+        let since = self.awaiting_clock.front()?.envelope.info.since;
+        Some(if has_clock { since } else { since.plus(LEADER_WAIT_MICROS_MAX) })
+    }
+
+    /// The next request whose wait for the clock is over. Writes may move on to the throttle instead.
+    pub(crate) fn unpark_for_clock(&mut self, now: Micros, has_clock: bool) -> Option<Unparked> {
+        while self.clock_deadline(has_clock)? <= now {
+            let parked = self.awaiting_clock.pop_front()?;
+            let Envelope { connection, payload_bytes, is_read, .. } = parked.envelope;
+            if !has_clock || is_read || self.throttle.may_start(connection, payload_bytes) {
+                return Some(self.unpark(parked, (!has_clock).then_some((ErrorCode::Unavailable, NO_CLUSTER_TIME))));
+            }
+            self.throttle.push(parked);
+        }
+        None
+    }
+
+    pub(super) fn memory_deadline(&self) -> Option<Micros> {
+        self.awaiting_memory.front().map(|top| top.envelope.info.since.plus(TOP_QUEUE_MICROS_MAX))
+    }
+
+    /// The oldest TopK, if there is memory for it now, or if it has waited too long.
+    pub(crate) fn unpark_top(&mut self, now: Micros) -> Option<Unparked> {
+        let fits = self.has_room_for_top(self.awaiting_memory.front()?.reply_bytes());
+        let is_due = fits || self.memory_deadline()? <= now;
+        let top = self.awaiting_memory.pop_front_if(|_| is_due)?;
+        self.unreserved_bytes -= top.reply_bytes();
+        Some(self.unpark(top, (!fits).then_some((ErrorCode::Overloaded, OVERLOADED))))
+    }
+
+    /// The next write, if the throttle's window has room.
+    pub(crate) fn unpark_write(&mut self) -> Option<Unparked> {
+        self.throttle.pop().map(|write| self.unpark(write, None))
+    }
+
+    /// Removes the writes that have waited too long, and looks for shards that hold up the queue.
+    pub(crate) fn expire_writes(&mut self, now: Micros, timing: Timing, map: &PresentMap) -> Vec<Unparked> {
+        let Some(expired) = self.throttle.check(now) else { return Vec::new() };
+        self.find_stalled_shards(now, timing, map);
+        expired.into_iter().map(|write| self.unpark(write, Some((ErrorCode::Overloaded, OVERLOADED)))).collect()
+    }
+}

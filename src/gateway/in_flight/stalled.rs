@@ -1,0 +1,78 @@
+//! Keeps a stalled shard from filling the throttle's window.
+//!
+//! A shard is *stalled* if it leaves a write without a reply for [`STALL_MICROS`] while others wait. Its writes then leave the
+//! window. It may only be slow, so it still gets [`GRACE_BYTES`]. Then it gets one large write at a time, as with a half-open circuit
+//! breaker, and its parts of further writes are refused. That ends when it applies a write, or has a new leader.
+
+use std::mem;
+
+use super::InFlight;
+use super::throttle::is_small;
+use crate::cluster::PresentMap;
+use crate::gateway::requests::RequestState;
+use crate::gateway::timing::Timing;
+use crate::store::part::PartRequest;
+use crate::types::ids::{Micros, ShardId};
+
+/// How long a write may hold its bytes of the window, besides its round trips. It outlasts a disk stall of 1.5 s, and is
+/// shorter than the wait for a leader.
+pub(crate) const STALL_MICROS: u64 = 1_900_000;
+
+/// The bytes of large writes that a stalled shard still gets. A refusal makes the client repeat its whole batch, which adds load to
+/// all other shards.
+pub(crate) const GRACE_BYTES: usize = 1 << 20;
+
+/// The state of a stalled shard.
+pub(crate) struct Stall {
+    /// Slot and generation of the write that probes the shard.
+    probe: (u32, u64),
+    /// The rest of [`GRACE_BYTES`].
+    grace_bytes: usize,
+}
+
+impl InFlight {
+    pub(crate) fn has_stalled_shards(&self) -> bool {
+        !self.stalled.is_empty()
+    }
+
+    pub(crate) fn end_stall(&mut self, shard: ShardId) {
+        self.stalled.remove(&shard);
+    }
+
+    pub(super) fn find_stalled_shards(&mut self, now: Micros, timing: Timing, map: &PresentMap) {
+        let stall_micros = STALL_MICROS + timing.transit_micros();
+        for (number, slot) in (0..).zip(&mut self.slots) {
+            if let Some(pending) = &slot.pending
+                && slot.window_bytes > 0
+                && pending.started.plus(stall_micros) <= now
+                && let RequestState::Increment(write) = &pending.state
+            {
+                self.throttle.release(mem::take(&mut slot.window_bytes));
+                for shard in write.unapplied_shards() {
+                    let probe = (number, slot.generation);
+                    self.stalled.entry(shard).or_insert(Stall { probe, grace_bytes: GRACE_BYTES }).probe = probe;
+                }
+            }
+        }
+        self.stalled.retain(|shard, _| map.contains(*shard));
+    }
+
+    /// Applies these rules to a part of a write of `bytes` that has just started. Returns whether the part is refused.
+    #[cold]
+    pub(crate) fn sheds(&mut self, part: &PartRequest, bytes: usize) -> bool {
+        let Some(Stall { probe: (slot, generation), grace_bytes }) = self.stalled.get_mut(&part.shard) else {
+            return false;
+        };
+        if self.slots[*slot as usize].generation != *generation {
+            // The last probe has ended, so this write is the next.
+            (*slot, *generation) = (part.ticket.slot, part.ticket.generation);
+        } else if !is_small(bytes) {
+            if *grace_bytes == 0 {
+                return true;
+            }
+            *grace_bytes = grace_bytes.saturating_sub(bytes);
+        }
+        self.throttle.release(mem::take(&mut self.slots[part.ticket.slot as usize].window_bytes));
+        false
+    }
+}

@@ -1,0 +1,349 @@
+//! The first half of a request's life: it is decoded and checked, parked if it has to wait, and started.
+
+use std::collections::BTreeMap;
+
+use super::access::audit::{AuditEvent, is_audited};
+use super::access::rights::Denial;
+use super::connections::Envelope;
+use super::in_flight::parked::{Parked, Queue, Unparked};
+use super::in_flight::{OVERLOADED, Pending};
+use super::output::Admission;
+use super::requests::RequestState;
+use super::requests::finalize::LOST_AFTER_MICROS;
+use super::requests::refusals::LEVEL_TOO_LOW;
+use super::top::round::Member;
+use super::{ConnectionId, Gateway};
+use crate::mutant::mutant;
+use crate::store::part::PartAnswer;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, Micros};
+use crate::types::session::Credentials;
+use crate::types::user::Token;
+use crate::wire::client::{
+    Hello, IncrementRequest, NamespacesRequest, PROTOCOL_VERSION, Request, Welcome, decode_request,
+};
+use crate::wire::frame::{Frame, FrameKind};
+use crate::wire::payload::PayloadError;
+use crate::wire::spec::Spec;
+
+impl Gateway {
+    /// Handles one whole frame of a client.
+    pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
+        let envelope = Envelope::new(now, connection, frame.request_id, frame.kind, frame.payload.len());
+        self.handle(envelope, frame.payload, decode_request(frame.kind, frame.payload))
+    }
+
+    /// Handles increments that were translated from another protocol. Unless they are refused as a whole, their reply is
+    /// not encoded either: two frames would take a fifth of this process's work for a single increment.
+    pub fn increment(
+        &mut self,
+        now: Micros,
+        connection: ConnectionId,
+        id: u64,
+        request: Result<IncrementRequest<'_>, PayloadError>,
+    ) -> Admission {
+        let bytes = request.as_ref().map_or(0, IncrementRequest::bytes);
+        let envelope = Envelope::new(now, connection, id, FrameKind::Increment as u8, bytes);
+        self.handle(Envelope { is_framed: false, ..envelope }, &[], request.map(Request::Increment))
+    }
+
+    /// Handles a frame that was translated from another protocol. The reply to a read of counts or a TopK is not encoded,
+    /// unless it is an error.
+    pub fn translated(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
+        let Frame { request_id: id, kind, payload } = frame;
+        let request = decode_request(kind, payload);
+        let is_framed = !matches!(request, Ok(Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. }));
+        let envelope = Envelope { is_framed, ..Envelope::new(now, connection, id, kind, payload.len()) };
+        let admission = self.handle(envelope, payload, request);
+        if kind == FrameKind::Hello as u8
+            && let Some(state) = self.connections.get_mut(connection)
+        {
+            state.is_translated = true;
+        }
+        admission
+    }
+
+    /// Handles a request about namespaces. Its reply lists none, which would be slow with many: the caller finds them
+    /// with [`Gateway::namespace_named`].
+    pub fn namespaces(
+        &mut self,
+        now: Micros,
+        connection: ConnectionId,
+        id: u64,
+        request: NamespacesRequest,
+    ) -> Admission {
+        let envelope = Envelope::new(now, connection, id, FrameKind::Namespaces as u8, 0);
+        self.handle(Envelope { is_framed: false, ..envelope }, &[], Ok(Request::Namespaces(request)))
+    }
+
+    /// Replies to bytes that are not a valid frame.
+    pub fn frame_error(&mut self, connection: ConnectionId, request_id: Option<u64>, code: ErrorCode, text: &str) {
+        if let Some(id) = request_id {
+            self.reply_to(&Envelope::new(Micros(0), connection, id, 0, 0)).frame_error(code, text);
+        }
+    }
+
+    /// Dispatches a request, and tells the runtime its cost. `payload` is that of its frame, if it came in one.
+    fn handle(
+        &mut self,
+        mut envelope: Envelope,
+        payload: &[u8],
+        request: Result<Request<'_>, PayloadError>,
+    ) -> Admission {
+        let info = envelope.info;
+        self.now = self.now.max(info.since);
+        let (frames, charged_bytes) = (self.connections.frames().len(), self.in_flight.charged_bytes());
+        let (reply_bytes, is_long) = match request {
+            Ok(Request::Hello(hello)) => (self.hello(&envelope, &hello, None), false),
+            Ok(Request::Login(hello, token)) => (self.hello(&envelope, &hello, Some(token)), false),
+            Ok(request) => self.dispatch(&mut envelope, payload, request),
+            Err(PayloadError { code, text }) => {
+                let close = matches!(code, ErrorCode::Malformed | ErrorCode::Unauthenticated);
+                self.reply_to(&envelope).closing(close).error(code, &text);
+                (0, false)
+            }
+        };
+        let at_once = &mut self.connections.frames()[frames..];
+        at_once.iter_mut().for_each(|frame| frame.asked = info);
+        let close = at_once.iter().any(|frame| frame.close);
+        // A request that has started and ended already is counted, because its reply releases it.
+        let released: usize = at_once.iter().map(|frame| frame.released).sum();
+        let in_flight_bytes = self.in_flight.charged_bytes() + released - charged_bytes;
+        Admission { bytes: envelope.payload_bytes + reply_bytes, in_flight_bytes, close, is_long }
+    }
+
+    /// Starts, parks or refuses a request. Returns the size of the largest reply that this turn may have to produce, and
+    /// whether the request is a long read. Long reads get turns of their own, so only their parts count here.
+    fn dispatch(&mut self, envelope: &mut Envelope, payload: &[u8], request: Request<'_>) -> (usize, bool) {
+        let Envelope { connection, payload_bytes, .. } = *envelope;
+        let spec = request.spec();
+        let shard_bytes = spec.shard_bytes * self.router.routes.map().shards().len();
+        let bytes = payload_bytes + spec.reply_bytes + shard_bytes;
+        let (this_turn, is_long) = (shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes }, spec.is_long);
+        // A TopK that waits for memory needs no room for its reply yet. A small TopK may skip the queue.
+        let is_top = matches!(request, Request::TopK { .. } | Request::TopRecent { .. });
+        let awaits_memory = is_top && !self.in_flight.has_room_for_top(bytes);
+        if !self.check_admission(envelope, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
+            return (0, is_long);
+        }
+        (envelope.is_read, envelope.info.keys) = (spec.is_read, keys_of(&request));
+        let throttle = self.in_flight.throttle();
+        let is_throttled = writes_keys(&request) && !throttle.may_start(connection, payload_bytes);
+        if is_throttled && !throttle.may_queue(connection) {
+            self.reply_to(envelope).error(ErrorCode::Overloaded, OVERLOADED);
+            return (0, is_long);
+        }
+        // Even with a known clock, a request must not pass earlier requests that have waited for it.
+        let awaits_clock = self.view.clock.is_none() || self.in_flight.awaits_clock();
+        let queue = if awaits_memory {
+            Queue::Memory
+        } else if awaits_clock && self.view.namespaces.needs_time(&request) {
+            Queue::Clock
+        } else if is_throttled {
+            Queue::Throttle
+        } else {
+            let audit = is_audited(&spec).then(|| self.access.audit_event(&self.view, connection, &request));
+            let has_started = self.start(envelope.info.since, envelope, request, bytes, audit);
+            return (if has_started { this_turn } else { 0 }, is_long);
+        };
+        envelope.charged_bytes = bytes;
+        self.in_flight.park(queue, Parked::new(self.connections.encoder(), *envelope, payload, &request));
+        (0, is_long)
+    }
+
+    /// Checks the login, the session, the format level and the limits for a request that would hold `bytes`. Returns false
+    /// if it has refused the request.
+    #[inline]
+    fn check_admission(&mut self, envelope: &Envelope, request: &Request<'_>, spec: &Spec<'_>, bytes: usize) -> bool {
+        let connection = envelope.connection;
+        let caller = self.access.caller(self.now, &self.view, connection);
+        // A login implies `Hello`, which saves a lookup.
+        if !caller.is_logged_in() && self.connections.get(connection).is_none() {
+            let text = "the first frame of a connection must be Hello";
+            self.reply_to(envelope).closing(true).error(ErrorCode::Malformed, text);
+            return false;
+        }
+        if let Err(Denial { code, text }) = caller.authorize(request, spec.access) {
+            if !code.is_transient() {
+                let event = self.access.audit_event(&self.view, connection, request);
+                self.access.audit_outcome(self.now, *event, Some(code));
+            }
+            self.reply_to(envelope).closing(code == ErrorCode::Unauthenticated).error(code, &text);
+            return false;
+        }
+        let (code, text) =
+            if credentials(request).is_some_and(|credentials| !self.view.config.session_secret.verifies(credentials)) {
+                (ErrorCode::BadSession, ErrorCode::BadSession.advice())
+            // The cluster state does not show level 1, so the meta shard checks level 1.
+            } else if spec.level > FormatLevel::CLUSTERS
+                && self.level() < spec.level
+                && !mutant!("updates-below-their-level")
+            {
+                (ErrorCode::Unsupported, LEVEL_TOO_LOW)
+            } else if !self.in_flight.has_room(bytes) {
+                (ErrorCode::Overloaded, OVERLOADED)
+            } else if matches!(request, Request::OpenSession { .. })
+                && self.connections.get_mut(connection).is_some_and(|state| !state.begin_opening(envelope.info.since))
+            {
+                let text = "this connection has opened too many sessions within two minutes; open one and number all \
+                        requests in it, or close those that are not needed any more";
+                (ErrorCode::Overloaded, text)
+            } else {
+                return true;
+            };
+        self.reply_to(envelope).error(code, text);
+        false
+    }
+
+    /// Gives an admitted request a slot and `bytes` of the budget, and sends its parts. Returns false if it is refused instead.
+    fn start(
+        &mut self,
+        now: Micros,
+        envelope: &Envelope,
+        request: Request<'_>,
+        bytes: usize,
+        audit: Option<Box<AuditEvent>>,
+    ) -> bool {
+        let (scope, bounds) = match self.view.namespaces.counters_of(&request, || self.view.unix_time(self.now)) {
+            Ok(counters) => counters,
+            Err((code, text)) => {
+                self.reply_to(envelope).error(code, text);
+                return false;
+            }
+        };
+        let ticket = self.in_flight.open(now);
+        let window_bytes = if writes_keys(&request) { envelope.payload_bytes } else { 0 };
+        let mut sender = self.router.sender(self.now, ticket);
+        let state = RequestState::start(&mut sender, &self.view, request, scope, bounds);
+        let mut parts = sender.sent();
+        match &state {
+            RequestState::AwaitsRound { kind, k } => {
+                self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, *kind, Member { ticket, k: *k });
+                // The round stands for its parts.
+                parts = 1;
+            }
+            RequestState::Finalize(finalization) if finalization.seeks_lost_nodes() => {
+                self.in_flight.add_deadline(ticket, self.now.plus(LOST_AFTER_MICROS));
+            }
+            _ => {}
+        }
+        let envelope = Envelope { charged_bytes: bytes, ..*envelope };
+        let pending =
+            Pending { envelope, state, audit, started: now, parts_outstanding: parts, redirects: BTreeMap::new() };
+        self.in_flight.insert(ticket, pending, window_bytes);
+        if self.in_flight.has_stalled_shards() && window_bytes > 0 {
+            for part in self.router.recall(parts, |part| self.in_flight.sheds(part, window_bytes)) {
+                self.merge(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
+            }
+        }
+        true
+    }
+
+    /// Starts the parked writes and TopK requests that fit now. Refuses requests that have waited too long.
+    #[cold]
+    pub(super) fn resume_with_room(&mut self) {
+        for write in self.in_flight.expire_writes(self.now, self.timing, self.router.routes.map()) {
+            self.resume(write);
+        }
+        while let Some(write) = self.in_flight.unpark_write() {
+            self.resume(write);
+        }
+        while let Some(top) = self.in_flight.unpark_top(self.now) {
+            self.resume(top);
+        }
+    }
+
+    /// Starts or refuses a request that has left its queue.
+    pub(super) fn resume(&mut self, Unparked { parked, refusal }: Unparked) {
+        let envelope = parked.envelope;
+        if let Some((code, text)) = refusal {
+            return self.reply_to(&envelope).error(code, text);
+        }
+        match parked.decode() {
+            Ok(request) if self.view.clock.is_none() && self.view.namespaces.needs_time(&request) => {
+                self.in_flight.park(Queue::Clock, parked);
+            }
+            Ok(request) => _ = self.start(self.now, &envelope, request, envelope.charged_bytes, None),
+            Err(error) => self.reply_to(&envelope).error(error.code, &error.text),
+        }
+    }
+
+    /// Replies to a `Hello`. Returns the size of the reply: the map of a large cluster is large, and every client fetches
+    /// it when it has changed.
+    fn hello(&mut self, envelope: &Envelope, hello: &Hello<'_>, token: Option<Token>) -> usize {
+        let before = self.connections.reply_bytes();
+        match self.welcome(envelope.connection, hello, token) {
+            Ok(welcome) => self.reply_to(envelope).send(|encoder, out, id| encoder.welcome(out, id, &welcome)),
+            Err(Denial { code, text }) => self.reply_to(envelope).closing(true).error(code, &text),
+        }
+        self.connections.reply_bytes() - before
+    }
+
+    fn welcome(
+        &mut self,
+        connection: ConnectionId,
+        hello: &Hello<'_>,
+        token: Option<Token>,
+    ) -> Result<Welcome, Denial> {
+        let config = &self.view.config;
+        if hello.protocol_min > PROTOCOL_VERSION || hello.protocol_max < PROTOCOL_VERSION {
+            let (min, max) = (hello.protocol_min, hello.protocol_max);
+            let text = format!(
+                "the client supports protocol versions {min} to {max}, the server only {PROTOCOL_VERSION}; upgrade \
+                 the older side"
+            );
+            return Err(Denial { code: ErrorCode::Unsupported, text });
+        }
+        if hello.cluster_id.is_some_and(|cluster| cluster != config.cluster) {
+            let text = format!("this node belongs to cluster {:032x}; check the address", config.cluster.0);
+            return Err(Denial { code: ErrorCode::Unsupported, text });
+        }
+        if let Some(token) = token {
+            self.access.log_in(self.now, connection, self.view.authenticate(token))?;
+        }
+        self.connections.open(connection).routes_seen = self.router.routes.changes;
+        let mut welcome = Welcome {
+            protocol: PROTOCOL_VERSION,
+            server_version: env!("CARGO_PKG_VERSION").to_string(),
+            cluster_id: config.cluster,
+            node: config.node,
+            routing_seed: 0,
+            map_epoch: self.router.routes.map().epoch(),
+            stores: Vec::new(),
+            shards: Vec::new(),
+        };
+        // A new node has no login, and needs no map.
+        if !config.requires_login || self.is_logged_in(connection) {
+            welcome.routing_seed = config.founding_map.routing_seed;
+            welcome.stores.clone_from(&config.addresses);
+            welcome.shards = self.router.routes.ranges();
+            self.router.look_up_for_clients(self.now, &self.view.state);
+        }
+        Ok(welcome)
+    }
+}
+
+fn keys_of(request: &Request<'_>) -> u32 {
+    match request {
+        Request::Increment(increment) => increment.keys.len() as u32,
+        Request::Operate(operate) => operate.keys.len() as u32,
+        Request::Get(get) => get.keys.len() as u32,
+        _ => 0,
+    }
+}
+
+/// Whether a request goes through the throttle.
+fn writes_keys(request: &Request<'_>) -> bool {
+    matches!(request, Request::Increment(_) | Request::Operate(_))
+}
+
+/// The session that a request uses.
+fn credentials<'a>(request: &'a Request<'_>) -> Option<&'a Credentials> {
+    match request {
+        Request::Increment(increment) => increment.stamp.as_ref().map(|stamp| &stamp.credentials),
+        Request::Operate(operate) => operate.options.stamp.as_ref().map(|stamp| &stamp.credentials),
+        Request::Resolve { stamp, .. } => Some(&stamp.credentials),
+        Request::AttachSession(credentials) | Request::CloseSession { credentials, .. } => Some(credentials),
+        _ => None,
+    }
+}

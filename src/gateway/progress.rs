@@ -1,0 +1,190 @@
+//! The second half of a request's life: answers are merged, further steps begin, and it ends with a reply or a timeout.
+
+use super::Gateway;
+use super::in_flight::Pending;
+use super::output::Wait;
+use super::requests::RequestState;
+use super::requests::finalize::LOST_AFTER_MICROS;
+use super::timers::Timer;
+use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
+use crate::types::error::ErrorCode;
+use crate::types::ids::ShardId;
+use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
+use crate::wire::frame::FrameKind;
+
+impl Gateway {
+    /// Handles a shard's answer to a part.
+    pub fn answer(&mut self, reply: PartReply) {
+        if reply.shard == ShardId::META && (self.router.take_lookup(self.now, &reply) || self.take_confirmation(&reply))
+        {
+            return;
+        }
+        let routes = &mut self.router.routes;
+        match reply.body {
+            // Stores answer these themselves; that says nothing about a leader.
+            PartAnswer::Status(_) | PartAnswer::Level(_) => {}
+            PartAnswer::Counts { .. } | PartAnswer::Top { .. } => routes.read_answered(reply.shard),
+            // A follower may have answered it.
+            PartAnswer::Called(_) | PartAnswer::CallRefused { .. }
+                if self.in_flight.get(reply.ticket).is_none_or(|pending| pending.envelope.is_read) =>
+            {
+                routes.read_answered(reply.shard);
+            }
+            PartAnswer::Incremented { .. } => routes.answered(reply.shard, true),
+            _ => routes.answered(reply.shard, false),
+        }
+        let PartReply { ticket, shard, body } = reply;
+        match body {
+            PartAnswer::Redirect { leader, members, body } => {
+                self.follow_redirect(PartRequest { ticket, shard, body: *body }, leader, members);
+            }
+            PartAnswer::Split { body } => self.follow_split(PartRequest { ticket, shard, body: *body }),
+            answer => self.merge(ticket, shard, answer),
+        }
+    }
+
+    /// Handles an answer if a change of the users waits for it as a confirmation. Returns whether it did.
+    fn take_confirmation(&mut self, reply: &PartReply) -> bool {
+        let Some(RequestState::Users(change)) = self.in_flight.state(reply.ticket) else { return false };
+        let Some(is_complete) = change.confirm(reply) else { return false };
+        if is_complete {
+            self.finish(reply.ticket);
+        }
+        true
+    }
+
+    /// Adds the final answer of a part to its request.
+    #[inline]
+    pub(super) fn merge(&mut self, ticket: Ticket, shard: ShardId, answer: PartAnswer) {
+        if self.in_flight.has_stalled_shards() && matches!(answer, PartAnswer::Incremented { .. }) {
+            self.in_flight.end_stall(shard);
+        }
+        let Some(pending) = self.in_flight.get(ticket) else { return };
+        if shard == ShardId::META
+            && let RequestState::Finalize(finalization) = &pending.state
+            && let Some(pause_micros) = finalization.retry_micros(&answer)
+        {
+            return self.timers.set(self.now.plus(pause_micros), Timer::Repeat(ticket));
+        }
+        pending.state.merge(ticket.part as usize, shard, answer);
+        pending.parts_outstanding -= 1;
+        if pending.parts_outstanding == 0 {
+            pending.envelope.info.last_shard = shard.0 as u16;
+            self.continue_or_finish(ticket);
+        }
+    }
+
+    /// All parts that were sent are answered. Sends the parts of the next step, or else the reply.
+    pub(super) fn continue_or_finish(&mut self, ticket: Ticket) {
+        let Some(pending) = self.in_flight.get(ticket) else { return };
+        let sender = &mut self.router.sender(self.now, ticket);
+        let continues = match &mut pending.state {
+            RequestState::TopK(round) => round.next_step(sender, &self.view),
+            RequestState::Finalize(finalization) => finalization.next_step(sender),
+            RequestState::Namespaces(change) => change.next_step(sender),
+            RequestState::Users(change) => change.next_step(sender, &self.view.state, &mut self.timers),
+            RequestState::SessionList(list) => {
+                list.next_step(sender, &self.access.caller(self.now, &self.view, pending.envelope.connection))
+            }
+            _ => false,
+        };
+        match continues {
+            true => pending.parts_outstanding = sender.sent(),
+            false => self.finish(ticket),
+        }
+    }
+
+    /// Timers are never cancelled, so their requests may have ended.
+    pub(super) fn run_timer(&mut self, timer: Timer) {
+        match timer {
+            Timer::Resend(part) if self.in_flight.get(part.ticket).is_some() => self.resend(part),
+            Timer::Resend(_) => {}
+            Timer::Repeat(ticket) => match self.in_flight.state(ticket) {
+                Some(RequestState::Finalize(finalization)) => {
+                    finalization.retry(&mut self.router.sender(self.now, ticket), ticket.part);
+                }
+                Some(RequestState::Users(_)) => self.continue_or_finish(ticket),
+                _ => {}
+            },
+        }
+    }
+
+    /// Frees the slot of a request, and sends its reply.
+    fn finish(&mut self, ticket: Ticket) {
+        let Some(Pending { envelope, state, audit, .. }) = self.close(ticket) else { return };
+        let to = &mut self.connections.responder(self.now, self.router.routes.changes, &envelope);
+        if let Some(code) = state.refusal() {
+            to.error(code, envelope.info.wait.refusal_text(code));
+        } else {
+            let caller = || self.access.caller(self.now, &self.view, envelope.connection);
+            match state {
+                RequestState::Increment(increment) => increment.reply(to),
+                RequestState::Get(get) => get.reply(to),
+                RequestState::TopK(round) => {
+                    round.reply(to, |member| Some(self.in_flight.close(self.now, self.timing, member)?.envelope))
+                }
+                RequestState::AwaitsRound { .. } => unreachable!("it has a refusal"),
+                RequestState::Scan(scan) => scan.reply(to, &mut self.scans, &mut self.router),
+                RequestState::Register(register) => register.reply(to, &self.view.config),
+                RequestState::SessionList(list) => list.reply(to),
+                RequestState::Attach(attach) => attach.reply(to),
+                RequestState::Resolve(resolve) => resolve.reply(to),
+                RequestState::Call(call) => call.reply(to),
+                RequestState::Users(change) => change.reply(to.closing(caller().is_revoked()), &self.view.state),
+                RequestState::Finalize(finalization) => finalization.reply(to),
+                RequestState::Cluster(request) => request.reply(to, &self.view.config),
+                RequestState::Namespaces(change) => {
+                    if let Some(all) = change.reply(to, &caller()) {
+                        self.view.namespaces.learn(&all);
+                    }
+                }
+                RequestState::Status(status) => {
+                    let (uptime_micros, map_epoch) = (self.now.0 - self.started.0, self.router.routes.map().epoch());
+                    status.reply(to, &self.view.config, uptime_micros, map_epoch, self.disk_io);
+                }
+            }
+        }
+        if let Some(event) = audit {
+            let code = self.connections.frames().last().and_then(|frame| frame.refused);
+            self.access.audit_outcome(self.now, *event, code);
+        }
+    }
+
+    /// The deadline of a request has passed. A write is `Unknown`, because it may still be applied.
+    pub(super) fn time_out(&mut self, ticket: Ticket) {
+        // `finalize` goes on if only lost nodes are unreachable. Otherwise its reply lists the nodes.
+        if let Some(RequestState::Finalize(finalization)) = self.in_flight.state(ticket) {
+            if !finalization.seeks_lost_nodes() {
+                return self.finish(ticket);
+            }
+            // A late answer of a lost node must not be taken for an answer in a later step.
+            let ticket = self.in_flight.renew(ticket, self.now.plus(REQUEST_WAIT_MICROS_MAX - LOST_AFTER_MICROS));
+            return self.continue_or_finish(ticket);
+        }
+        let Some(Pending { mut envelope, audit, .. }) = self.close(ticket) else { return };
+        let (code, text) = match envelope.is_read {
+            true => (ErrorCode::Unavailable, "a shard did not answer in time; try again"),
+            false => (ErrorCode::Unknown, ErrorCode::Unknown.advice()),
+        };
+        envelope.info.wait = Wait::Timeout;
+        self.reply_to(&envelope).error(code, text);
+        if let Some(event) = audit {
+            self.access.audit_outcome(self.now, *event, Some(code));
+        }
+    }
+
+    /// Releases everything that a request holds.
+    #[inline]
+    fn close(&mut self, ticket: Ticket) -> Option<Pending> {
+        let Pending { envelope, state, .. } = self.in_flight.get(ticket)?;
+        if envelope.info.kind == FrameKind::OpenSession as u8
+            && let Some(connection) = self.connections.get_mut(envelope.connection)
+        {
+            connection.opening -= 1;
+        }
+        if let RequestState::TopK(round) = state {
+            self.top_rounds.ended(round.kind);
+        }
+        self.in_flight.close(self.now, self.timing, ticket)
+    }
+}

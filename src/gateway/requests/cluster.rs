@@ -1,0 +1,94 @@
+//! Requests about the cluster as a whole: its nodes, its settings and its problems. The meta shard's leader answers
+//! them.
+
+use super::refusals::error_of;
+use crate::gateway::GatewayConfig;
+use crate::gateway::access::admission;
+use crate::gateway::connections::Responder;
+use crate::gateway::routing::PartSender;
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::cluster::{ClusterChange, NodeDescription};
+use crate::types::error::ErrorCode;
+use crate::types::operator::{ClusterPlan, Invitation, InvitationPurpose, limit_problems};
+use crate::wire::calls::Payload;
+use crate::wire::calls::admission::Admitted;
+
+/// The kind of a request about the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClusterRequest {
+    Describe,
+    Plan,
+    Change,
+    Join,
+    Admit(InvitationPurpose),
+}
+
+impl ClusterRequest {
+    /// Whether this can be the answer.
+    fn fits(self, answer: &PartAnswer) -> bool {
+        match self {
+            ClusterRequest::Describe => matches!(answer, PartAnswer::Cluster(_)),
+            ClusterRequest::Plan => matches!(answer, PartAnswer::ClusterPlan { .. } | PartAnswer::ChangeRefused(_)),
+            ClusterRequest::Change | ClusterRequest::Join | ClusterRequest::Admit(_) => {
+                matches!(answer, PartAnswer::ClusterChanged { .. } | PartAnswer::ChangeRefused(_))
+            }
+        }
+    }
+}
+
+/// Explains why a request about the cluster was refused.
+fn refusal_text(code: ErrorCode) -> &'static str {
+    match code {
+        ErrorCode::Unsupported => {
+            "the cluster's format level is too low for this; finish the upgrade first: `dkc cluster finalize`"
+        }
+        _ => code.advice(),
+    }
+}
+
+pub(crate) struct PendingCluster {
+    kind: ClusterRequest,
+    answer: PartAnswer,
+}
+
+impl PendingCluster {
+    pub(crate) fn start(sender: &mut PartSender<'_>, kind: ClusterRequest, body: PartBody) -> Self {
+        sender.send_to_meta(body);
+        PendingCluster { kind, answer: PartAnswer::Refused { code: ErrorCode::Unknown } }
+    }
+
+    pub(crate) fn merge(&mut self, answer: PartAnswer) {
+        self.answer = if self.kind.fits(&answer) { answer } else { PartAnswer::Refused { code: error_of(&answer) } };
+    }
+
+    pub(crate) fn reply(self, to: &mut Responder<'_>, config: &GatewayConfig) {
+        match self.answer {
+            PartAnswer::Cluster(mut status) => {
+                limit_problems(&mut status.problems);
+                to.send(|encoder, out, id| encoder.cluster_status_reply(out, id, &status));
+            }
+            PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, mut problems } => {
+                limit_problems(&mut problems);
+                let plan = ClusterPlan { replicas, bytes, busiest_bytes, problems, splits: 0 };
+                to.send(|encoder, out, id| encoder.plan_cluster_reply(out, id, &plan));
+            }
+            PartAnswer::ClusterChanged { node, state } => match self.kind {
+                ClusterRequest::Admit(purpose) => {
+                    let secrets = admission::grant(&config.session_secret, &config.operator_secrets, purpose);
+                    let reply = Admitted { number: node, state, secrets }.encode();
+                    to.send(|encoder, out, id| encoder.call_reply(out, id, &reply));
+                }
+                ClusterRequest::Join => to.send(|encoder, out, id| encoder.join_cluster_reply(out, id, node, &state)),
+                _ => to.send(|encoder, out, id| encoder.change_cluster_reply(out, id, node)),
+            },
+            PartAnswer::ChangeRefused(why) => to.error(ErrorCode::Refused, &why),
+            other => to.error(error_of(&other), refusal_text(error_of(&other))),
+        }
+    }
+}
+
+/// The part for a new node.
+pub(crate) fn join_part(invitation: &Invitation, description: NodeDescription) -> PartBody {
+    let (invitation, replaces) = (invitation.number, invitation.replaces);
+    PartBody::ChangeCluster(ClusterChange::Join { invitation, replaces, description })
+}

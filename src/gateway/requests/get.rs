@@ -1,0 +1,94 @@
+//! `Get`: reads the counts of keys. Each shard gets its keys, and the reply has the counts in the order of the request.
+//! If any part is refused, the whole request is.
+
+use std::sync::Arc;
+
+use super::refusals::Refusals;
+use crate::gateway::connections::Responder;
+use crate::gateway::output::Unencoded;
+use crate::gateway::routing::PartSender;
+use crate::gateway::routing::key_order::{KeyParts, PartEnds};
+use crate::gateway::routing::split::SplitPart;
+use crate::gateway::view::ClusterView;
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::error::ErrorCode;
+use crate::types::keys::PackedKeys;
+use crate::types::namespace::PartScope;
+use crate::wire::client::{GetReply, GetRequest, Reply};
+
+pub(crate) struct PendingGet {
+    reply: GetReply,
+    ends: PartEnds,
+    pub(super) refused: Refusals,
+}
+
+impl PendingGet {
+    pub(crate) fn start(
+        sender: &mut PartSender<'_>,
+        view: &ClusterView,
+        request: &GetRequest<'_>,
+        scope: PartScope,
+    ) -> Self {
+        let (keys, reading) = (&request.keys, request.reading);
+        sender.split_keys(scope.namespace, keys);
+        let empty = |part: &SplitPart| PackedKeys::with_capacity(part.keys as usize, part.key_bytes as usize);
+        let mut packed: Vec<PackedKeys> = sender.split().parts.iter().map(empty).collect();
+        for (position, key) in keys.iter().enumerate() {
+            packed[sender.split().part(position)].push(key);
+        }
+        for (part, keys) in packed.into_iter().enumerate() {
+            sender.send_to_owner(part, PartBody::Get { keys, reading }.within(scope));
+        }
+        let (order, ends) = sender.split().order();
+        let reply = GetReply {
+            parts: sender.reply_parts(),
+            order,
+            counts: vec![0; keys.len()],
+            found: vec![0; keys.len()],
+            age_micros: 0,
+            period: scope.period_start(),
+            time: scope.periods.map(|_| view.unix_time(sender.now)),
+            deadlines: Vec::new(),
+            millis_left: Vec::new(),
+        };
+        PendingGet { reply, ends, refused: Refusals::default() }
+    }
+
+    pub(crate) fn merge(&mut self, part: usize, answer: PartAnswer) {
+        let PendingGet { reply, ends, refused } = self;
+        let PartAnswer::Counts { index, age_micros, counts, deadlines, time } = answer else {
+            return refused.note_answer(&answer);
+        };
+        if counts.len() != reply.parts[part].keys as usize {
+            return refused.note(ErrorCode::Unknown);
+        }
+        reply.age_micros = reply.age_micros.max(age_micros);
+        reply.parts[part].applied_index = index;
+        let order = ends.positions(&reply.parts, &reply.order, part);
+        for (offset, count) in counts.into_iter().enumerate() {
+            let position = order.position(offset);
+            reply.counts[position] = count.unwrap_or(0);
+            reply.found[position] = u8::from(count.is_some());
+        }
+        for (offset, deadline) in deadlines.into_iter().enumerate() {
+            reply.deadlines.resize(reply.counts.len(), None);
+            reply.millis_left.resize(reply.counts.len(), 0);
+            let position = order.position(offset);
+            reply.deadlines[position] = deadline;
+            reply.millis_left[position] = deadline.map_or(0, |at| at.0.saturating_sub(time.0).max(1));
+        }
+    }
+
+    #[inline]
+    pub(crate) fn reply(mut self, to: &mut Responder<'_>) {
+        self.ends.sort(&mut self.reply.parts);
+        match to.envelope.is_framed {
+            true => to.send(|encoder, out, id| encoder.get_reply(out, id, &self.reply)),
+            false => to.send_unencoded(Unencoded::Read(Arc::new(Reply::Get(self.reply)))),
+        }
+    }
+
+    pub(crate) fn key_parts(&mut self) -> KeyParts<'_> {
+        KeyParts { parts: &mut self.reply.parts, order: &mut self.reply.order, ends: &mut self.ends }
+    }
+}

@@ -1,0 +1,242 @@
+//! Writes of keys: increments, other updates, and conditional operations. Each part is encoded as it goes into its shard's
+//! log (`store/command.rs`). Shards decide independently, so the reply has an outcome for each key.
+
+use super::refusals::{Refusals, error_of};
+use super::sessions::part_stamp;
+use crate::gateway::connections::Responder;
+use crate::gateway::output::Unencoded;
+use crate::gateway::routing::PartSender;
+use crate::gateway::routing::key_order::{KeyParts, PartEnds};
+use crate::gateway::routing::split::SplitPart;
+use crate::gateway::view::ClusterView;
+use crate::mutant::mutant;
+use crate::store::command;
+use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId};
+use crate::types::namespace::PartScope;
+use crate::types::operation::{Outcome, Verdict};
+use crate::types::update::{Bounds, Update};
+use crate::wire::client::{IncrementReply, IncrementRequest, OperateRequest};
+
+pub(crate) struct PendingIncrement {
+    reply: IncrementReply,
+    ends: PartEnds,
+    update: Update,
+    /// Whether bounds of the namespace apply to a part from before format level 4, which records none.
+    has_bounds: bool,
+    /// Of a saturating request; otherwise empty.
+    deltas: Vec<i64>,
+    want_values: bool,
+    refused: Refusals,
+}
+
+impl PendingIncrement {
+    pub(crate) fn start(
+        sender: &mut PartSender<'_>,
+        view: &ClusterView,
+        request: &IncrementRequest<'_>,
+        scope: PartScope,
+        bounds: Bounds,
+    ) -> Self {
+        let (update, bounds_from) = update_of(view, request, bounds);
+        let parts = sender.split_keys(scope.namespace, &request.keys);
+        let (want_values, (order, ends)) = (request.want_values, sender.split().order());
+        let stamp = request.stamp.as_ref().map(part_stamp);
+        let digest = if stamp.is_some() { request.digest() } else { 0 };
+        let mut rest = &order[..];
+        for part in 0..parts {
+            let SplitPart { keys: count, key_bytes, .. } = sender.split().parts[part];
+            // There is no order if the part is the whole request.
+            let positions = rest.split_off(..count as usize);
+            let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
+            let mut encoded = Vec::with_capacity(command::part_bytes_usual(count as usize, key_bytes as usize));
+            command::push_bounds_from(&mut encoded, bounds_from);
+            command::push_scope(&mut encoded, scope);
+            command::begin_part(&mut encoded, update, count, stamped);
+            push_increments(&mut encoded, request, positions);
+            sender.send_to_owner(part, PartBody::Increment { count, encoded, want_values, stamp });
+        }
+        let reply = IncrementReply { parts: sender.reply_parts(), order, ..IncrementReply::default() };
+        let deltas = if update.saturates() { request.deltas().collect() } else { Vec::new() };
+        let has_bounds = !request.unbounded
+            && scope.namespace != NamespaceId::DEFAULT
+            && view.namespaces.all().was_created_with_bounds(scope.namespace);
+        Self { reply, ends, update: request.update, has_bounds, deltas, want_values, refused: Refusals::default() }
+    }
+
+    /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
+    pub(crate) fn start_operations(
+        sender: &mut PartSender<'_>,
+        request: &OperateRequest<'_>,
+        scope: PartScope,
+    ) -> Self {
+        let OperateRequest { operations, keys, options, .. } = request;
+        let bounds_from = match options.unbounded {
+            _ if scope.is_default() => BoundsFrom::Gateway,
+            true => BoundsFrom::Request,
+            false => BoundsFrom::Namespace,
+        };
+        let parts = sender.split_keys(scope.namespace, keys);
+        let (order, ends) = sender.split().order();
+        let stamp = options.stamp.as_ref().map(part_stamp);
+        let digest = if stamp.is_some() { request.digest() } else { 0 };
+        let mut rest = &order[..];
+        for part in 0..parts {
+            let count = sender.split().parts[part].keys;
+            // There is no order if the part is the whole request.
+            let positions = rest.split_off(..count as usize);
+            let (mut lists, mut pairs, mut encoded) = (CaseListsWriter::default(), Vec::new(), Vec::new());
+            for nth in 0..count as usize {
+                let position = positions.map_or(nth, |positions| positions[nth] as usize);
+                command::push_increment(&mut pairs, keys.key(position), lists.add(operations.cases(position)));
+            }
+            lists.lists().push_to(&mut encoded);
+            command::push_bounds_from(&mut encoded, bounds_from);
+            command::push_scope(&mut encoded, scope);
+            let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values: true, positions }));
+            command::begin_part(&mut encoded, Update::Add, count, stamped);
+            encoded.append(&mut pairs);
+            sender.send_to_owner(part, PartBody::Increment { count, encoded, want_values: true, stamp });
+        }
+        let operations = vec![None; keys.len()];
+        let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
+        let (update, deltas, refused) = (Update::Add, Vec::new(), Refusals::default());
+        Self { reply, ends, update, has_bounds: false, deltas, want_values: true, refused }
+    }
+
+    pub(crate) fn merge(&mut self, part: usize, answer: PartAnswer) {
+        let PartAnswer::Incremented { index, first_position, overflowed, mut values, limit } = answer else {
+            return self.refuse(part, error_of(&answer));
+        };
+        let PendingIncrement { reply, ends, update, has_bounds, deltas, want_values, .. } = self;
+        let keys = reply.parts[part].keys;
+        let width = if reply.operations.is_empty() { usize::from(*want_values) } else { Outcome::WORDS };
+        if values.len() != keys as usize * width || overflowed.iter().any(|offset| *offset >= keys) {
+            return self.refuse(part, ErrorCode::Unknown);
+        }
+        // While the settings change, shards may differ. The choice must not depend on which one answers first.
+        reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
+        reply.parts[part].applied_index = index;
+        reply.parts[part].first_position = first_position;
+        if !reply.operations.is_empty() {
+            let order = std::mem::take(&mut reply.order);
+            let positions = ends.positions(&reply.parts, &order, part);
+            for (offset, words) in values.as_chunks().0.iter().enumerate() {
+                note_outcome(reply, positions.position(offset), Outcome::of_words(*words));
+            }
+            reply.order = order;
+            return;
+        }
+        // The bounds may have changed since the first attempt, so the bounds that the shard has recorded decide.
+        let refusal = refusal_code(*update, limit.map_or(*has_bounds, |limit| limit.bounds != Bounds::NONE));
+        let order = ends.positions(&reply.parts, &reply.order, part);
+        for &offset in &overflowed {
+            reply.outcomes.resize(order.total, ErrorCode::Ok as u8);
+            let position = order.position(offset as usize);
+            reply.outcomes[position] = refusal as u8;
+            // A saturating key that is refused, yet reports its whole delta, has overflowed.
+            if let Some(added) = values.get_mut(offset as usize).filter(|added| deltas.get(position) == Some(&**added))
+            {
+                (reply.outcomes[position], *added) = (ErrorCode::Overflow as u8, 0);
+            }
+        }
+        if *want_values && reply.parts.len() == 1 {
+            reply.values = values;
+        } else if *want_values {
+            reply.values.resize(order.total, 0);
+            for (offset, value) in values.into_iter().enumerate() {
+                reply.values[order.position(offset)] = value;
+            }
+        }
+    }
+
+    /// Gives all keys of a part this outcome.
+    fn refuse(&mut self, part: usize, code: ErrorCode) {
+        let PendingIncrement { reply, ends, refused, .. } = self;
+        refused.note(code);
+        let order = ends.positions(&reply.parts, &reply.order, part);
+        reply.outcomes.resize(order.total, ErrorCode::Ok as u8);
+        for offset in 0..reply.parts[part].keys as usize {
+            reply.outcomes[order.position(offset)] = code as u8;
+        }
+    }
+
+    /// A write is refused as a whole only if every part was.
+    pub(crate) fn refusal(&self) -> Option<ErrorCode> {
+        self.refused.code.filter(|_| self.refused.parts == self.reply.parts.len())
+    }
+
+    #[inline]
+    pub(crate) fn reply(mut self, to: &mut Responder<'_>) {
+        self.ends.sort(&mut self.reply.parts);
+        match to.envelope.is_framed {
+            true => to.send(|encoder, out, id| encoder.increment_reply(out, id, &self.reply)),
+            false => to.send_unencoded(Unencoded::Increment(self.reply)),
+        }
+    }
+
+    pub(crate) fn key_parts(&mut self) -> KeyParts<'_> {
+        KeyParts { parts: &mut self.reply.parts, order: &mut self.reply.order, ends: &mut self.ends }
+    }
+
+    /// The shards that have not reported their parts as applied.
+    pub(crate) fn unapplied_shards(&self) -> impl Iterator<Item = ShardId> {
+        self.reply.parts.iter().filter(|part| part.applied_index == Index(0)).map(|part| part.shard)
+    }
+}
+
+/// The update of each key, and whose bounds apply. `bounds` are the namespace's, as far as this node knows.
+fn update_of(view: &ClusterView, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
+    let update = request.update;
+    if update.own_bound().is_some() {
+        return (update, BoundsFrom::Namespace);
+    }
+    if request.scope.namespace == NamespaceId::DEFAULT {
+        let is_level_4 = || view.level() >= FormatLevel::RETENTION;
+        let reports_overflows = matches!(update, Update::Saturate(_)) && is_level_4();
+        return (update, if reports_overflows { BoundsFrom::Request } else { BoundsFrom::Gateway });
+    }
+    let has_none = update == Update::Add && !request.unbounded;
+    match (view.namespaces.all().has_settings(), has_none) {
+        (true, true) if mutant!("bounds-by-the-gateway") && bounds == Bounds::NONE => (update, BoundsFrom::Request),
+        (true, true) => (update, BoundsFrom::Namespace),
+        (true, false) => (update, BoundsFrom::Request),
+        (false, true) if bounds != Bounds::NONE => (Update::AddWithin(bounds), BoundsFrom::Gateway),
+        (false, _) => (update, BoundsFrom::Gateway),
+    }
+}
+
+/// Encodes the increments at these positions of a request, or all.
+fn push_increments(encoded: &mut Vec<u8>, request: &IncrementRequest<'_>, positions: Option<&[u32]>) {
+    let increment = |position: usize| {
+        let (onwards, key_bytes) = request.keys.key_onwards(position);
+        (onwards, key_bytes, request.delta(position))
+    };
+    match positions {
+        Some(positions) => command::push_increments(encoded, positions.iter().map(|&at| increment(at as usize))),
+        None => command::push_increments(encoded, (0..request.keys.len()).map(increment)),
+    }
+}
+
+/// The outcome of the increments that a shard has refused because of their keys.
+fn refusal_code(update: Update, namespace_has_bounds: bool) -> ErrorCode {
+    match update {
+        Update::Add if !namespace_has_bounds => ErrorCode::Overflow,
+        Update::Delete => ErrorCode::NoKey,
+        _ => ErrorCode::OutOfBounds,
+    }
+}
+
+/// Puts the outcome of the operation at a position of the request into the reply.
+fn note_outcome(reply: &mut IncrementReply, position: usize, outcome: Outcome) {
+    reply.operations[position] = Some(outcome);
+    let code = match outcome.verdict {
+        Verdict::Applied(_) | Verdict::NoCase => return,
+        Verdict::OutOfBounds => ErrorCode::OutOfBounds,
+        Verdict::Overflow => ErrorCode::Overflow,
+    };
+    reply.outcomes.resize(reply.operations.len(), ErrorCode::Ok as u8);
+    reply.outcomes[position] = code as u8;
+}

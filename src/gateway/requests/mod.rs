@@ -1,0 +1,201 @@
+//! One type for each kind of request. It holds the request's state, and has these methods:
+//!
+//! | method | job | caller |
+//! |---|---|---|
+//! | `start` | sends the first parts | [`RequestState::start`] |
+//! | `merge` | adds the answer to one part | [`RequestState::merge`] |
+//! | `next_step` | only with several steps: sends more parts, or returns false | `Gateway::continue_or_finish` |
+//! | `reply` | writes the reply, unless there is a [`RequestState::refusal`] | `Gateway::finish` |
+//!
+//! An answer may come from another node, so `merge` checks its kind and size. Slots, timeouts, redirects and rights need no
+//! code here.
+//!
+//! To add a kind, write its type like `get`, and add a variant to [`RequestState`]. The compiler then names the missing
+//! arms. Another way to write keys needs only a constructor of [`PendingIncrement`], and a call needs nothing.
+
+mod calls;
+mod cluster;
+pub(crate) mod finalize;
+mod get;
+mod increment;
+mod namespaces;
+pub(crate) mod refusals;
+pub(crate) mod scan;
+mod sessions;
+mod status;
+mod users;
+
+use super::routing::PartSender;
+use super::routing::key_order::KeyParts;
+use super::top::round::{RoundKind, TopRound, window_start};
+use super::view::ClusterView;
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, ShardId};
+use crate::types::namespace::PartScope;
+use crate::types::operator::PlannedNode;
+use crate::types::session::Credentials;
+use crate::types::update::Bounds;
+use crate::wire::calls::{AnyCall, PlanCluster};
+use crate::wire::client::Request;
+use crate::wire::frame::FrameKind;
+use crate::wire::spec::Route;
+use calls::PendingCall;
+use cluster::{ClusterRequest, PendingCluster, join_part};
+use finalize::Finalization;
+use get::PendingGet;
+use increment::PendingIncrement;
+use namespaces::PendingNamespaces;
+use scan::PendingScan;
+use sessions::{PendingAttach, PendingRegister, PendingResolve, PendingSessionList};
+use status::PendingStatus;
+use users::UsersChange;
+
+/// The state of a request that has started, by its kind.
+pub(crate) enum RequestState {
+    Increment(PendingIncrement),
+    Get(PendingGet),
+    TopK(TopRound),
+    /// A TopK without parts of its own: its round has not begun, or another request carries it.
+    AwaitsRound {
+        kind: RoundKind,
+        k: u32,
+    },
+    Scan(PendingScan),
+    Register(PendingRegister),
+    SessionList(PendingSessionList),
+    Attach(PendingAttach),
+    Resolve(PendingResolve),
+    Call(PendingCall),
+    Users(Box<UsersChange>),
+    Finalize(Finalization),
+    Cluster(PendingCluster),
+    Namespaces(PendingNamespaces),
+    Status(PendingStatus),
+}
+
+impl RequestState {
+    /// Sends the first parts of a request. `scope` and `bounds` belong to the counters that it is about.
+    #[inline]
+    pub(crate) fn start(
+        sender: &mut PartSender<'_>,
+        view: &ClusterView,
+        request: Request<'_>,
+        scope: PartScope,
+        bounds: Bounds,
+    ) -> Self {
+        let cluster = |sender, kind, body| Self::Cluster(PendingCluster::start(sender, kind, body));
+        let register = |sender, body| Self::Register(PendingRegister::start(sender, body));
+        match request {
+            Request::Increment(request) => {
+                Self::Increment(PendingIncrement::start(sender, view, &request, scope, bounds))
+            }
+            Request::Operate(request) => Self::Increment(PendingIncrement::start_operations(sender, &request, scope)),
+            Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
+            Request::TopK { k, reading, .. } => Self::AwaitsRound { kind: RoundKind::new(scope, None, reading, k), k },
+            Request::TopRecent { k, last_seconds, reading, .. } => {
+                let from = window_start(view.unix_time(sender.now), last_seconds);
+                Self::AwaitsRound { kind: RoundKind::new(scope, Some(from), reading, k), k }
+            }
+            Request::Scan { request, prefix, .. } => Self::Scan(PendingScan::start(sender, request, scope, prefix)),
+            Request::OpenSession { named, tracks_input } => {
+                let (name, opening) = named.unwrap_or_default();
+                register(sender, PartBody::OpenSession { name: name.to_vec(), opening, tracks_input })
+            }
+            Request::CloseSession { credentials: Credentials { session, epoch, .. }, progress, input } => {
+                register(sender, PartBody::CloseSession { session, epoch, progress, input })
+            }
+            Request::ForgetSession { name, version } => {
+                register(sender, PartBody::ForgetSession { name: name.to_vec(), version })
+            }
+            Request::ListSessions { after, limit } => {
+                Self::SessionList(PendingSessionList::start(sender, after, limit))
+            }
+            Request::AttachSession(credentials) => Self::Attach(PendingAttach::start(sender, &credentials)),
+            Request::Resolve { stamp, keys } => {
+                Self::Resolve(PendingResolve::start(sender, view, &stamp, keys.as_ref()))
+            }
+            Request::Namespaces(request) => Self::Namespaces(PendingNamespaces::start(sender, &request)),
+            Request::Status => Self::Status(PendingStatus::start(sender, &view.config)),
+            Request::Finalize { without } => Self::Finalize(Finalization::start(sender, view.present_nodes(), without)),
+            Request::Call(AnyCall::Admit(call)) => {
+                cluster(sender, ClusterRequest::Admit(call.purpose), join_part(&call.invitation, call.description))
+            }
+            Request::Call(call) if call.spec().route == Route::MetaThenAllStores => {
+                Self::Users(Box::new(UsersChange::start(sender, call)))
+            }
+            Request::Call(call) => Self::Call(PendingCall::start(sender, call, FrameKind::CallReply)),
+            Request::PlanCluster { leaving, joining } if view.level() >= FormatLevel::CALLS => {
+                let call = PlanCluster { leaving, joining }.into();
+                Self::Call(PendingCall::start(sender, call, FrameKind::PlanClusterReply))
+            }
+            Request::PlanCluster { leaving, joining } => {
+                let body = PartBody::PlanCluster { without: leaving, with: PlannedNode::describe_all(&joining) };
+                cluster(sender, ClusterRequest::Plan, body)
+            }
+            Request::ClusterStatus => cluster(sender, ClusterRequest::Describe, PartBody::DescribeCluster),
+            Request::ChangeCluster { change, .. } => {
+                cluster(sender, ClusterRequest::Change, PartBody::ChangeCluster(change))
+            }
+            Request::JoinCluster { invitation, description } => {
+                cluster(sender, ClusterRequest::Join, join_part(&invitation, description))
+            }
+            Request::Hello(_) | Request::Login(..) => unreachable!("Hello is answered before a request gets here"),
+        }
+    }
+
+    /// Adds the answer to one part.
+    #[inline]
+    pub(crate) fn merge(&mut self, part: usize, shard: ShardId, answer: PartAnswer) {
+        match self {
+            Self::Increment(increment) => increment.merge(part, answer),
+            Self::Get(get) => get.merge(part, answer),
+            Self::TopK(round) => round.merge(shard, answer),
+            Self::AwaitsRound { .. } => {}
+            Self::Scan(scan) => scan.merge(answer),
+            Self::Register(register) => register.merge(&answer),
+            Self::SessionList(list) => list.merge(answer),
+            Self::Attach(attach) => attach.merge(shard, &answer),
+            Self::Resolve(resolve) => resolve.merge(shard, answer),
+            Self::Call(call) => call.merge(answer),
+            Self::Users(change) => change.call.merge(answer),
+            Self::Finalize(finalization) => finalization.merge(part, &answer),
+            Self::Cluster(request) => request.merge(answer),
+            Self::Namespaces(change) => change.merge(answer),
+            Self::Status(status) => status.merge(answer),
+        }
+    }
+
+    /// The error code, if the request is refused as a whole, with the usual text.
+    #[inline]
+    pub(crate) fn refusal(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Increment(increment) => increment.refusal(),
+            Self::Get(PendingGet { refused, .. })
+            | Self::Scan(PendingScan { refused, .. })
+            | Self::SessionList(PendingSessionList { refused, .. })
+            | Self::Attach(PendingAttach { refused, .. })
+            | Self::Resolve(PendingResolve { refused, .. })
+            | Self::Namespaces(PendingNamespaces { refused, .. })
+            | Self::Status(PendingStatus { refused, .. }) => refused.code,
+            // It ends by itself only if another node has answered a part that was never sent.
+            Self::AwaitsRound { .. } => Some(ErrorCode::Unavailable),
+            // These kinds write their own errors.
+            Self::TopK(_)
+            | Self::Register(_)
+            | Self::Call(_)
+            | Self::Users(_)
+            | Self::Finalize(_)
+            | Self::Cluster(_) => None,
+        }
+    }
+
+    /// The parts of a request with keys. The split of a shard divides them.
+    pub(crate) fn key_parts(&mut self) -> Option<KeyParts<'_>> {
+        match self {
+            Self::Increment(increment) => Some(increment.key_parts()),
+            Self::Get(get) => Some(get.key_parts()),
+            _ => None,
+        }
+    }
+}

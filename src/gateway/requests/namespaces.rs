@@ -1,0 +1,107 @@
+//! Requests that list or change namespaces.
+//!
+//! Every node knows all namespaces from the cluster state. A change that shards have to know takes these steps:
+//!
+//! 1. The meta shard decides it.
+//! 2. Every shard is told.
+//! 3. For a clear or a drop, the meta shard settles it (`cluster/namespaces.rs`).
+//!
+//! The reply comes after the last step. If this gateway does not get that far, the stores finish the change.
+
+use super::refusals::Refusals;
+use crate::cluster::codec::Encode;
+use crate::cluster::namespaces::Namespaces;
+use crate::gateway::access::rights::Caller;
+use crate::gateway::connections::Responder;
+use crate::gateway::routing::PartSender;
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::cluster::ClusterChange;
+use crate::types::error::ErrorCode;
+use crate::types::user::Right;
+use crate::wire::client::NamespacesRequest;
+
+/// The change that a request asks for, if any.
+fn change_of(request: &NamespacesRequest) -> Option<ClusterChange> {
+    Some(match *request {
+        NamespacesRequest::List => return None,
+        NamespacesRequest::Create(ref namespace) => ClusterChange::CreateNamespace(namespace.clone()),
+        NamespacesRequest::Clear { id, after } => ClusterChange::ClearNamespace { id, after },
+        NamespacesRequest::Drop(id) => ClusterChange::DropNamespace(id),
+        NamespacesRequest::DropPlain(id) => ClusterChange::DropPlainNamespace(id),
+        NamespacesRequest::Set { id, change, nonce } => ClusterChange::SetNamespace { id, change, nonce },
+    })
+}
+
+/// The current step of a request about namespaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Deciding,
+    Telling,
+    Settling,
+}
+
+/// A request about namespaces that has no reply yet.
+pub(crate) struct PendingNamespaces {
+    /// Whether the shards have to be told.
+    concerns_shards: bool,
+    step: Step,
+    all: Option<Namespaces>,
+    /// Why the change is not possible.
+    why_not: Option<String>,
+    pub(super) refused: Refusals,
+}
+
+impl PendingNamespaces {
+    pub(crate) fn start(sender: &mut PartSender<'_>, request: &NamespacesRequest) -> Self {
+        let concerns_shards = !matches!(request, NamespacesRequest::List | NamespacesRequest::Create(_));
+        sender.send_to_meta(change_of(request).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster));
+        Self { concerns_shards, step: Step::Deciding, all: None, why_not: None, refused: Refusals::default() }
+    }
+
+    pub(crate) fn merge(&mut self, answer: PartAnswer) {
+        match (self.step, answer) {
+            (Step::Deciding, PartAnswer::Namespaces(all)) => self.all = Some(*all),
+            (Step::Deciding, PartAnswer::ChangeRefused(why)) => self.why_not = Some(why),
+            (Step::Deciding | Step::Settling, PartAnswer::ClusterChanged { state, .. }) => {
+                match Namespaces::decode(&state) {
+                    Ok(all) => self.all = Some(all),
+                    Err(_) => self.refused.note(ErrorCode::Unknown),
+                }
+            }
+            (Step::Deciding, other) => self.refused.note_answer(&other),
+            (Step::Telling, PartAnswer::NamespacesLearned) => {}
+            // The change is decided, and will take effect.
+            _ => self.refused.note(ErrorCode::Unknown),
+        }
+    }
+
+    pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>) -> bool {
+        let Some(all) = self.all.as_ref().filter(|_| self.concerns_shards && !self.refused.is_any()) else {
+            return false;
+        };
+        self.step = match self.step {
+            Step::Deciding => {
+                sender.send_to_all_shards(&PartBody::LearnNamespaces(all.list()));
+                Step::Telling
+            }
+            Step::Telling if let Some(unsettled) = all.unsettled() => {
+                sender.send_to_meta(PartBody::ChangeCluster(ClusterChange::SettleNamespaces(unsettled)));
+                Step::Settling
+            }
+            Step::Telling | Step::Settling => return false,
+        };
+        true
+    }
+
+    /// A framed request gets the namespaces that its user may read. Returns all namespaces, for the gateway's view.
+    pub(crate) fn reply(self, to: &mut Responder<'_>, caller: &Caller<'_>) -> Option<Namespaces> {
+        if let Some(why) = self.why_not {
+            to.error(ErrorCode::Refused, &why);
+            return None;
+        }
+        let all = self.all.as_ref().filter(|_| to.envelope.is_framed).into_iter().flat_map(Namespaces::all);
+        let listed: Vec<_> = all.filter(|namespace| caller.may(Right::Read, Some(&namespace.name))).cloned().collect();
+        to.send(|encoder, out, id| encoder.namespaces_reply(out, id, &listed));
+        self.all
+    }
+}

@@ -1,0 +1,53 @@
+//! The status of this node, from each of its stores.
+
+use super::refusals::Refusals;
+use crate::gateway::GatewayConfig;
+use crate::gateway::connections::Responder;
+use crate::gateway::routing::PartSender;
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::disk_io::DiskIo;
+use crate::types::ids::FormatLevel;
+use crate::types::location::StoreLocation;
+use crate::types::status::StoreStatus;
+use crate::wire::client::Status;
+
+#[derive(Default)]
+pub(crate) struct PendingStatus {
+    stores: Vec<StoreStatus>,
+    pub(super) refused: Refusals,
+}
+
+impl PendingStatus {
+    pub(crate) fn start(sender: &mut PartSender<'_>, config: &GatewayConfig) -> Self {
+        for (part, at) in (0..).zip(config.addresses.iter().filter(|at| at.node == config.node)) {
+            sender.send_to_store(part, StoreLocation { node: at.node, store: at.store }, PartBody::Status);
+        }
+        Self::default()
+    }
+
+    pub(crate) fn merge(&mut self, answer: PartAnswer) {
+        let PartAnswer::Status(status) = answer else { return self.refused.note_answer(&answer) };
+        self.stores.push(*status);
+    }
+
+    pub(crate) fn reply(
+        mut self,
+        to: &mut Responder<'_>,
+        config: &GatewayConfig,
+        uptime_micros: u64,
+        map_epoch: u64,
+        disk_io: Option<DiskIo>,
+    ) {
+        self.stores.sort_by_key(|store| store.store);
+        let status = Status {
+            server_version: env!("CARGO_PKG_VERSION").to_string(),
+            cluster_id: config.cluster,
+            node: config.node,
+            uptime_micros,
+            map_epoch,
+            level_newest: FormatLevel::NEWEST,
+            stores: self.stores,
+        };
+        to.send(|encoder, out, id| encoder.status_reply_with(out, id, &status, disk_io));
+    }
+}

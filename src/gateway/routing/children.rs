@@ -1,0 +1,132 @@
+//! Sends a part whose shard was split to the shard's children.
+//!
+//! A gateway learns of a split from the cluster state, from a child's leader, or from a part that comes back with the
+//! reply `Split`. Such a part was never proposed, so even an increment without a session can be sent again.
+//!
+//! | part | goes to |
+//! |---|---|
+//! | increments, reads of keys | the children that own its keys, divided |
+//! | a call about one hash, such as a range read | the child that owns the hash |
+//! | a scan | no child: it ends with `ScanLost`. One child has only half of the keys that the client expects |
+//! | the second round of a TopK | both children, one after the other |
+//! | all others | both children |
+
+use std::collections::BTreeMap;
+
+use super::SECOND_ROUND_PART;
+use super::key_order::KeyParts;
+use crate::cluster::PresentMap;
+use crate::mutant::mutant;
+use crate::store::command::IncrementPart;
+use crate::store::part::{PartBody, PartRequest, Ticket};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{KeyHash, NamespaceId, ShardId};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::SHARDS_MAX;
+use crate::wire::spec::Route;
+
+/// A part without keys that goes to a child has this number plus the child's, which no other part of its request has.
+const CHILD_PARTS_FIRST: usize = SHARDS_MAX;
+// Shard numbers are below twice the limit.
+const _: () = assert!(CHILD_PARTS_FIRST + 2 * SHARDS_MAX < SECOND_ROUND_PART as usize);
+
+/// The shards that own some keys, each with the offsets of its keys.
+type Shares = Vec<(ShardId, Vec<u32>)>;
+
+/// The parts that replace a part. It comes from another node, so it may not be the one that was sent: that says
+/// nothing about its outcome, and is `Unknown`.
+pub(crate) fn parts_for_children(
+    map: &PresentMap,
+    part: PartRequest,
+    reply: Option<KeyParts<'_>>,
+) -> Result<Vec<PartRequest>, ErrorCode> {
+    let PartRequest { ticket, shard: parent, body } = part;
+    let mut children: Vec<ShardId> = map.successors_of(parent).iter().map(|child| child.shard).collect();
+    if !map.is_split(parent) {
+        return Err(ErrorCode::Unknown);
+    }
+    match body.question() {
+        PartBody::Increment { .. } => return divide_increments(map, reply, ticket, &body).ok_or(ErrorCode::Unknown),
+        PartBody::Get { .. } => return divide_gets(map, reply, ticket, body).ok_or(ErrorCode::Unknown),
+        PartBody::Scan(_) if mutant!("scans-go-on-in-a-child") => children.truncate(1),
+        PartBody::Scan(_) => return Err(ErrorCode::ScanLost),
+        // The second round chooses the shard again, and then knows of the split.
+        _ if ticket.part == SECOND_ROUND_PART => children.clear(),
+        PartBody::Call(call) => match call.spec().route {
+            Route::Owner(_) if mutant!("range-reads-go-to-the-lower-child") => children.truncate(1),
+            Route::Owner(hash) => children = vec![map.shard_of(hash)],
+            Route::AllShards => {}
+            _ => return Err(ErrorCode::WrongShard),
+        },
+        _ if mutant!("upper-child-left-out") => children.truncate(1),
+        _ => {}
+    }
+    if reply.is_some() {
+        return Err(ErrorCode::Unknown);
+    }
+    let part = |shard: ShardId| {
+        let ticket = Ticket { part: (CHILD_PARTS_FIRST + shard.0 as usize) as u16, ..ticket };
+        PartRequest { ticket, shard, body: body.clone() }
+    };
+    Ok(children.into_iter().map(part).collect())
+}
+
+fn divide_increments(
+    map: &PresentMap,
+    reply: Option<KeyParts<'_>>,
+    ticket: Ticket,
+    body: &PartBody,
+) -> Option<Vec<PartRequest>> {
+    let PartBody::Increment { encoded, want_values, stamp, .. } = body else { return None };
+    let part = IncrementPart::decode(encoded)?;
+    let shares = shares(map, part.namespace, part.increments.iter().map(|(key, _)| *key));
+    divide(reply?, ticket, &shares, |offsets| PartBody::Increment {
+        count: offsets.len() as u32,
+        encoded: part.select(offsets),
+        want_values: *want_values,
+        stamp: *stamp,
+    })
+}
+
+fn divide_gets(
+    map: &PresentMap,
+    reply: Option<KeyParts<'_>>,
+    ticket: Ticket,
+    body: PartBody,
+) -> Option<Vec<PartRequest>> {
+    let (scope, PartBody::Get { keys, reading }) = body.scope_and_read() else { return None };
+    let shares = shares(map, scope.namespace, keys.iter());
+    divide(reply?, ticket, &shares, |offsets| {
+        let mut own = PackedKeys::default();
+        offsets.iter().for_each(|&offset| own.push(keys.key(offset as usize)));
+        PartBody::Get { keys: own, reading }.within(scope)
+    })
+}
+
+fn shares<'a>(map: &PresentMap, namespace: NamespaceId, keys: impl Iterator<Item = &'a [u8]>) -> Shares {
+    let namespace = if mutant!("keys-divided-by-the-default-seed") { NamespaceId::DEFAULT } else { namespace };
+    let seed = namespace.routing_seed(map.founding().routing_seed);
+    let mut shares = BTreeMap::<ShardId, Vec<u32>>::new();
+    for (offset, key) in (0..).zip(keys) {
+        shares.entry(map.shard_of(KeyHash::of(seed, key))).or_default().push(offset);
+    }
+    shares.into_iter().collect()
+}
+
+/// Replaces a part with keys by one for each share, also in the unfinished reply. `body` makes the part of a share.
+fn divide(
+    reply: KeyParts<'_>,
+    ticket: Ticket,
+    shares: &Shares,
+    body: impl Fn(&[u32]) -> PartBody,
+) -> Option<Vec<PartRequest>> {
+    let keys: usize = shares.iter().map(|(_, offsets)| offsets.len()).sum();
+    reply.parts.get(usize::from(ticket.part)).filter(|part| part.keys as usize == keys)?;
+    let numbers = reply.divide(usize::from(ticket.part), shares);
+    let part = |(number, (shard, offsets)): (usize, &(ShardId, Vec<u32>))| PartRequest {
+        ticket: Ticket { part: number as u16, ..ticket },
+        shard: *shard,
+        body: body(offsets),
+    };
+    Some(numbers.into_iter().zip(shares).map(part).collect())
+}

@@ -1,0 +1,90 @@
+//! Asks the controller where the replicas of all shards are, when the gateway has lost one of them, and before
+//! its first client relies on its map.
+//!
+//! A gateway begins with the locations of the founding map. In a cluster that has grown, most of them are wrong, and to
+//! try every store would take longer than a request may wait. No client waits for the lookup itself: the parts that have
+//! caused it are retried as usual, and go to the new locations once the reply is here.
+
+use std::sync::Arc;
+
+use super::Router;
+use crate::cluster::state::ClusterState;
+use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
+use crate::types::ids::{Micros, ShardId};
+use crate::wire::calls::{LocateShards, Payload, ShardLocations};
+
+/// Shortest time between two lookups that reach the controller.
+const LOOKUP_MICROS_MIN: u64 = 1_000_000;
+/// Pause before a lookup is sent again that has not reached the controller.
+const LOOKUP_RETRY_MICROS: u64 = 10_000;
+/// How often a lookup is sent at most, unless the gateway needs it again.
+const LOOKUP_ATTEMPTS_MAX: u32 = 200;
+/// The slot in the ticket of a lookup. No request has it.
+const LOOKUP_SLOT: u32 = u32::MAX - 1;
+
+/// The state of a gateway's lookups.
+#[derive(Default)]
+pub(crate) struct Lookups {
+    /// Whether one is to be sent, and its earliest time.
+    is_wanted: bool,
+    not_before: Micros,
+    attempts_left: u32,
+    /// Whether the controller has ever answered.
+    has_succeeded: bool,
+}
+
+impl Router {
+    /// When the next lookup is due.
+    pub(crate) fn deadline(&self) -> Option<Micros> {
+        self.lookups.is_wanted.then_some(self.lookups.not_before)
+    }
+
+    /// A client gets the map. It routes by the leaders in it, also of shards that this gateway has never used. Only where
+    /// every node has a replica of every shard does a gateway learn them all from Raft.
+    pub(crate) fn look_up_for_clients(&mut self, now: Micros, state: &ClusterState) {
+        let is_large = || state.nodes().count() > usize::from(state.settings().copies);
+        if !self.lookups.has_succeeded && self.routes.has_lookups && is_large() {
+            self.look_up(now);
+        }
+    }
+
+    /// Sends a lookup as soon as the last one is old enough.
+    pub(crate) fn look_up(&mut self, now: Micros) {
+        (self.lookups.is_wanted, self.lookups.attempts_left) = (true, LOOKUP_ATTEMPTS_MAX);
+        self.send_due_lookup(now);
+    }
+
+    pub(crate) fn send_due_lookup(&mut self, now: Micros) {
+        if self.deadline().is_some_and(|due| due <= now) {
+            (self.lookups.is_wanted, self.lookups.not_before) = (false, now.plus(LOOKUP_MICROS_MIN));
+            let ticket = Ticket { origin: self.routes.here, slot: LOOKUP_SLOT, generation: 0, part: 0 };
+            self.sender(now, ticket).send_to_meta(PartBody::Call(Arc::new(LocateShards.into())));
+        }
+    }
+
+    /// Handles a reply of the meta shard if it belongs to a lookup. Returns whether it does.
+    pub(crate) fn take_lookup(&mut self, now: Micros, reply: &PartReply) -> bool {
+        if reply.ticket.slot != LOOKUP_SLOT {
+            return false;
+        }
+        match &reply.body {
+            PartAnswer::Redirect { leader, members, .. } => {
+                self.routes.answered(ShardId::META, false);
+                self.routes.redirected(now, ShardId::META, *leader, members.clone());
+                self.lookups.attempts_left = self.lookups.attempts_left.saturating_sub(1);
+                self.lookups.is_wanted = self.lookups.attempts_left > 0;
+                self.lookups.not_before = now.plus(LOOKUP_RETRY_MICROS);
+            }
+            PartAnswer::Called(bytes) => {
+                self.routes.answered(ShardId::META, true);
+                (self.lookups.is_wanted, self.lookups.has_succeeded) = (false, true);
+                let ShardLocations { replicas } = ShardLocations::decode(bytes).unwrap_or_default();
+                for replicas in replicas.chunk_by(|one, next| one.0 == next.0) {
+                    self.routes.located(replicas[0].0, replicas.iter().map(|(_, location)| *location).collect());
+                }
+            }
+            _ => self.routes.answered(ShardId::META, false),
+        }
+        true
+    }
+}

@@ -1,0 +1,287 @@
+//! Routing and failover: which replica of a shard to ask, and which one probably leads.
+//!
+//! This is only a cache. A replica that gets a request for the leader sends it back with the leader's location, if it
+//! knows it, and the gateway tries there. While there is no leader, all replicas are tried in turn. If none of them knows a
+//! leader, all replicas may have moved since this node last had contact with them. Then the controller is asked
+//! (`lookups`), and if that does not help, every store of the cluster is tried. So the cache may be wrong or old; that costs
+//! an extra hop, never a wrong answer.
+
+use std::sync::Arc;
+
+use crate::cluster::{ClusterMap, PresentMap, PresentShard};
+use crate::types::ids::{Micros, NodeId, ShardId};
+use crate::types::limits::{GROUP_MEMBERS_MAX, LEADER_SILENCE_MICROS_MAX, LEADER_WAIT_MICROS_MAX};
+use crate::types::location::{ShardRange, StoreLocation};
+
+/// How long only the known replicas of a shard without a leader are tried, if the controller can be asked. Most elections
+/// are over by then.
+const SEARCH_AFTER_MICROS: u64 = LEADER_WAIT_MICROS_MAX / 2;
+
+pub(crate) struct Routes {
+    /// The gateway's own store.
+    pub(crate) here: StoreLocation,
+    map: PresentMap,
+    /// Every store of the cluster.
+    pub(crate) all_stores: Vec<StoreLocation>,
+    /// Whether the controller answers lookups.
+    pub(crate) has_lookups: bool,
+    /// The share of a write's latency that is no queueing delay.
+    pub(crate) transit_micros: u64,
+    shards: ShardRoutes,
+    /// How often a shard was found to have another leader or to be split, or the stores have changed.
+    pub(crate) changes: u64,
+}
+
+/// The route of each shard that exists, by its number.
+#[derive(Default)]
+struct ShardRoutes(Vec<Option<ShardRoute>>);
+
+impl ShardRoutes {
+    fn get(&self, shard: ShardId) -> Option<&ShardRoute> {
+        self.0.get(shard.0 as usize)?.as_ref()
+    }
+
+    fn get_mut(&mut self, shard: ShardId) -> Option<&mut ShardRoute> {
+        self.0.get_mut(shard.0 as usize)?.as_mut()
+    }
+
+    fn entry(&mut self, shard: ShardId) -> &mut Option<ShardRoute> {
+        let number = shard.0 as usize;
+        self.0.resize_with(self.0.len().max(number + 1), || None);
+        &mut self.0[number]
+    }
+}
+
+struct ShardRoute {
+    /// Locations of its replicas; at least one.
+    members: Vec<StoreLocation>,
+    /// The replica that probably leads.
+    leader: StoreLocation,
+    /// Whether no replica has named it.
+    is_guess: bool,
+    /// How many replicas in a row knew of no leader, and when the first and the last of them were counted.
+    without_leader: usize,
+    leaderless_since: Micros,
+    tried_at: Micros,
+    /// How many stores in a row had no replica, or could not be reached.
+    misses: usize,
+    /// When the oldest part was sent to the leader that is unanswered, if nothing came back since.
+    unanswered_since: Option<Micros>,
+}
+
+impl Routes {
+    /// Routes from the founding map.
+    pub(crate) fn new(map: &Arc<ClusterMap>, all_stores: Vec<StoreLocation>, here: StoreLocation) -> Routes {
+        let mut shards = ShardRoutes::default();
+        for shard in map.shards.iter().map(|home| home.shard).chain([ShardId::META]) {
+            let members = map.locations_of(shard);
+            *shards.entry(shard) = Some(ShardRoute::new(members.to_vec(), members[0]));
+        }
+        Routes {
+            here,
+            map: PresentMap::new(Arc::clone(map)),
+            all_stores,
+            has_lookups: false,
+            transit_micros: 0,
+            shards,
+            changes: 0,
+        }
+    }
+
+    /// The present map: which shards exist, and which hashes they own.
+    pub(crate) fn map(&self) -> &PresentMap {
+        &self.map
+    }
+
+    /// Notes that these shards were split. Children begin in the stores of their parent, and its leader leads them.
+    pub(crate) fn add_splits(&mut self, splits: impl IntoIterator<Item = ShardId>) {
+        for parent in splits {
+            if self.map.is_split(parent) {
+                continue;
+            }
+            let Some(children) = self.map.founding().children_of(parent) else { continue };
+            self.add_splits(self.map.founding().parent_of(parent));
+            self.map.add_splits([parent]);
+            let route = self.shards.entry(parent).take().expect("a shard has a route until it is split");
+            for child in children {
+                *self.shards.entry(child) = Some(ShardRoute::new(route.members.clone(), route.leader));
+            }
+            self.changes += 1;
+        }
+    }
+
+    /// The probable leader of a shard. For a shard that does not exist it is this store, which returns the part.
+    pub(crate) fn leader(&self, shard: ShardId) -> StoreLocation {
+        self.shards.get(shard).map_or(self.here, |route| route.leader)
+    }
+
+    /// Where to send a part for the leader. A leader that hangs keeps its connections open and says nothing; only
+    /// missing answers show it. If none came for [`LEADER_SILENCE_MICROS_MAX`], the part goes to a replica on this
+    /// node, which knows whether there is another leader and redirects the part. Without such a replica, the others are
+    /// tried in turn.
+    pub(crate) fn route_to_leader(&mut self, now: Micros, shard: ShardId) -> StoreLocation {
+        let Some(route) = self.shards.get_mut(shard) else { return self.here };
+        if route
+            .unanswered_since
+            .is_some_and(|since| since.plus(LEADER_SILENCE_MICROS_MAX + self.transit_micros) <= now)
+        {
+            route.unanswered_since = Some(now);
+            if let Some(near) = route.members.iter().find(|location| location.node == self.here.node) {
+                return *near;
+            }
+            route.try_next_replica(now, Search::new(shard, &self.all_stores, self.has_lookups));
+        }
+        route.unanswered_since.get_or_insert(now);
+        route.leader
+    }
+
+    /// Where to send a read: to a replica in this store, else to one on this node, else to the leader.
+    pub(crate) fn route_to_nearest(&mut self, now: Micros, shard: ShardId) -> StoreLocation {
+        let Some(route) = self.shards.get(shard) else { return self.here };
+        let near = |distance: fn(&StoreLocation, &StoreLocation) -> bool| {
+            route.members.iter().find(|location| distance(location, &self.here))
+        };
+        let nearest =
+            near(|location, here| location == here).or_else(|| near(|location, here| location.node == here.node));
+        nearest.copied().unwrap_or_else(|| self.route_to_leader(now, shard))
+    }
+
+    /// An answer came that may be from the leader. `by_leader`: only a leader can have sent it, so the route is right.
+    pub(crate) fn answered(&mut self, shard: ShardId, by_leader: bool) {
+        if let Some(route) = self.shards.get_mut(shard) {
+            route.unanswered_since = None;
+            if by_leader {
+                (route.without_leader, route.misses, route.is_guess) = (0, 0, false);
+            }
+        }
+    }
+
+    /// A read was answered. If this node has a replica, that one answered, which says nothing about the leader.
+    pub(crate) fn read_answered(&mut self, shard: ShardId) {
+        let is_here = |location: &StoreLocation| location.node == self.here.node;
+        if !self.shards.get(shard).is_some_and(|route| route.members.iter().any(is_here)) {
+            self.answered(shard, false);
+        }
+    }
+
+    /// A replica has sent a part back. Returns whether it knew the leader; if not, the next replica is to be tried.
+    pub(crate) fn redirected(
+        &mut self,
+        now: Micros,
+        shard: ShardId,
+        leader: Option<StoreLocation>,
+        mut members: Vec<StoreLocation>,
+    ) -> bool {
+        let Some(route) = self.shards.get_mut(shard) else { return false };
+        members.truncate(GROUP_MEMBERS_MAX);
+        if !members.is_empty() {
+            (route.members, route.misses) = (members, 0);
+        } else if leader.is_none() && route.tried_at != now {
+            route.misses += 1;
+        }
+        route.is_guess = leader.is_none();
+        match leader {
+            Some(leader) if leader != route.leader => {
+                // The former leader's missing replies say nothing about the new leader.
+                (route.leader, route.unanswered_since) = (leader, None);
+                self.changes += 1;
+            }
+            Some(_) => {}
+            None => route.try_next_replica(now, Search::new(shard, &self.all_stores, self.has_lookups)),
+        }
+        leader.is_some()
+    }
+
+    /// Whether the controller should be asked for a shard whose part has just come back: none of its known replicas is
+    /// there, or they have known no leader for long.
+    pub(crate) fn needs_lookup(&self, now: Micros, shard: ShardId) -> bool {
+        let is_lost = |route: &ShardRoute| route.misses >= route.members.len() || route.is_overdue(now);
+        self.has_lookups && shard != ShardId::META && self.shards.get(shard).is_some_and(is_lost)
+    }
+
+    /// The controller has said where the replicas of a shard are, the leader first. That may be seconds old, so a leader
+    /// that a replica has named is kept.
+    pub(crate) fn located(&mut self, shard: ShardId, mut members: Vec<StoreLocation>) {
+        self.add_splits(self.map.founding().parent_of(shard));
+        let (Some(route), Some(&leader)) = (self.shards.get_mut(shard), members.first()) else { return };
+        members.truncate(GROUP_MEMBERS_MAX);
+        if route.leader != leader && (route.is_guess || !members.contains(&route.leader)) {
+            (route.leader, route.unanswered_since) = (leader, None);
+            self.changes += 1;
+        }
+        (route.members, route.misses) = (members, 0);
+    }
+
+    /// A node has died: shards that it led get the next replica as their probable leader.
+    pub(crate) fn peer_down(&mut self, now: Micros, node: NodeId) {
+        for (shard, route) in (0..).map(ShardId).zip(&mut self.shards.0) {
+            if let Some(route) = route.as_mut().filter(|route| route.leader.node == node) {
+                route.try_next_replica(now, Search::new(shard, &self.all_stores, self.has_lookups));
+            }
+        }
+    }
+
+    /// The map of shards and their leaders, for clients.
+    pub(crate) fn ranges(&self) -> Vec<ShardRange> {
+        let range = |home: &PresentShard| {
+            let StoreLocation { node, store } = self.leader(home.shard);
+            ShardRange { start: home.start, shard: home.shard, node, store }
+        };
+        self.map.shards().iter().map(range).collect()
+    }
+}
+
+/// Where to look for a shard when its known replicas do not help.
+#[derive(Clone, Copy)]
+struct Search<'a> {
+    stores: &'a [StoreLocation],
+    /// Whether the controller is asked first.
+    is_delayed: bool,
+}
+
+impl Search<'_> {
+    fn new(shard: ShardId, stores: &[StoreLocation], has_lookups: bool) -> Search<'_> {
+        Search { stores, is_delayed: has_lookups && shard != ShardId::META }
+    }
+}
+
+impl ShardRoute {
+    fn new(members: Vec<StoreLocation>, leader: StoreLocation) -> ShardRoute {
+        ShardRoute {
+            members,
+            leader,
+            is_guess: true,
+            misses: 0,
+            leaderless_since: Micros(0),
+            without_leader: 0,
+            tried_at: Micros(0),
+            unanswered_since: None,
+        }
+    }
+
+    fn is_overdue(&self, now: Micros) -> bool {
+        self.without_leader > 0 && self.leaderless_since.plus(SEARCH_AFTER_MICROS) <= now
+    }
+
+    fn try_next_replica(&mut self, now: Micros, search: Search<'_>) {
+        self.is_guess = true;
+        let before = std::mem::replace(&mut self.tried_at, now);
+        // Parts that were sent together come back together. If each of them moved on to the next replica, some replicas
+        // might be skipped every time.
+        if before == now {
+            return;
+        }
+        // After a long pause the count starts again: replicas that knew of no leader may know one now.
+        self.without_leader = if before.plus(LEADER_WAIT_MICROS_MAX) < now { 1 } else { self.without_leader + 1 };
+        if self.without_leader == 1 {
+            self.leaderless_since = now;
+        }
+        let has_tried_all = self.without_leader > 2 * self.members.len();
+        let searches = has_tried_all && !search.stores.is_empty() && (!search.is_delayed || self.is_overdue(now));
+        let locations = if searches { search.stores } else { &self.members };
+        if locations[self.without_leader % locations.len()] == self.leader {
+            self.without_leader += 1;
+        }
+        self.leader = locations[self.without_leader % locations.len()];
+    }
+}

@@ -1,0 +1,432 @@
+//! TopK over all shards: merges the highest counts of each.
+//!
+//! Every key lives in one shard, so no counts are added up: the answer is the first `k` of all lists together. With a
+//! hundred shards, each has about a hundredth of the answer. So there are two rounds:
+//!
+//! 1. Each shard is asked for its even share and a margin.
+//! 2. A shard whose list ends above the last count of the answer may have more, and is asked for `k`.
+//!
+//! A list of the second round replaces the first list of its shard, with the index at which it was read: older counts
+//! may be outdated. If counts have fallen between the rounds, the last count of the answer is lower than before, and
+//! other shards may have to be asked again; each at most once.
+//!
+//! Lists of the second round do not change any more, so only the first `k` of them together can be in the answer. The
+//! rest is dropped as the lists arrive. Otherwise a client that made one shard after another hold the highest counts
+//! could make the gateway store `k` keys of each.
+//!
+//! If a shard is split between the rounds, its first list is dropped, and each child is asked for `k`.
+
+use std::cmp::Ordering;
+
+use crate::cluster::PresentMap;
+use crate::mutant::mutant;
+use crate::types::ids::{Index, ShardId};
+use crate::types::keys::PackedKeys;
+use crate::types::totals::{TopWindow, Totals};
+use crate::wire::client::{Part, TopKReply};
+
+/// A shard's highest counts, exact. Highest count first, equal counts in ascending byte order of the key.
+#[derive(Default)]
+pub(super) struct ShardTop {
+    pub(super) shard: ShardId,
+    pub(super) index: Index,
+    pub(super) keys: PackedKeys,
+    pub(super) counts: Vec<i64>,
+    /// Whether the shard has no more keys.
+    pub(super) exhausted: bool,
+    /// All of its keys. `None` from an older program.
+    pub(super) totals: Option<Totals>,
+    /// How many of its keys have a deadline.
+    pub(super) expiring: u64,
+    /// If a window of time was asked about.
+    pub(super) window: Option<TopWindow>,
+}
+
+impl ShardTop {
+    /// Keeps only the first `count` keys.
+    fn keep(&mut self, count: usize) {
+        if count < self.counts.len() {
+            let unlisted_max = self.rise_max_from(count);
+            if let Some(window) = &mut self.window {
+                window.unlisted_max = unlisted_max;
+                window.errors.truncate(count);
+            }
+            self.counts.truncate(count);
+            let mut keys = PackedKeys::default();
+            self.keys.iter().take(count).for_each(|key| keys.push(key));
+            self.keys = keys;
+        }
+    }
+
+    /// If a window was asked about: by how much each key rose at most that is not listed before this position.
+    fn rise_max_from(&self, position: usize) -> u64 {
+        let Some(window) = &self.window else { return 0 };
+        let rises = self.counts.iter().zip(&window.errors).skip(position);
+        rises.map(|(least, error)| least.unsigned_abs().saturating_add(*error)).fold(window.unlisted_max, u64::max)
+    }
+}
+
+/// The lists that have arrived for one TopK.
+pub(super) struct TopKMerge {
+    k: usize,
+    /// How many keys each shard is asked for in the first round.
+    asked: usize,
+    /// Each list, and whether the shard was asked for all `k`.
+    lists: Vec<(ShardTop, bool)>,
+    /// Whether the second round has begun.
+    in_second_round: bool,
+    /// Local reads: the age of the oldest state that a replica has answered from; 0 if the reads were linearizable.
+    age_micros: u64,
+}
+
+type Ranked<'a> = (i64, &'a [u8], usize);
+
+fn order(a: &Ranked<'_>, b: &Ranked<'_>) -> Ordering {
+    b.0.cmp(&a.0).then_with(|| a.1.cmp(b.1))
+}
+
+impl TopKMerge {
+    /// For the first `k` keys of this many shards. The margin is in standard deviations of a shard's share,
+    /// approximately.
+    pub(super) fn new(k: usize, shards: usize, margin: usize) -> TopKMerge {
+        let share = k.div_ceil(shards.max(1));
+        let asked = if shards <= 1 { k } else { k.min(share + margin * (share.isqrt() + 1)) };
+        TopKMerge { k, asked, lists: Vec::with_capacity(shards), in_second_round: false, age_micros: 0 }
+    }
+
+    /// How many keys the merged answer can have.
+    pub(super) fn k(&self) -> u32 {
+        self.k as u32
+    }
+
+    /// How many keys to ask each shard for in the first round.
+    pub(super) fn asked(&self) -> usize {
+        self.asked
+    }
+
+    /// Adds a shard's list. In the second round it replaces the shard's first list.
+    pub(super) fn take(&mut self, list: ShardTop, age_micros: u64) {
+        self.age_micros = self.age_micros.max(age_micros);
+        if !self.in_second_round {
+            return self.lists.push((list, self.asked == self.k));
+        }
+        let known = self.lists.iter_mut().find(|(known, _)| known.shard == list.shard);
+        *known.expect("who is asked again has answered before") = (list, true);
+        self.drop_excess();
+    }
+
+    /// Drops keys that cannot be in the answer, once there are more than `2 * k`.
+    fn drop_excess(&mut self) {
+        let whole = |lists: &[(ShardTop, bool)]| -> usize {
+            lists.iter().filter(|(_, whole)| *whole).map(|(list, _)| list.counts.len()).sum()
+        };
+        if self.k == 0 || whole(&self.lists) <= 2 * self.k {
+            return;
+        }
+        let mut ranked: Vec<Ranked<'_>> = self.ranked();
+        ranked.retain(|&(_, _, position)| self.lists[position].1);
+        ranked.select_nth_unstable_by(self.k - 1, order);
+        let mut kept = vec![0; self.lists.len()];
+        ranked[..self.k].iter().for_each(|&(_, _, position)| kept[position] += 1);
+        for ((list, _), kept) in self.lists.iter_mut().zip(kept).filter(|((_, whole), _)| *whole) {
+            list.keep(kept);
+        }
+    }
+
+    /// After every shard has answered: the next shard to ask for all `k`, if there is one. It is not split.
+    pub(super) fn next_shard(&mut self, map: &PresentMap) -> Option<ShardId> {
+        loop {
+            let shard = self.shard_with_more()?;
+            if !map.is_split(shard) {
+                return Some(shard);
+            }
+            let (parent, _) = self.lists.remove(self.lists.iter().position(|(list, _)| list.shard == shard)?);
+            if mutant!("top-keeps-the-parent") {
+                self.lists.push((parent, true));
+            }
+            // A list that is empty and not exhausted may have more, so its shard is asked.
+            let unread = |shard| (ShardTop { shard, ..ShardTop::default() }, false);
+            self.lists.extend(map.successors_of(shard).iter().map(|child| unread(child.shard)));
+        }
+    }
+
+    /// A shard that has to be asked for all `k`, if there is one.
+    fn shard_with_more(&mut self) -> Option<ShardId> {
+        if mutant!("second-round-left-out") {
+            return None;
+        }
+        let partial = |(list, whole): &&(ShardTop, bool)| !*whole && !list.exhausted;
+        if !self.lists.iter().any(|list| partial(&list)) {
+            return None;
+        }
+        let mut ranked = self.ranked();
+        // If there are fewer than `k` keys so far, every further key belongs in the answer.
+        let last = (ranked.len() >= self.k && self.k > 0).then(|| *ranked.select_nth_unstable_by(self.k - 1, order).1);
+        let may_have_more = |(list, _): &&(ShardTop, bool)| {
+            let Some(end) = list.counts.len().checked_sub(1) else { return self.k > 0 };
+            last.is_none_or(|last| order(&(list.counts[end], list.keys.key(end), 0), &last) == Ordering::Less)
+        };
+        let shard = self.lists.iter().filter(partial).find(may_have_more).map(|(list, _)| list.shard);
+        self.in_second_round |= shard.is_some();
+        shard
+    }
+
+    fn ranked(&self) -> Vec<Ranked<'_>> {
+        let keys = self.lists.iter().map(|(list, _)| list.counts.len()).sum();
+        let mut ranked = Vec::with_capacity(keys);
+        for (position, (list, _)) in self.lists.iter().enumerate() {
+            ranked.extend(list.keys.iter().zip(&list.counts).map(|(key, &count)| (count, key, position)));
+        }
+        ranked
+    }
+
+    /// What holds for all shards of a window, if one was asked about. This many keys of each are in the answer.
+    fn window(&self, own: &[u32]) -> Option<TopWindow> {
+        let mut merged = TopWindow::default();
+        for ((list, _), own) in self.lists.iter().zip(own) {
+            let window = list.window.as_ref()?;
+            merged.since = merged.since.max(window.since);
+            merged.unlisted_max = merged.unlisted_max.max(list.rise_max_from(*own as usize));
+        }
+        Some(merged)
+    }
+
+    /// The merged answer.
+    #[cfg(test)]
+    fn merge(mut self) -> TopKReply {
+        self.merge_first(self.k)
+    }
+
+    /// The merged answer with only the first `k` keys, which must not be more than were asked for.
+    pub(super) fn merge_first(&mut self, k: usize) -> TopKReply {
+        debug_assert!(k <= self.k, "the lists have the first `k` keys");
+        self.lists.sort_by_key(|(list, _)| list.shard);
+        let mut ranked = self.ranked();
+        if ranked.len() > k {
+            if k > 0 {
+                ranked.select_nth_unstable_by(k - 1, order);
+            }
+            ranked.truncate(k);
+        }
+        ranked.sort_unstable_by(order);
+        let mut own = vec![0u32; self.lists.len()];
+        ranked.iter().for_each(|&(_, _, position)| own[position] += 1);
+        let window = self.window(&own);
+        let mut reply = TopKReply { age_micros: self.age_micros, window, ..TopKReply::default() };
+        reply.keys = PackedKeys::with_capacity(ranked.len(), ranked.iter().map(|(_, key, _)| key.len()).sum());
+        reply.counts.reserve_exact(ranked.len());
+        own.fill(0);
+        for (count, key, position) in ranked {
+            reply.keys.push(key);
+            reply.counts.push(count);
+            if let (Some(window), Some(of_shard)) = (&mut reply.window, &self.lists[position].0.window) {
+                window.errors.push(of_shard.errors[own[position] as usize]);
+            }
+            own[position] += 1;
+        }
+        let part = |((list, _), keys): (&(ShardTop, bool), u32)| Part {
+            shard: list.shard,
+            keys,
+            applied_index: list.index,
+            first_position: 0,
+        };
+        reply.parts = self.lists.iter().zip(own).map(part).collect();
+        reply.expiring = self.lists.iter().map(|(list, _)| list.expiring).fold(0, u64::saturating_add);
+        let totals = self.lists.iter().map(|(list, _)| list.totals);
+        reply.totals = totals.reduce(|one, other| Some(one? + other?)).flatten();
+        reply
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ids::UnixSeconds;
+    use crate::types::prng::Prng;
+
+    /// A shard's list of its first `asked` keys.
+    fn list(shard: u32, index: u64, counters: &[(String, i64)], asked: usize) -> ShardTop {
+        let mut sorted = counters.to_vec();
+        sorted.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+        let exhausted = sorted.len() <= asked;
+        let mut keys = PackedKeys::default();
+        sorted.iter().take(asked).for_each(|(key, _)| keys.push(key.as_bytes()));
+        let counts = sorted.iter().take(asked).map(|&(_, count)| count).collect();
+        ShardTop {
+            shard: ShardId(shard),
+            index: Index(index),
+            keys,
+            counts,
+            exhausted,
+            totals: None,
+            window: None,
+            expiring: 0,
+        }
+    }
+
+    // Shards are read at different times, and those of the second round later still. The answer has to be exact for the
+    // counts that were read.
+    #[test]
+    fn counts_that_change_between_the_rounds_are_merged_as_they_were_read() {
+        let mut prng = Prng::new(77);
+        let mut asked_again = 0;
+        for _ in 0..2_000 {
+            let shards = 1 + prng.below(6) as usize;
+            let k = prng.below(25) as usize;
+            let spread = 1 + prng.below(30);
+            let mut state: Vec<Vec<(String, i64)>> = (0..shards)
+                .map(|shard| {
+                    (0..prng.below(20)).map(|key| (format!("{key}-{shard}"), prng.below(spread) as i64)).collect()
+                })
+                .collect();
+            let mut read = state.clone();
+            let mut tops = TopKMerge::new(k, shards, prng.below(2) as usize);
+            let (mut due, mut asked) = ((0..shards).collect::<Vec<_>>(), tops.asked());
+            while !due.is_empty() {
+                for shard in due {
+                    for (_, count) in state.iter_mut().flatten() {
+                        *count += if prng.chance(1, 3) { prng.below(21) as i64 - 10 } else { 0 };
+                    }
+                    read[shard] = state[shard].clone();
+                    tops.take(list(shard as u32, 1, &read[shard], asked), 0);
+                }
+                due = tops.shard_with_more().into_iter().map(|shard| shard.0 as usize).collect();
+                (asked, asked_again) = (k, asked_again + due.len());
+            }
+            let mut all: Vec<_> = read.concat();
+            all.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+            all.truncate(k);
+            assert_eq!(named(&tops.merge()), all);
+        }
+        assert!(asked_again > 100);
+    }
+
+    fn named(reply: &TopKReply) -> Vec<(String, i64)> {
+        let keys = reply.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned());
+        keys.zip(reply.counts.iter().copied()).collect()
+    }
+
+    #[test]
+    fn a_shard_is_asked_for_its_share_and_a_margin() {
+        let asked = |k, shards, margin| TopKMerge::new(k, shards, margin).asked();
+        assert_eq!([asked(100, 1, 4), asked(100, 2, 4), asked(100, 16, 4), asked(100, 256, 4)], [100, 82, 19, 9]);
+        assert_eq!([asked(1, 9, 4), asked(0, 9, 0), asked(10, 3, 0)], [1, 0, 4]);
+    }
+
+    // Two rounds give the same answer as whole lists would, whatever the counts and the size of the first round.
+    #[test]
+    fn two_rounds_give_the_same_answer_as_whole_lists() {
+        let mut prng = Prng::new(7);
+        let mut rounds = 0;
+        for _ in 0..2_000 {
+            let shards = 1 + prng.below(6) as usize;
+            let spread = 1 + prng.below(30);
+            let shard = |prng: &mut Prng, shard: usize| -> Vec<(String, i64)> {
+                (0..prng.below(20)).map(|n| (format!("{n}-{shard}"), prng.below(spread) as i64 - 5)).collect()
+            };
+            let counters: Vec<_> = (0..shards).map(|number| shard(&mut prng, number)).collect();
+            let k = prng.below(25) as usize;
+            let mut tops = TopKMerge::new(k, shards, 0);
+            for (number, own) in counters.iter().enumerate() {
+                tops.take(list(number as u32, 1, own, tops.asked()), 0);
+            }
+            while let Some(shard) = tops.shard_with_more() {
+                rounds += 1;
+                tops.take(list(shard.0, 2, &counters[shard.0 as usize], k), 0);
+            }
+            let mut all: Vec<_> = counters.concat();
+            all.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+            all.truncate(k);
+            assert_eq!(named(&tops.merge()), all);
+        }
+        assert!(rounds > 500, "{rounds}");
+    }
+
+    /// How much more than certain a key of [`recent`] rose.
+    fn error(key: &[u8]) -> u64 {
+        key.iter().map(|byte| u64::from(*byte)).sum::<u64>() % 9
+    }
+
+    /// A shard's answer about a window, cut after `asked` keys. No key that it does not know rose by more than `floor`.
+    fn recent(shard: u32, rises: &[(String, i64)], floor: u64, asked: usize) -> ShardTop {
+        let known: Vec<_> = rises.iter().filter(|(_, rise)| *rise as u64 > floor).cloned().collect();
+        let mut top = list(shard, 1, &known, asked);
+        let left = known.iter().filter(|(key, _)| !top.keys.iter().any(|listed| listed == key.as_bytes()));
+        let unlisted_max = left.map(|(key, rise)| *rise as u64 + error(key.as_bytes())).fold(floor, u64::max);
+        let errors = top.keys.iter().map(error).collect();
+        top.window = Some(TopWindow { since: UnixSeconds(60), errors, unlisted_max });
+        top
+    }
+
+    #[test]
+    fn what_a_window_leaves_out_is_bounded_over_all_shards() {
+        let mut prng = Prng::new(9);
+        for _ in 0..2_000 {
+            let shards = 1 + prng.below(6) as usize;
+            let (k, spread) = (1 + prng.below(25) as usize, 1 + prng.below(30));
+            let shard = |prng: &mut Prng, shard: usize| -> (Vec<(String, i64)>, u64) {
+                let rises = (0..prng.below(20)).map(|n| (format!("{n}-{shard}"), prng.below(spread) as i64)).collect();
+                (rises, prng.below(4))
+            };
+            let rises: Vec<_> = (0..shards).map(|number| shard(&mut prng, number)).collect();
+            let mut tops = TopKMerge::new(k, shards, 0);
+            for (number, (own, floor)) in rises.iter().enumerate() {
+                tops.take(recent(number as u32, own, *floor, tops.asked()), 0);
+            }
+            while let Some(shard) = tops.shard_with_more() {
+                let (own, floor) = &rises[shard.0 as usize];
+                tops.take(recent(shard.0, own, *floor, k), 0);
+            }
+            let reply = tops.merge();
+            let window = reply.window.as_ref().expect("it is about a window");
+            assert_eq!(window.since, UnixSeconds(60));
+            assert_eq!(window.errors, reply.keys.iter().map(error).collect::<Vec<_>>());
+            let listed = named(&reply);
+            let known_of = |(own, floor): &(Vec<(String, i64)>, u64)| -> Vec<(String, i64)> {
+                own.iter().filter(|(_, rise)| *rise as u64 > *floor).cloned().collect()
+            };
+            let mut known: Vec<_> = rises.iter().flat_map(known_of).collect();
+            known.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+            assert_eq!(listed, known[..k.min(known.len())]);
+            let left = known.iter().skip(k).map(|(key, rise)| *rise as u64 + error(key.as_bytes()));
+            assert_eq!(window.unlisted_max, left.chain(rises.iter().map(|(_, floor)| *floor)).max().expect("a shard"));
+        }
+    }
+
+    // T3: the second round reads the counts again, and its list replaces the first one.
+    #[test]
+    fn what_rose_between_the_rounds_is_where_it_is_now() {
+        let counters = |counts: &[(&str, i64)]| -> Vec<(String, i64)> {
+            counts.iter().map(|&(key, count)| (key.to_owned(), count)).collect()
+        };
+        let before = counters(&[("a", 9), ("b", 8), ("c", 7)]);
+        let after = counters(&[("a", 9), ("b", 8), ("c", 70)]);
+        let mut tops = TopKMerge::new(3, 2, 0);
+        assert_eq!(tops.asked(), 2);
+        tops.take(list(0, 4, &before, 2), 0);
+        tops.take(list(1, 5, &counters(&[("x", 1), ("y", 0), ("z", -1)]), 2), 0);
+        assert_eq!(tops.shard_with_more(), Some(ShardId(0)));
+        tops.take(list(0, 6, &after, 3), 0);
+        assert_eq!(tops.shard_with_more(), None);
+        let reply = tops.merge();
+        assert_eq!(named(&reply), counters(&[("c", 70), ("a", 9), ("b", 8)]));
+        let points: Vec<_> = reply.parts.iter().map(|part| (part.applied_index.0, part.keys)).collect();
+        assert_eq!(points, [(6, 3), (5, 0)]);
+    }
+
+    #[test]
+    fn counts_that_fall_between_the_rounds_let_other_shards_in() {
+        let counters = |counts: &[(&str, i64)]| -> Vec<(String, i64)> {
+            counts.iter().map(|&(key, count)| (key.to_owned(), count)).collect()
+        };
+        let mut tops = TopKMerge::new(4, 2, 0);
+        tops.take(list(0, 1, &counters(&[("a", 9), ("b", 8), ("c", 7)]), 2), 0);
+        tops.take(list(1, 1, &counters(&[("x", 6), ("y", 5), ("z", 4)]), 2), 0);
+        assert_eq!(tops.shard_with_more(), Some(ShardId(0)));
+        tops.take(list(0, 2, &counters(&[("a", 3), ("b", 2), ("c", 1)]), 4), 0);
+        assert_eq!(tops.shard_with_more(), Some(ShardId(1)));
+        tops.take(list(1, 3, &counters(&[("x", 6), ("y", 5), ("z", 4)]), 4), 0);
+        assert_eq!(tops.shard_with_more(), None);
+        assert_eq!(named(&tops.merge()), counters(&[("x", 6), ("y", 5), ("z", 4), ("a", 3)]));
+    }
+}

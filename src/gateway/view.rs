@@ -1,0 +1,82 @@
+//! The cluster as a gateway knows it. Requests only read this view, which may be behind the meta shard.
+
+use std::mem;
+use std::sync::Arc;
+
+use super::GatewayConfig;
+use super::access::login::{Identity, authenticate};
+use super::namespaces::KnownNamespaces;
+use crate::cluster::state::{ClusterState, NodeRecord};
+use crate::types::clock::WallClock;
+use crate::types::cluster::NodeState;
+use crate::types::ids::{FormatLevel, Micros, NodeId, UnixSeconds};
+use crate::types::location::StoreAddress;
+use crate::types::user::{LoginError, Token};
+
+/// Configuration, nodes, users, namespaces and time.
+pub(crate) struct ClusterView {
+    pub(crate) config: GatewayConfig,
+    /// Empty below format level 1.
+    pub(crate) state: Arc<ClusterState>,
+    pub(crate) namespaces: KnownNamespaces,
+    /// The cluster's clock, if the store knows it. The clock of this node alone never chooses a period.
+    pub(crate) clock: Option<WallClock>,
+}
+
+impl ClusterView {
+    pub(crate) fn new(config: GatewayConfig) -> ClusterView {
+        ClusterView { config, state: Arc::default(), namespaces: KnownNamespaces::default(), clock: None }
+    }
+
+    /// Adopts a cluster state if it is newer, and then returns the previous state.
+    pub(crate) fn learn(&mut self, state: &Arc<ClusterState>) -> Option<Arc<ClusterState>> {
+        (state.nodes_revision() > self.state.nodes_revision()).then(|| {
+            self.namespaces.learn(state.namespaces());
+            mem::replace(&mut self.state, Arc::clone(state))
+        })
+    }
+
+    /// Takes the client addresses of other nodes from the state. Returns whether they have changed. The addresses of this
+    /// node stay as configured, because the state may have older ones.
+    pub(crate) fn update_addresses(&mut self) -> bool {
+        let ClusterView { config, state, .. } = self;
+        let own = config.addresses.iter().filter(|address| address.node == config.node);
+        let others = present(state).filter(|node| node.description.node != config.node);
+        let mut addresses: Vec<StoreAddress> = own.cloned().collect();
+        addresses.extend(others.flat_map(|node| node.description.client_addresses()));
+        addresses.sort_by_cached_key(|address| (state.find(address.node).map(|(number, _)| number), address.store));
+        mem::replace(&mut config.addresses, addresses) != config.addresses
+    }
+
+    pub(crate) fn level(&self) -> FormatLevel {
+        self.config.level.max(self.state.level())
+    }
+
+    /// The cluster's time. Requests that depend on it get here only if it is known.
+    pub(crate) fn unix_time(&self, now: Micros) -> UnixSeconds {
+        self.clock.map_or(UnixSeconds(0), |clock| clock.seconds(now))
+    }
+
+    pub(crate) fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {
+        authenticate(&self.config.operator_secrets, &self.state, self.config.adopted_level, token)
+    }
+
+    /// All nodes that were not removed, by number. Below format level 1 these are the configured ones.
+    pub(crate) fn present_nodes(&self) -> Vec<NodeId> {
+        if !self.state.is_empty() {
+            return present(&self.state).map(|node| node.description.node).collect();
+        }
+        let listed = self.config.addresses.iter().map(|address| address.node);
+        let mut nodes: Vec<NodeId> = Vec::new();
+        for node in listed.chain(self.config.founding_map.stores().into_iter().map(|location| location.node)) {
+            if !nodes.contains(&node) {
+                nodes.push(node);
+            }
+        }
+        nodes
+    }
+}
+
+fn present(state: &ClusterState) -> impl Iterator<Item = &NodeRecord> {
+    state.nodes().map(|(_, node)| node).filter(|node| node.state != NodeState::Removed)
+}
