@@ -49,9 +49,10 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// The text of the error for a request that has waited for this.
-    pub(super) fn refusal_text(self, code: ErrorCode) -> &'static str {
-        if (self, code) == (Wait::Clock, ErrorCode::Unavailable) { NO_CLUSTER_TIME } else { code.advice() }
+    /// The text of the error for a request that has waited for this. A wait for the clock that has ended is not the cause.
+    pub(super) fn refusal_text(self, code: ErrorCode, has_clock: bool) -> &'static str {
+        let lacks_time = self == Wait::Clock && !has_clock;
+        if lacks_time && code == ErrorCode::Unavailable { NO_CLUSTER_TIME } else { code.advice() }
     }
 }
 

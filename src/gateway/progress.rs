@@ -113,15 +113,17 @@ impl Gateway {
     fn finish(&mut self, ticket: Ticket) {
         let Some(Pending { envelope, state, audit, .. }) = self.close(ticket) else { return };
         let to = &mut self.connections.responder(self.now, self.router.routes.changes, &envelope);
+        let has_clock = self.view.clock.is_some();
         if let Some(code) = state.refusal() {
-            to.error(code, envelope.info.wait.refusal_text(code));
+            to.error(code, envelope.info.wait.refusal_text(code, has_clock));
         } else {
             let caller = || self.access.caller(self.now, &self.view, envelope.connection);
             match state {
                 RequestState::Increment(increment) => increment.reply(to),
                 RequestState::Get(get) => get.reply(to),
                 RequestState::TopK(round) => {
-                    round.reply(to, |member| Some(self.in_flight.close(self.now, self.timing, member)?.envelope))
+                    let close = |member| Some(self.in_flight.close(self.now, self.timing, member)?.envelope);
+                    round.reply(to, has_clock, close);
                 }
                 RequestState::AwaitsRound { .. } => unreachable!("it has a refusal"),
                 RequestState::Scan(scan) => scan.reply(to, &mut self.scans, &mut self.router),

@@ -59,3 +59,17 @@ fn the_wait_has_a_limit_and_releases_what_the_request_held() {
     };
     assert!(released == held && held > 0 && output.parts.is_empty() && subject.gateway.in_flight() == 0);
 }
+
+#[test]
+fn a_refusal_does_not_blame_a_wait_for_the_clock_that_has_ended() {
+    let mut subject = without_clock();
+    increment(&mut subject, MINUTELY);
+    subject.send(|encoder, out| encoder.top_recent(out, 2, 5, 60, ReadConsistency::Linearizable));
+    subject.gateway.set_clock(Some(WallClock::showing(subject.now, MINUTE * 60_000_000)));
+    subject.gateway.tick(subject.now);
+    let code = ErrorCode::Unavailable;
+    for PartRequest { ticket, shard, .. } in subject.output().1 {
+        subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Refused { code } });
+    }
+    assert_eq!(subject.output().0, [9, 2].map(|id| (id, Reply::Error { code, text: code.advice().into() })));
+}

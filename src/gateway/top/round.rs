@@ -105,14 +105,19 @@ impl TopRound {
     }
 
     /// Replies to all requests of the round, the newest last. `close` frees the slot of another request, if it still waits.
-    pub(crate) fn reply(self, to: &mut Responder<'_>, mut close: impl FnMut(Ticket) -> Option<Envelope>) {
+    pub(crate) fn reply(
+        self,
+        to: &mut Responder<'_>,
+        has_clock: bool,
+        mut close: impl FnMut(Ticket) -> Option<Envelope>,
+    ) {
         let TopRound { kind, mut tops, refused, own_k, others } = self;
         let RequestInfo { wait, last_shard, .. } = to.envelope.info;
         // Requests with the same `k` share their reply.
         let mut merged = BTreeMap::new();
         let mut reply = |to: &mut Responder<'_>, k: u32| {
             if let Some(code) = refused.code {
-                return to.error(code, wait.refusal_text(code));
+                return to.error(code, wait.refusal_text(code, has_clock));
             }
             let reply = merged.entry(k).or_insert_with(|| {
                 Arc::new(Reply::TopK(TopKReply { period: kind.scope.period_start(), ..tops.merge_first(k as usize) }))
