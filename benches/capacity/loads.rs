@@ -206,13 +206,14 @@ impl Clients {
 
 /// Sends requests, and waits for their replies.
 fn send(cluster: &mut Cluster, wave: Wave) {
-    let (expected, deadline) = (reply_count(cluster) + wave.len(), cluster.host.now.plus(2 * REQUEST_WAIT_MICROS_MAX));
+    let (first, expected) = (cluster.host.frames.len(), wave.len());
+    let deadline = cluster.host.now.plus(2 * REQUEST_WAIT_MICROS_MAX);
     for (site, bytes) in wave {
         let frame = Frame::parse(&bytes, REQUEST_BYTES_MAX).expect("our own encoding").expect("a whole frame");
         cluster.host.request(site, ConnectionId(1), frame);
     }
     cluster.host.run_queued();
-    while reply_count(cluster) < expected {
+    while cluster.host.frames[first..].iter().filter(|(frame, _)| frame.answers).count() < expected {
         assert!(cluster.host.now < deadline, "a gateway replies to each request");
         cluster.host.step();
     }
@@ -233,13 +234,10 @@ fn take_replies(cluster: &mut Cluster) -> Vec<Reply> {
     cluster.host.frames.drain(..).filter(|(frame, _)| frame.answers).map(|(_, bytes)| decode(bytes)).collect()
 }
 
-fn reply_count(cluster: &Cluster) -> usize {
-    cluster.host.frames.iter().filter(|(frame, _)| frame.answers).count()
-}
-
 /// The keys that the busiest store has applied, divided by the mean of all stores. `keys` has those of each shard.
 fn busiest_store(cluster: &Cluster, keys: &BTreeMap<ShardId, u64>) -> f64 {
     let applied: Vec<u64> = cluster
+        .host
         .stores()
         .map(|(_, store)| keys.iter().filter(|(shard, _)| store.group(**shard).is_some()).map(|(_, keys)| keys).sum())
         .collect();
