@@ -52,6 +52,9 @@ struct Content {
     /// Zero except during a rotation.
     #[serde(with = "hex", default, skip_serializing_if = "is_default")]
     other_secret: u128,
+    /// Repeats the secret that the rotation has added. From [`FormatLevel::NEW_SECRET`] on.
+    #[serde(with = "hex", default, skip_serializing_if = "is_default")]
+    new_secret: u128,
     stores: u16,
     shards: u32,
     wal_segment_bytes: u64,
@@ -92,7 +95,7 @@ impl Content {
     fn secrets(&self) -> Option<Secrets> {
         let session = secret_of(self.session_secret)?;
         let signing = secret_of(self.signing_secret).unwrap_or_else(|| session.clone());
-        Some(Secrets::of(session, signing, secret_of(self.other_secret)))
+        Some(Secrets::of(session, signing, secret_of(self.other_secret)).with_added(secret_of(self.new_secret)))
     }
 
     fn check(&self, level: FormatLevel) -> Result<(), &'static str> {
@@ -134,6 +137,7 @@ impl Node {
     pub fn to_text(&self) -> String {
         let secrets = self.secrets.as_ref();
         let rotated = secrets.filter(|secrets| secrets.signing() != secrets.session());
+        let added = secrets.and_then(Secrets::added).filter(|_| self.level >= FormatLevel::NEW_SECRET);
         let content = Content {
             format: FORMAT + self.level.0,
             cluster: self.cluster.0,
@@ -143,6 +147,7 @@ impl Node {
             session_secret: secret_number(secrets.map(Secrets::session)),
             signing_secret: secret_number(rotated.map(Secrets::signing)),
             other_secret: secret_number(secrets.and_then(Secrets::other)),
+            new_secret: secret_number(added),
             stores: self.shape.stores,
             shards: self.shape.shards,
             wal_segment_bytes: self.shape.segment_bytes,
@@ -236,6 +241,15 @@ mod tests {
             assert!(["0101", "0202", "0303"].iter().all(|digits| !removed.contains(digits)), "{removed}");
             assert_eq!(Node::parse(&removed), Ok(node.as_removed()));
         }
+    }
+
+    #[test]
+    fn the_new_secret_is_marked_only_if_no_older_release_reads_the_file() {
+        let mut secrets = Secrets::new(SessionSecret([1; 16]));
+        secrets.add(&SessionSecret([2; 16])).expect("the first rotation");
+        let node = Node { secrets: Some(secrets), level: FormatLevel::NEW_SECRET, ..single_server() };
+        assert_eq!(Node::parse(&node.to_text()).as_ref(), Ok(&node));
+        assert!(!Node { level: FormatLevel::SPLITS, ..node }.to_text().contains("new_secret"));
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub struct Secrets {
     signing: SessionSecret,
     /// Differs from `signing`.
     other: Option<SessionSecret>,
+    /// Equals `signing` or `other`.
+    added: Option<SessionSecret>,
 }
 
 /// Why a step of a rotation was refused. Nothing was changed.
@@ -42,13 +44,35 @@ impl Secrets {
     /// The secrets of a cluster that was never rotated.
     #[must_use]
     pub fn new(first: SessionSecret) -> Secrets {
-        Secrets { signing: first.clone(), session: first, other: None }
+        Secrets { signing: first.clone(), session: first, other: None, added: None }
     }
 
     /// Secrets as they were saved or received.
     #[must_use]
     pub fn of(session: SessionSecret, signing: SessionSecret, other: Option<SessionSecret>) -> Secrets {
-        Secrets { session, other: other.filter(|other| *other != signing), signing }
+        Secrets { session, other: other.filter(|other| *other != signing), signing, added: None }
+    }
+
+    /// Marks the new secret of an unfinished rotation, as it was saved or received.
+    #[must_use]
+    pub fn with_added(self, added: Option<SessionSecret>) -> Secrets {
+        let added = added.filter(|added| self.other.is_some() && self.accepted().any(|accepted| accepted == added));
+        Secrets { added, ..self }
+    }
+
+    /// The new secret of an unfinished rotation. Node files below format level 7 do not record it.
+    #[must_use]
+    pub fn added(&self) -> Option<&SessionSecret> {
+        self.added.as_ref()
+    }
+
+    /// The secret that an unfinished rotation replaces, if that is known. The cluster's first secret is never new.
+    #[must_use]
+    pub fn replaced(&self) -> Option<&SessionSecret> {
+        [&self.signing, self.other.as_ref()?].into_iter().find(|secret| match &self.added {
+            Some(added) => *secret != added,
+            None => **secret == self.session,
+        })
     }
 
     /// The key of session tokens: the cluster's first secret.
@@ -87,6 +111,7 @@ impl Secrets {
             return Err(RotationError::Unfinished);
         }
         self.other = Some(new.clone());
+        self.added = Some(new.clone());
         Ok(())
     }
 
@@ -105,6 +130,7 @@ impl Secrets {
 
     /// Drops the secret that this node does not sign with, and returns it.
     pub fn prune(&mut self) -> Option<SessionSecret> {
+        self.added = None;
         self.other.take()
     }
 }

@@ -39,7 +39,14 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
         warn(&warning);
     }
     let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
-    print_secret(&InvitationFile::new(&node, contacts, replaces, new.as_ref())?.to_text())
+    let invitation = InvitationFile::new(&node, contacts, replaces, new.as_ref())?;
+    if node.secrets.as_ref().is_some_and(|secrets| secrets.other().is_some() && secrets.replaced().is_none()) {
+        warn(
+            "the rotation began before the upgrade was finished, so this node cannot tell the new secret from the old \
+             secret. If `--secret` has the file of an earlier rotation, delete this invitation: an old disk can read it",
+        );
+    }
+    print_secret(&invitation.to_text())
 }
 
 /// A warning if only one of a node's two addresses can be reached from other machines. With both on loopback, the cluster is

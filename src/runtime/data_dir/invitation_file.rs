@@ -212,6 +212,11 @@ fn sealing_secret<'a>(
     secrets: &Secrets,
     new: Option<&'a SessionSecret>,
 ) -> Result<Option<&'a SessionSecret>, NodeError> {
+    if new.is_some() && new == secrets.replaced() {
+        let what = "`--secret` has the old secret, so an old disk could read the new secret from the invitation; give \
+                    it the file that the last `dkc-server secret add` got";
+        return Err(NodeError::Impossible(what.into()));
+    }
     let new = new.filter(|new| secrets.accepted().any(|accepted| accepted == *new));
     if new.is_none() && secrets.other().is_some() {
         let what = "the cluster's secret is being rotated; run `invite` and `join` with `--secret FILE`, and give them \
@@ -277,10 +282,11 @@ mod tests {
     fn only_the_new_secret_makes_and_opens_an_invitation_during_a_rotation() {
         let [first, old, new, wrong] = [1, 2, 3, 4].map(|byte| SessionSecret([byte; 16]));
         for (signing, other) in [(&old, Some(&new)), (&new, Some(&old)), (&new, None)] {
-            let secrets = Some(Secrets::of(first.clone(), signing.clone(), other.cloned()));
+            let secrets =
+                Some(Secrets::of(first.clone(), signing.clone(), other.cloned()).with_added(Some(new.clone())));
             let inviting = Node { secrets, ..founder(&["db1"], FormatLevel::CALLS) };
             let invite = |secret| InvitationFile::new(&inviting, Vec::new(), None, secret);
-            assert_eq!([invite(None).is_err(), invite(Some(&wrong)).is_err()], [other.is_some(); 2]);
+            assert_eq!([None, Some(&wrong), Some(&old)].map(|secret| invite(secret).is_err()), [other.is_some(); 3]);
             let text = invite(Some(&new)).expect("the new secret").to_text();
             assert!(["01", "02", "03"].iter().all(|byte| !text.contains(&byte.repeat(15))));
             let file = InvitationFile::parse(text.as_bytes()).expect("whole");

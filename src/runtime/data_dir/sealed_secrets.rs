@@ -37,7 +37,8 @@ impl SealedSecrets {
         let (key, nonce) = derive_key(new, invitation);
         key.open_in_place(nonce, Aad::empty(), blocks.as_flattened_mut()).ok()?;
         let [session, signing, other, _tag] = blocks;
-        Some(Secrets::of(SessionSecret(session), SessionSecret(signing), Some(SessionSecret(other))))
+        let secrets = Secrets::of(SessionSecret(session), SessionSecret(signing), Some(SessionSecret(other)));
+        Some(secrets.with_added(Some(new.clone())))
     }
 }
 
