@@ -2,6 +2,7 @@
 //! the keys and pass them to a `sink`. `backups` opens and checks backup files.
 
 pub(crate) mod backups;
+mod cells;
 pub(crate) mod columns;
 pub(crate) mod decode;
 pub(crate) mod key_reader;

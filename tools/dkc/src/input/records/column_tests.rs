@@ -203,6 +203,22 @@ fn padding_is_trimmed_on_request() {
 #[test]
 fn a_part_of_a_quoted_column_is_no_key() {
     let text = "14 sencha \"very hot water\"\n6 assam \"some cold milk\"\n";
-    assert_refused("--separator space --key-column 4 --count-column 1 t.csv", text, &["line 1", "quoted columns"]);
+    assert_refused(
+        "--separator space --key-column 4 --count-column 1 t.csv",
+        text,
+        &["line 1", "part of a quoted text"],
+    );
     assert_read("--separator space --key-column 2 --count-column 1 t.csv", text, &TEAS, &[]);
+}
+
+#[test]
+fn a_quoted_text_between_spaces_is_one_column() {
+    let text = "\"green  tea\"   14\n\"\"\"a\"\"\" 6\nassam 2\n";
+    for arguments in ["--separator space t.csv", "--separator space t.txt"] {
+        assert_read(arguments, text, &[("green  tea", 14), ("\"a\"", 6), ("assam", 2)], &[]);
+        assert_refused(arguments, &format!("{text}\"black tea 3\n"), &["line 4"]);
+    }
+    let text = "\"hot water\" sencha 14 1\n\"cold milk\" assam 6 2\n";
+    assert_read("--separator space --key-column 2 --count-column 3 t.csv", text, &TEAS, &[]);
+    assert_read("--separator space --key-column 3 --count-column 4 t.txt", text, &TEAS, &[]);
 }

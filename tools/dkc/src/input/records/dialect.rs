@@ -3,6 +3,7 @@
 use super::numbered::Numbered;
 use super::{RECORD_BYTES_MAX, RecordLimiter};
 use crate::args::Separator;
+use crate::input::cells::Cells;
 use crate::input::columns::split_at_spaces;
 use anyhow::{Context, bail};
 use csv::{ByteRecord, ReaderBuilder, Terminator};
@@ -32,15 +33,16 @@ impl Dialect {
         let terminator = if self.cr_ends { Terminator::CRLF } else { Terminator::Any(b'\n') };
         // With this line ending, only a row with an open quote reaches the end of the input.
         let source = source.chain(&b"\n"[..]);
+        let words = (self.has_quotes && self.separator == Separator::Spaces).then(|| Cells::new(self.separator, true));
         let reader = ReaderBuilder::new()
             .has_headers(false)
             .flexible(true)
             .delimiter(self.separator.byte())
-            .quoting(self.has_quotes)
+            .quoting(self.has_quotes && words.is_none())
             .terminator(terminator)
             .from_reader(Numbered::new(RecordLimiter::new(source, left)));
         left.set(RECORD_BYTES_MAX);
-        RowReader { reader, record: ByteRecord::new(), separator: self.separator, left }
+        RowReader { reader, record: ByteRecord::new(), separator: self.separator, words, text: Vec::new(), left }
     }
 
     /// Joins cells with the separator.
@@ -72,6 +74,10 @@ pub(super) struct RowReader<'a, R> {
     reader: csv::Reader<Lines<'a, R>>,
     record: ByteRecord,
     separator: Separator,
+    /// Reads quotes between spaces, which do not follow RFC 4180.
+    words: Option<Cells>,
+    /// The current line, for `words`.
+    text: Vec<u8>,
     left: &'a Cell<usize>,
 }
 
@@ -89,9 +95,15 @@ impl<R: Read> RowReader<'_, R> {
         self.left.set(RECORD_BYTES_MAX);
         let bytes = self.reader.position().byte();
         self.reader.get_mut().end_row(bytes);
-        let mut cells: Vec<&[u8]> = match self.separator {
-            Separator::Spaces => self.record.iter().flat_map(split_at_spaces).collect(),
-            Separator::Byte(_) => self.record.iter().collect(),
+        let mut cells: Vec<&[u8]> = match (&mut self.words, self.separator) {
+            (Some(words), _) => {
+                self.text = self.record.iter().collect::<Vec<_>>().join(&b' ');
+                words.push_line(&self.text);
+                // A line with a broken quote is one cell, so it fits no layout.
+                if words.is_broken() { vec![self.text.trim_ascii()] } else { words.iter().collect() }
+            }
+            (None, Separator::Spaces) => self.record.iter().flat_map(split_at_spaces).collect(),
+            (None, Separator::Byte(_)) => self.record.iter().collect(),
         };
         let width = cells.len();
         while cells.pop_if(|cell| cell.trim_ascii().is_empty()).is_some() {}

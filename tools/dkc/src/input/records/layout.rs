@@ -26,7 +26,9 @@ const CSV: [Dialect; 3] = [COMMAS, Dialect::quoted(Separator::SEMICOLON), Dialec
 const TABS: Dialect = Dialect::unquoted(Separator::TAB);
 const TEXT: [Dialect; 3] = [TABS, Dialect { cr_ends: false, ..TABS }, Dialect::quoted(Separator::TAB)];
 /// Tried after the usual dialects of a format.
-const OTHERS: [Dialect; 4] = [CSV[0], CSV[1], Dialect::quoted(Separator::PIPE), Dialect::unquoted(Separator::Spaces)];
+const OTHERS: [Dialect; 3] = [CSV[0], CSV[1], Dialect::quoted(Separator::PIPE)];
+pub(super) const SPACES: Dialect = Dialect::unquoted(Separator::Spaces);
+const QUOTED_SPACES: Dialect = Dialect::quoted(Separator::Spaces);
 
 const CHOOSE: &str = "choose the columns with --key-column and --count-column, by name or number, and the separator \
                       with --separator";
@@ -72,6 +74,12 @@ impl Layout {
             bail!("both columns have numbers, and either may be the count: {}; {CHOOSE}", fit.describe());
         }
         let mut layout = fit.layout(args, None);
+        // Version 0.1 read no quotes between spaces. A file that it could import keeps its session, or it would count again.
+        if dialect == QUOTED_SPACES
+            && let Some(unquoted) = fits.iter().find(|other| other.table.dialect == SPACES && other.is_complete())
+        {
+            layout.identity = unquoted.layout(args, None).identity;
+        }
         if !is_usual && !is_given && args.selected().next().is_none() {
             let text = |(line, key)| {
                 let separator = separator_name(dialect.separator);
@@ -91,6 +99,7 @@ fn dialects(usual: [Dialect; 3], args: &ColumnArgs, hint: Option<Separator>, sta
         return vec![Dialect::quoted(separator)];
     }
     let mut all: Vec<Dialect> = usual.into_iter().chain(OTHERS.into_iter().filter(|it| !usual.contains(it))).collect();
+    all.extend(if usual == CSV { [QUOTED_SPACES, SPACES] } else { [SPACES, QUOTED_SPACES] });
     // With options, a file whose lines end with CR would be one row with many columns.
     all.retain(|dialect| dialect.cr_ends || args == ColumnArgs::NONE);
     // In a file with tabs, spaces are parts of cells.

@@ -4,7 +4,7 @@
 //! [`Layout`] detects these in the first rows. Each later row must fit the same layout.
 
 use super::dialect::Row;
-use super::layout::{COMMAS, Layout};
+use super::layout::{COMMAS, Layout, SPACES};
 use super::selection::Pair;
 use super::{LegacyResult, Note, ReadError, ReadOptions, Rows, Sample, count};
 use crate::args::{ColumnArgs, FileFormat, Separator};
@@ -40,7 +40,7 @@ pub(super) fn read(
         if reading.format == FileFormat::Csv && selects_part_of_a_quote(&row, &layout) {
             let line = row.line;
             return Err(anyhow!(
-                "line {line}: an import cannot read quoted columns between spaces; separate them by commas or tabs"
+                "line {line}: a selected column is only a part of a quoted text; if quotes are plain characters, use --format text"
             )
             .into());
         }
@@ -97,8 +97,6 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
         rows.note(Note::Quotes, || {
             let advice = if dialect.has_quotes {
                 "remove the space before them"
-            } else if dialect.separator == Separator::Spaces {
-                "separate quoted columns by commas or tabs"
             } else {
                 "if the fields are quoted, use --format csv"
             };
@@ -116,7 +114,7 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
 /// Whether spaces have split a quoted column, and the key or the count is one of its parts.
 fn selects_part_of_a_quote(row: &Row<&[u8]>, layout: &Layout) -> bool {
     let Layout { dialect, selection, .. } = layout;
-    if dialect.separator != Separator::Spaces || selection.is_comment(row, *dialect) {
+    if *dialect != SPACES || selection.is_comment(row, *dialect) {
         return false;
     }
     let mut is_open = false;

@@ -8,10 +8,10 @@
 //!
 //! A server repeats the directives when it restarts, maybe with other fields.
 
-use super::cells::{BROKEN_QUOTE, Cells};
 use super::field_layout::FieldOptions;
 use super::field_table::Found;
 use crate::args::{FieldFormat, Separator};
+use crate::input::cells::{BROKEN_QUOTE, Cells};
 use crate::input::columns::{column_name, is_name, list_cells, named};
 
 /// Other words after a `#` may be keys.

@@ -4,8 +4,8 @@
 //! header. For a number, the line must show its separator beyond doubt.
 
 use super::access_log::{Entry, Part};
-use super::cells::Cells;
 use crate::args::{Column, FieldArgs, FieldFormat, Separator, inner_extension};
+use crate::input::cells::Cells;
 use crate::input::columns::{
     column_name, is_name, list_cells, list_fields, named, separator_name, split_at_spaces, unquote,
 };

@@ -1,8 +1,8 @@
 //! Finds the field of `dkc count --field` in the rows of a table, and checks each row against the first one.
 
-use super::cells::{BROKEN_QUOTE, Cells};
 use super::field_layout::FieldOptions;
 use crate::args::Separator;
+use crate::input::cells::{BROKEN_QUOTE, Cells};
 use crate::input::columns::{column_name, is_name, is_total, is_year, list_cells, looks_like_number, named, trim};
 
 /// What a row has.
