@@ -311,14 +311,19 @@ groups:
           description: >-
             If it has stopped, run the same `dkc restore` again. See docs/operating/backup.md.
 
-      # The second part finds refusals between the start of a server and its first scrape.
+      # Libraries probe a server with the commands that are left out. The first refusal creates a series, which increase()
+      # misses. So the rule also looks for a series that a scrape lacked, and for a server that has just started.
       - alert: DkcRedisCommandsRefused
         expr: >-
-          increase(dkc_redis_refusals_total[15m]) > 0
-          or (dkc_redis_refusals_total > 0 and (dkc_uptime_seconds < 15 * 60))
+          dkc_redis_commands_refused_total{command!~"client|cluster|command|config|hello|sentinel|unknown"} and (
+            increase(dkc_redis_commands_refused_total[15m]) > 0
+            or (count_over_time(dkc_redis_commands_refused_total[15m])
+              < ignoring (command) group_left () count_over_time(dkc_uptime_seconds[15m]))
+            or (dkc_redis_commands_refused_total and ignoring (command) dkc_uptime_seconds < 15 * 60)
+          )
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} refuses Redis commands'
+          summary: '{{ $labels.instance }} refuses the Redis command {{ $labels.command }}'
           description: >-
-            `journalctl -u dkc-server` there has the first refusal, and dkc_redis_commands_refused_total the names.
+            `journalctl -u dkc-server` there has the first refusal.
             Change the client: some libraries hide the error.

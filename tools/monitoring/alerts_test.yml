@@ -41,7 +41,6 @@ tests:
       - {series: 'dkc_certificate_expires_seconds{job="dkc",instance="db1"}', values: 2592000+0x60}
       - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="client"}', values: 0+1x60}
       - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="unknown"}', values: 0+1x60}
-      - {series: 'dkc_redis_refusals_total{job="dkc",instance="db1"}', values: 0+0x60}
       - {series: 'dkc_uptime_seconds{job="dkc",instance="db1"}', values: 0+60x60}
       - {series: 'dkc_shards_under_replicated{job="dkc",instance="db1"}', values: 0+0x19 4 0+0x39}
       - {series: 'dkc_secrets{job="dkc",instance="db1"}', values: 1 2+0x50 1+0x8}
@@ -259,8 +258,13 @@ tests:
   - interval: 1m
     input_series:
       - *up
-      - {series: 'dkc_redis_refusals_total{job="dkc",instance="db1"}', values: 0+0x30 1+0x9}
+      - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="script"}', values: _x30 1+0x30}
+      - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="hget"}', values: 1+0x50 2+0x9}
+      - {series: 'dkc_uptime_seconds{job="dkc",instance="db1"}', values: 9000+60x60}
     promql_expr_test:
+      - {expr: count by (command) (ALERTS), eval_time: 10m, exp_samples: []}
+      - {expr: count by (command) (ALERTS), eval_time: 31m, exp_samples: [{labels: '{command="script"}', value: 1}]}
+      - {expr: count by (command) (ALERTS), eval_time: 55m, exp_samples: [{labels: '{command="hget"}', value: 1}]}
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcRedisCommandsRefused"}', value: 1}]}
   - interval: 1m
     input_series:
@@ -300,7 +304,7 @@ tests:
     interval: 1m
     input_series:
       - *up
-      - {series: 'dkc_redis_refusals_total{job="dkc",instance="db1"}', values: 1+0x5}
+      - {series: 'dkc_redis_commands_refused_total{job="dkc",instance="db1",command="script"}', values: 1+0x5}
       - {series: 'dkc_uptime_seconds{job="dkc",instance="db1"}', values: 10+60x5}
     promql_expr_test:
       - expr: *firing

@@ -338,7 +338,7 @@ impl Exposition {
         for (command, count) in &report.metrics.refused_commands {
             self.sample(format_args!("{{command=\"{command}\"}} {count}"));
         }
-        // `increase()` misses the first sample of a series, so alerts need a series that begins with 0.
+        // `increase()` misses the first sample of a series, so this sum begins with 0.
         self.metric("dkc_redis_refusals_total", "Redis commands refused, except probes and unknown names.");
         let refusals = report.metrics.refused_commands.iter().filter(|(command, _)| !is_probe(command));
         self.sample(format_args!(" {}", refusals.map(|(_, count)| count).sum::<u64>()));
