@@ -133,10 +133,4 @@ impl Store {
     pub fn retained_parents(&self) -> impl Iterator<Item = ShardId> {
         self.splits.retained_parents()
     }
-
-    /// The split entry of a shard, if this store knows that it was split.
-    #[must_use]
-    pub fn split_entry(&self, shard: ShardId) -> Option<crate::types::ids::EntryId> {
-        self.splits.entry(&self.cluster, shard)
-    }
 }

@@ -165,7 +165,8 @@ fn a_member_that_nobody_tells_learns_of_the_split_from_the_cluster_state() {
     let test = || {
         let mut cluster = ClusterHost::with_parent(3);
         let [leader, _, late] = split_without_a_follower(&mut cluster);
-        let entry = cluster.hosts[leader].store.split_entry(PARENT).expect("it has split");
+        let store = &cluster.hosts[leader].store;
+        let entry = store.splits.entry(&store.cluster, PARENT).expect("it has split");
         let founder = |node| NodeDescription { node: location(node).node, stores: 1, ..NodeDescription::default() };
         let mut state = ClusterState::default();
         state.apply(&ClusterCommand::Found((0..3).map(founder).collect(), 3)).expect("it is empty");
@@ -184,7 +185,8 @@ fn a_store_reports_its_splits_when_it_is_polled_also_after_a_start() {
     let [_, follower, _] = cluster.roles();
     cluster.split(PARENT);
     cluster.run_until(ClusterHost::has_freed_parents);
-    let entry = cluster.hosts[follower].store.split_entry(PARENT).expect("it has split");
+    let store = &cluster.hosts[follower].store;
+    let entry = store.splits.entry(&store.cluster, PARENT).expect("it has split");
     cluster.restart(follower);
     cluster.sent.clear();
     cluster.input(follower, Input::Peer(location(3), PeerMessage::Control(ControlMessage::Poll(Term(100)))));
@@ -307,9 +309,9 @@ fn nothing_is_split_below_the_format_level_or_on_a_full_disk() {
         cluster.order(PARENT);
         cluster.group(leader, PARENT).is_some_and(Group::is_splitting)
     };
-    cluster.hosts[leader].store.config.level = FormatLevel::CALLS;
+    cluster.hosts[leader].store.cluster.founding_level = FormatLevel::CALLS;
     assert!(!begins(&mut cluster));
-    cluster.hosts[leader].store.config.level = FormatLevel::SPLITS;
+    cluster.hosts[leader].store.cluster.founding_level = FormatLevel::SPLITS;
     for is_full in [true, false] {
         cluster.hosts[leader].store.disk_health.note_full(location(follower), is_full);
         assert_eq!(begins(&mut cluster), !is_full);
