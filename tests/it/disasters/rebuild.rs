@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use dkc::runtime::data_dir::node::Node;
 use dkc::types::cluster::NodeState;
 
-use crate::harness::secure_cluster::{SETTINGS, SecureCluster, copy_directory, failure, files, killed_at_rename};
+use crate::harness::cluster::Cluster;
+use crate::harness::operator::{SECURE, copy_directory, failure, files, killed_at_rename};
 use crate::harness::server::{Server, await_that, stdout};
 
 /// The node that is damaged.
@@ -23,8 +24,8 @@ fn counts() -> Vec<(String, i64)> {
 }
 
 /// A cluster with counts, whose last node is stopped and does not start.
-fn damaged_cluster() -> SecureCluster {
-    let mut cluster = SecureCluster::start(3);
+fn damaged_cluster() -> Cluster {
+    let mut cluster = Cluster::with_admin(3, SECURE);
     // The cluster replaces a node after this time, if it is less than 10 seconds.
     stdout(&cluster.dkc(&["cluster", "set", "--dead-after", "5s"]));
     let mut client = cluster.admin();
@@ -32,9 +33,9 @@ fn damaged_cluster() -> SecureCluster {
     counts().chunks(20).for_each(|counts| drop(client.increment_many(counts).unwrap()));
     client.increment(LAST, 1).unwrap();
     await_that("the node has the last entry", || find_in_log(&cluster.data_dir(DAMAGED), "hindmost").is_some());
-    cluster.stop(DAMAGED);
+    cluster.terminate(DAMAGED);
     damage(&cluster.data_dir(DAMAGED), "marked");
-    assert!(failure(&cluster.run(DAMAGED, &SETTINGS)).contains("dkc-server rebuild"));
+    assert!(failure(&cluster.command(DAMAGED).output().unwrap()).contains("dkc-server rebuild"));
     cluster
 }
 
@@ -54,8 +55,8 @@ pub(super) fn damage(data_dir: &Path, text: &str) {
 }
 
 /// The other nodes cannot admit a successor while one of them is down, too.
-fn fail_without_a_majority(cluster: &mut SecureCluster) {
-    cluster.stop(1);
+fn fail_without_a_majority(cluster: &mut Cluster) {
+    cluster.terminate(1);
     let data_dir = cluster.data_dir(DAMAGED);
     let state = || (files(&data_dir.join("store-000")), fs::read(data_dir.join("node.toml")).unwrap());
     let before = state();
@@ -65,7 +66,7 @@ fn fail_without_a_majority(cluster: &mut SecureCluster) {
 }
 
 /// Waits until the successor has all replicas, and checks the counts while it is needed for a majority.
-fn check_rebuilt(cluster: &mut SecureCluster) {
+fn check_rebuilt(cluster: &mut Cluster) {
     let mut client = cluster.admin();
     await_that("the old files are deleted", || !cluster.data_dir(DAMAGED).join("replaced").exists());
     await_that("the successor has all replicas", || {
@@ -74,7 +75,7 @@ fn check_rebuilt(cluster: &mut SecureCluster) {
     });
     let states: Vec<NodeState> = client.cluster_status().unwrap().nodes.iter().map(|node| node.state).collect();
     assert_eq!(states, [NodeState::Active, NodeState::Active, NodeState::Removed, NodeState::Active]);
-    cluster.stop(0);
+    cluster.terminate(0);
     for (key, count) in counts().into_iter().chain([(MARKED.to_owned(), 1), (LAST.to_owned(), 1)]) {
         assert_eq!(client.increment(&key, 1), Ok(count + 1), "{key}");
     }
@@ -99,7 +100,7 @@ fn a_rebuild_that_is_killed_at_each_step_continues_at_full_size() {
     fail_without_a_majority(&mut cluster);
     let (data_dir, before) = (cluster.data_dir(DAMAGED), cluster.path("before"));
     copy_directory(&data_dir, &before);
-    let rebuild = || cluster.command(DAMAGED, &["rebuild"]);
+    let rebuild = || cluster.subcommand(DAMAGED, &["rebuild"]);
     let outcome = || (files(&data_dir), Node::read_identity(&data_dir).unwrap());
     stdout(&rebuild().output().unwrap());
     let expected = outcome();
@@ -122,7 +123,7 @@ fn a_rebuild_that_is_killed_at_each_step_continues_at_full_size() {
 #[ignore = "takes long"]
 fn a_node_rebuilds_itself_once_a_day_at_full_size() {
     let mut cluster = damaged_cluster();
-    let mut command = cluster.command(DAMAGED, &SETTINGS);
+    let mut command = cluster.command(DAMAGED);
     command.arg("--auto-rebuild");
     // A missing directory is no damage: its disk may not be mounted.
     let (store, aside) = (cluster.data_dir(DAMAGED).join("store-000"), cluster.path("aside"));
@@ -130,9 +131,9 @@ fn a_node_rebuilds_itself_once_a_day_at_full_size() {
     failure(&command.output().unwrap());
     assert!(!cluster.data_dir(DAMAGED).join("rebuild.toml").exists());
     fs::rename(&aside, &store).unwrap();
-    cluster.servers[DAMAGED] = Some(Server::await_ready(&mut command));
+    let successor = Server::await_ready(&mut command);
     check_rebuilt(&mut cluster);
-    cluster.stop(DAMAGED);
+    assert!(successor.terminate().success());
     damage(&cluster.data_dir(DAMAGED), "key 1");
     assert!(failure(&command.output().unwrap()).contains("within the last 24 hours"));
 }

@@ -4,8 +4,8 @@
 //!
 //! All through each round the shards split, so that faults hit splits that are under way.
 //!
-//! Single links are cut, too, and then every node must go on serving. If the variable `DKC_FAKETIME` is the path of
-//! `libfaketimeMT.so.1`, a minority of the nodes is restarted with clocks that are hours to years off. Counts in periods
+//! Single links are cut, too, and then every node must go on serving. If libfaketime is installed,
+//! a minority of the nodes is restarted with clocks that are hours to years off. Counts in periods
 //! and keys with a TTL must not suffer from that (`periods`, `limits`).
 //!
 //! With the variable `DKC_OLDER_PROGRAMS`, the first release begins every third round. Nodes change their program between
@@ -20,7 +20,7 @@ mod periods;
 mod splits;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ use crate::faults::wrong_disks;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::Fault;
 use crate::harness::proxy::LinkFault;
-use crate::harness::server::{TEST_TIMEOUT, await_that, older_server, variable};
+use crate::harness::server::{TEST_TIMEOUT, await_that, faketime, older_server, variable};
 use crate::harness::slow_link::LinkSpeed;
 
 /// The length of a round. At its end the whole logs are read into memory.
@@ -57,9 +57,6 @@ const JOINED_MAX: usize = 2;
 const DEAD_AFTER_MICROS: u64 = 5_000_000;
 /// A node can be replaced after it was unreachable for this long.
 const REPLACED_AFTER_MICROS: u64 = 10_000_000;
-
-/// The path of libfaketime.
-static FAKETIME: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("DKC_FAKETIME").ok());
 
 /// What happened in all rounds.
 #[derive(Debug, Default)]
@@ -408,7 +405,7 @@ fn cut_link(cluster: &Cluster, leaving: Option<usize>, prng: &mut Prng, report: 
 /// Restarts a node with a clock that is wrong by an hour to 15 years, or with the right one again. Only a minority of
 /// `nodes` is wrong at a time.
 fn restart_with_other_clock(cluster: &mut Cluster, nodes: usize, victim: usize, prng: &mut Prng, report: &mut Report) {
-    let Some(library) = FAKETIME.as_deref() else { return };
+    let Ok(library) = faketime() else { return };
     let is_minority_full = cluster.wrong_clocks.len() >= (nodes - 1) / 2;
     let victim = cluster.wrong_clocks.keys().next().copied().filter(|_| is_minority_full).unwrap_or(victim);
     if cluster.wrong_clocks.remove(&victim).is_none() || prng.chance(2, 3) {
@@ -605,8 +602,8 @@ fn nothing_is_lost_or_doubled_whatever_happens_to_the_nodes() {
         report.answered > 0 && report.entries > 0 && report.in_periods > 0 && report.splits > 0 && report.expired > 0,
         "{report:?}"
     );
-    if FAKETIME.is_none() {
-        println!("wrong clocks were NOT tested: DKC_FAKETIME is not set");
+    if let Err(advice) = faketime() {
+        println!("wrong clocks were NOT tested: {advice}");
     }
     println!("{nodes} nodes, {} s, 0 violations: {report:?}", began.elapsed().as_secs());
 }

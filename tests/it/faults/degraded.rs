@@ -1,24 +1,18 @@
 //! What a server still does without the cluster's time, without disk space, and without its files.
 
-use std::sync::LazyLock;
-
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::{Fault, FaultyDisk};
 use crate::harness::redis_client::{RedisClient, array};
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, run_dkc, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, faketime, run_dkc, stdout};
 
 const LASTING_KEYS: i64 = 500;
 
 #[test]
 fn without_the_clusters_time_only_keys_with_a_ttl_are_refused() {
-    static FAKETIME: LazyLock<String> = LazyLock::new(|| {
-        let on_debian = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
-        std::env::var("DKC_FAKETIME").unwrap_or(on_debian)
-    });
-    let library = FAKETIME.as_str();
-    if !std::path::Path::new(library).is_file() {
-        return dkc::skip::skip(format!("{library} is missing; install libfaketime, or set DKC_FAKETIME to its path"));
-    }
+    let library = match faketime() {
+        Ok(library) => library,
+        Err(advice) => return dkc::skip::skip(advice),
+    };
     let mut cluster = Cluster::start(Setup::default());
     let mut redis = RedisClient::connect(&cluster.endpoints()[0]);
     for number in 0..60 {

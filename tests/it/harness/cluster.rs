@@ -49,6 +49,8 @@ pub(crate) struct Setup {
     pub(crate) older: bool,
     /// The path of libfaketime. With it, the clock of each node is 100 ms ahead of that of the node before it.
     pub(crate) faketime: Option<&'static str>,
+    /// More flags for each node. [`SECURE`](super::operator::SECURE) turns on TLS and logins.
+    pub(crate) flags: &'static [&'static str],
 }
 
 impl Default for Setup {
@@ -64,6 +66,7 @@ impl Default for Setup {
             checkpoints: false,
             older: false,
             faketime: None,
+            flags: &[],
         }
     }
 }
@@ -96,13 +99,15 @@ pub(crate) struct Cluster {
     pub(crate) wrong_clocks: BTreeMap<usize, (&'static str, f64)>,
     /// Environment variables for the nodes that are started from now on.
     pub(crate) variables: Vec<(&'static str, &'static str)>,
+    /// More flags for the nodes that are started from now on.
+    pub(crate) flags: &'static [&'static str],
     pub(crate) network: Network,
 }
 
 impl Cluster {
     /// Formats and starts a cluster of nodes with one store each.
     pub(crate) fn start(setup: Setup) -> Cluster {
-        let Setup { nodes, shards, copies, proxied, links, default_sizes, faulty_disks, checkpoints, older, faketime } =
+        let Setup { nodes, shards, copies, proxied, links, default_sizes, faulty_disks, checkpoints, older, .. } =
             setup;
         let older = older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder"));
         let folder = tempfile::tempdir().expect("a temporary directory");
@@ -140,7 +145,8 @@ impl Cluster {
         let mut cluster = Cluster {
             checkpoints,
             default_sizes,
-            faketime,
+            faketime: setup.faketime,
+            flags: setup.flags,
             nodes: Vec::new(),
             runs_older: (0..nodes).filter(|_| older.is_some()).collect(),
             older,
@@ -194,6 +200,7 @@ impl Cluster {
             checkpoints: true,
             default_sizes: false,
             faketime: None,
+            flags: &[],
             nodes: vec![None],
             older: older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder")),
             runs_older: older.then_some(0).into_iter().collect(),
@@ -283,7 +290,21 @@ impl Cluster {
         self.disk(number).map_or_else(own, FaultyDisk::data_dir)
     }
 
-    fn command(&self, number: usize) -> Command {
+    /// A file beside the data directories.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// The addresses of a machine for clients and for other nodes. Reserves them for a machine that has no node yet.
+    pub(crate) fn addresses(&mut self, machine: usize) -> [String; 2] {
+        [&mut self.clients, &mut self.peer_listeners].map(|all| {
+            all.resize_with(all.len().max(machine + 1), || Arc::new(ReservedAddress::new()));
+            all[machine].address.to_string()
+        })
+    }
+
+    /// The command that starts a node.
+    pub(crate) fn command(&self, number: usize) -> Command {
         self.command_from(number, &self.data_dir(number))
     }
 
@@ -308,14 +329,14 @@ impl Cluster {
             command.arg("join").arg(invitation).args(["--at", &member.clients, "--peers", &member.peers]);
             command.args(["--stores", "1", "--data-dir"]).arg(data);
             command.arg("--").args(size("--wal-segment", "16MiB")).args(size("--checkpoint-log", checkpoint_log));
-            command.args(["--admin-listen", "127.0.0.1:0"]);
+            command.args(["--admin-listen", "127.0.0.1:0"]).args(self.flags);
             if self.is_proxied() {
                 command.args(["--peer-listen", &self.peer_listeners[number].address.to_string()]);
             }
             return command;
         }
         command.arg("--data-dir").arg(data).args(size("--checkpoint-log", checkpoint_log));
-        command.args(["--admin-listen", "127.0.0.1:0"]);
+        command.args(["--admin-listen", "127.0.0.1:0"]).args(self.flags);
         if number == 0 && self.single.is_some() {
             command.args(["--listen", &self.clients[0].address.to_string(), "--wal-segment", "16MiB"]);
             command.args(["--stores", "1", "--shards", &self.file.shards.to_string()]);
@@ -492,6 +513,16 @@ impl Cluster {
     /// A running node.
     pub(crate) fn node(&self, number: usize) -> Option<&Server> {
         self.nodes[number].as_ref()
+    }
+
+    /// The running nodes.
+    pub(crate) fn servers(&self) -> Vec<&Server> {
+        self.nodes.iter().flatten().collect()
+    }
+
+    /// Stops all nodes gracefully, and returns their log output.
+    pub(crate) fn terminate_all(&mut self) -> Vec<String> {
+        self.nodes.iter_mut().filter_map(Option::take).map(Server::into_log).collect()
     }
 
     /// The addresses of the nodes for clients.

@@ -2,11 +2,11 @@
 
 pub(crate) mod cluster;
 pub(crate) mod faulty_disk;
+pub(crate) mod operator;
 pub(crate) mod probe;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 pub(crate) mod redis_client;
-pub(crate) mod secure_cluster;
 pub(crate) mod server;
 pub(crate) mod slow_link;
 pub(crate) mod writers;

@@ -102,6 +102,24 @@ pub(crate) fn older_server() -> Option<PathBuf> {
     std::env::var_os("DKC_OLDER_PROGRAMS").map(|folder| Path::new(&folder).join("dkc-server"))
 }
 
+/// Where distributions install libfaketime.
+const FAKETIME_FOLDERS: [&str; 5] = [
+    "/usr/lib/x86_64-linux-gnu/faketime",
+    "/usr/lib/aarch64-linux-gnu/faketime",
+    "/usr/lib64/faketime",
+    "/usr/lib/faketime",
+    "/usr/local/lib/faketime",
+];
+
+/// The path of libfaketime, or advice on how to get it.
+pub(crate) fn faketime() -> Result<&'static str, &'static str> {
+    static PATH: LazyLock<Option<String>> = LazyLock::new(|| {
+        let mut paths = FAKETIME_FOLDERS.iter().map(|folder| format!("{folder}/libfaketimeMT.so.1"));
+        std::env::var("DKC_FAKETIME").ok().or_else(|| paths.find(|path| Path::new(path).is_file()))
+    });
+    PATH.as_deref().ok_or("libfaketime is missing; install it, or set DKC_FAKETIME to the path of libfaketimeMT.so.1")
+}
+
 /// Asks again and again until something is true.
 pub(crate) fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
     let since = Instant::now();

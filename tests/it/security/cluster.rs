@@ -1,76 +1,21 @@
 //! Secure clusters of real processes: the change from open ports, and that no secret leaves a node.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use dkc::client::blocking::Client;
-use dkc::client::{Credentials, Options};
-use dkc::runtime::data_dir::cluster_file::ClusterFile;
 use dkc::types::user::Token;
 
 use super::harness::{Keys, forms, metrics, occurrences};
-use crate::harness::server::{
-    ReservedAddress, Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, dkc, stdout,
-};
-
-/// Three nodes, and the file `admin.pem` beside their data directories.
-pub(super) struct Nodes {
-    pub(super) servers: Vec<Server>,
-    folder: tempfile::TempDir,
-    _addresses: [[ReservedAddress; 2]; 3],
-}
-
-impl Nodes {
-    pub(super) fn start(flags: &[&str]) -> Nodes {
-        let reserved = [(); 3].map(|()| [ReservedAddress::new(), ReservedAddress::new()]);
-        let addresses =
-            reserved.each_ref().map(|[clients, peers]| (clients.address.to_string(), peers.address.to_string()));
-        let file = ClusterFile::new(&addresses, 1, 2, 3).unwrap();
-        let mut nodes = Nodes { servers: Vec::new(), folder: tempfile::tempdir().unwrap(), _addresses: reserved };
-        for number in 0..3 {
-            fs::create_dir(nodes.data_dir(number)).unwrap();
-            file.node(number + 1, 16 << 20).unwrap().format(&nodes.data_dir(number)).unwrap();
-            nodes.servers.push(Server::await_ready(nodes.command(number).args(flags)));
-        }
-        fs::write(nodes.path("admin.pem"), nodes.print("credentials")).unwrap();
-        nodes
-    }
-
-    pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-
-    pub(super) fn data_dir(&self, number: usize) -> PathBuf {
-        self.path(&format!("node-{number}"))
-    }
-
-    pub(super) fn command(&self, number: usize) -> Command {
-        let mut command = bare_command();
-        command.args(["--member", "--admin-listen=127.0.0.1:0", "--data-dir"]).arg(self.data_dir(number));
-        command
-    }
-
-    /// What a command of `dkc-server` prints on the first node.
-    pub(super) fn print(&self, command: &str) -> String {
-        stdout(&bare_command().args([command, "--data-dir"]).arg(self.data_dir(0)).output().unwrap())
-    }
-
-    pub(super) fn dkc(&self, credentials: &str, args: &[&str]) -> Output {
-        let mut command = bare_command_of(dkc());
-        command.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string()).env("DKC_CREDENTIALS", self.path(credentials));
-        command.args(args).output().unwrap()
-    }
-}
+use crate::harness::cluster::Cluster;
+use crate::harness::operator::{SECURE, options};
+use crate::harness::server::{await_that, bare_command, bare_command_of, dkc, stdout};
 
 #[test]
 fn a_cluster_becomes_secure_node_by_node_while_a_client_counts() {
-    let mut nodes = Nodes::start(&["--insecure"]);
-    let options = Options::new(&[])
-        .timeout(TEST_TIMEOUT)
-        .credentials(&Credentials::read(nodes.path("admin.pem")).unwrap())
-        .unwrap();
+    let mut cluster = Cluster::with_admin(3, &["--member", "--insecure"]);
+    let options = options(&cluster.credentials("admin.pem"));
     let (count, stops) = (AtomicI64::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let counter = scope.spawn(|| {
@@ -86,21 +31,21 @@ fn a_cluster_becomes_secure_node_by_node_while_a_client_counts() {
             await_that("the client counts", || count.load(Ordering::SeqCst) > before + 5 || counter.is_finished());
         };
         await_counts();
+        cluster.flags = SECURE;
         for number in 0..3 {
-            assert!(nodes.servers.remove(number).terminate().success());
+            cluster.terminate(number);
             // While the second node is down, the first secure node and an open one have to form a majority.
             await_counts();
-            let server = Server::await_ready(nodes.command(number).arg("--tls=always"));
-            nodes.servers.insert(number, server);
+            cluster.start_node(number);
             if number == 0 {
-                let status = nodes.dkc("admin.pem", &["status"]);
+                let status = cluster.dkc(&["status"]);
                 let names_open_nodes = String::from_utf8_lossy(&status.stdout).contains("reaches node 2, node 3 needs");
                 assert!(status.status.code() == Some(1) && names_open_nodes, "{status:?}");
             }
         }
     });
-    await_that("the status is good", || nodes.dkc("admin.pem", &["status"]).status.success());
-    assert_eq!(stdout(&nodes.dkc("admin.pem", &["get", "key"])).trim(), count.into_inner().to_string());
+    await_that("the status is good", || cluster.dkc(&["status"]).status.success());
+    assert_eq!(stdout(&cluster.dkc(&["get", "key"])).trim(), count.into_inner().to_string());
 }
 
 /// Sets the flag when it is dropped.
@@ -127,12 +72,11 @@ fn token_in(credentials: &str) -> Token {
 
 #[test]
 fn no_token_and_no_secret_is_logged_printed_or_exported() {
-    let flags = ["--tls=always", "--log-level=trace"];
-    let mut nodes = Nodes::start(&flags);
-    let (keys, first) = (Keys::of(&nodes.data_dir(0)), nodes.servers[0].address.clone());
-    let web = stdout(&nodes.dkc("admin.pem", &["user", "create", "web", "--may", "count"]));
-    fs::write(nodes.path("web.pem"), &web).unwrap();
-    assert_eq!(stdout(&nodes.dkc("web.pem", &["incr", "canary"])).trim(), "1");
+    let mut cluster = Cluster::with_admin(3, &["--member", "--tls=always", "--log-level=trace"]);
+    let (keys, first) = (Keys::of(&cluster.data_dir(0)), cluster.servers()[0].address.clone());
+    let web = stdout(&cluster.dkc(&["user", "create", "web", "--may", "count"]));
+    fs::write(cluster.path("web.pem"), &web).unwrap();
+    assert_eq!(stdout(&cluster.dkc_as("web.pem", &["incr", "canary"])).trim(), "1");
     let token = token_in(&web);
     let mut redis = keys.log_in(&first);
     // Mistakes put a token where a name or a command belongs.
@@ -141,10 +85,10 @@ fn no_token_and_no_secret_is_logged_printed_or_exported() {
     }
     crate::harness::redis_client::RedisClient::connect(&first).ask(&format!("AUTH {token}"));
 
-    let config = stdout(&nodes.command(0).args(flags).arg("--print-config").output().unwrap());
-    let mut texts = vec![config, nodes.print("invite"), metrics(&nodes.servers[0], &keys)];
-    texts.extend(nodes.servers.drain(..).map(Server::into_log));
-    let stored = content(&nodes.data_dir(0));
+    let config = stdout(&cluster.command(0).arg("--print-config").output().unwrap());
+    let mut texts = vec![config, stdout(&cluster.run(0, &["invite"])), metrics(cluster.servers()[0], &keys)];
+    texts.extend(cluster.terminate_all());
+    let stored = content(&cluster.data_dir(0));
     assert!(texts[3].contains("DEBUG") && occurrences(&stored, b"canary") > 0, "the search can find something");
     for form in [keys.token.secret, token.secret].into_iter().flat_map(forms) {
         assert_eq!(occurrences(&stored, &form), 0, "a token is in the data directory");

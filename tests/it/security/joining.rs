@@ -8,34 +8,32 @@ use std::process::Command;
 use dkc::runtime::data_dir::node::Node;
 use dkc::sessions::secrets::Secrets;
 
-use crate::harness::secure_cluster::{SETTINGS, SecureCluster, failure, files, killed_at_rename};
-use crate::harness::server::{ReservedAddress, Server, stdout};
+use crate::harness::cluster::Cluster;
+use crate::harness::operator::{SECURE, failure, files, killed_at_rename};
+use crate::harness::server::{Server, stdout};
 
 /// The user `nobody`.
 const OWNER: u32 = 65_534;
 
 /// The command with which a machine joins. Machines from 1 on are new.
-pub(super) fn join(cluster: &mut SecureCluster, machine: usize, invitation: &Path, flags: &[&str]) -> Command {
-    while cluster.addresses.len() <= machine {
-        cluster.addresses.push([ReservedAddress::new(), ReservedAddress::new()]);
-    }
-    let [clients, peers] = cluster.addresses[machine].each_ref().map(|one| one.address.to_string());
-    let mut command = cluster.command(machine, &["join", "--stores=1", "--at", &clients, "--peers", &peers]);
-    command.arg(invitation).args(flags).args(["--", "--wal-segment=16MiB"]).args(SETTINGS);
+pub(super) fn join(cluster: &mut Cluster, machine: usize, invitation: &Path, flags: &[&str]) -> Command {
+    let [clients, peers] = cluster.addresses(machine);
+    let mut command = cluster.subcommand(machine, &["join", "--stores=1", "--at", &clients, "--peers", &peers]);
+    command.arg(invitation).args(flags).args(["--", "--wal-segment=16MiB", "--admin-listen=127.0.0.1:0"]).args(SECURE);
     command
 }
 
-pub(super) fn secrets(cluster: &SecureCluster, machine: usize) -> Option<Secrets> {
+pub(super) fn secrets(cluster: &Cluster, machine: usize) -> Option<Secrets> {
     Node::read_identity(&cluster.data_dir(machine)).unwrap().secrets
 }
 
-fn nodes(cluster: &SecureCluster) -> usize {
+fn nodes(cluster: &Cluster) -> usize {
     cluster.admin().cluster_status().unwrap().nodes.len()
 }
 
 #[test]
 fn an_invitation_gives_the_secret_to_one_node() {
-    let mut cluster = SecureCluster::start(1);
+    let mut cluster = Cluster::with_admin(1, SECURE);
     let [first, second] = ["first.toml", "second.toml"].map(|name| cluster.save(name, &cluster.run(0, &["invite"])));
     let data_dir = cluster.data_dir(1);
     fs::create_dir(&data_dir).unwrap();
@@ -48,7 +46,7 @@ fn an_invitation_gives_the_secret_to_one_node() {
 
     // The node is admitted, and cannot save that. It continues with another invitation.
     fs::create_dir(data_dir.join("node.toml.tmp")).unwrap();
-    assert!(failure(&cluster.run(1, &SETTINGS)).contains("node.toml.tmp"));
+    assert!(failure(&cluster.command(1).output().unwrap()).contains("node.toml.tmp"));
     assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 2));
     fs::remove_dir(data_dir.join("node.toml.tmp")).unwrap();
     fs::remove_file(data_dir.join("cluster-state.toml")).unwrap();
@@ -74,14 +72,15 @@ fn an_invitation_gives_the_secret_to_one_node() {
 #[test]
 #[ignore = "needs strace"]
 fn a_join_that_is_killed_at_each_step_adds_one_node_at_full_size() {
-    let mut cluster = SecureCluster::start(1);
+    let mut cluster = Cluster::with_admin(1, SECURE);
+    let mut joined = Vec::new();
     // Two copies of the node file when it is formatted, the cluster state, and two copies each when the node is admitted
     // and when its log exists.
     for step in 1..=7 {
         let invitation = cluster.save("invitation.toml", &cluster.run(0, &["invite"]));
         let mut command = join(&mut cluster, step, &invitation, &[]);
         assert!(Server::await_ready_or_end(&mut killed_at_rename(&command, step)).is_err(), "step {step}");
-        cluster.servers.push(Some(Server::await_ready(&mut command)));
+        joined.push(Server::await_ready(&mut command));
         assert_eq!((secrets(&cluster, step), nodes(&cluster)), (secrets(&cluster, 0), 1 + step), "step {step}");
     }
 }

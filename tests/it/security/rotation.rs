@@ -18,7 +18,8 @@ use dkc::types::operator::{Invitation, InvitationPurpose, JoinProof};
 use dkc::wire::calls::admission::Admit;
 
 use super::joining::{join, secrets};
-use crate::harness::secure_cluster::{SecureCluster, copy_directory, failure, options};
+use crate::harness::cluster::Cluster;
+use crate::harness::operator::{SECURE, copy_directory, failure, options};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, stdout};
 
 const NODES: usize = 3;
@@ -26,18 +27,18 @@ const NODES: usize = 3;
 const OLD_COPY: usize = 9;
 
 /// Restarts a node with one step of the rotation.
-fn step(cluster: &mut SecureCluster, node: usize, name: &str) {
-    cluster.stop(node);
-    let mut command = cluster.command(node, &["secret", name]);
+fn step(cluster: &mut Cluster, node: usize, name: &str) {
+    cluster.terminate(node);
+    let mut command = cluster.subcommand(node, &["secret", name]);
     stdout(&command.args((name != "prune").then(|| cluster.path("new.secret"))).output().unwrap());
     cluster.start_node(node);
 }
 
 /// Whether the peer port of a node refuses the certificate that the secret of `other` makes.
-fn refuses_link(cluster: &SecureCluster, node: usize, other: &Node) -> bool {
+fn refuses_link(cluster: &mut Cluster, node: usize, other: &Node) -> bool {
     let present = Node::read_identity(&cluster.data_dir(node)).unwrap().secrets.unwrap().signing().0;
     let tls = NodeTls::new(other.cluster, &other.secrets().unwrap().signing().0, &[present], &[]).unwrap();
-    let (mut stream, mut wire) = (TcpStream::connect(cluster.addresses[node][1].address).unwrap(), Vec::new());
+    let (mut stream, mut wire) = (TcpStream::connect(&cluster.addresses(node)[1]).unwrap(), Vec::new());
     stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let mut tunnel = tls.peer_connector().connect(&mut wire).unwrap();
     // A node that accepts the certificate closes the connection, too, because this is no frame.
@@ -64,10 +65,10 @@ fn admit(credentials: &Credentials, inviting: &Node, purpose: InvitationPurpose)
 
 #[test]
 fn the_secret_is_rotated_while_a_client_counts() {
-    let mut cluster = SecureCluster::start(NODES);
+    let mut cluster = Cluster::with_admin(NODES, SECURE);
     cluster.save("web.pem", &cluster.dkc(&["user", "create", "web", "--may", "count"]));
     cluster.save("new.secret", &bare_command().args(["secret", "new"]).output().unwrap());
-    cluster.stop(0);
+    cluster.terminate(0);
     copy_directory(&cluster.data_dir(0), &cluster.data_dir(OLD_COPY));
     cluster.start_node(0);
     let old = Node::read_identity(&cluster.data_dir(OLD_COPY)).unwrap();
@@ -85,7 +86,7 @@ fn the_secret_is_rotated_while_a_client_counts() {
     let mut web = cluster.credentials("web.pem");
     web.ca = stdout(&cluster.run(0, &["ca"]));
     assert_eq!(web.ca.matches("BEGIN CERTIFICATE").count(), 2);
-    assert!(is_refused(admit(&web, &old, join)) && !refuses_link(&cluster, 0, &old));
+    assert!(is_refused(admit(&web, &old, join)) && !refuses_link(&mut cluster, 0, &old));
 
     // The client has one session throughout. It stops when the test drops its end of the count.
     let count = Arc::new(AtomicI64::new(0));
@@ -118,12 +119,12 @@ fn the_secret_is_rotated_while_a_client_counts() {
     let login = Connection::open(&options(&stolen)).map(drop);
     assert!(matches!(login, Err(ClientError::Refused { code: ErrorCode::Unauthenticated, .. })), "{login:?}");
     assert!(is_refused(admit(&new, &old, join)) && is_refused(admit(&new, &old, InvitationPurpose::Rebuild)));
-    assert!((0..NODES).all(|node| refuses_link(&cluster, node, &old)));
+    assert!((0..NODES).all(|node| refuses_link(&mut cluster, node, &old)));
 }
 
 /// The first two nodes have done these numbers of steps when the third is lost. The first node invites its successor.
 fn replace_a_lost_node(done: [usize; 2]) {
-    let mut cluster = SecureCluster::start(NODES);
+    let mut cluster = Cluster::with_admin(NODES, SECURE);
     let new = cluster.save("new.secret", &bare_command().args(["secret", "new"]).output().unwrap());
     let new = new.to_str().unwrap();
     assert_eq!(cluster.admin().increment("key", 1), Ok(1));
@@ -134,7 +135,7 @@ fn replace_a_lost_node(done: [usize; 2]) {
     // Only a node with both secrets prints both CA certificates.
     let with_both = done.iter().position(|steps| (1..=2).contains(steps)).unwrap();
     cluster.save("admin.pem", &cluster.run(with_both, &["credentials"]));
-    cluster.servers[2] = None;
+    cluster.kill(2);
     let mut admin = cluster.admin();
     await_that("the loss is noticed", || {
         admin.cluster_status().is_ok_and(|status| status.nodes[2].silent_micros > DEAD_AFTER_MICROS_MIN)
@@ -149,7 +150,7 @@ fn replace_a_lost_node(done: [usize; 2]) {
         admin.cluster_status().is_ok_and(|status| status.nodes[2].state == NodeState::Removed)
     });
     // The rotation can go on: the successor and the second node are a majority.
-    cluster.stop(0);
+    cluster.terminate(0);
     assert_eq!(admin.increment("key", 1), Ok(2));
 }
 

@@ -7,12 +7,11 @@ use dkc::client::blocking::Connection;
 use dkc::client::{Credentials, Options};
 use dkc::types::error::ErrorCode;
 
-use super::cluster::Nodes;
 use super::harness::{Keys, TlsStream};
+use crate::harness::cluster::Cluster;
+use crate::harness::operator::SECURE;
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, stdout};
-
-const SECURE: [&str; 1] = ["--tls=always"];
 
 fn words(command: &str) -> Vec<&str> {
     command.split(' ').collect()
@@ -43,17 +42,17 @@ fn assert_revoked(server: &Server, keys: &Keys, credentials: &Credentials) {
 
 #[test]
 fn a_user_has_its_rights_until_it_is_dropped_on_every_node() {
-    let mut nodes = Nodes::start(&SECURE);
-    let run = |file, command: &str| nodes.dkc(file, &words(command));
+    let mut cluster = Cluster::with_admin(3, SECURE);
+    let run = |file, command: &str| cluster.dkc_as(file, &words(command));
     let admin = |command: &str| stdout(&run("admin.pem", command));
     admin("namespace create views");
     admin("namespace create orders");
-    fs::write(nodes.path("web.pem"), admin("user create web --may count --namespace views --namespace t:*")).unwrap();
+    fs::write(cluster.path("web.pem"), admin("user create web --may count --namespace views --namespace t:*")).unwrap();
     assert_eq!(admin("user list"), "operator\tadmin\tbuilt in\nweb\tcount\tin views, t:*\n");
     assert_eq!(admin("user list -o csv"), "operator,admin,all,true\nweb,count,some,false,views,t:*\n");
 
-    fs::write(nodes.path("pages"), "page\n").unwrap();
-    let job = format!("count --session job {}", nodes.path("pages").display());
+    fs::write(cluster.path("pages"), "page\n").unwrap();
+    let job = format!("count --session job {}", cluster.path("pages").display());
     admin(&format!("-n orders {job}"));
     stdout(&run("web.pem", &format!("-n views {job}")));
     assert_eq!(stdout(&run("web.pem", "-n views incr page")), "2\n");
@@ -62,52 +61,52 @@ fn a_user_has_its_rights_until_it_is_dropped_on_every_node() {
     assert_fails(&run("web.pem", "-n orders get page"), 4, "orders");
     assert_fails(&run("web.pem", "user drop web"), 4, "lacks the right `admin`");
 
-    let (keys, web) = (Keys::of(&nodes.data_dir(0)), Credentials::read(nodes.path("web.pem")).unwrap());
+    let (keys, web) = (Keys::of(&cluster.data_dir(0)), Credentials::read(cluster.path("web.pem")).unwrap());
     let log_in = |server| {
         let mut client = redis(server, &keys);
         assert_eq!(client.ask(&format!("AUTH web {}", web.token.unwrap())), "+OK");
         assert_eq!(client.ask("ZSCORE views page"), "$1 2");
         (client, connect(server, &web).expect("every node knows the user"))
     };
-    let connections: Vec<_> = nodes.servers.iter().map(log_in).collect();
+    let connections: Vec<_> = cluster.servers().into_iter().map(log_in).collect();
     admin("user drop web");
-    for (server, (mut redis, mut native)) in nodes.servers.iter().zip(connections) {
+    for (server, (mut redis, mut native)) in cluster.servers().into_iter().zip(connections) {
         assert_eq!(redis.reply(), None, "the server has closed it");
         assert!(native.status().is_err());
         assert_revoked(server, &keys, &web);
     }
     let has_line =
         |server: &Server| server.log().lines().any(|line| line.contains("audit") && line.contains("drop user web"));
-    await_that("the drop is in the audit log", || nodes.servers.iter().any(has_line));
+    await_that("the drop is in the audit log", || cluster.servers().into_iter().any(has_line));
 
     // Each node starts alone, so it cannot learn of the drop from another one.
-    nodes.servers.iter_mut().for_each(Server::kill);
+    (0..3).for_each(|number| cluster.kill(number));
     for number in 0..3 {
-        assert_revoked(&Server::await_ready(nodes.command(number).args(SECURE)), &keys, &web);
+        assert_revoked(&Server::await_ready(&mut cluster.command(number)), &keys, &web);
     }
 }
 
 #[test]
 #[ignore = "waits twice for a node that is down"]
 fn a_change_of_users_names_the_node_that_lacks_it_at_full_size() {
-    let mut nodes = Nodes::start(&SECURE);
-    fs::write(nodes.path("web.pem"), stdout(&nodes.dkc("admin.pem", &words("user create web --may read")))).unwrap();
-    nodes.servers[2].kill();
-    assert_fails(&nodes.dkc("admin.pem", &words("user drop web")), 5, "no confirmation from node 3,");
-    let created = nodes.dkc("admin.pem", &words("user create app --may admin"));
+    let mut cluster = Cluster::with_admin(3, SECURE);
+    fs::write(cluster.path("web.pem"), stdout(&cluster.dkc(&words("user create web --may read")))).unwrap();
+    cluster.kill(2);
+    assert_fails(&cluster.dkc(&words("user drop web")), 5, "no confirmation from node 3,");
+    let created = cluster.dkc(&words("user create app --may admin"));
     assert_fails(&created, 5, "no confirmation from node 3;");
-    fs::write(nodes.path("app.pem"), created.stdout).unwrap();
+    fs::write(cluster.path("app.pem"), created.stdout).unwrap();
 
-    nodes.servers[2] = Server::await_ready(nodes.command(2).args(SECURE));
+    cluster.start_node(2);
     await_that("all nodes have the drop", || {
-        nodes.dkc("app.pem", &words("user drop --if-exists web")).status.success()
+        cluster.dkc_as("app.pem", &words("user drop --if-exists web")).status.success()
     });
-    let (keys, web) = (Keys::of(&nodes.data_dir(0)), Credentials::read(nodes.path("web.pem")).unwrap());
-    nodes.servers.iter().for_each(|server| assert_revoked(server, &keys, &web));
+    let (keys, web) = (Keys::of(&cluster.data_dir(0)), Credentials::read(cluster.path("web.pem")).unwrap());
+    cluster.servers().into_iter().for_each(|server| assert_revoked(server, &keys, &web));
 
-    stdout(&nodes.dkc("app.pem", &words("user drop app")));
-    stdout(&nodes.dkc("admin.pem", &words("user drop operator")));
-    assert_fails(&nodes.dkc("admin.pem", &words("user list")), 4, "the token is wrong");
-    fs::write(nodes.path("admin.pem"), nodes.print("credentials")).unwrap();
-    assert_eq!(stdout(&nodes.dkc("admin.pem", &words("user list"))), "operator\tadmin\tbuilt in\n");
+    stdout(&cluster.dkc_as("app.pem", &words("user drop app")));
+    stdout(&cluster.dkc(&words("user drop operator")));
+    assert_fails(&cluster.dkc(&words("user list")), 4, "the token is wrong");
+    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
+    assert_eq!(stdout(&cluster.dkc(&words("user list"))), "operator\tadmin\tbuilt in\n");
 }

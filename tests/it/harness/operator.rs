@@ -1,57 +1,29 @@
-//! A secure cluster of real processes, which a test operates with the commands of `dkc-server`.
+//! The commands and files with which an operator runs a [`Cluster`].
 
-use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use dkc::client::blocking::Client;
 use dkc::client::{Credentials, Options};
-use dkc::runtime::data_dir::cluster_file::ClusterFile;
 
-use super::server::{ReservedAddress, Server, TEST_TIMEOUT, bare_command, bare_command_of, dkc, stdout};
+use super::cluster::{Cluster, Setup};
+use super::server::{TEST_TIMEOUT, bare_command, bare_command_of, dkc, stdout};
 
-/// The settings of every node.
-pub(crate) const SETTINGS: [&str; 3] = ["--member", "--tls=always", "--admin-listen=127.0.0.1:0"];
+/// The flags of a secure node. On loopback it needs `--tls=always`.
+pub(crate) const SECURE: &[&str] = &["--member", "--tls=always"];
 
-/// Nodes with one store each. Each has a replica of both shards.
-pub(crate) struct SecureCluster {
-    /// Declared before `folder`, so that the processes end before their data is removed.
-    pub(crate) servers: Vec<Option<Server>>,
-    folder: tempfile::TempDir,
-    /// Of each node: for clients, and for other nodes.
-    pub(crate) addresses: Vec<[ReservedAddress; 2]>,
-}
-
-impl SecureCluster {
-    /// Also writes the file `admin.pem`.
-    pub(crate) fn start(nodes: usize) -> SecureCluster {
-        let addresses: Vec<_> = (0..nodes).map(|_| [ReservedAddress::new(), ReservedAddress::new()]).collect();
-        let texts: Vec<_> =
-            addresses.iter().map(|[one, other]| (one.address.to_string(), other.address.to_string())).collect();
-        let file = ClusterFile::new(&texts, 1, 2, nodes as u8).expect("possible");
-        let (servers, folder) = ((0..nodes).map(|_| None).collect(), tempfile::tempdir().expect("a directory"));
-        let mut cluster = SecureCluster { servers, folder, addresses };
-        for node in 0..nodes {
-            fs::create_dir(cluster.data_dir(node)).expect("created");
-            file.node(node + 1, 16 << 20).expect("there").format(&cluster.data_dir(node)).expect("formatted");
-            cluster.start_node(node);
-        }
+impl Cluster {
+    /// Starts nodes with these flags, each with a replica of two shards, and writes the file `admin.pem`.
+    pub(crate) fn with_admin(nodes: usize, flags: &'static [&'static str]) -> Cluster {
+        let cluster =
+            Cluster::start(Setup { nodes, shards: 2, copies: nodes, checkpoints: true, flags, ..Setup::default() });
         cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
         cluster
     }
 
-    /// A file beside the data directories.
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-
-    pub(crate) fn data_dir(&self, node: usize) -> PathBuf {
-        self.path(&format!("node-{node}"))
-    }
-
     /// The command line of `dkc-server` for a node's data directory.
-    pub(crate) fn command(&self, node: usize, args: &[impl AsRef<OsStr>]) -> Command {
+    pub(crate) fn subcommand(&self, node: usize, args: &[&str]) -> Command {
         let mut command = bare_command();
         command.args(args).arg("--data-dir").arg(self.data_dir(node));
         command
@@ -59,7 +31,7 @@ impl SecureCluster {
 
     /// Runs `dkc-server` for a node's data directory, until it ends.
     pub(crate) fn run(&self, node: usize, args: &[&str]) -> Output {
-        self.command(node, args).output().expect("it runs")
+        self.subcommand(node, args).output().expect("it runs")
     }
 
     /// Saves what a successful command has printed.
@@ -68,18 +40,15 @@ impl SecureCluster {
         self.path(name)
     }
 
-    pub(crate) fn start_node(&mut self, node: usize) {
-        self.servers[node] = Some(Server::await_ready(&mut self.command(node, &SETTINGS)));
-    }
-
-    pub(crate) fn stop(&mut self, node: usize) {
-        assert!(self.servers[node].take().expect("it runs").terminate().success());
-    }
-
     /// Runs `dkc` with `admin.pem`.
     pub(crate) fn dkc(&self, args: &[&str]) -> Output {
+        self.dkc_as("admin.pem", args)
+    }
+
+    /// Runs `dkc` with this credentials file.
+    pub(crate) fn dkc_as(&self, credentials: &str, args: &[&str]) -> Output {
         let mut command = bare_command_of(dkc());
-        command.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string()).env("DKC_CREDENTIALS", self.path("admin.pem"));
+        command.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string()).env("DKC_CREDENTIALS", self.path(credentials));
         command.args(args).output().expect("dkc runs")
     }
 
