@@ -23,6 +23,7 @@ use std::process::Command;
 
 const FUNCTION_LINES_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 1_200;
+const FOLDER_FILES_MAX: usize = 22;
 
 /// Functions that may be longer: path, name, reason.
 const LONG_FUNCTIONS: &[(&str, &str, &str)] = &[];
@@ -191,6 +192,19 @@ fn functions_and_files_are_short() {
         }
     }
     check(violations);
+}
+
+#[test]
+fn folders_have_few_source_files() {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for file in sources() {
+        let folder = file.path.rsplit_once('/').map_or(".", |(folder, _)| folder);
+        *counts.entry(folder.to_owned()).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > FOLDER_FILES_MAX);
+    check(counts.iter().map(|(folder, count)| {
+        format!("{folder}: {count} source files, at most {FOLDER_FILES_MAX} are allowed; group them in subfolders")
+    }));
 }
 
 #[test]

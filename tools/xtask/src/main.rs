@@ -1,59 +1,37 @@
 //! `cargo xtask`: the maintenance tasks of this repository, with a file for each command.
 //!
-//! - [`acceptance`]: runs the tests that are too large for the default suite.
-//! - [`access_log`]: measures how exact windows of time are on the access log of an nginx.
-//! - [`capacity`]: counts the instructions of clusters of 3 to 100 nodes.
-//! - [`chaos`]: injects faults into clusters of real processes; also measures failover, catch-up and growth.
-//! - [`chart`]: compares this server with Redis and Valkey, and draws the chart of the README.
 //! - [`check`]: everything that a change must pass, the same on a developer's machine and in `.ci/run`.
 //! - [`clients`]: tests the clients for C, Python and Go.
 //! - [`codegen`]: generates the committed Rust code from the schema.
-//! - [`compare_redis`]: drives this server, Redis and Valkey with redis-benchmark, in turns.
 //! - [`console`]: tests the console in a browser, and makes its screenshot.
-//! - [`freed_memory`]: measures the end of a large period, the drop of a large namespace, and many deletes.
-//! - [`fuzz`]: runs the fuzzers.
-//! - [`instructions`]: counts the instructions of an increment.
-//! - [`kill`]: kills a server under load many times.
 //! - [`libdkc`]: builds and installs the C library.
+//! - [`long_tests`]: faults, fuzzers, mutants, upgrades and other long tests.
 //! - [`manual`]: makes man pages and shell completions.
+//! - [`measure`]: instruction counts, and comparisons with Redis.
 //! - [`monitoring`]: checks the alerts, the dashboard and the metrics with promtool.
-//! - [`mutants`]: checks that the simulator finds injected bugs.
-//! - [`network`]: checks that clusters stay up on slow links and disks, and under overload.
-//! - [`outsiders`]: counts with unmodified Redis clients.
 //! - [`package`]: builds the Debian package and the tarball.
-//! - [`upgrade`]: upgrades a cluster of an earlier version under load.
 //!
 //! All commands run other programs in the root of the repository, with [`process`], and print their command lines.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool that runs programs and edits files")]
 
-mod acceptance;
-mod access_log;
-mod capacity;
-mod chaos;
-mod chart;
 mod check;
 mod clients;
 mod codegen;
-mod compare_redis;
 mod console;
-mod freed_memory;
-mod fuzz;
 mod guards;
-mod instructions;
-mod kill;
+mod long_tests;
 mod manual;
+mod measure;
 mod monitoring;
-mod mutants;
-mod network;
-mod outsiders;
 mod package;
 mod process;
 mod server;
-mod upgrade;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use long_tests::{acceptance, chaos, freed_memory, fuzz, kill, mutants, network, outsiders, upgrade};
+use measure::{access_log, capacity, chart, compare_redis, instructions};
 use package::libdkc;
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
 //! `cargo xtask chart`: compares this server with Redis and Valkey, and draws the chart of the README.
 
-use crate::compare_redis::{start_dkc, start_peer};
+use super::compare_redis::{start_dkc, start_peer};
 use crate::process::cargo;
 use crate::server::empty_folder;
 use anyhow::{Context, Result, ensure};

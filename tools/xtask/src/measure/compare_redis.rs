@@ -12,7 +12,7 @@ use std::process::Command;
 
 /// A load of redis-benchmark with 50 connections.
 struct Load {
-    /// The keys to choose from, and the command.
+    /// The keys to choose from, and the command. Single quotes enclose a word with spaces.
     command: &'static str,
     pipeline: u64,
     /// The multiple of `--requests` that a turn sends.
@@ -23,13 +23,23 @@ struct Load {
 
 const INCREMENT: &str = "-r 100000 INCRBY key:__rand_int__ 1";
 const INCREMENT_MEMBER: &str = "-r 1000000 ZINCRBY set 1 member:__rand_int__";
+const GET: &str = "-r 100000 GET key:__rand_int__";
+const SET: &str = "-r 100000 SET ttl:__rand_int__ 1 EX 60";
+/// A rate limiter with a fixed window.
+const LIMITER: &str = "-r 100000 EVAL 'local c=redis.call(\"incrby\",KEYS[1],1) if c==1 then \
+                       redis.call(\"expire\",KEYS[1],ARGV[1]) end return c' 1 l:__rand_int__ 60";
 /// Puts 100 members ahead. Otherwise chance would decide how many members tie for rank ten, and so the cost of a reply.
 const INCREMENT_LEADER: &str = "-r 100 ZINCRBY set 1 member:__rand_int__";
 /// The sorted set comes last: a peer that rewrites its log would write it too, and count more slowly.
-const LOADS: [Load; 5] = [
+const LOADS: [Load; 10] = [
     Load { command: INCREMENT, pipeline: 1, multiple: 1, fill: Some((INCREMENT, 400_000)) },
     Load { command: INCREMENT, pipeline: 16, multiple: 6, fill: None },
     Load { command: INCREMENT, pipeline: 128, multiple: 16, fill: None },
+    Load { command: GET, pipeline: 1, multiple: 1, fill: Some((INCREMENT, 400_000)) },
+    Load { command: GET, pipeline: 64, multiple: 16, fill: None },
+    Load { command: LIMITER, pipeline: 1, multiple: 1, fill: Some((LIMITER, 400_000)) },
+    Load { command: LIMITER, pipeline: 16, multiple: 6, fill: None },
+    Load { command: SET, pipeline: 16, multiple: 6, fill: Some((SET, 400_000)) },
     Load { command: INCREMENT_MEMBER, pipeline: 128, multiple: 8, fill: Some((INCREMENT_MEMBER, 2_000_000)) },
     Load { command: "ZREVRANGE set 0 9 WITHSCORES", pipeline: 1, multiple: 1, fill: Some((INCREMENT_LEADER, 100_000)) },
 ];
@@ -44,6 +54,9 @@ pub(crate) struct Flags {
     /// Requests in a turn without a pipeline. With one there are 6 to 16 times as many.
     #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1_000..100_000_000))]
     requests: u64,
+    /// Measures only the loads with these commands. EVAL is the script of a rate limiter.
+    #[arg(long, value_name = "COMMAND,...", value_delimiter = ',', value_parser = ["INCRBY", "GET", "EVAL", "SET", "ZINCRBY"])]
+    only: Vec<String>,
     /// Uses the `dkc-server` in this folder instead of building it.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -75,7 +88,9 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     } else {
         println!("valkey-server is not in PATH, so Valkey does not take part");
     }
-    LOADS.iter().try_for_each(|load| measure(flags, &contestants, load))?;
+    let has_command = |load: &Load| flags.only.iter().any(|name| words(load.command).contains(&name.as_str()));
+    let mut loads = LOADS.iter().filter(|load| flags.only.is_empty() || has_command(load));
+    loads.try_for_each(|load| measure(flags, &contestants, load))?;
     drop(contestants);
     std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))
 }
@@ -138,12 +153,20 @@ fn product(version: &str) -> Option<String> {
 fn turn(server: &Server, command: &str, pipeline: u64, requests: u64) -> Result<Turn> {
     let port = server.address.port();
     let args = format!("-h 127.0.0.1 -p {port} -c 50 -P {pipeline} -n {requests} --csv {command}");
-    let csv = output("redis-benchmark", &args.split(' ').collect::<Vec<_>>())?;
+    let csv = output("redis-benchmark", &words(&args))?;
     parse(&csv).with_context(|| format!("redis-benchmark printed no rate and p99: {csv}"))
 }
 
+/// Splits a command line at the spaces outside single quotes.
+fn words(line: &str) -> Vec<&str> {
+    let parts = line.split('\'').zip([false, true].into_iter().cycle());
+    let words = parts.flat_map(|(part, is_quoted)| part.split(move |letter| letter == ' ' && !is_quoted));
+    words.filter(|word| !word.is_empty()).collect()
+}
+
+/// Reads the columns from the right, because the first has the command, with its commas and quotes unescaped.
 fn parse(csv: &str) -> Option<Turn> {
-    let mut rows = csv.lines().rev().map(|line| line.split(',').map(|cell| cell.trim_matches('"')));
+    let mut rows = csv.lines().rev().map(|line| line.rsplit(',').map(|cell| cell.trim_matches('"')));
     let columns: Vec<(&str, &str)> = rows.next()?.zip(rows.next()?).collect();
     let value = |wanted: &str| columns.iter().find(|(_, name)| *name == wanted)?.0.parse().ok();
     Some(Turn { rate: value("rps")?, p99_millis: value("p99_latency_ms")? })
@@ -160,7 +183,14 @@ fn summary(values: impl Iterator<Item = f64>, digits: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::product;
+    use super::{Turn, parse, product, words};
+
+    #[test]
+    fn a_script_is_one_word_and_one_column() {
+        assert_eq!(words("EVAL 'return f(1, 2)' 1 k"), ["EVAL", "return f(1, 2)", "1", "k"]);
+        let csv = [r#""test","rps","p99_latency_ms""#, r#""EVAL f("a",7,8) 0","20.5","1.5""#].join("\n");
+        assert_eq!(parse(&csv), Some(Turn { rate: 20.5, p99_millis: 1.5 }));
+    }
 
     #[test]
     fn a_peer_is_named_by_its_own_version() {

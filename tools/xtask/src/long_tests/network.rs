@@ -1,6 +1,7 @@
 //! `cargo xtask network`: runs the cases of `tests/it/network`, one after another.
 
-use crate::{package, process, upgrade};
+use super::upgrade;
+use crate::{package, process};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 

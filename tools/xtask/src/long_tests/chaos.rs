@@ -1,19 +1,11 @@
 //! `cargo xtask chaos`, `failover`, `catch-up` and `grow`: the long forms of tests that inject faults into clusters of
 //! real processes, or change their nodes.
 
-use crate::{process, upgrade};
+use super::upgrade;
+use crate::process;
 use anyhow::Result;
 use clap::Args;
-use std::path::{Path, PathBuf};
-
-/// Where distributions install libfaketime.
-const FAKETIME_FOLDERS: [&str; 5] = [
-    "/usr/lib/x86_64-linux-gnu/faketime",
-    "/usr/lib/aarch64-linux-gnu/faketime",
-    "/usr/lib64/faketime",
-    "/usr/lib/faketime",
-    "/usr/local/lib/faketime",
-];
+use std::path::PathBuf;
 
 /// Kills, suspends, partitions, adds and removes nodes of clusters under load, splits their shards, cuts single links, sets
 /// clocks wrong, and checks every answer against the logs. Wrong clocks need libfaketime.
@@ -68,22 +60,8 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     variables.extend(programs.as_deref().map(|folder| ("DKC_PROGRAMS", folder)));
     let io = flags.io.join(",");
     variables.push(("DKC_IO", &io));
-    let faketime = faketime();
-    match &faketime {
-        Some(library) => variables.push(("DKC_FAKETIME", library)),
-        None => eprintln!(
-            "libfaketime is not installed, so wrong clocks are NOT tested; install it (Debian: apt install libfaketime), \
-             or set DKC_FAKETIME to the path of libfaketimeMT.so.1"
-        ),
-    }
     let build = if programs.is_some() { "--workspace" } else { "--release" };
     process::run_tests(&[build], "chaos::nothing_is_lost", &[], &variables)
-}
-
-/// The path of libfaketime, if it is installed.
-fn faketime() -> Option<String> {
-    let mut paths = FAKETIME_FOLDERS.iter().map(|folder| format!("{folder}/libfaketimeMT.so.1"));
-    std::env::var("DKC_FAKETIME").ok().or_else(|| paths.find(|path| Path::new(path).is_file()))
 }
 
 /// Keeps a node down under load, and measures its catch-up and the latency of clients meanwhile.
