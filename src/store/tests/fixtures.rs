@@ -25,7 +25,8 @@ pub(crate) fn node_at(node: u64) -> StoreLocation {
 fn config(nodes: u64) -> StoreConfig {
     let ids: Vec<_> = (1..=nodes).map(|node| (NodeId(node), 1)).collect();
     let config = store_config(Arc::new(ClusterMap::formatted(9, &ids, 1, ids.len().min(3))), node_at(1));
-    StoreConfig { level: FormatLevel::NEWEST, adopted_level: FormatLevel::NEWEST, ..config }
+    let stores = (1..=nodes).map(node_at).collect();
+    StoreConfig { stores, level: FormatLevel::NEWEST, adopted_level: FormatLevel::NEWEST, ..config }
 }
 
 /// A cluster with one counting shard, as node 1 sees it.
