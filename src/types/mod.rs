@@ -9,7 +9,6 @@ pub mod ids;
 pub mod latency;
 pub mod limits;
 pub mod location;
-pub mod operation;
 pub mod operator;
 pub mod prng;
 pub mod session;
@@ -19,5 +18,5 @@ pub mod user;
 pub mod warning;
 pub(crate) mod window;
 
-pub use counting::{consistency, keys, namespace, totals, update};
+pub use counting::{consistency, keys, namespace, operation, totals, update};
 pub use text::{escape, units};

@@ -3,5 +3,6 @@
 pub mod consistency;
 pub mod keys;
 pub mod namespace;
+pub mod operation;
 pub mod totals;
 pub mod update;
