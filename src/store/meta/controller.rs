@@ -306,7 +306,8 @@ impl Controller {
             let is_there = load.revision == placement.revision
                 && load.is_stable
                 && load.members.len() == placement.locations.len()
-                && load.members.iter().all(|member| member.is_voter && placement.locations.contains(&member.location));
+                && load.members.iter().all(|member| placement.locations.contains(&member.location))
+                && load.members.iter().all(|member| progress::has_arrived(state, shard, member));
             if !is_there {
                 let known = moves.get(&shard).filter(|(revision, _)| *revision == placement.revision);
                 self.moves.insert(shard, known.copied().unwrap_or((placement.revision, now)));

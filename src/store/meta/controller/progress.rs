@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::planner::{NODE_UNREACHABLE_MICROS_MAX, Observed};
 use crate::cluster::state::ClusterState;
-use crate::types::cluster::{NodeDescription, NodeState, NodeStatus};
-use crate::types::ids::NodeId;
+use crate::types::cluster::{MemberLoad, NodeDescription, NodeState, NodeStatus};
+use crate::types::ids::{NodeId, ShardId};
 
 /// The replicas of one node.
 #[derive(Clone, Copy, Default)]
@@ -16,19 +16,27 @@ struct Tally {
     receives: bool,
 }
 
+/// Whether a member is a complete replica of its shard. Of two placed replicas, the second stays a learner.
+pub(super) fn has_arrived(state: &ClusterState, shard: ShardId, member: &MemberLoad) -> bool {
+    let is_second =
+        || state.placement(shard).is_some_and(|placed| placed.locations.get(1..) == Some(&[member.location]));
+    member.is_voter || (member.is_caught_up && is_second())
+}
+
 /// Adds the replicas to statuses that have each node's description, state and silence.
 pub(super) fn count_replicas(state: &ClusterState, observed: &Observed, nodes: &mut [NodeStatus]) {
     let positions: BTreeMap<NodeId, usize> = nodes.iter().map(|status| status.description.node).zip(0..).collect();
     let (mut tallies, mut bytes) = (vec![Tally::default(); nodes.len()], 0u64);
     for (shard, (leader, load)) in &observed.shards {
         bytes = bytes.saturating_add(load.bytes);
-        let voters = load.members.iter().filter(|member| member.is_voter).map(|member| member.location.node);
+        let holders =
+            load.members.iter().filter(|member| has_arrived(state, *shard, member)).map(|member| member.location.node);
         let placed = state.placement(*shard).map(|placement| placement.locations.iter().map(|at| at.node));
         let concerned: BTreeSet<NodeId> =
-            voters.clone().chain(placed.clone().into_iter().flatten()).chain([leader.node]).collect();
+            holders.clone().chain(placed.clone().into_iter().flatten()).chain([leader.node]).collect();
         for (node, at) in concerned.into_iter().filter_map(|node| Some((node, *positions.get(&node)?))) {
             let (status, tally) = (&mut nodes[at], &mut tallies[at]);
-            let is_here = voters.clone().any(|voter| voter == node);
+            let is_here = holders.clone().any(|holder| holder == node);
             status.replicas += u32::from(is_here);
             status.leaders += u32::from(leader.node == node);
             tally.held_bytes = load.bytes.saturating_mul(is_here.into()).saturating_add(tally.held_bytes);

@@ -128,16 +128,22 @@ fn nobody_is_told_to_start_silent_nodes_if_there_are_none() {
 }
 
 #[test]
-fn the_second_of_two_replicas_is_live_although_it_does_not_vote() {
+fn the_second_of_two_replicas_is_complete_although_it_does_not_vote() {
     let node = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
     let mut state = ClusterState::default();
     state.apply(&ClusterCommand::Found((1..=2).map(node).collect(), 2)).expect("the first nodes");
+    let place = ClusterCommand::Place { shard: ShardId(1), locations: (1..=2).map(at).collect(), after: Revision(0) };
+    state.apply(&place).expect("a placement");
     for (silent_seconds, lacking) in [(0, 0), (700, 1)] {
         let mut report = report([0, silent_seconds, 0, 0]);
-        report.shards[0].members.truncate(2);
-        report.shards[0].members[1].is_voter = false;
-        let (_, controller) = begin(report);
-        assert_eq!(controller.status(NOW, &state, &map(2)).shards_lacking_copies, lacking);
+        let load = &mut report.shards[0];
+        (load.revision, load.is_stable) = (state.revision(), true);
+        load.members.truncate(2);
+        (load.members[1].is_voter, load.members[1].is_caught_up) = (false, lacking == 0);
+        let (_, mut controller) = begin(report);
+        let status = controller.status(NOW, &state, &map(2));
+        assert_eq!([status.shards_lacking_copies, status.nodes[1].pending_replicas], [lacking; 2]);
+        assert_eq!(controller.placements_to_send(NOW, &state, &map(2)).len(), lacking as usize, "unfinished moves");
     }
 }
 
