@@ -131,6 +131,7 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
     entry("zrem", -3, Write(One), "sorted-set", "key, member...", "Deletes members."),
     entry("zcard", 2, Read(One), "sorted-set", "key", "Returns the number of members."),
     entry("zrevrange", -4, Read(One), "sorted-set", "key, start, stop, [WITHSCORES]", "Returns the highest scores."),
+    entry("zrevrank", -3, Read(One), "sorted-set", "key, member, [WITHSCORE]", "Returns the position of a member."),
     entry("zrange", -4, Read(One), "sorted-set", "key, start, stop, REV, [WITHSCORES]", "Returns the highest scores."),
     entry("dbsize", 1, Read(No), "server", "", "Returns the number of counters."),
     entry("dkc.top", -2, Read(No), "server", "k, [LAST seconds]", "Returns the highest counts, or the trending keys."),

@@ -166,7 +166,9 @@ impl<'a> Waves<'a> {
                 self.locks.extend(arguments.valid_keys().map(|name| (Resource::Table(Some(name)), modes.1)));
                 modes
             }
-            Work::Top { .. } | Work::Size | Work::Range(_) => return self.locks.push((table, Mode::Read)),
+            Work::Top { .. } | Work::Size | Work::Range(_) | Work::Rank(_) => {
+                return self.locks.push((table, Mode::Read));
+            }
             Work::Info(info) if info.lacks_keys => return self.locks.push((table, Mode::Read)),
             // It decides about an increment of any counter.
             Work::Resolve { .. } => return self.locks.push((table, Mode::Write)),

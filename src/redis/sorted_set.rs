@@ -4,9 +4,14 @@
 //! the last of its equal scores before it is turned around; see [`RankRange`]. Only if these are not all among the 10,000 highest,
 //! they stay in ascending order.
 
-use super::reply::NO_TOTALS;
+use super::reply::{Effect, Failure, KeyResult, NO_TOTALS, Outcome};
+use super::request::Call;
+use crate::types::error::ErrorCode;
+use crate::types::ids::NamespaceId;
 use crate::types::limits::TOP_KEYS_MAX;
-use crate::wire::client::TopKReply;
+use crate::wire::client::{Reply, TopKReply};
+use crate::wire::resp::Replies;
+use std::ops::ControlFlow;
 
 /// Extra rows to fetch, for ties.
 const TIES_EXPECTED: usize = 32;
@@ -47,7 +52,7 @@ impl RankRange {
     /// The part of the highest counts that it is about.
     pub(super) fn of(self, top: &TopKReply) -> Ranked<'_> {
         let found = top.counts.len();
-        let is_whole = found < self.rows as usize || top.totals.is_some_and(|totals| totals.keys == found as u64);
+        let is_whole = has_all_members(top, self.rows);
         let members = match (is_whole, top.totals) {
             (true, _) => found as i64,
             (false, Some(totals)) => i64::try_from(totals.keys).unwrap_or(i64::MAX),
@@ -84,6 +89,77 @@ impl RankRange {
         ranked.drain(..start);
         Ranked::Members(ranked)
     }
+}
+
+/// `ZREVRANK`: a member's position in `ZREVRANGE`.
+#[derive(Debug)]
+pub(super) struct MemberRank {
+    with_score: bool,
+    /// How many of the highest counts to fetch. `None` until the member is known to exist.
+    rows: Option<u32>,
+}
+
+impl MemberRank {
+    pub(super) fn new(with_score: bool) -> MemberRank {
+        MemberRank { with_score, rows: None }
+    }
+
+    pub(super) fn call(&self, namespace: NamespaceId) -> Call {
+        self.rows.map_or(Call::Read(namespace), |k| Call::Top { namespace, k, last_seconds: None })
+    }
+
+    /// Takes the outcome of its call. Breaks if it has written its reply.
+    pub(super) fn take(&mut self, member: &[u8], outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
+        match (outcome, self.rows) {
+            (Outcome::Reply(Reply::TopK(top)), Some(rows)) => return self.search(member, top, rows, replies),
+            (Outcome::Keys([KeyResult { code: ErrorCode::Ok, .. }], _), _) => {
+                self.rows = Some(OPEN_RANGE_ROWS);
+                return ControlFlow::Continue(());
+            }
+            (Outcome::Keys(..), _) => self.reply(None, replies),
+            (Outcome::Failed(failure), _) => replies.error(&failure.text(Effect::Reads)),
+            _ => replies.error(&Failure::Code(ErrorCode::Unknown).text(Effect::Reads)),
+        }
+        ControlFlow::Break(())
+    }
+
+    /// Writes a position and a score; `None` if the member does not exist.
+    pub(super) fn reply(&self, found: Option<(usize, i64)>, replies: &mut Replies<'_>) {
+        match (found, self.with_score) {
+            (None, false) => replies.nil(),
+            (None, true) => replies.nil_array(),
+            (Some((position, _)), false) => replies.integer(position as i64),
+            (Some((position, score)), true) => {
+                replies.array(2);
+                replies.integer(position as i64);
+                replies.score(score);
+            }
+        }
+    }
+
+    fn search(&mut self, member: &[u8], top: &TopKReply, rows: u32, replies: &mut Replies<'_>) -> ControlFlow<()> {
+        let is_whole = has_all_members(top, rows);
+        match top.keys.iter().position(|key| key == member).map(|position| (position, top.counts[position])) {
+            Some((position, score)) if is_whole || top.counts.last() != Some(&score) => {
+                let higher = top.counts.partition_point(|count| *count > score);
+                let later_ties = top.counts[position + 1..].partition_point(|count| *count == score);
+                self.reply(Some((higher + later_ties, score)), replies);
+            }
+            None if is_whole => self.reply(None, replies),
+            _ if rows < TOP_KEYS_MAX as u32 => {
+                self.rows = Some((WIDENING_FACTOR * rows).min(TOP_KEYS_MAX as u32));
+                return ControlFlow::Continue(());
+            }
+            Some(found) => self.reply(Some(found), replies),
+            None => replies.error("ERR only the 10,000 highest scores have a rank"),
+        }
+        ControlFlow::Break(())
+    }
+}
+
+/// Whether the reply to a request for this many rows has the whole set.
+fn has_all_members(top: &TopKReply, rows: u32) -> bool {
+    top.counts.len() < rows as usize || top.totals.is_some_and(|totals| totals.keys == top.counts.len() as u64)
 }
 
 /// How many rows to fetch for a range that ends at this position.

@@ -62,6 +62,7 @@ impl Task {
                 match self.work {
                     Work::Read(kind) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
                     Work::Range(_) => replies.array(0),
+                    Work::Rank(ref rank) => rank.reply(None, replies),
                     _ => replies.integer(0),
                 }
                 return None;
@@ -86,6 +87,7 @@ impl Task {
             Work::Top { k, last_seconds } => Call::Top { namespace, k: *k, last_seconds: *last_seconds },
             Work::Size => Call::size_of(namespace),
             Work::Range(range) => Call::Top { namespace, k: range.rows, last_seconds: None },
+            Work::Rank(rank) => rank.call(namespace),
             Work::OpenSession => Call::OpenSession,
             Work::Resolve { number, credentials } => Call::Resolve(**credentials, *number),
             Work::Info(info) => info.call(context.node),
@@ -130,6 +132,9 @@ impl Task {
                 replies.error(&Failure::Late.text(effect));
             }
             (Work::Info(info), outcome) => return info.take(call, outcome, replies),
+            (Work::Rank(rank), outcome) => {
+                return rank.take(arguments.keys().next().unwrap_or_default(), outcome, replies);
+            }
             (Work::Range(range), Outcome::Reply(Reply::TopK(top))) => match range.of(top) {
                 Ranked::Wider(wider) => {
                     *range = wider;

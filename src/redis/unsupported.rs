@@ -12,6 +12,9 @@ use super::words::{NAME_BYTES_MAX, Refusal, readable};
 /// Stands for all unknown names in metrics. Otherwise clients could create labels without limit.
 pub const UNKNOWN_NAME: &str = "unknown";
 
+/// See [`is_probe`].
+const PROBES: [&str; 7] = ["client", "cluster", "command", "config", "hello", "sentinel", UNKNOWN_NAME];
+
 /// Commands that are refused for the same reason.
 struct Family {
     code: &'static str,
@@ -38,10 +41,10 @@ const FAMILIES: &[Family] = &[
         "there are no hashes; use INCRBY key:field, or ZINCRBY key increment field to read the highest fields together",
     ),
     data(
-        "zadd zrank zrevrank zcount zlexcount zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore \
+        "zadd zrank zcount zlexcount zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore \
          zremrangebyscore zremrangebyrank zremrangebylex zpopmax zpopmin zmpop bzpopmax bzpopmin bzmpop zscan zrandmember \
          zunion zunionstore zinter zintercard zinterstore zdiff zdiffstore",
-        "sorted sets have ZINCRBY, ZSCORE, ZMSCORE, ZREVRANGE, ZCARD and ZREM",
+        "sorted sets have ZINCRBY, ZSCORE, ZMSCORE, ZREVRANGE, ZREVRANK, ZCARD and ZREM",
     ),
     data("scan keys randomkey", "DKC.TOP returns the highest counts, and `dkc list` all keys"),
     data("wait waitaof", "what is answered is durable on a majority already"),
@@ -109,5 +112,16 @@ pub fn advice(name: &str) -> Option<&'static str> {
 /// Whether libraries and tools send this command to find out what a server offers. Its refusal is then no problem.
 #[must_use]
 pub fn is_probe(name: &str) -> bool {
-    ["client", "cluster", "command", "config", "hello", "sentinel", UNKNOWN_NAME].contains(&name)
+    PROBES.contains(&name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PROBES;
+
+    #[test]
+    fn the_alert_leaves_out_exactly_the_probes() {
+        let alerts = include_str!("../../tools/monitoring/alerts.yml");
+        assert!(alerts.contains(&format!("{{command!~\"{}\"}}", PROBES.join("|"))));
+    }
 }

@@ -6,7 +6,7 @@ use super::counter::plan::Plan;
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::reply::{Effect, ReadKind};
-use super::sorted_set::RankRange;
+use super::sorted_set::{MemberRank, RankRange};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::session::Credentials;
 use crate::types::update::Update;
@@ -43,6 +43,7 @@ pub(super) enum Work {
     Size,
     /// Reads the highest scores from one position to another.
     Range(RankRange),
+    Rank(MemberRank),
     /// Opens a session for numbered increments.
     OpenSession,
     /// Finds out whether a numbered increment was applied, and cancels it if not.
@@ -117,9 +118,9 @@ impl Work {
         }
     }
 
-    /// Whether the reply can be much longer than the command.
+    /// Whether its reply, or that of the gateway, can be much longer than the command.
     pub(super) fn has_long_reply(&self) -> bool {
-        matches!(self, Work::Top { .. } | Work::Range(_) | Work::Info(_) | Work::Commands(_))
+        matches!(self, Work::Top { .. } | Work::Range(_) | Work::Rank(_) | Work::Info(_) | Work::Commands(_))
     }
 
     /// Whether it is about this node alone.

@@ -390,6 +390,11 @@ impl Replies<'_> {
         self.out.extend_from_slice(if self.version == RespVersion::Three { b"_\r\n" } else { b"$-1\r\n" });
     }
 
+    /// Nothing, in place of an array.
+    pub fn nil_array(&mut self) {
+        self.out.extend_from_slice(if self.version == RespVersion::Three { b"_\r\n" } else { b"*-1\r\n" });
+    }
+
     /// The header of an array.
     pub fn array(&mut self, elements: usize) {
         self.number_line(b'*', elements as i64);

@@ -3,7 +3,7 @@
 use crate::redis::command::Command;
 use crate::redis::reply::ReadKind;
 use crate::redis::request::checked_keys;
-use crate::redis::sorted_set::RankRange;
+use crate::redis::sorted_set::{MemberRank, RankRange};
 use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key, readable};
 use crate::redis::work::Work;
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
@@ -20,6 +20,7 @@ pub(super) fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Option<Result<Com
         (b"ZCARD", 1) => Ok((None, Work::Size)),
         (b"ZREVRANGE", 3..) => range(rest, true).map(|range| (None, Work::Range(range))),
         (b"ZRANGE", 3..) => range(rest, false).map(|range| (None, Work::Range(range))),
+        (b"ZREVRANK", 2 | 3) => rank(rest),
         _ => return None,
     };
     Some(parsed.map(|(keys, work)| Command::Task { set: Some(set), keys, work }))
@@ -38,6 +39,15 @@ fn increment<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Result<(Option<WordsOf<'a
     }
     std::str::from_utf8(set).map_err(|_| "ERR the name of a sorted set has to be UTF-8")?;
     Ok((Some(rest), Work::Add(delta)))
+}
+
+/// `member [WITHSCORE]`.
+fn rank(mut rest: WordsOf<'_>) -> Result<(Option<WordsOf<'_>>, Work), Refusal> {
+    let member = checked_keys(rest.first_only())?;
+    match rest.nth(1) {
+        Some(option) if !is(option, "WITHSCORE") => Err(SYNTAX.into()),
+        option => Ok((member, Work::Rank(MemberRank::new(option.is_some())))),
+    }
 }
 
 /// `start stop [REV] [WITHSCORES]`. The options come first, because they decide what `start` and `stop` are.

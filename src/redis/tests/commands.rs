@@ -95,6 +95,22 @@ fn scores_are_floats_in_resp_3() {
 
 /// Redis returns equal scores in descending order of the members, so all of them have to be known.
 #[test]
+fn a_rank_is_the_position_in_the_range() {
+    let mut subject = Subject::new();
+    *subject.create(named("s")) =
+        (0..10_001).map(|number| (format!("{number:05}").into_bytes(), -(number / 3))).collect();
+    let mut ask = |command: &str| subject.ask(format!("{command}\n")).replace("\r\n", " ");
+    for (member, rank) in [("00000", 2), ("00002", 0), ("00255", 257), ("09996", 9_998), ("09999", 9_999)] {
+        assert_eq!(ask(&format!("zrevrank s {member}")), format!(":{rank} "));
+        assert_eq!(ask(&format!("zrevrange s {rank} {rank}")), format!("*1 $5 {member} "));
+    }
+    assert_eq!(ask("zrevrank s 00004 withscore"), "*2 :4 $2 -1 ");
+    assert_eq!(ask("zrevrank s x\nzrevrank s \"\"\nzrevrank other x\nzrevrank s x withscore"), "$-1 $-1 $-1 *-1 ");
+    assert!(ask("zrevrank s 10000").starts_with("-ERR only the 10,000 highest"));
+    assert!(ask("zrevrank s x withscores").starts_with("-ERR syntax"));
+}
+
+#[test]
 fn equal_scores_are_read_to_their_end() {
     let mut subject = Subject::new();
     let member = |number: usize| format!("{number:05}").into_bytes();

@@ -18,11 +18,13 @@ pub(super) struct Generator {
     pub(super) has_sets: bool,
     /// How many times it has made.
     times: u64,
+    /// The last call of a script, until it is repeated.
+    last_script: Option<Vec<String>>,
 }
 
 impl Generator {
     pub(super) fn new(seed: u64, has_increx: bool) -> Generator {
-        Generator { prng: Prng::new(seed), has_increx, has_sets: false, times: 0 }
+        Generator { prng: Prng::new(seed), has_increx, has_sets: false, times: 0, last_script: None }
     }
 
     pub(super) fn pick<'a>(&mut self, words: &[&'a str]) -> &'a str {
@@ -60,7 +62,8 @@ impl Generator {
             96..98 => vec!["CLIENT", "GETNAME"],
             80..100 => vec![self.pick(&["PING", "ECHO"]), &key],
             100..150 => vec!["ZINCRBY", &set, &number, &member],
-            150..160 => vec!["ZSCORE", &set, &member],
+            150..155 => vec!["ZREVRANK", &set, &member],
+            155..160 => vec!["ZSCORE", &set, &member],
             160..168 => vec!["ZMSCORE", &set, "m1", "", &member],
             168..180 => vec!["ZREM", &set, &member, "m0", &member],
             180..186 => vec!["ZCARD", &set],
@@ -159,6 +162,7 @@ impl Generator {
             0 => format!("{} {} not {}", self.condition(), self.pick(&["and", "or"]), self.expression(0)),
             1 => format!("a {} '{}'", self.pick(&["==", "~="]), self.number()),
             2 => format!("t {comparison} {}", self.pick(&["-2", "-1", "0", "5000005000"])),
+            3 => format!("#KEYS[1] {comparison} 3"),
             _ => format!("{} {comparison} {}", self.expression(2), self.number()),
         }
     }
@@ -178,12 +182,19 @@ impl Generator {
         statements.join("\n") + self.pick(&["", "", "", "", " return a", "; return {b, t}"])
     }
 
+    /// Each script is called again with another key, which may find its operation cached. With the same key, its times
+    /// would be close to those of the first call.
     fn script(&mut self, key: &str) -> Vec<String> {
+        if let Some(mut words) = self.last_script.take_if(|words| words[3] != key) {
+            key.clone_into(&mut words[3]);
+            return words;
+        }
         let first = self.pick(&["redis.call('incr', KEYS[1])", "redis.call('get', KEYS[1])"]);
         let (block, last) = (self.block(2), self.expression(2));
         let script =
             format!("local a, b, t = {first}, 1, redis.call('ttl', KEYS[1]) do {block} end return {{t, {last}}}");
-        ["EVAL", &script, "1", key, &self.number(), &self.number()].map(str::to_owned).into()
+        let words = ["EVAL", &script, "1", key, &self.number(), &self.number()].map(str::to_owned);
+        self.last_script.insert(words.into()).clone()
     }
 
     /// One command, or those of a transaction.
