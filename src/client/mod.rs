@@ -9,6 +9,7 @@
 //! | [`Options`] | a builder for the options of all clients |
 //! | `Credentials` | the CA and the token for a secure cluster (feature `tls`) |
 //! | [`batch`] | many increments in one request |
+//! | [`report`] | series, the top of several periods, ranks and listings |
 //! | [`request_id`], [`resolved`] | the id of a request, and its outcome, which can be looked up later |
 //! | [`blocking::Connection`] | one low-level connection without a session, for tests and measurements |
 //!
@@ -49,6 +50,7 @@ mod increment;
 mod options;
 mod pipeline;
 mod process;
+pub mod report;
 pub mod request_id;
 pub mod resolved;
 #[cfg(feature = "tokio")]

@@ -22,6 +22,10 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a client for tokio has sockets and clocks")]
 
+mod reports;
+
+pub use reports::Items;
+
 use super::batch::Batch;
 use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, OpId, SubmitError};
 use super::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
@@ -32,7 +36,7 @@ use super::{BoundedCount, ClientError, IncrementOptions, Incremented, Options, S
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, NodeNumber};
+use crate::types::ids::{KeyHash, Micros, NodeNumber, ShardId};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operation::{self, Case};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
@@ -58,6 +62,7 @@ const READS_MAX: usize = 16;
 const TIMER_MAX: Duration = Duration::from_secs(3_600);
 
 type Outcome = Result<Answer, ClientError>;
+type ShardsSender = oneshot::Sender<Vec<(ShardId, KeyHash)>>;
 type Dialling = Pin<Box<dyn Future<Output = io::Result<Dialled>> + Send>>;
 
 /// A step of a connection attempt that has succeeded.
@@ -80,7 +85,15 @@ struct Command {
     op: Op,
     scope: Scope,
     deadline: Instant,
-    reply: oneshot::Sender<Outcome>,
+    reply: Reply,
+}
+
+/// Where the result of an operation goes.
+#[derive(Debug)]
+struct Reply {
+    outcome: oneshot::Sender<Outcome>,
+    /// For a caller that also needs the shard map.
+    shards: Option<ShardsSender>,
 }
 
 impl Client {
@@ -492,10 +505,10 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn call<O: super::core::Operation>(&self, op: O) -> Result<O::Output, ClientError> {
-        self.run(op.into_op()).await.and_then(O::output)
+        self.run(op.into_op(), None).await.and_then(O::output)
     }
 
-    async fn run(&self, op: Op) -> Result<Answer, ClientError> {
+    async fn run(&self, op: Op, shards: Option<ShardsSender>) -> Result<Answer, ClientError> {
         let increments = match &op {
             Op::Increment { batch, .. } => batch.len() as u64,
             _ => 0,
@@ -505,7 +518,8 @@ impl Client {
                 "the process was forked, and this client works only in the parent: create a new one".to_owned();
             return Err(ClientError::Unreachable { reason });
         }
-        let (reply, outcome) = oneshot::channel();
+        let (sender, outcome) = oneshot::channel();
+        let reply = Reply { outcome: sender, shards };
         let command = Command { op, scope: self.scope, deadline: Instant::now() + self.timeout, reply };
         let gone = || "the client's task has ended with its runtime".to_owned();
         if self.commands.send(command).await.is_err() {
@@ -524,7 +538,7 @@ struct Driver {
     /// A command that the core has no room for yet.
     refused: Option<Command>,
     closed: bool,
-    replies: BTreeMap<OpId, oneshot::Sender<Outcome>>,
+    replies: BTreeMap<OpId, Reply>,
     dialling: BTreeMap<LinkId, Dialling>,
     sockets: BTreeMap<LinkId, TcpStream>,
     timer: Pin<Box<Sleep>>,
@@ -592,9 +606,9 @@ impl Driver {
                     busy = true;
                 }
                 // The caller has dropped its future if this fails.
-                Err(SubmitError::Refused(error)) => drop(reply.send(Err(error))),
+                Err(SubmitError::Refused(error)) => drop(reply.outcome.send(Err(error))),
                 Err(SubmitError::Full(op)) if self.replies.is_empty() || until <= self.now() => {
-                    drop(reply.send(Err(self.core.too_late(&op))));
+                    drop(reply.outcome.send(Err(self.core.too_late(&op))));
                 }
                 Err(SubmitError::Full(op)) => {
                     self.refused = Some(Command { op, scope, deadline, reply });
@@ -620,7 +634,10 @@ impl Driver {
         for (id, outcome) in output.done {
             if let Some(reply) = self.replies.remove(&id) {
                 // The caller has dropped its future if this fails.
-                drop(reply.send(outcome));
+                drop(reply.outcome.send(outcome));
+                if let Some(shards) = reply.shards {
+                    drop(shards.send(self.core.shard_starts()));
+                }
             }
         }
         busy

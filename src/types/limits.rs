@@ -412,6 +412,8 @@ pub const SCAN_PIECE_BYTES: usize = 256 << 10;
 /// Maximum size of the answer with a piece of a scan, bytes.
 pub const SCAN_REPLY_BYTES_MAX: usize =
     SCAN_PIECE_BYTES + PAGE_KEYS_MAX * (KEY_BYTES_MAX + 12) + SCAN_PIECE_KEYS_MAX * 8 + 4_096;
+/// Size from which on a client returns the listed keys, although their shard has more, bytes.
+pub const LIST_PAGE_BYTES: usize = 16 << 20;
 /// Idle timeout of a scan: how long its client may take to ask for the next piece.
 pub const SCAN_IDLE_MICROS_MAX: u64 = 30_000_000;
 /// Idle timeout of a scan whose connection has ended. A living client continues it on another connection.

@@ -2,7 +2,7 @@
 //!
 //! Each call returns within the client's timeout, with a result or with an error that says whether increments may have
 //! been counted. Until then the client connects, retries, and fails over to other servers as needed. Only DNS lookups
-//! can take longer; addresses need none.
+//! can take longer; addresses need none. A [report](super::report) has the timeout for each of its requests.
 //!
 //! Nothing happens between calls: the client does not even read from its sockets. So the time between calls does not
 //! count towards the timeout of requests in flight. If a connection breaks meanwhile, the next call makes a new one.
@@ -51,6 +51,7 @@ mod interactive;
 mod lookup;
 mod polled;
 mod producer;
+mod reports;
 mod shards;
 mod sockets;
 mod survey;
@@ -59,6 +60,7 @@ pub use connection::Connection;
 pub use dial::dial;
 pub use polled::Polled;
 pub use producer::{Failed, Producer, Tally};
+pub use reports::Items;
 pub use sockets::Wakeup;
 pub use survey::{NodeReport, Survey, Surveyor, survey, survey_with};
 

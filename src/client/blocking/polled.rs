@@ -4,7 +4,7 @@ use super::descriptor::Descriptor;
 use super::{Client, Wakeup};
 use crate::client::core::{Answer, Op, OpId, SubmitError};
 use crate::client::{ClientError, Options, Scope, TIMEOUT_MAX};
-use crate::types::ids::Micros;
+use crate::types::ids::{KeyHash, Micros, ShardId};
 use rustix::event::epoll::EventFlags;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -87,6 +87,12 @@ impl Polled {
     #[must_use]
     pub fn shard_of(&self, scope: Scope, key: &[u8]) -> usize {
         self.0.core.shard_in(scope, key)
+    }
+
+    /// See [`Client::shard_starts`].
+    #[must_use]
+    pub fn shard_starts(&self) -> Vec<(ShardId, KeyHash)> {
+        self.0.shard_starts()
     }
 
     /// A descriptor that is readable between rounds when the client needs a [`turn`](Polled::turn). The first call creates

@@ -21,6 +21,8 @@
 //
 // A request is retried until [Options.Timeout]. If a write was sent and has no reply by then, the
 // error is ErrUnknown too, and has a request id for [Client.Resolve].
+//
+// Series, TopOfPeriods, Rank and Items make several requests. Use the context to limit their total time.
 package dkc
 
 import (
@@ -96,6 +98,43 @@ func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Op
 	return counters, err
 }
 
+// NamespaceSettings describe a namespace.
+type NamespaceSettings struct {
+	Name string
+	// Every and Keep are as in [ResetEvery]. Both are 0 without periods.
+	Every time.Duration
+	Keep  int
+	// Min and Max are the bounds. The smallest and the largest int64 mean none.
+	Min, Max int64
+}
+
+// Namespaces lists the namespaces, without the default namespace.
+func (c *Client) Namespaces(ctx context.Context) ([]NamespaceSettings, error) {
+	reply, err := c.do(ctx, request{operation: opListNamespaces}, nil)
+	return reply.namespaces, err
+}
+
+// SetNamespace changes the given settings of a namespace, and keeps its counts. The smallest or
+// the largest int64 removes a bound.
+//
+// Options: [Min], [Max], [Keep].
+func (c *Client) SetNamespace(ctx context.Context, name string, options ...Option) error {
+	_, err := c.Namespace(name).do(ctx, request{operation: opSetNamespace, periodsKept: -1}, options)
+	return err
+}
+
+// ClearNamespace deletes all keys of a namespace, in all periods.
+func (c *Client) ClearNamespace(ctx context.Context, name string) error {
+	_, err := c.Namespace(name).do(ctx, request{operation: opClearNamespace}, nil)
+	return err
+}
+
+// DropNamespace removes a namespace with all its keys.
+func (c *Client) DropNamespace(ctx context.Context, name string) error {
+	_, err := c.Namespace(name).do(ctx, request{operation: opDropNamespace}, nil)
+	return err
+}
+
 // Fate is what happened to a write whose outcome was unknown. It is final.
 type Fate uint32
 
@@ -142,7 +181,7 @@ type Resolution struct {
 // each of them, with two exceptions: Refused is above 0, or their shard was split meanwhile and
 // the fate is [PartlyApplied]. Use [Unshared] if an increment must be resolved in these cases too.
 func (c *Client) Resolve(ctx context.Context, requestID string) (Resolution, error) {
-	reply, err := c.do(ctx, request{operation: opResolve, requestID: requestID}, nil)
+	reply, err := c.do(ctx, request{operation: opResolve, id: requestID}, nil)
 	return reply.resolution, err
 }
 

@@ -179,7 +179,7 @@ func (c Counters) do(ctx context.Context, r request, options []Option) (reply, e
 	call := &call{request: r, done: make(chan struct{})}
 	call.scope = c.scope
 	call.require(c.scope.at >= 0, "the time must be after the start of 1970")
-	call.require(isCString(c.scope.namespace) && isCString(r.requestID), "a name or an id has a zero byte")
+	call.require(isCString(c.scope.namespace) && isCString(r.id), "a name or an id has a zero byte")
 	for _, option := range options {
 		option(&call.request)
 	}

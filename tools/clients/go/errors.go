@@ -60,6 +60,7 @@ const (
 	ErrFenced          Code = codeFenced          // [Client.Resolve] has cancelled the request.
 	ErrSessionTaken    Code = codeSessionTaken    // Another client has the session.
 	ErrBadSession      Code = codeBadSession      // The request id is not of this cluster.
+	ErrScanLost        Code = codeScanLost        // [Counters.Items] cannot continue.
 	ErrSettings        Code = codeRefused         // The namespace exists with other settings, or they are not possible.
 	ErrOutOfBounds     Code = codeOutOfBounds     // The count would leave the bounds of the call or the namespace.
 	ErrNoNamespace     Code = codeNoNamespace     // The namespace does not exist.

@@ -5,13 +5,16 @@ package dkc
 #include <dkc.h>
 #include <stdlib.h>
 
-enum { GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE };
+enum {
+    GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE,
+    GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE
+};
 
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
 // The library keeps none of them.
 static int32_t go_submit(dkc_client *client, int operation, dkc_request request, const char *namespace_name,
                          uint32_t count, const uint8_t *keys, const uint32_t *ends, const int64_t *deltas,
-                         uint32_t k, uint32_t period_seconds, uint32_t periods_kept, const char *id, uint64_t tag) {
+                         uint32_t k, uint32_t periods, uint32_t period_seconds, int64_t periods_kept, const char *id, uint64_t tag) {
     // An empty key has no address in Go.
     dkc_batch batch = {.size = sizeof batch, .count = count, .keys = keys ? keys : (const uint8_t *)"", .ends = ends, .deltas = deltas};
     request.size = sizeof request;
@@ -24,7 +27,15 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
     case GO_EXPIRE: return dkc_expire(client, &batch, &request, tag);
     case GO_TOP: return dkc_top(client, k, &request, tag);
     case GO_RESOLVE: return dkc_resolve(client, id ? id : "", &request, tag);
-    default: return dkc_create_namespace(client, period_seconds, periods_kept, &request, tag);
+    case GO_SERIES: return dkc_series(client, batch.keys, ends[0], periods, &request, tag);
+    case GO_TOP_OF_PERIODS: return dkc_top_of_periods(client, k, periods, &request, tag);
+    case GO_RANK: return dkc_rank(client, batch.keys, ends[0], &request, tag);
+    case GO_LIST: return dkc_list(client, batch.keys, ends[0], id, &request, tag);
+    case GO_LIST_NAMESPACES: return dkc_list_namespaces(client, &request, tag);
+    case GO_SET_NAMESPACE: return dkc_set_namespace(client, periods_kept, &request, tag);
+    case GO_CLEAR_NAMESPACE: return dkc_clear_namespace(client, &request, tag);
+    case GO_DROP_NAMESPACE: return dkc_drop_namespace(client, &request, tag);
+    default: return dkc_create_namespace(client, period_seconds, (uint32_t)periods_kept, &request, tag);
     }
 }
 */
@@ -81,6 +92,7 @@ const (
 	codeFenced          = C.DKC_CODE_FENCED
 	codeSessionTaken    = C.DKC_CODE_SESSION_TAKEN
 	codeBadSession      = C.DKC_CODE_BAD_SESSION
+	codeScanLost        = C.DKC_CODE_SCAN_LOST
 	codeRefused         = C.DKC_CODE_REFUSED
 	codeOutOfBounds     = C.DKC_CODE_OUT_OF_BOUNDS
 	codeNoKey           = C.DKC_CODE_NO_KEY
@@ -102,6 +114,14 @@ const (
 	opTop             operation = C.GO_TOP
 	opResolve         operation = C.GO_RESOLVE
 	opCreateNamespace operation = C.GO_CREATE_NAMESPACE
+	opSeries          operation = C.GO_SERIES
+	opTopOfPeriods    operation = C.GO_TOP_OF_PERIODS
+	opRank            operation = C.GO_RANK
+	opList            operation = C.GO_LIST
+	opListNamespaces  operation = C.GO_LIST_NAMESPACES
+	opSetNamespace    operation = C.GO_SET_NAMESPACE
+	opClearNamespace  operation = C.GO_CLEAR_NAMESPACE
+	opDropNamespace   operation = C.GO_DROP_NAMESPACE
 )
 
 // library is a client of libdkc, for one goroutine at a time. All cgo and unsafe code is in this
@@ -180,7 +200,7 @@ func (l library) submit(r *request, tag uint64) (failure *Error, full bool) {
 	b := r.batch
 	status := C.go_submit(l.client, C.int(r.operation), options, cString(r.scope.namespace),
 		C.uint32_t(len(b.ends)), (*C.uint8_t)(address(b.keys)), (*C.uint32_t)(address(b.ends)), (*C.int64_t)(address(b.deltas)),
-		C.uint32_t(r.k), C.uint32_t(r.periodSeconds), C.uint32_t(r.periodsKept), cString(r.requestID), C.uint64_t(tag))
+		C.uint32_t(r.k), C.uint32_t(r.periods), C.uint32_t(r.periodSeconds), C.int64_t(r.periodsKept), cString(r.id), C.uint64_t(tag))
 	if status == C.DKC_OK || status == C.DKC_FULL {
 		return nil, status == C.DKC_FULL
 	}
@@ -209,6 +229,8 @@ func (l library) next() (tag uint64, r reply, ok bool) {
 		since:      timeOf(result.since),
 		age:        durationOf(result.age_us, time.Microsecond),
 		resolution: Resolution{Fate: Fate(result.fate), Refused: int(result.refused)},
+		rank:       int(result.rank),
+		cursor:     C.GoString(result.cursor),
 	}
 	if result.count > 0 {
 		r.copyColumns(result)
@@ -250,6 +272,18 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 		for i, end := range ends {
 			r.keys[i], start = string(keys[start:end]), end
 		}
+	}
+	for i, start := range column(result.starts, count) {
+		r.series = append(r.series, PeriodCount{Start: time.Unix(int64(start), 0), Count: r.results[i].Count})
+	}
+	for i, seconds := range column(result.period_seconds, count) {
+		r.namespaces = append(r.namespaces, NamespaceSettings{
+			Name:  r.keys[i],
+			Every: time.Duration(seconds) * time.Second,
+			Keep:  int(column(result.periods_kept, count)[i]),
+			Min:   int64(column(result.minimums, count)[i]),
+			Max:   int64(column(result.maximums, count)[i]),
+		})
 	}
 }
 

@@ -86,7 +86,16 @@ func ResetEvery(period time.Duration, keep int) Option {
 		r.require(r.operation == opCreateNamespace, "only CreateNamespace takes ResetEvery")
 		r.require(seconds > 0 && period%time.Second == 0, "a period has whole seconds, and at least one")
 		r.require(fitsUint32(seconds) && fitsUint32(int64(keep)), "the period or the retention is out of range")
-		r.periodSeconds, r.periodsKept = uint32(seconds), uint32(keep)
+		r.periodSeconds, r.periodsKept = uint32(seconds), int64(keep)
+	}
+}
+
+// Keep changes how many past periods of a namespace stay readable. Deleted periods do not come back.
+func Keep(periods int) Option {
+	return func(r *request) {
+		r.require(r.operation == opSetNamespace, "only SetNamespace takes Keep")
+		r.require(periods >= 0, "the retention is negative")
+		r.periodsKept = int64(periods)
 	}
 }
 

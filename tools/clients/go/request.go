@@ -18,17 +18,17 @@ type scope struct {
 // request holds the arguments of one function of the library. It shares no memory with the
 // caller, who may return before the driver reads it.
 type request struct {
-	operation                  operation
-	scope                      scope
-	batch                      batch
-	flags                      uint32
-	minimum, maximum           int64
-	ttlMillis, lastSeconds     uint64
-	k                          uint32
-	periodSeconds, periodsKept uint32
-	requestID                  string
-	shareable                  bool   // It is one increment that may be sent in a batch with others.
-	invalid                    string // What is wrong with the arguments, if anything.
+	operation                 operation
+	scope                     scope
+	batch                     batch
+	flags                     uint32
+	minimum, maximum          int64
+	ttlMillis, lastSeconds    uint64
+	k, periods, periodSeconds uint32
+	periodsKept               int64  // -1 leaves the retention as it is.
+	id                        string // A request id, or the cursor of a listing.
+	shareable                 bool   // It is one increment that may be sent in a batch with others.
+	invalid                   string // What is wrong with the arguments, if anything.
 }
 
 func (r *request) require(condition bool, otherwise string) {
@@ -38,7 +38,11 @@ func (r *request) require(condition bool, otherwise string) {
 }
 
 func (o operation) writes() bool {
-	return o != opGet && o != opTop && o != opResolve
+	switch o {
+	case opGet, opTop, opResolve, opSeries, opTopOfPeriods, opRank, opList, opListNamespaces:
+		return false
+	}
+	return true
 }
 
 // batch has keys and deltas in columns, as the library takes them.
@@ -84,6 +88,10 @@ type reply struct {
 	age        time.Duration
 	resolution Resolution
 	limit      Limit
+	rank       int
+	cursor     string
+	series     []PeriodCount
+	namespaces []NamespaceSettings
 }
 
 // err avoids an error that is not nil but holds a nil pointer.

@@ -19,7 +19,7 @@ pub use watch::WatchArgs;
 use clap::{Parser, Subcommand, ValueEnum};
 use dkc::client::parse_endpoint;
 use dkc::client::request_id::{RequestId, RequestIdError};
-use dkc::types::limits::{SESSION_NAME_BYTES_MAX, TOP_KEYS_MAX};
+use dkc::types::limits::{NAMESPACE_PERIODS_MAX, SESSION_NAME_BYTES_MAX, TOP_KEYS_MAX};
 use dkc::types::units::parse_seconds;
 use std::ffi::OsString;
 use std::fmt;
@@ -174,6 +174,11 @@ pub enum Command {
         /// Keys are in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,
+        /// Print one key's count in each of N periods, and the sum; on a terminal, with bars. The last period is the
+        /// present one, or that of --at. CSV output: start, count
+        #[arg(long, value_name = "N", conflicts_with_all = ["local", "watch"])]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=NAMESPACE_PERIODS_MAX as i64))]
+        periods: Option<u32>,
         /// Local read: any replica answers, even if it is cut off from the others. Counts may be out of date; their
         /// maximum age goes to standard error
         #[arg(long)]
@@ -194,12 +199,26 @@ pub enum Command {
         /// The window begins at a full minute, hour or day, so it can be a little longer
         #[arg(long, value_name = "TIME", value_parser = nodes::parse_window, conflicts_with = "local")]
         last: Option<Duration>,
+        /// The highest sums over N periods. The last period is the present one, or that of --at
+        #[arg(long, value_name = "N", conflicts_with_all = ["local", "last"])]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=NAMESPACE_PERIODS_MAX as i64))]
+        periods: Option<u32>,
         /// Local read: any replicas answer, even if they are cut off from the others. Counts may be out of date; their
         /// maximum age goes to standard error
         #[arg(long)]
         local: bool,
         #[command(flatten)]
         watch: WatchArgs,
+    },
+    /// Print the position of KEY in `dkc top`, from 1; or `missing`
+    ///
+    /// Only the 10,000 highest counts have a rank. For another key, the exit code is 4. CSV output: key, count, rank.
+    Rank {
+        /// The key
+        key: OsString,
+        /// KEY is in escaped form: \xNN for a byte, \\ for a backslash
+        #[arg(long)]
+        escaped: bool,
     },
     /// Set the count of KEY to COUNT
     ///

@@ -18,13 +18,12 @@ use crate::output::keys::escape;
 use crate::output::spreadsheet::tsv_key;
 use crate::output::write_line;
 use crate::requests::periods::in_one_period;
-use crate::requests::scan::{self, Shards};
+use crate::requests::scan::{self, Scan};
 use crate::warn;
 use anyhow::{Context, anyhow};
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
 use dkc::output_file::{AtomicFile, is_standard_output};
-use dkc::types::ids::ShardId;
 use dkc::types::operation::KeyState;
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressStyle};
 use sort::Sorter;
@@ -103,7 +102,7 @@ pub(crate) struct Written {
 pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<Written> {
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
-    let shards = Shards::all(client)?;
+    let shards = scan::begin(client)?;
     let (mark, prefix) = (if args.bom { BYTE_ORDER_MARK } else { b"" }, Vec::new());
     let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };
     let path = args.file.as_deref().filter(|path| !is_standard_output(path));
@@ -125,7 +124,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
 /// # Errors
 /// As for [`run`].
 pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sorted: bool) -> anyhow::Result<u8> {
-    let (shards, progress) = (Shards::all(client)?, ProgressBar::hidden());
+    let (shards, progress) = (scan::begin(client)?, ProgressBar::hidden());
     let format = RowFormat::Standard(format);
     let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     in_one_period(client, |client| {
@@ -150,7 +149,7 @@ struct Export<'a> {
     /// Only keys that begin with these bytes.
     prefix: Vec<u8>,
     is_sorted: bool,
-    shards: Shards,
+    shards: Scan,
     progress: ProgressBar,
 }
 
@@ -219,18 +218,17 @@ impl Export<'_> {
     fn scan(&mut self, rows: &mut impl RowSink) -> anyhow::Result<Exported> {
         let mut exported = Exported { keys: 0, deadlines: 0 };
         while let Some(shard) = self.shards.current() {
-            self.progress.set_length(self.progress.position() + self.shards.len() as u64);
+            self.progress.set_length(self.progress.position() + self.shards.shards_left() as u64);
             rows.begin_shard()?;
             let mut tally = None;
-            match self.scan_shard(shard, exported.keys, &mut tally, rows) {
+            match self.scan_shard(exported.keys, &mut tally, rows) {
                 Ok(()) => {
                     let (keys, deadlines) = tally.unwrap_or_default();
                     exported.keys += keys;
                     exported.deadlines += deadlines;
-                    self.shards.advance();
                     self.progress.inc(1);
                 }
-                Err(error) if !self.shards.retry(self.client, &error) => return Err(error),
+                Err(error) if !scan::retry(self.client, &mut self.shards, &error) => return Err(error),
                 // It was split before its turn.
                 Err(_) if tally.is_none() => {}
                 Err(error) => {
@@ -246,17 +244,16 @@ impl Export<'_> {
         Ok(exported)
     }
 
-    /// Scans one shard. `before` is the number of keys in earlier shards.
+    /// Scans the current shard. `before` is the number of keys in earlier shards.
     /// `tally` counts its own keys and their deadlines, from the first piece on.
     fn scan_shard(
         &mut self,
-        shard: ShardId,
         before: u64,
         tally: &mut Option<(u64, u64)>,
         rows: &mut impl RowSink,
     ) -> anyhow::Result<()> {
         let progress = &self.progress;
-        scan::read(self.client, shard, &self.prefix, |_, found| {
+        scan::read_shard(self.client, &mut self.shards, &self.prefix, |_, found| {
             found.iter().try_for_each(|(key, state)| rows.add(key, *state))?;
             let (keys, deadlines) = tally.get_or_insert_default();
             *deadlines += found.iter().filter(|(_, state)| state.deadline.is_some()).count() as u64;

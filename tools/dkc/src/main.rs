@@ -162,14 +162,18 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
             let prefix = prefix.as_ref().map_or(Ok(Vec::new()), |prefix| keys::from_argument(prefix, *escaped))?;
             return export::list(client, format, prefix, *sorted);
         }
-        Command::Get { keys, escaped, local, watch } => {
+        Command::Rank { key, escaped } => read::rank(client, &mut out, format, &keys::from_argument(key, *escaped)?)?,
+        Command::Get { keys, escaped, periods: Some(periods), .. } => {
+            read::series(client, &mut out, format, &parse(keys, *escaped)?, *periods)?;
+        }
+        Command::Get { keys, escaped, periods: None, local, watch } => {
             return read::get(client, &mut out, format, (&parse(keys, *escaped)?, *local), watch.interval());
         }
         Command::Top { k, count, last: Some(last), watch, .. } => {
             return read::trending(client, &mut out, format, (count.unwrap_or(*k), *last), watch.interval());
         }
-        Command::Top { k, count, local, last: None, watch } => {
-            return read::top(client, &mut out, format, (count.unwrap_or(*k), *local), watch.interval());
+        Command::Top { k, count, periods, local, last: None, watch } => {
+            return read::top(client, &mut out, format, (count.unwrap_or(*k), *periods, *local), watch.interval());
         }
         Command::Resolve { ids, keys, escaped } => {
             resolve::run(client, &mut out, format, &ids.0, &parse(keys, *escaped)?)?;

@@ -6,6 +6,7 @@ pub(crate) mod keys;
 pub(crate) mod live;
 pub(crate) mod nodes;
 pub(crate) mod recent;
+pub(crate) mod series;
 pub(crate) mod shell;
 pub(crate) mod spreadsheet;
 pub(crate) mod terminal;
@@ -15,6 +16,7 @@ use crate::args::Format;
 pub(crate) use crate::output::spreadsheet::csv_field;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dkc::client::report::Rank;
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
 use dkc::types::operation::KeyState;
@@ -57,6 +59,21 @@ pub(crate) fn write_one_or_many(out: &mut impl Write, format: Format, rows: &[Ro
     match rows {
         [row] => write_one(out, format, row),
         rows => write_many(out, format, rows),
+    }
+}
+
+/// Prints the rank of a key; `None` if the key does not exist.
+pub(crate) fn write_rank(out: &mut impl Write, format: Format, key: &[u8], rank: Option<Rank>) -> io::Result<()> {
+    let (position, count) = rank.map(|rank| (rank.position, rank.count)).unzip();
+    let text = position.map_or_else(|| "missing".to_owned(), |position| position.to_string());
+    match format {
+        Format::Text => writeln!(out, "{text}"),
+        Format::Csv => writeln!(out, "{},{},{text}", csv_key(key), count.unwrap_or(0)),
+        Format::Json => {
+            let mut object = json_of(&Row { key, count });
+            object["rank"] = json!(position);
+            writeln!(out, "{object}")
+        }
     }
 }
 

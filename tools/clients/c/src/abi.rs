@@ -97,6 +97,13 @@ pub(crate) struct DkcResult {
     pub(crate) request_id: *const c_char,
     pub(crate) minimum: i64,
     pub(crate) maximum: i64,
+    pub(crate) rank: u64,
+    pub(crate) cursor: *const c_char,
+    pub(crate) starts: *const u64,
+    pub(crate) period_seconds: *const u32,
+    pub(crate) periods_kept: *const u32,
+    pub(crate) minimums: *const i64,
+    pub(crate) maximums: *const i64,
 }
 
 impl DkcResult {
@@ -123,5 +130,12 @@ impl DkcResult {
         request_id: std::ptr::null(),
         minimum: i64::MIN,
         maximum: i64::MAX,
+        rank: 0,
+        cursor: std::ptr::null(),
+        starts: std::ptr::null(),
+        period_seconds: std::ptr::null(),
+        periods_kept: std::ptr::null(),
+        minimums: std::ptr::null(),
+        maximums: std::ptr::null(),
     };
 }

@@ -7,7 +7,8 @@
 //! | `abi` | the structs and constants of the header |
 //! | `ffi` | the exported functions; all `unsafe` code |
 //! | `options` | builds the client's options from arguments and the environment |
-//! | `request` | turns arguments into an operation |
+//! | `request` | checks arguments, and turns them into work |
+//! | `work` | the operation or the report of a request |
 //! | `outcome` | turns a reply or an error into a result |
 //! | `client` | tags, backpressure, namespace lookups, fork and panics |
 //!
@@ -21,3 +22,4 @@ mod ffi;
 mod options;
 mod outcome;
 mod request;
+mod work;

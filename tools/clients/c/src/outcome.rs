@@ -3,8 +3,9 @@
 use crate::abi::{DkcResult, Fate, Status};
 use dkc::client::core::Answer;
 use dkc::client::expiry::ExpiringIncrement;
+use dkc::client::report::{Page, Rank, Series, TopOfPeriods};
 use dkc::client::request_id::RequestId;
-use dkc::client::{BoundedCount, ClientError, IncrementOptions, Limit, Namespace, resolved};
+use dkc::client::{BoundedCount, ClientError, IncrementOptions, Limit, Namespace, Periods, resolved};
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::BATCH_KEYS_MAX;
@@ -35,6 +36,8 @@ pub(crate) enum Kind {
     Creating { wanted: Box<Namespace>, exist_ok: bool },
     /// The lookup after a refused creation. The refusal stands unless a compatible namespace exists.
     Finding { wanted: Box<Namespace>, refusal: Box<Failure> },
+    /// Another change of a namespace.
+    Changing,
     /// A request that changes no count.
     Read,
 }
@@ -105,6 +108,13 @@ pub(crate) struct Outcome {
     refused: usize,
     text: Option<CString>,
     request_id: Option<CString>,
+    rank: u32,
+    cursor: Option<CString>,
+    starts: Vec<u64>,
+    period_seconds: Vec<u32>,
+    periods_kept: Vec<u32>,
+    minimums: Vec<i64>,
+    maximums: Vec<i64>,
 }
 
 impl From<Failure> for Outcome {
@@ -120,6 +130,36 @@ impl From<Failure> for Box<Outcome> {
     }
 }
 
+impl From<Series> for Outcome {
+    fn from(series: Series) -> Outcome {
+        let (starts, counts): (Vec<_>, _) = series.periods.iter().map(|period| (period.start.0, period.count)).unzip();
+        Outcome { since: starts.first().copied().unwrap_or(0), starts, ..Outcome::of_rows(counts) }
+    }
+}
+
+impl From<TopOfPeriods> for Outcome {
+    fn from(top: TopOfPeriods) -> Outcome {
+        let mut keys = PackedKeys::default();
+        top.rows.iter().for_each(|(key, _)| keys.push(key));
+        Outcome { keys, since: top.since.0, ..Outcome::of_rows(top.rows.iter().map(|(_, sum)| *sum).collect()) }
+    }
+}
+
+impl From<Option<Rank>> for Outcome {
+    fn from(rank: Option<Rank>) -> Outcome {
+        match rank {
+            Some(rank) => Outcome { rank: rank.position, ..Outcome::of_rows(vec![rank.count]) },
+            None => Outcome { codes: vec![NO_KEY], ..Outcome::of_rows(vec![0]) },
+        }
+    }
+}
+
+impl From<Page> for Outcome {
+    fn from(Page { keys, counts, next }: Page) -> Outcome {
+        Outcome { keys, cursor: next.and_then(|cursor| c_string(&cursor.to_string())), ..Outcome::of_rows(counts) }
+    }
+}
+
 impl Outcome {
     pub(crate) fn new(kind: &Kind, result: Result<Answer, ClientError>) -> Outcome {
         let outcome = match result {
@@ -131,6 +171,7 @@ impl Outcome {
                 Kind::Finding { wanted, refusal } if !all.iter().any(|known| known.is_compatible_with(wanted)) => {
                     Failure::clone(refusal).into()
                 }
+                Kind::Read => Outcome::of_namespaces(&all),
                 _ => Outcome::default(),
             },
             Ok(_) => Outcome::default(),
@@ -167,6 +208,13 @@ impl Outcome {
             request_id: self.request_id.as_ref().map_or(null(), |id| id.as_ptr()),
             minimum: bounds.minimum,
             maximum: bounds.maximum,
+            rank: self.rank.into(),
+            cursor: self.cursor.as_ref().map_or(null(), |cursor| cursor.as_ptr()),
+            starts: column(&self.starts),
+            period_seconds: column(&self.period_seconds),
+            periods_kept: column(&self.periods_kept),
+            minimums: column(&self.minimums),
+            maximums: column(&self.maximums),
             ..DkcResult::EMPTY
         }
     }
@@ -182,6 +230,19 @@ impl Outcome {
             self.errors.len(),
         ];
         self.count <= BATCH_KEYS_MAX && lengths.iter().all(|length| [0, self.count].contains(length))
+    }
+
+    /// It can have more rows than `ALL_OK`.
+    fn of_rows(counts: Vec<i64>) -> Outcome {
+        Outcome { count: counts.len(), codes: vec![OK; counts.len()], counts, ..Outcome::default() }
+    }
+
+    fn of_namespaces(all: &[Namespace]) -> Outcome {
+        let mut keys = PackedKeys::default();
+        all.iter().for_each(|namespace| keys.push(namespace.name.as_bytes()));
+        let (period_seconds, periods_kept) = all.iter().map(|namespace| Periods::numbers(namespace.periods)).unzip();
+        let (minimums, maximums) = all.iter().map(|Namespace { bounds, .. }| (bounds.minimum, bounds.maximum)).unzip();
+        Outcome { keys, period_seconds, periods_kept, minimums, maximums, ..Outcome::of_rows(vec![0; all.len()]) }
     }
 
     fn of_counts(reply: GetReply) -> Outcome {
@@ -237,7 +298,7 @@ impl Outcome {
                 });
                 options.limit(limit)
             }
-            Kind::Replacing | Kind::Creating { .. } | Kind::Finding { .. } | Kind::Read => {
+            Kind::Replacing | Kind::Creating { .. } | Kind::Finding { .. } | Kind::Changing | Kind::Read => {
                 outcome.read_operations(&operations, |_, operation| read_replaced(operation));
                 IncrementOptions::default().limit(limit)
             }

@@ -1,13 +1,14 @@
-//! Turns the arguments of a function into an operation of the Rust client.
+//! Turns the arguments of a function into a request.
 
 use crate::abi::{
     EXIST_OK, INHERIT_BOUNDS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE, TTL_KEY_OVERHEAD_BYTES,
 };
 use crate::outcome::{Failure, Kind};
+use crate::work::Work;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::core::{Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
-use dkc::client::{IncrementOptions, Namespace, Periods};
+use dkc::client::{IncrementOptions, Namespace, NamespaceChange, Periods};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
@@ -37,7 +38,7 @@ pub(crate) struct Columns<'a> {
 
 /// A request that is ready to be submitted.
 pub(crate) struct Request<'a> {
-    pub(crate) op: Op,
+    pub(crate) work: Work,
     pub(crate) kind: Kind,
     /// The namespace to look up first.
     pub(crate) namespace: Option<&'a str>,
@@ -168,6 +169,48 @@ impl<'a> Parameters<'a> {
         Ok(Request { namespace: None, at: None, ..self.request(op, kind, 0) })
     }
 
+    pub(crate) fn report(&self, work: Work) -> Result<Request<'a>, Failure> {
+        self.allow(0, false)?;
+        Ok(self.with_work(work, Kind::Read, 0))
+    }
+
+    pub(crate) fn list(&self, prefix: &[u8], cursor: Option<&str>) -> Result<Request<'a>, Failure> {
+        let cursor = cursor.map(str::parse).transpose().map_err(Failure::invalid)?;
+        self.report(Work::Page { prefix: prefix.to_vec(), cursor })
+    }
+
+    pub(crate) fn list_namespaces(&self) -> Result<Request<'a>, Failure> {
+        self.allow(0, false)?;
+        Ok(Request {
+            namespace: None,
+            at: None,
+            ..self.request(Op::Namespaces(NamespacesRequest::List), Kind::Read, 0)
+        })
+    }
+
+    pub(crate) fn set_namespace(&self, periods_kept: i64) -> Result<Request<'a>, Failure> {
+        let Bounds { minimum, maximum } = self.bounds()?;
+        let kept = (periods_kept != -1).then(|| periods_kept.try_into()).transpose();
+        let change = NamespaceChange {
+            minimum: self.has(MINIMUM).then_some(minimum),
+            maximum: self.has(MAXIMUM).then_some(maximum),
+            kept: kept.map_err(|_| Failure::usage(format!("a namespace cannot keep {periods_kept} periods")))?,
+        };
+        if change == NamespaceChange::default() {
+            return Err(Failure::usage("give a minimum, a maximum or a retention"));
+        }
+        Parameters { flags: self.flags & !(MINIMUM | MAXIMUM), ..*self }.change_namespace(Work::SetNamespace(change))
+    }
+
+    pub(crate) fn change_namespace(&self, work: Work) -> Result<Request<'a>, Failure> {
+        self.allow(0, false)?;
+        match (self.namespace, self.at) {
+            (None, _) => Err(Failure::usage("the namespace needs a name")),
+            (_, Some(_)) => Err(Failure::usage("this changes all periods, so it cannot have a time (`at`)")),
+            _ => Ok(self.with_work(work, Kind::Changing, 0)),
+        }
+    }
+
     fn has(&self, flag: u32) -> bool {
         self.flags & flag != 0
     }
@@ -203,6 +246,10 @@ impl<'a> Parameters<'a> {
     }
 
     fn request(&self, op: Op, kind: Kind, bytes: usize) -> Request<'a> {
-        Request { op, kind, namespace: self.namespace, at: self.at, timeout: self.timeout, bytes }
+        self.with_work(Work::Op(op), kind, bytes)
+    }
+
+    fn with_work(&self, work: Work, kind: Kind, bytes: usize) -> Request<'a> {
+        Request { work, kind, namespace: self.namespace, at: self.at, timeout: self.timeout, bytes }
     }
 }

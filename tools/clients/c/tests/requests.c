@@ -181,6 +181,16 @@ static void credentials_can_be_text_and_a_wrong_token_is_refused(void) {
     dkc_close(secure);
 }
 
+static void a_report_has_one_result_and_checks_its_arguments(void) {
+    CHECK(dkc_list(client, NULL, 0, "1.2.x", NULL, 0) == DKC_USAGE);
+    CHECK(dkc_rank(client, "a", SIZE_MAX, NULL, 0) == DKC_REFUSED);
+    CHECK(dkc_series(client, "a", 1, 1, REQUEST(.flags = DKC_LOCAL), 0) == DKC_USAGE);
+    CHECK(dkc_clear_namespace(client, NULL, 0) == DKC_USAGE);
+    CHECK(dkc_clear_namespace(client, REQUEST(.namespace_name = "a", .at = 1), 0) == DKC_USAGE);
+    CHECK(dkc_list(client, NULL, 0, NULL, NULL, 5) == DKC_OK && dkc_cancel(client, 5) == 1);
+    CHECK(dkc_next(client, -1)->status == DKC_UNREACHABLE && dkc_pending(client) == 0);
+}
+
 void test_requests(void) {
     client = open_client();
     CHECK(dkc_version() >= 1000);
@@ -190,6 +200,7 @@ void test_requests(void) {
     RUN(a_namespace_has_its_own_counts_bounds_and_top);
     RUN(a_dropped_namespace_is_looked_up_again);
     RUN(invalid_arguments_are_errors);
+    RUN(a_report_has_one_result_and_checks_its_arguments);
     RUN(a_struct_of_a_later_version_works_unless_it_sets_a_new_field);
     RUN(a_client_that_cannot_be_opened_says_why);
     RUN(too_many_requests_meet_backpressure);

@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { VERB, NAMESPACE, KEY, NUMBER, MIN, MAX, TTL, AT, EVERY, WORDS };
+enum { VERB, NAMESPACE, KEY, NUMBER, MIN, MAX, TTL, AT, EVERY, PERIODS, KEEP, WORDS };
 
 static char words[WORDS][64];
 
@@ -20,7 +20,7 @@ static int read_request(void) {
     return 1;
 }
 
-static int32_t submit(dkc_client *client) {
+static int32_t submit(dkc_client *client, const char *cursor) {
     const uint32_t end = (uint32_t)strlen(words[KEY]);
     const int64_t delta = number(NUMBER);
     const dkc_batch batch = {sizeof batch, 1, words[KEY], &end, &delta};
@@ -43,8 +43,30 @@ static int32_t submit(dkc_client *client) {
     if (is("delete")) return dkc_delete(client, &batch, &request, 0);
     if (is("set")) return dkc_set(client, &batch, &request, 0);
     if (is("expire")) return dkc_expire(client, &batch, &request, 0);
+    if (is("series")) return dkc_series(client, words[KEY], end, (uint32_t)number(PERIODS), &request, 0);
+    if (is("top")) return dkc_top_of_periods(client, (uint32_t)delta, (uint32_t)number(PERIODS), &request, 0);
+    if (is("rank")) return dkc_rank(client, words[KEY], end, &request, 0);
+    if (is("list")) return dkc_list(client, words[KEY], has(KEY) ? end : 0, cursor, &request, 0);
+    if (is("settings")) return dkc_list_namespaces(client, &request, 0);
+    if (is("change")) return dkc_set_namespace(client, has(KEEP) ? number(KEEP) : -1, &request, 0);
+    if (is("clear")) return dkc_clear_namespace(client, &request, 0);
+    if (is("drop")) return dkc_drop_namespace(client, &request, 0);
     if (has(MIN) || has(MAX)) request.flags |= DKC_INHERIT_BOUNDS;
     return dkc_increment(client, &batch, &request, 0);
+}
+
+static void print_row(const dkc_result *result, uint32_t row) {
+    char key[DKC_KEY_BYTES_MAX + 1] = "";
+    if (result->keys != NULL) {
+        const uint32_t start = row > 0 ? result->ends[row - 1] : 0;
+        memcpy(key, result->keys + start, result->ends[row] - start);
+    }
+    if (!is("settings")) {
+        printf("%s%s%" PRId64 " ", key, is("series") ? "" : "=", result->counts[row]);
+    } else if (strcmp(key, words[NAMESPACE]) == 0) {
+        printf("%" PRId64 " %" PRId64 " %" PRIu32 " %" PRIu32, result->minimums[row], result->maximums[row],
+               result->period_seconds[row], result->periods_kept[row]);
+    }
 }
 
 static void print_result(const dkc_result *result) {
@@ -52,6 +74,11 @@ static void print_result(const dkc_result *result) {
         printf("limit %" PRId64 "\n", result->counts[0]);
     } else if (result->status != DKC_OK) {
         puts(result->status == DKC_USAGE ? "invalid" : result->status == DKC_REFUSED ? "refused" : result->text);
+    } else if (is("series") || is("top") || is("list") || is("settings")) {
+        for (uint32_t row = 0; row < result->count; row++) print_row(result, row);
+        if (result->cursor == NULL) puts("");
+    } else if (is("rank")) {
+        printf("%" PRIu64 "\n", result->rank);
     } else if (is("expires")) {
         puts(result->ttls_ms != NULL && result->ttls_ms[0] > 0 ? "yes" : "no");
     } else if (result->count == 0 || is("set") || is("expire")) {
@@ -66,7 +93,12 @@ int main(void) {
     dkc_client *client;
     const int32_t status = dkc_open(NULL, &client);
     while (status == DKC_OK && read_request()) {
-        print_result(submit(client) == DKC_OK ? dkc_next(client, -1) : dkc_error(client));
+        const char *cursor = NULL;
+        do {
+            const dkc_result *result = submit(client, cursor) == DKC_OK ? dkc_next(client, -1) : dkc_error(client);
+            print_result(result);
+            cursor = result->cursor;
+        } while (cursor != NULL);
     }
     dkc_close(client);
     return status;

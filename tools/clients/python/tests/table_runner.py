@@ -8,7 +8,7 @@ import dkc
 
 def run(client: dkc.Client, line: str) -> object:
     verb, name, key, *numbers = line.split()
-    number, low, high, ttl, at, every = (None if word == "-" else int(word) for word in numbers)
+    number, low, high, ttl, at, every, periods, keep = (None if word == "-" else int(word) for word in numbers)
     counters = client if name == "-" else client.namespace(name)
     counters = counters if at is None else counters.at(at)
     match verb:
@@ -32,6 +32,22 @@ def run(client: dkc.Client, line: str) -> object:
             counters.expire(key, ttl)
         case "expires":
             return "no" if counters.ttl(key) in (None, math.inf) else "yes"
+        case "series":
+            return " ".join(str(count) for _, count in counters.series(key, periods=periods or 0))
+        case "top" | "list":
+            rows = counters.top(number or 0, periods=periods) if verb == "top" else counters.items(key.lstrip("-"))
+            return " ".join(f"{key}={count}" for key, count in rows)
+        case "rank":
+            return counters.rank(key) or 0
+        case "settings":
+            found = client.namespaces()[name]
+            return f"{found.minimum} {found.maximum} {found.every.seconds if found.every else 0} {found.keep or 0}"
+        case "change":
+            client.set_namespace(name, keep=keep, minimum=low or ..., maximum=high or ...)
+        case "clear":
+            client.clear_namespace(name)
+        case "drop":
+            client.drop_namespace(name)
         case _:
             return "no such verb"
     return "ok"

@@ -19,7 +19,8 @@ def test_it_has_the_methods_of_the_blocking_client() -> None:
 
     blocking, aio = methods(dkc.Client), methods(dkc.aio.Client)
     aio["close"] = aio.pop("aclose")
-    assert str(sorted(aio.items())).replace("dkc.aio.", "dkc._client.") == str(sorted(blocking.items()))
+    renamed = str(sorted(aio.items())).replace("dkc.aio.", "dkc._client.").replace("AsyncIterator", "Iterator")
+    assert renamed == str(sorted(blocking.items()))
     assert inspect.signature(dkc.aio.Client) == inspect.signature(dkc.Client)
 
 

@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result, bail};
 use dkc::client::blocking::Client;
-use dkc::client::{BoundedCount, ClientError, IncrementOptions, Namespace, Periods};
+use dkc::client::{BoundedCount, ClientError, IncrementOptions, Namespace, NamespaceChange, Periods};
 use dkc::types::error::ErrorCode;
 use dkc::types::update::Bounds;
 use std::time::Duration;
@@ -25,8 +25,9 @@ fn main() -> Result<()> {
 }
 
 fn run(client: &mut Client, line: &str) -> Result<String> {
-    let [verb, name, key, number, min, max, ttl, at, every] = line.split(' ').collect::<Vec<_>>()[..] else {
-        bail!("expected nine words: {line}")
+    let [verb, name, key, number, min, max, ttl, at, every, periods, keep] = line.split(' ').collect::<Vec<_>>()[..]
+    else {
+        bail!("expected eleven words: {line}")
     };
     let (min, max, ttl) = (min.parse::<i64>().ok(), max.parse::<i64>().ok(), ttl.parse().ok().map(Duration::from_secs));
     if matches!(verb, "create" | "ensure") {
@@ -52,6 +53,32 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         "set" => client.set(key, number.parse()?, ttl).map(|_| "ok")?.to_owned(),
         "expire" => client.expire(key, ttl).map(|_| "ok")?.to_owned(),
         "expires" => client.ttl(key)?.and_then(|state| state.time_left).map_or("no", |_| "yes").to_owned(),
+        "series" => {
+            row_list(client.series(key, periods.parse()?)?.periods.iter().map(|period| period.count.to_string()))
+        }
+        "top" => row_list(client.top_of_periods(number.parse()?, periods.parse()?)?.rows.into_iter().map(row)),
+        "rank" => client.rank(key)?.map_or(0, |rank| rank.position).to_string(),
+        "list" => {
+            row_list(client.items(key.trim_start_matches('-')).collect::<Result<Vec<_>, _>>()?.into_iter().map(row))
+        }
+        "settings" => {
+            let ((every, keep), bounds) = (Periods::numbers(namespace.periods), namespace.bounds);
+            format!("{} {} {every} {keep}", bounds.minimum, bounds.maximum)
+        }
+        "change" => {
+            let change = NamespaceChange { minimum: min, maximum: max, kept: keep.parse().ok() };
+            client.set_namespace(&namespace, change).map(|_| "ok")?.to_owned()
+        }
+        "clear" => client.clear_namespace(&namespace).map(|()| "ok")?.to_owned(),
+        "drop" => client.drop_namespace(&namespace).map(|()| "ok")?.to_owned(),
         _ => bail!("there is no verb {verb}"),
     })
+}
+
+fn row((key, count): (Vec<u8>, i64)) -> String {
+    format!("{}={count}", key.escape_ascii())
+}
+
+fn row_list(rows: impl Iterator<Item = String>) -> String {
+    rows.collect::<Vec<_>>().join(" ")
 }

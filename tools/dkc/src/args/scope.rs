@@ -1,7 +1,7 @@
 //! Which counters a command is about.
 
 use super::nodes::whole_time;
-use super::{Command, ImportArgs, SessionCommand, UsageError, UserCommand};
+use super::{Command, SessionCommand, UsageError, UserCommand};
 use clap::Subcommand;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX};
@@ -123,14 +123,10 @@ impl Command {
     /// The command would change more than the options name.
     pub fn apply_scope(&mut self, scope: &ScopeArgs) -> Result<ScopeUse, UsageError> {
         match self {
-            Command::Import(ImportArgs { all: true, dry_run: false, .. }) if scope.namespace.is_some() => {
-                let text = "import --all adds to every namespace of the export; leave out --namespace, or import a single \
-                            file, which --dry-run lists";
-                Err(UsageError(text.to_owned()))
-            }
             Command::Incr { .. }
             | Command::Get { .. }
             | Command::Top { .. }
+            | Command::Rank { .. }
             | Command::Set { .. }
             | Command::Expire(_)
             | Command::Ttl(_)

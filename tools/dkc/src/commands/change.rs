@@ -5,7 +5,7 @@ use crate::commands::expiry::{TTL_FIELD, whole_seconds};
 use crate::output::{Row, add_bytes};
 use crate::requests;
 use crate::requests::periods::{at_option, in_each_period, in_one_period, selected_namespace};
-use crate::requests::scan::{self, Shards};
+use crate::requests::scan::{self, Scan};
 use crate::{not_applied, warn};
 use anyhow::Context;
 use dkc::client::blocking::Client;
@@ -177,7 +177,7 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
 /// # Errors
 /// Those of the cluster. What was deleted until then stays deleted.
 pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
-    let (shards, mut deleted) = (Shards::all(client)?, 0);
+    let (shards, mut deleted) = (scan::begin(client)?, 0);
     let mut delete = |client: &mut Client| delete_from_shards(client, shards.clone(), prefix, &mut deleted);
     let result = if all_periods {
         in_each_period(client, delete)
@@ -205,19 +205,19 @@ pub(crate) fn failed_after(has_changed: bool, error: anyhow::Error) -> anyhow::E
     }
 }
 
-fn delete_from_shards(client: &mut Client, mut shards: Shards, prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
-    while let Some(shard) = shards.current() {
-        let read = scan::read(client, shard, prefix, |client, found| {
+fn delete_from_shards(client: &mut Client, mut shards: Scan, prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
+    while shards.current().is_some() {
+        let read = scan::read_shard(client, &mut shards, prefix, |client, found| {
             let keys: Vec<&[u8]> = found.iter().map(|(key, _)| *key).collect();
             for request in requests::split(&keys) {
                 *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
             }
             Ok(())
         });
-        match read {
-            Ok(_) => shards.advance(),
-            Err(error) if !shards.retry(client, &error) => return Err(error),
-            Err(_) => {}
+        if let Err(error) = read
+            && !scan::retry(client, &mut shards, &error)
+        {
+            return Err(error);
         }
     }
     Ok(())

@@ -1,11 +1,13 @@
-//! `dkc get` and `dkc top`.
+//! `dkc get`, `dkc top` and `dkc rank`.
 
-use crate::args::Format;
+use crate::args::{Format, UsageError};
 use crate::commands::watch;
-use crate::output::live::{Reading, describe_age};
-use crate::output::{self, recent};
+use crate::output::live::{Reading, SIZE_DEFAULT, describe_age};
+use crate::output::{self, recent, terminal};
 use crate::{requests, warn};
+use dkc::client::ClientError;
 use dkc::client::blocking::Client;
+use dkc::types::error::ErrorCode;
 use dkc::types::totals::Totals;
 use indicatif::HumanCount;
 use std::io::{self, IsTerminal, Write};
@@ -41,10 +43,13 @@ pub(crate) fn top(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    (k, is_local): (u32, bool),
+    (k, periods, is_local): (u32, Option<u32>, bool),
     watch: Option<Duration>,
 ) -> anyhow::Result<u8> {
-    let read = |client: &mut Client| read_top(client, k, is_local);
+    let read = |client: &mut Client| match periods {
+        Some(periods) => read_top_of_periods(client, k, periods),
+        None => read_top(client, k, is_local),
+    };
     if let Some(interval) = watch {
         return watch::counts(client, out, format, interval, read);
     }
@@ -74,6 +79,39 @@ pub(crate) fn trending(
         let top = client.top_recent(k, last)?;
         Ok(Reading::of_top(&top, recent::explanation(&top, k)))
     })
+}
+
+/// Runs `dkc get --periods`.
+pub(crate) fn series(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    keys: &[Vec<u8>],
+    periods: u32,
+) -> anyhow::Result<()> {
+    let [key] = keys else { return Err(UsageError("--periods takes one key".to_owned()).into()) };
+    let series = client.series(key, periods).map_err(explain_periods)?;
+    let width = io::stdout().is_terminal().then(|| terminal::size().unwrap_or(SIZE_DEFAULT).0);
+    Ok(output::series::write(out, format, key, &series, width)?)
+}
+
+/// Runs `dkc rank`.
+pub(crate) fn rank(client: &mut Client, out: &mut impl Write, format: Format, key: &[u8]) -> anyhow::Result<()> {
+    Ok(output::write_rank(out, format, key, client.rank(key)?)?)
+}
+
+fn read_top_of_periods(client: &mut Client, k: u32, periods: u32) -> anyhow::Result<Reading> {
+    let rows = client.top_of_periods(k, periods).map_err(explain_periods)?.rows;
+    Ok(Reading { counts: rows.into_iter().map(|(key, sum)| (key, Some(sum))).collect(), ..Reading::default() })
+}
+
+fn explain_periods(error: ClientError) -> anyhow::Error {
+    match error {
+        ClientError::Refused { code: ErrorCode::Malformed, text } => {
+            UsageError(format!("{text}; --periods needs a --namespace that was created with --every")).into()
+        }
+        error => error.into(),
+    }
 }
 
 /// A local read asks any replicas.

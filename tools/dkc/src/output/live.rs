@@ -22,7 +22,7 @@ const CLEAR_LINE: &str = "\x1b[K";
 /// Clears the rest of the screen, and wraps lines again.
 const END_FRAME: &str = "\x1b[J\x1b[?7h";
 /// Width and height of a terminal that does not tell its size.
-const SIZE_DEFAULT: (usize, usize) = (80, 24);
+pub(crate) const SIZE_DEFAULT: (usize, usize) = (80, 24);
 /// Lines that are not rows: the heading, the column titles, the note, and the line of the cursor.
 const OTHER_LINES: usize = 4;
 

@@ -47,6 +47,9 @@ const COMMANDS: &[(&str, &str, Effect, Prints)] = &[
     ("incr", "k", Changes, Results),
     ("get", "k", Reads, Results),
     ("top", "", Reads, Results),
+    ("get", "k --periods 2", Reads, Results),
+    ("top", "--periods 2", Reads, Results),
+    ("rank", "k", Reads, Results),
     ("set", "k 7", Changes, Results),
     ("expire", "k 9d", Changes, Results),
     ("ttl", "k", Reads, Results),
@@ -223,6 +226,7 @@ fn walk(mode: Mode, table: usize, format: &str) {
             (LimitsRights | ChangesAllPeriods, YESTERDAY) => Some((2, "--at")),
             (Unrelated, YESTERDAY) if mode == Mode::Arguments => Some((2, "--at")),
             (LimitsRights, _) => Some((2, "can be limited to namespaces")),
+            (_, PLAIN) if arguments.contains("--periods") => Some((2, "has no periods")),
             (_, YESTERDAY) if name == "expire" => Some((4, "resets")),
             _ => None,
         };
@@ -278,6 +282,20 @@ fn each_line_of_a_script_honours_the_period_or_refuses_it() {
 }
 
 #[test]
+fn reports_have_each_format() {
+    let site = Site::start(1);
+    let printed =
+        |format| site.printed(&format!("-n daily -o {format}"), "get k --periods 2\ntop --periods 4\nrank k\nrank x");
+    assert_eq!(printed("text"), "2020-06-14T00:00:00Z\t444\n2020-06-15T00:00:00Z\t333\nsum\t777\nk\t777\n1\nmissing\n");
+    assert_eq!(printed("csv"), "2020-06-14T00:00:00Z,444\n2020-06-15T00:00:00Z,333\nk,777\nk,333,1\nx,0,missing\n");
+    let json: Vec<Value> = printed("json").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert!(json[0]["sum"] == 777 && json[2]["rank"] == 1 && json[3]["rank"].is_null(), "{json:?}");
+    let expired = site.run(Mode::Arguments, "-n daily", "get k --periods 5");
+    assert!(expired.code == Some(4) && expired.said.contains("keeps only 4 of these 5"), "{expired:?}");
+    assert_eq!(site.run(Mode::Arguments, "-n daily", "get k x --periods 2").code, Some(2));
+}
+
+#[test]
 fn a_script_keeps_its_namespace_after_dropping_it() {
     let site = Site::start(1);
     assert_eq!(site.printed("-n plain", "backup b\nnamespace drop plain\nrestore --add b\nget k"), "222\n");
@@ -294,7 +312,7 @@ fn the_operators_key_holds_for_its_line_of_a_script() {
 }
 
 #[test]
-fn an_import_of_all_namespaces_refuses_a_single_namespace() {
+fn an_import_of_all_namespaces_adds_nothing_outside_the_selection() {
     let mut site = Site::start(1);
     site.printed("-n plain", "export --all folder\nimport --all --dry-run folder");
     let before = site.state();
@@ -302,6 +320,27 @@ fn an_import_of_all_namespaces_refuses_a_single_namespace() {
         assert_eq!(site.run(mode, "-n plain", "import --all folder").code, Some(2));
     }
     assert_eq!(site.state(), before);
+    site.printed("", "delete k\nnamespace clear plain\nexport --all days");
+    assert_eq!(site.run(Mode::Arguments, "-n daily --at 1d", "import --all days").code, Some(2));
+    assert_eq!(site.printed("-n daily", "import --all days\nget k"), "666\n");
+}
+
+#[test]
+fn an_export_of_all_namespaces_says_that_its_format_is_fixed() {
+    let site = Site::start(1);
+    for (options, folder) in [("", "first"), ("-o json", "second")] {
+        let run = site.run(Mode::Arguments, options, &format!("export --all {folder}"));
+        assert_eq!((run.code, run.said.contains("--output has no effect")), (Some(0), !options.is_empty()));
+        assert_eq!(fs::read_to_string(site.folder.path().join(folder).join("0.csv")).unwrap(), "k,111\n");
+    }
+}
+
+#[test]
+fn an_imported_file_does_not_count_again_when_its_quotes_are_read() {
+    let site = Site::start(1);
+    site.write("notes", "\"my note\" page views\n\"very hot\" k 5\n");
+    let import = "import --separator space --key-column page --count-column views notes";
+    assert_eq!(site.printed("", &format!("{import}\n{import} --format csv\nget k")), "116\n");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! | `DKC_ENDPOINTS` | the plain cluster |
 //! | `DKC_TEST_TLS_ENDPOINTS`, `DKC_TEST_TLS_CREDENTIALS` | the secure cluster, and the credentials file of an admin |
 //! | `DKC_TEST_CLI` | the path of `dkc` |
-//! | `DKC_TEST_INCREMENTS` | how many increments to send while leaders are killed |
+//! | `DKC_TEST_INCREMENTS` | how many increments to send while leaders are killed; also the size of the tests of reports |
 //! | `DKC_TEST_CONTROL` | a TCP address that takes one line `COMMAND plain` or `COMMAND tls`, and replies `ok` or `error: ...` |
 //!
 //! | command | replies when |

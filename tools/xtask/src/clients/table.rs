@@ -4,8 +4,10 @@
 //! A line has these words, with `-` for one that is not set. `AT` is a Unix time; `TTL` and `EVERY` are seconds.
 //!
 //! ```text
-//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY
+//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY PERIODS KEEP
 //! ```
+//!
+//! The rows of a result are separated by spaces. A runner prints the rows of `list` in any order.
 
 use super::Fixture;
 use anyhow::{Context, Result, bail, ensure};
@@ -17,7 +19,7 @@ use std::time::UNIX_EPOCH;
 
 const TABLE: &str = "tools/clients/requests.txt";
 const POSITIONS: [&str; 4] = ["verb", "namespace", "key", "number"];
-const OPTIONS: [&str; 5] = ["min", "max", "ttl", "at", "every"];
+const OPTIONS: [&str; 7] = ["min", "max", "ttl", "at", "every", "periods", "keep"];
 /// The retention of the namespaces with periods that runners create.
 const PERIODS_KEPT: &str = "60";
 
@@ -63,6 +65,7 @@ fn check(fixture: &Fixture, client: &str, mut ask: impl FnMut(&Request<'_>) -> R
         }
         let (request, expected) = line.split_once(" => ").with_context(place)?;
         if let Some(result) = parse(request, &prefix, start).and_then(|request| ask(&request)).with_context(place)? {
+            let result = normalize(&result.replace(&prefix, ""), request.starts_with("list "));
             compared += 1;
             wrong.extend((result != expected).then(|| format!("{}, but {client} gives {result}", place())));
         }
@@ -70,6 +73,15 @@ fn check(fixture: &Fixture, client: &str, mut ask: impl FnMut(&Request<'_>) -> R
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     println!("{client}: {compared} results are as in {TABLE}");
     Ok(())
+}
+
+/// A result as the table writes it.
+fn normalize(result: &str, sorts: bool) -> String {
+    let mut rows: Vec<&str> = result.split_whitespace().collect();
+    if sorts {
+        rows.sort_unstable();
+    }
+    if rows.is_empty() { "nothing".to_owned() } else { rows.join(" ") }
 }
 
 fn parse<'a>(text: &'a str, prefix: &str, start: u64) -> Result<Request<'a>> {
@@ -94,14 +106,20 @@ fn parse<'a>(text: &'a str, prefix: &str, start: u64) -> Result<Request<'a>> {
 fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
     let (mut command, verb) = (fixture.program("dkc"), request["verb"].as_str());
     match verb {
-        "create" => command.args(["namespace", "create"]),
+        "create" | "clear" | "drop" => command.args(["namespace", verb]),
+        "change" => command.args(["namespace", "set"]),
+        "settings" => command.args(["namespace", "list"]),
+        "series" => command.arg("get"),
         "cap" => command.args(["incr", "--saturate"]),
         "expires" => command.arg("ttl"),
         _ => command.arg(verb),
     };
     for (name, value) in POSITIONS[1..].iter().chain(&OPTIONS).filter_map(|name| request.get_key_value(name)) {
         match (verb, *name) {
-            (_, "key" | "number") | ("create", "namespace") | ("expire", "ttl") => command.arg(value),
+            ("list", "key") => command.args(["--prefix", value]),
+            (_, "key" | "number") | ("create" | "change" | "clear" | "drop", "namespace") | ("expire", "ttl") => {
+                command.arg(value)
+            }
             (_, "every") => command.args(["--every", &format!("{value}s"), "--keep", PERIODS_KEPT]),
             (_, "at") => {
                 let time = crate::process::output("date", &["--iso-8601=seconds", &format!("--date=@{value}")])?;
@@ -110,10 +128,13 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
             _ => command.arg(format!("--{name}={value}")),
         };
     }
-    let output = command.args(["--output", "json"]).output()?;
+    let has_rows = matches!(verb, "series" | "top" | "list" | "settings");
+    let output = command.args(["--output", if has_rows { "csv" } else { "json" }]).output()?;
     let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     Ok(match (output.status.code(), verb) {
-        (Some(0), "create" | "set" | "expire") => "ok".to_owned(),
+        (Some(0), _) if has_rows => read_rows(request, str::from_utf8(&output.stdout)?),
+        (Some(0), "rank") => printed["rank"].as_u64().unwrap_or(0).to_string(),
+        (Some(0), "create" | "change" | "clear" | "drop" | "set" | "expire") => "ok".to_owned(),
         (Some(0), "expires") => if printed["ttl_millis"].is_u64() { "yes" } else { "no" }.to_owned(),
         (Some(0), _) => printed["count"].to_string(),
         (Some(1 | 2), _) => "invalid".to_owned(),
@@ -121,4 +142,15 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
         (Some(4), _) => "refused".to_owned(),
         _ => bail!("{output:?}"),
     })
+}
+
+/// The result in the CSV output of `dkc`.
+fn read_rows(request: &Request<'_>, csv: &str) -> String {
+    let row = |line: &str| match line.split(',').collect::<Vec<_>>()[..] {
+        [_, count] if request["verb"] == "series" => Some(count.to_owned()),
+        [key, count] => Some(format!("{key}={count}")),
+        [name, every, keep, min, max] if name == request["namespace"] => Some(format!("{min} {max} {every} {keep}")),
+        _ => None,
+    };
+    csv.lines().filter_map(row).collect::<Vec<_>>().join(" ")
 }

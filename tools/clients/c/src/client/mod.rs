@@ -5,6 +5,7 @@
 //! ```
 //!
 //! If a cached id belongs to a dropped namespace, the request is deferred once more: the name may have a new id.
+//! A report stays in flight until its last operation has ended.
 //!
 //! Each accepted request is in one of these three until its result is taken, also after a fork or a panic.
 
@@ -13,8 +14,9 @@ mod namespaces;
 use crate::abi::{DkcResult, Status};
 use crate::outcome::{Failure, Kind, Outcome};
 use crate::request::Request;
+use crate::work::{AnyReport, Start};
 use dkc::client::blocking::{Polled, Wakeup};
-use dkc::client::core::{Op, OpId, SubmitError};
+use dkc::client::core::{Answer, Op, OpId, SubmitError};
 use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
@@ -22,6 +24,7 @@ use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
 use dkc::wire::client::NamespacesRequest;
 use namespaces::{Deferred, Lookup, Named, scope_in};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -58,7 +61,9 @@ struct Pending {
     tag: Option<u64>,
     kind: Kind,
     bytes: usize,
+    timeout: Option<Duration>,
     deadline: Micros,
+    report: Option<Box<dyn AnyReport>>,
     /// A copy of the request, if it was sent with a cached id.
     retry: Option<Named>,
 }
@@ -240,24 +245,25 @@ impl Client {
         if let Some(text) = &self.broken {
             return Err(Failure::new(Status::Failed, text.as_str()));
         }
-        let Request { op, kind, namespace: name, at, timeout, bytes } = request;
+        let Request { work, kind, namespace: name, at, timeout, bytes } = request;
         let deadline = self.polled.deadline(timeout);
-        let mut pending = Pending { tag, kind, bytes, deadline, retry: None };
-        let scope = match name {
-            None => scope_in(&Namespace::default(), at)?,
+        let mut pending = Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None };
+        let Start { op, scope, report } = match name {
+            None => work.start(&Namespace::default(), scope_in(&Namespace::default(), at)?)?,
             Some(name) => {
                 // The cache may be stale, so only a lookup can refuse a request.
-                let Some(scope) = self.namespaces.get(name).and_then(|cached| scope_in(cached, at).ok()) else {
+                let cached = self.namespaces.get(name).filter(|_| !work.needs_lookup());
+                let Some((cached, Ok(scope))) = cached.map(|cached| (cached, scope_in(cached, at))) else {
                     self.bytes += bytes;
-                    self.defer(pending, Named { op, name: name.to_owned(), at });
+                    self.defer(pending, Named { work, name: name.to_owned(), at });
                     return Ok(());
                 };
-                pending.retry = Some(Named { op: op.clone(), name: name.to_owned(), at });
-                scope
+                pending.retry = Some(Named { work: work.clone(), name: name.to_owned(), at });
+                work.start(cached, scope)?
             }
         };
         let id = self.send(op, scope, deadline)?;
-        self.in_flight.insert(id, pending);
+        self.in_flight.insert(id, Pending { report, ..pending });
         self.bytes += bytes;
         Ok(())
     }
@@ -279,16 +285,34 @@ impl Client {
             if result.as_ref().is_err_and(|error| self.continue_after(id, error)) {
                 continue;
             }
-            // A cancelled lookup is not there, nor is the parent's request.
-            // A request stays in the map for now, so that a panic cannot lose it.
-            let Some(pending) = self.in_flight.get(&id) else { continue };
-            let outcome = Outcome::new(&pending.kind, result);
+            let Some(outcome) = self.advance(id, result) else { continue };
             let pending = self.in_flight.remove(&id).expect("it was found");
             if let Kind::Creating { wanted, .. } | Kind::Finding { wanted, .. } = &pending.kind {
                 // It may replace a dropped one.
                 self.namespaces.remove(&wanted.name);
             }
             self.finish(&pending, outcome);
+        }
+    }
+
+    /// Gives a result to its request. Returns the outcome if that ends it.
+    fn advance(&mut self, id: OpId, result: Result<Answer, ClientError>) -> Option<Outcome> {
+        // A cancelled lookup is not there, nor is the parent's request.
+        // A request stays in the map for now, so that a panic cannot lose it.
+        let pending = self.in_flight.get_mut(&id)?;
+        let Some(report) = &mut pending.report else { return Some(Outcome::new(&pending.kind, result)) };
+        let (scope, op) = match report.advance(result, &self.polled.shard_starts()) {
+            ControlFlow::Continue(request) => request,
+            ControlFlow::Break(outcome) => return Some(outcome),
+        };
+        let deadline = self.polled.deadline(pending.timeout);
+        match self.send(op, scope, deadline) {
+            Ok(next) => {
+                let pending = self.in_flight.remove(&id).expect("it was found");
+                self.in_flight.insert(next, Pending { deadline, ..pending });
+                None
+            }
+            Err(failure) => Some(failure.into()),
         }
     }
 

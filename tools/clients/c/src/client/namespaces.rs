@@ -5,15 +5,16 @@
 use super::{Client, Pending};
 use crate::abi::Status;
 use crate::outcome::Failure;
-use dkc::client::core::{Answer, Op, OpId};
+use crate::work::{Start, Work};
+use dkc::client::core::{Answer, OpId};
 use dkc::client::{ClientError, Namespace, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Micros, UnixSeconds};
 use std::time::Duration;
 
-/// An operation in a namespace that is given by its name.
+/// Work in a namespace that is given by its name.
 pub(super) struct Named {
-    pub(super) op: Op,
+    pub(super) work: Work,
     pub(super) name: String,
     pub(super) at: Option<UnixSeconds>,
 }
@@ -21,7 +22,7 @@ pub(super) struct Named {
 pub(super) struct Deferred {
     pub(super) pending: Pending,
     /// `None` while it is being sent.
-    op: Option<Op>,
+    work: Option<Work>,
     name: String,
     at: Option<UnixSeconds>,
     /// Whether the lookup began after the request. An earlier one may lack a namespace that the caller knows to exist.
@@ -40,9 +41,9 @@ pub(super) fn scope_in(namespace: &Namespace, at: Option<UnixSeconds>) -> Result
 }
 
 impl Client {
-    pub(super) fn defer(&mut self, pending: Pending, Named { op, name, at }: Named) {
+    pub(super) fn defer(&mut self, pending: Pending, Named { work, name, at }: Named) {
         let is_covered = self.lookup.as_ref().is_some_and(|lookup| lookup.deadline <= pending.deadline);
-        self.deferred.push_back(Deferred { pending, op: Some(op), name, at, is_looked_up: false });
+        self.deferred.push_back(Deferred { pending, work: Some(work), name, at, is_looked_up: false });
         if !is_covered {
             self.restart_lookup();
         }
@@ -69,8 +70,11 @@ impl Client {
         let all = all.map_err(Failure::from);
         for _ in 0..self.deferred.len() {
             let first = &self.deferred[0];
+            let needs_lookup = first.work.as_ref().is_some_and(Work::needs_lookup);
             let decision = match all.as_ref().map(|all| all.iter().find(|namespace| namespace.name == first.name)) {
-                Ok(Some(namespace)) if first.is_looked_up || scope_in(namespace, first.at).is_ok() => {
+                Ok(Some(namespace))
+                    if first.is_looked_up || (!needs_lookup && scope_in(namespace, first.at).is_ok()) =>
+                {
                     self.send_first(namespace)
                 }
                 Ok(None) if first.is_looked_up => {
@@ -95,9 +99,11 @@ impl Client {
     fn send_first(&mut self, namespace: &Namespace) -> Result<OpId, Failure> {
         self.namespaces.insert(namespace.name.clone(), namespace.clone());
         let first = &mut self.deferred[0];
-        let (op, scope) = (first.op.take().expect("it is sent once"), scope_in(namespace, first.at)?);
+        let (work, scope) = (first.work.take().expect("it is sent once"), scope_in(namespace, first.at)?);
         first.pending.retry =
-            (!first.is_looked_up).then(|| Named { op: op.clone(), name: first.name.clone(), at: first.at });
+            (!first.is_looked_up).then(|| Named { work: work.clone(), name: first.name.clone(), at: first.at });
+        let Start { op, scope, report } = work.start(namespace, scope)?;
+        first.pending.report = report;
         let deadline = first.pending.deadline;
         self.send(op, scope, deadline)
     }

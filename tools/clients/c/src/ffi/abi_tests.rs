@@ -54,7 +54,7 @@ macro_rules! c_functions {
     )* };
 }
 
-c_functions!(() (A) (A B) (A B C D) (A B C D E));
+c_functions!(() (A) (A B) (A B C) (A B C D) (A B C D E) (A B C D E F));
 
 fn name_of<T: CType>(_: &T) -> String {
     T::name()
@@ -111,13 +111,17 @@ fn render() -> Vec<String> {
         fields!(DkcRequest = DkcRequest::default(); size flags namespace_name at minimum maximum ttl_ms last_seconds
             timeout_us),
         fields!(DkcResult = DkcResult::EMPTY; size status tag code count counts codes ttls_ms added keys ends errors age_us
-            since resets_at fate refused text request_id minimum maximum),
+            since resets_at fate refused text request_id minimum maximum rank cursor starts period_seconds periods_kept
+            minimums maximums),
     ];
     let functions = functions! {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)
         dkc_increment(_, _, _, _) dkc_get(_, _, _, _) dkc_delete(_, _, _, _) dkc_set(_, _, _, _) dkc_expire(_, _, _, _)
         dkc_top(_, _, _, _) dkc_resolve(_, _, _, _) dkc_create_namespace(_, _, _, _, _) dkc_next(_, _) dkc_pending(_)
         dkc_cancel(_, _) dkc_shard_of(_, _, _, _) dkc_fd(_)
+        dkc_series(_, _, _, _, _, _) dkc_top_of_periods(_, _, _, _, _) dkc_rank(_, _, _, _, _)
+        dkc_list(_, _, _, _, _, _) dkc_list_namespaces(_, _, _) dkc_set_namespace(_, _, _, _)
+        dkc_clear_namespace(_, _, _) dkc_drop_namespace(_, _, _)
     };
     [constants.to_vec(), fields.concat(), functions.to_vec()].concat()
 }

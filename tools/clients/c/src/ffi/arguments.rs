@@ -8,8 +8,8 @@ use crate::options::Settings;
 use crate::outcome::Failure;
 use crate::request::{Columns, Parameters};
 use dkc::types::ids::UnixSeconds;
-use dkc::types::limits::BATCH_KEYS_MAX;
-use std::ffi::{CStr, OsStr, c_char};
+use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
+use std::ffi::{CStr, OsStr, c_char, c_void};
 use std::mem::offset_of;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -65,6 +65,15 @@ unsafe fn read_struct<T: Versioned>(pointer: *const T) -> Result<T, Failure> {
 pub(super) unsafe fn slice<'a, T>(pointer: *const T, length: usize) -> &'a [T] {
     // SAFETY: the caller passes `length` values.
     if pointer.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(pointer, length) } }
+}
+
+/// A key or a prefix.
+pub(super) unsafe fn key_of<'a>(pointer: *const c_void, bytes: usize) -> Result<&'a [u8], Failure> {
+    if bytes > KEY_BYTES_MAX {
+        return Err(Failure::too_large(format!("the key has {bytes} bytes, at most {KEY_BYTES_MAX} are allowed")));
+    }
+    // SAFETY: the caller passes the key.
+    Ok(unsafe { slice(pointer.cast(), bytes) })
 }
 
 /// The bytes of a string; `None` if it is NULL or empty.

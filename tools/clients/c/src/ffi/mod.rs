@@ -11,7 +11,8 @@ use crate::abi::{DkcBatch, DkcOptions, DkcRequest, DkcResult, Status};
 use crate::client::{Client, describe_panic};
 use crate::outcome::{Failure, Outcome};
 use crate::request::{Columns, Parameters, Request};
-use arguments::{columns, parameters, settings, slice, text};
+use crate::work::Work;
+use arguments::{columns, key_of, parameters, settings, slice, text};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use std::ffi::{c_char, c_int, c_void};
@@ -122,12 +123,8 @@ unsafe extern "C" fn dkc_add(
     count: *mut i64,
 ) -> Status {
     let add = |client: &mut Client| {
-        if key_bytes > KEY_BYTES_MAX {
-            let text = format!("the key has {key_bytes} bytes, at most {KEY_BYTES_MAX} are allowed");
-            return Err(Failure::too_large(text).into());
-        }
         // SAFETY: the caller passes the key.
-        let keys = unsafe { slice(key.cast(), key_bytes) };
+        let keys = unsafe { key_of(key, key_bytes) }?;
         let columns = Columns { keys, ends: &[keys.len() as u32], deltas: Some(&[delta]) };
         let outcome = client.call(Parameters::default().increment(&columns)?)?;
         if outcome.status != Status::Ok {
@@ -225,6 +222,97 @@ unsafe extern "C" fn dkc_create_namespace(
 ) -> Status {
     // SAFETY: the caller passes a client and a request.
     unsafe { submit(client, request, tag, |parameters| parameters.create_namespace(period_seconds, periods_kept)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_series(
+    client: *mut Client,
+    key: *const c_void,
+    key_bytes: usize,
+    periods: u32,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a key and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            parameters.report(Work::Series { key: key_of(key, key_bytes)?.to_vec(), periods })
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_top_of_periods(
+    client: *mut Client,
+    k: u32,
+    periods: u32,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.report(Work::TopOfPeriods { k, periods })) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_rank(
+    client: *mut Client,
+    key: *const c_void,
+    key_bytes: usize,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a key and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            parameters.report(Work::Rank { key: key_of(key, key_bytes)?.to_vec() })
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_list(
+    client: *mut Client,
+    prefix: *const c_void,
+    prefix_bytes: usize,
+    cursor: *const c_char,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a prefix, a string and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            parameters.list(key_of(prefix, prefix_bytes)?, text(cursor, "cursor")?)
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_list_namespaces(client: *mut Client, request: *const DkcRequest, tag: u64) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, Parameters::list_namespaces) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_set_namespace(
+    client: *mut Client,
+    periods_kept: i64,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.set_namespace(periods_kept)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_clear_namespace(client: *mut Client, request: *const DkcRequest, tag: u64) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.change_namespace(Work::ClearNamespace)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_drop_namespace(client: *mut Client, request: *const DkcRequest, tag: u64) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.change_namespace(Work::DropNamespace)) }
 }
 
 #[unsafe(no_mangle)]

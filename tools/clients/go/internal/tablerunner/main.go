@@ -27,6 +27,8 @@ const (
 	ttl
 	at
 	every
+	periods
+	keep
 )
 
 type request []string
@@ -49,6 +51,9 @@ func (r request) options(more ...dkc.Option) []dkc.Option {
 	}
 	if r.has(every) {
 		more = append(more, dkc.ResetEvery(r.seconds(every), 60))
+	}
+	if r.has(keep) {
+		more = append(more, dkc.Keep(int(r.integer(keep))))
 	}
 	return append(more, dkc.TTL(r.seconds(ttl)))
 }
@@ -88,10 +93,51 @@ func (r request) run(ctx context.Context, client *dkc.Client) (result any, err e
 			return "yes", nil
 		}
 		return "no", err
+	case "rank":
+		return counters.Rank(ctx, r[key])
+	case "change":
+		err = client.SetNamespace(ctx, r[namespace], r.options()...)
+	case "clear":
+		err = client.ClearNamespace(ctx, r[namespace])
+	case "drop":
+		err = client.DropNamespace(ctx, r[namespace])
 	default:
-		err = errors.New("no such verb")
+		return r.rows(ctx, client, counters)
 	}
 	return "ok", err
+}
+
+// rows runs the verbs whose results have several words.
+func (r request) rows(ctx context.Context, client *dkc.Client, counters dkc.Counters) (text string, err error) {
+	switch r[verb] {
+	case "series":
+		series, err := counters.Series(ctx, r[key], int(r.integer(periods)))
+		for _, period := range series {
+			text += fmt.Sprintf("%d ", period.Count)
+		}
+		return text, err
+	case "top":
+		top, err := counters.TopOfPeriods(ctx, int(r.integer(number)), int(r.integer(periods)))
+		for _, entry := range top.Entries {
+			text += fmt.Sprintf("%s=%d ", entry.Key, entry.Count)
+		}
+		return text, err
+	case "list":
+		err := counters.Items(ctx, strings.TrimPrefix(r[key], "-"), func(key string, count int64) error {
+			text += fmt.Sprintf("%s=%d ", key, count)
+			return nil
+		})
+		return text, err
+	case "settings":
+		all, err := client.Namespaces(ctx)
+		for _, settings := range all {
+			if settings.Name == r[namespace] {
+				text = fmt.Sprint(settings.Min, settings.Max, settings.Every.Seconds(), settings.Keep)
+			}
+		}
+		return text, err
+	}
+	return "", errors.New("no such verb")
 }
 
 func main() {

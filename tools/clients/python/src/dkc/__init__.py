@@ -8,7 +8,7 @@
 
 from dkc._client import Client, Namespace
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
-from dkc._types import Capped, Duration, Fate, Key, Resolved, Trend
+from dkc._types import Capped, Duration, Fate, Key, Resolved, Settings, Trend
 
 __all__ = [
     "Capped",
@@ -23,6 +23,7 @@ __all__ = [
     "Partial",
     "Refused",
     "Resolved",
+    "Settings",
     "Trend",
     "Unknown",
     "Unreachable",

@@ -1,14 +1,15 @@
 """The blocking client."""
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime
+from types import EllipsisType
 
 from dkc import _operations as operations
 from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
 from dkc._threads import Driver
-from dkc._types import Capped, Duration, K, Key, Resolved, Trend
+from dkc._types import Capped, Duration, K, Key, Resolved, Settings, Trend
 
 
 class Namespace:
@@ -16,6 +17,8 @@ class Namespace:
 
     Each method retries until its `timeout`, which is the client's by default. A write is applied once, however often it
     is retried. Failures raise `Refused`, `Unreachable` or `Unknown`.
+
+    `series`, `rank`, `items` and `top` with periods make several reads, each with the whole timeout.
     """
 
     def __init__(self, driver: Driver, scope: Scope) -> None:
@@ -118,10 +121,43 @@ class Namespace:
         request = self._scope.request(lib.dkc_get, timeout, flags=lib.DKC_LOCAL if local else 0)
         return self._driver.run(operations.each_key(request, operations.distinct(keys)))
 
-    def top(self, k: int = 10, *, local: bool = False, timeout: Duration | None = None) -> list[tuple[str, int]]:
-        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most."""
+    def top(
+        self, k: int = 10, *, periods: int | None = None, local: bool = False, timeout: Duration | None = None
+    ) -> list[tuple[str, int]]:
+        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most.
+
+        With `periods`, these are the exact sums over the same periods as in `series`. If too many keys have similar
+        counts to prove the result, it raises `Refused` with `Code.TOO_LARGE`.
+        """
         request = self._scope.request(lib.dkc_top, timeout, flags=lib.DKC_LOCAL if local else 0)
-        return self._driver.run(operations.top(request, k))
+        return self._driver.run(operations.top(request, k, periods))
+
+    def series(self, key: Key, *, periods: int, timeout: Duration | None = None) -> list[tuple[datetime, int]]:
+        """Returns the start of each period and the key's count in it, oldest first.
+
+        The last period is the present one, or that of `at`. A missing key counts 0; an expired period raises `Refused`.
+        """
+        return self._driver.run(operations.series(self._scope.request(lib.dkc_series, timeout), key, periods))
+
+    def rank(self, key: Key, *, timeout: Duration | None = None) -> int | None:
+        """Returns the position of a key in `top`, from 1, or None if the key does not exist.
+
+        Beyond 10,000, it raises `Refused` with `Code.TOO_LARGE`.
+        """
+        return self._driver.run(operations.rank(self._scope.request(lib.dkc_rank, timeout), key))
+
+    def items(self, prefix: Key = "", *, timeout: Duration | None = None) -> Iterator[tuple[str, int]]:
+        """Yields the keys that begin with `prefix`, with their counts, in no particular order.
+
+        All are from one period, and no key comes twice. After `Refused` with `Code.SCAN_LOST`, start the listing again.
+        """
+        cursor: str | None = None
+        while True:
+            request = self._scope.request(lib.dkc_list, timeout)
+            rows, cursor = self._driver.run(operations.page(request, prefix, cursor))
+            yield from rows
+            if cursor is None:
+                return
 
     def trending(self, k: int = 10, *, last: Duration, timeout: Duration | None = None) -> list[Trend]:
         """Returns the `k` keys with the largest increase in the `last` 30 days or less. Not with periods."""
@@ -231,6 +267,33 @@ class Client(Namespace):
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         self._driver.run(operations.create_namespace(request, every, keep))
         return Namespace(self._driver, scope)
+
+    def namespaces(self, *, timeout: Duration | None = None) -> dict[str, Settings]:
+        """Returns the settings of each namespace by its name, without the default namespace."""
+        return self._driver.run(operations.namespaces(self._scope.request(lib.dkc_list_namespaces, timeout)))
+
+    def set_namespace(
+        self,
+        name: str,
+        *,
+        keep: int | None = None,
+        minimum: int | EllipsisType | None = ...,
+        maximum: int | EllipsisType | None = ...,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Changes the given settings of a namespace, and keeps its counts. None removes a bound."""
+        request = self._scope.named(name).request(lib.dkc_set_namespace, timeout)
+        self._driver.run(operations.set_namespace(request, keep, minimum, maximum))
+
+    def clear_namespace(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Deletes all keys of a namespace, in all periods."""
+        request = self._scope.named(name).request(lib.dkc_clear_namespace, timeout)
+        self._driver.run(operations.without_result(request))
+
+    def drop_namespace(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Removes a namespace with all its keys."""
+        request = self._scope.named(name).request(lib.dkc_drop_namespace, timeout)
+        self._driver.run(operations.without_result(request))
 
     def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Resolved:
         """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.

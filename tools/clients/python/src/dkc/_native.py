@@ -108,6 +108,10 @@ class Reply:
     maximum: int = 0
     resets_at: int = 0
     since: int = 0
+    rank: int = 0
+    cursor: str | None = None
+    starts: Sequence[int] = ()
+    settings: Sequence[tuple[int, ...]] = ()
 
 
 CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
@@ -120,7 +124,9 @@ def copy_result(result: CData) -> Reply:
     if count := result.count:
         reply.counts = ffi.unpack(result.counts, count)
         reply.codes = ffi.buffer(result.codes, count)[:]
-        reply.since = result.since
+        reply.since, reply.rank = result.since, result.rank
+        if result.starts:
+            reply.starts = ffi.unpack(result.starts, count)
         if result.ttls_ms:
             reply.ttls_ms = ffi.unpack(result.ttls_ms, count)
         if result.added:
@@ -129,6 +135,10 @@ def copy_result(result: CData) -> Reply:
             reply.ends = ffi.unpack(result.ends, count)
             reply.keys = ffi.buffer(result.keys, reply.ends[-1])[:]
             reply.errors = ffi.unpack(result.errors, count) if result.errors else ()
+            reply.cursor = read_string(result.cursor) if result.cursor else None
+            if result.period_seconds:
+                columns = (result.period_seconds, result.periods_kept, result.minimums, result.maximums)
+                reply.settings = list(zip(*(ffi.unpack(column, count) for column in columns), strict=True))
     else:
         reply.fate, reply.refused = result.fate, result.refused
     if reply.status:

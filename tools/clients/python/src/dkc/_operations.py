@@ -8,13 +8,14 @@ import math
 from array import array
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import date, datetime, time, timezone
+from datetime import date, datetime, time, timedelta, timezone
 from itertools import accumulate, pairwise
+from types import EllipsisType
 from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
 from dkc._native import CData, Reply, Request, c_string, ffi, lib, read_string, seconds
-from dkc._types import Capped, Duration, Fate, K, Key, Resolved, T, Trend
+from dkc._types import Capped, Duration, Fate, K, Key, Resolved, Settings, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
 
@@ -271,9 +272,13 @@ def ttl(request: Request, key: Key) -> Operation[float | None]:
     return None if reply.codes[0] else ttl_of(reply, 0) or math.inf
 
 
-def top(request: Request, k: int) -> Operation[list[tuple[str, int]]]:
-    """Returns keys and their counts."""
+def top(request: Request, k: int, periods: int | None) -> Operation[list[tuple[str, int]]]:
+    """Returns keys and their counts or sums."""
     request.arguments = (k,)
+    if periods is not None:
+        if request.options.flags & lib.DKC_LOCAL:
+            raise ValueError("a top of periods cannot be local")
+        request.function, request.arguments = lib.dkc_top_of_periods, (k, period_count(periods))
     reply = checked((yield request))
     return list(zip(keys_of(reply), reply.counts, strict=True))
 
@@ -286,8 +291,42 @@ def trending(request: Request, k: int, last: Duration) -> Operation[list[Trend]]
     return list(map(Trend, keys_of(reply), reply.counts, reply.errors))
 
 
+def period_count(periods: int) -> int:
+    """Checks that the library can take the number."""
+    if not 0 <= periods < 2**32:
+        raise ValueError(f"{periods} is not a valid number of periods")
+    return periods
+
+
+def key_arguments(key: Key) -> tuple[CData, int]:
+    """The pointer to a key, and its length."""
+    data = encode(key)
+    return ffi.from_buffer(data), len(data)
+
+
+def series(request: Request, key: Key, periods: int) -> Operation[list[tuple[datetime, int]]]:
+    """Returns the start and the count of each period."""
+    request.arguments = (*key_arguments(key), period_count(periods))
+    reply = checked((yield request))
+    starts = (datetime.fromtimestamp(start, timezone.utc) for start in reply.starts)
+    return list(zip(starts, reply.counts, strict=True))
+
+
+def rank(request: Request, key: Key) -> Operation[int | None]:
+    """Returns the position of the key, if it exists."""
+    request.arguments = key_arguments(key)
+    return checked((yield request)).rank or None
+
+
+def page(request: Request, prefix: Key, cursor: str | None) -> Operation[tuple[Iterator[tuple[str, int]], str | None]]:
+    """Returns some keys with their counts, and the cursor of the next page."""
+    request.arguments = (*key_arguments(prefix), c_string("cursor", cursor))
+    reply = checked((yield request))
+    return zip(keys_of(reply), reply.counts, strict=True), reply.cursor
+
+
 def keys_of(reply: Reply) -> list[str]:
-    """The keys of a TopK."""
+    """The keys of a TopK or a listing."""
     return [reply.keys[start:end].decode("utf-8", "surrogateescape") for start, end in pairwise([0, *reply.ends])]
 
 
@@ -302,6 +341,39 @@ def create_namespace(request: Request, every: Duration | None, keep: int | None)
         if period % 1:
             raise ValueError(f"every must be whole seconds, not {every!r}")
         request.arguments = (int(period), 1 if keep is None else keep)
+    checked((yield request))
+
+
+def namespaces(request: Request) -> Operation[dict[str, Settings]]:
+    """Returns the settings of each namespace."""
+    reply = checked((yield request))
+    return {
+        name: Settings(
+            every=timedelta(seconds=every) if every else None,
+            keep=keep if every else None,
+            minimum=None if minimum == COUNT_MIN else minimum,
+            maximum=None if maximum == COUNT_MAX else maximum,
+        )
+        for name, (every, keep, minimum, maximum) in zip(keys_of(reply), reply.settings, strict=True)
+    }
+
+
+def set_namespace(
+    request: Request, keep: int | None, minimum: int | EllipsisType | None, maximum: int | EllipsisType | None
+) -> Operation[None]:
+    """Changes the settings of the request's namespace."""
+    if minimum is not ...:
+        request.options.flags |= lib.DKC_MINIMUM
+        request.options.minimum = COUNT_MIN if minimum is None else minimum
+    if maximum is not ...:
+        request.options.flags |= lib.DKC_MAXIMUM
+        request.options.maximum = COUNT_MAX if maximum is None else maximum
+    request.arguments = (-1 if keep is None else period_count(keep),)
+    checked((yield request))
+
+
+def without_result(request: Request) -> Operation[None]:
+    """Sends a request that has no arguments."""
     checked((yield request))
 
 

@@ -1,5 +1,6 @@
 """The types of arguments and results."""
 
+from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -27,6 +28,16 @@ class Trend(NamedTuple):
     key: str
     increase: int
     error: int
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The settings of a namespace, as in `create_namespace`."""
+
+    every: timedelta | None
+    keep: int | None
+    minimum: int | None
+    maximum: int | None
 
 
 class Fate(Enum):

@@ -5,14 +5,15 @@ async with dkc.aio.Client("db1:7400") as client:
 """
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import date, datetime
+from types import EllipsisType
 
 from dkc import _operations as operations
 from dkc._event_loop import Driver
 from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
-from dkc._types import Capped, Duration, K, Key, Resolved, Trend
+from dkc._types import Capped, Duration, K, Key, Resolved, Settings, Trend
 
 __all__ = ["Client", "Namespace"]
 
@@ -101,10 +102,43 @@ class Namespace:
         request = self._scope.request(lib.dkc_get, timeout, flags=lib.DKC_LOCAL if local else 0)
         return await self._driver.run(operations.each_key(request, operations.distinct(keys)))
 
-    async def top(self, k: int = 10, *, local: bool = False, timeout: Duration | None = None) -> list[tuple[str, int]]:
-        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most."""
+    async def top(
+        self, k: int = 10, *, periods: int | None = None, local: bool = False, timeout: Duration | None = None
+    ) -> list[tuple[str, int]]:
+        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most.
+
+        See `dkc.Namespace.top`.
+        """
         request = self._scope.request(lib.dkc_top, timeout, flags=lib.DKC_LOCAL if local else 0)
-        return await self._driver.run(operations.top(request, k))
+        return await self._driver.run(operations.top(request, k, periods))
+
+    async def series(self, key: Key, *, periods: int, timeout: Duration | None = None) -> list[tuple[datetime, int]]:
+        """Returns the start of each period and the key's count in it, oldest first.
+
+        See `dkc.Namespace.series`.
+        """
+        return await self._driver.run(operations.series(self._scope.request(lib.dkc_series, timeout), key, periods))
+
+    async def rank(self, key: Key, *, timeout: Duration | None = None) -> int | None:
+        """Returns the position of a key in `top`, from 1, or None if the key does not exist.
+
+        See `dkc.Namespace.rank`.
+        """
+        return await self._driver.run(operations.rank(self._scope.request(lib.dkc_rank, timeout), key))
+
+    async def items(self, prefix: Key = "", *, timeout: Duration | None = None) -> AsyncIterator[tuple[str, int]]:
+        """Yields the keys that begin with `prefix`, with their counts, in no particular order.
+
+        See `dkc.Namespace.items`.
+        """
+        cursor: str | None = None
+        while True:
+            request = self._scope.request(lib.dkc_list, timeout)
+            rows, cursor = await self._driver.run(operations.page(request, prefix, cursor))
+            for row in rows:
+                yield row
+            if cursor is None:
+                return
 
     async def trending(self, k: int = 10, *, last: Duration, timeout: Duration | None = None) -> list[Trend]:
         """Returns the `k` keys with the largest increase in the `last` 30 days or less. Not with periods."""
@@ -196,6 +230,33 @@ class Client(Namespace):
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         await self._driver.run(operations.create_namespace(request, every, keep))
         return Namespace(self._driver, scope)
+
+    async def namespaces(self, *, timeout: Duration | None = None) -> dict[str, Settings]:
+        """Returns the settings of each namespace by its name, without the default namespace."""
+        return await self._driver.run(operations.namespaces(self._scope.request(lib.dkc_list_namespaces, timeout)))
+
+    async def set_namespace(
+        self,
+        name: str,
+        *,
+        keep: int | None = None,
+        minimum: int | EllipsisType | None = ...,
+        maximum: int | EllipsisType | None = ...,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Changes the given settings of a namespace, and keeps its counts. None removes a bound."""
+        request = self._scope.named(name).request(lib.dkc_set_namespace, timeout)
+        await self._driver.run(operations.set_namespace(request, keep, minimum, maximum))
+
+    async def clear_namespace(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Deletes all keys of a namespace, in all periods."""
+        request = self._scope.named(name).request(lib.dkc_clear_namespace, timeout)
+        await self._driver.run(operations.without_result(request))
+
+    async def drop_namespace(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Removes a namespace with all its keys."""
+        request = self._scope.named(name).request(lib.dkc_drop_namespace, timeout)
+        await self._driver.run(operations.without_result(request))
 
     async def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Resolved:
         """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.

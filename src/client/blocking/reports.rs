@@ -1,0 +1,75 @@
+//! The [reports](crate::client::report) of the blocking client.
+
+use super::Client;
+use crate::client::ClientError;
+use crate::client::report::{Listing, Rank, RankReport, Report, Series, SeriesReport, TopOfPeriods, TopReport};
+#[cfg(doc)]
+use crate::types::{error::ErrorCode, limits};
+
+impl Client {
+    /// Reads a key's count in each of `periods` periods. The last of them is the [selected](Client::select) period.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NoPeriod`]: a period has expired. [`ErrorCode::Malformed`]: the namespace has no periods, or `periods`
+    /// is not from 1 to [`limits::NAMESPACE_PERIODS_MAX`].
+    pub fn series(&mut self, key: impl AsRef<[u8]>, periods: u32) -> Result<Series, ClientError> {
+        self.report(SeriesReport::new(self.scope(), key.as_ref(), periods)?)
+    }
+
+    /// Reads the `k` keys with the highest sums over the same periods as [`Client::series`]. The result is exact.
+    ///
+    /// # Errors
+    /// As for [`Client::series`]. [`ErrorCode::TooLarge`]: the highest counts of each period do not prove a result,
+    /// because too many keys have similar counts. [`ErrorCode::Overflow`]: a sum does not fit.
+    pub fn top_of_periods(&mut self, k: u32, periods: u32) -> Result<TopOfPeriods, ClientError> {
+        self.report(TopReport::new(self.scope(), k, periods)?)
+    }
+
+    /// Finds a key's position in [`Client::top_k`]; `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// [`ErrorCode::TooLarge`]: it is not among the first [`limits::TOP_KEYS_MAX`].
+    pub fn rank(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Rank>, ClientError> {
+        self.report(RankReport::new(self.scope(), key.as_ref())?)
+    }
+
+    /// Lists the keys that begin with `prefix`, with their counts, in no particular order. All are from one period, and
+    /// no key comes twice. An error ends the listing; after [`ErrorCode::ScanLost`], start it again.
+    pub fn items(&mut self, prefix: impl AsRef<[u8]>) -> Items<'_> {
+        Items { listing: Listing::new(self.scope(), prefix.as_ref()), client: self }
+    }
+
+    fn report<R: Report>(&mut self, mut report: R) -> Result<R::Output, ClientError> {
+        let selected = self.scope();
+        loop {
+            let (scope, op) = report.request();
+            self.select(scope);
+            let result = self.call(op);
+            self.select(selected);
+            if let Some(output) = report.step(result, &self.shard_starts())? {
+                return Ok(output);
+            }
+        }
+    }
+}
+
+/// The iterator of [`Client::items`].
+#[derive(Debug)]
+#[must_use]
+pub struct Items<'a> {
+    client: &'a mut Client,
+    listing: Listing,
+}
+
+impl Iterator for Items<'_> {
+    type Item = Result<(Vec<u8>, i64), ClientError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let Some(report) = self.listing.report()
+            && let Err(error) = self.listing.turn_page(report.and_then(|report| self.client.report(report)))
+        {
+            return Some(Err(error));
+        }
+        self.listing.next_row().map(Ok)
+    }
+}

@@ -1,0 +1,160 @@
+//! Lists keys in *pages*.
+//!
+//! A server ends a scan whose client pauses, and so do a split and a new leader. So a page has a whole shard, unless that
+//! is too large. Then no scan is open while the caller works, and a lost scan can start again. If an earlier page has
+//! rows of the lost scan, the listing fails: it never returns a key twice.
+
+use super::{Report, Scan, ShardStarts, get, refused};
+use crate::client::core::{Answer, Op};
+use crate::client::{ClientError, Scope, pack, process};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
+use std::fmt;
+use std::str::FromStr;
+
+/// Some keys of a listing. Only the last page can be empty.
+#[derive(Debug, Default)]
+pub struct Page {
+    /// The keys, in no particular order.
+    pub keys: PackedKeys,
+    /// Their counts.
+    pub counts: Vec<i64>,
+    /// `None` on the last page.
+    pub next: Option<Cursor>,
+}
+
+/// Where a listing continues. It has a text form, so that libdkc keeps no state between pages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    scope: Scope,
+    scan: Scan,
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}.{}", self.scope.namespace.0, self.scope.at.map_or(u64::MAX, |at| at.0))?;
+        self.scan.numbers().try_for_each(|number| write!(formatter, ".{number}"))
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = ClientError;
+
+    fn from_str(text: &str) -> Result<Cursor, ClientError> {
+        let parse = || {
+            let (namespace, rest) = text.split_once('.')?;
+            let numbers: Vec<u64> = rest.split('.').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+            let (&at, scan) = numbers.split_first()?;
+            let (namespace, at) = (NamespaceId(namespace.parse().ok()?), (at != u64::MAX).then_some(UnixSeconds(at)));
+            Some(Cursor { scope: Scope { namespace, at }, scan: Scan::of_numbers(scan)? })
+        };
+        parse().ok_or_else(|| refused(ErrorCode::Malformed, "the cursor is not from a listing"))
+    }
+}
+
+/// Reads a [`Page`].
+#[derive(Debug)]
+pub struct PageReport {
+    scope: Scope,
+    prefix: Vec<u8>,
+    seed: u64,
+    /// `None` until a first read has fixed the period and fetched the shard map.
+    scan: Option<Scan>,
+    /// Whether an earlier page has rows of the current shard.
+    continues_shard: bool,
+    page: Page,
+}
+
+impl PageReport {
+    /// A cursor replaces `scope`. Fails if the prefix is longer than any key.
+    pub fn new(scope: Scope, prefix: &[u8], cursor: Option<Cursor>) -> Result<PageReport, ClientError> {
+        if prefix.len() > KEY_BYTES_MAX {
+            return Err(refused(ErrorCode::TooLarge, format!("a prefix has at most {KEY_BYTES_MAX} bytes")));
+        }
+        let (scope, scan) = cursor.map_or((scope, None), |cursor| (cursor.scope, Some(cursor.scan)));
+        let continues_shard = scan.as_ref().is_some_and(Scan::is_within_shard);
+        Ok(PageReport {
+            scope,
+            prefix: prefix.to_vec(),
+            seed: process::seed(),
+            scan,
+            continues_shard,
+            page: Page::default(),
+        })
+    }
+}
+
+impl Report for PageReport {
+    type Output = Page;
+
+    fn request(&self) -> (Scope, Op) {
+        let piece = self.scan.as_ref().and_then(|scan| scan.request(&self.prefix));
+        (self.scope, piece.unwrap_or_else(|| get(&pack(&["?"]).expect("a valid key"))))
+    }
+
+    fn step(&mut self, result: Result<Answer, ClientError>, shards: &ShardStarts) -> Result<Option<Page>, ClientError> {
+        let Some(scan) = &mut self.scan else {
+            self.scope.at = result?.into_counts()?.period;
+            self.scan = Some(Scan::new(shards, self.seed)?);
+            return Ok(None);
+        };
+        if !self.continues_shard && result.as_ref().is_err_and(|error| scan.retry(error, shards)) {
+            self.page = Page::default();
+            return Ok(None);
+        }
+        let (piece, page) = (scan.advance(result?)?, &mut self.page);
+        self.continues_shard &= !piece.last;
+        for (key, state) in Scan::rows(&piece, &self.prefix) {
+            page.keys.push(key);
+            page.counts.push(state.count);
+        }
+        if scan.current().is_none() {
+            return Ok(Some(std::mem::take(page)));
+        }
+        let is_full = page.keys.size_bytes() + size_of_val(page.counts.as_slice()) >= LIST_PAGE_BYTES;
+        let ends = is_full || (piece.last && !page.keys.is_empty());
+        Ok(ends.then(|| Page { next: Some(Cursor { scope: self.scope, scan: scan.clone() }), ..std::mem::take(page) }))
+    }
+}
+
+/// Returns the rows of all pages, one by one.
+#[derive(Debug)]
+pub(in crate::client) struct Listing {
+    scope: Scope,
+    prefix: Vec<u8>,
+    /// `None` before the first page.
+    page: Option<Page>,
+    /// How many of its rows were returned.
+    returned: usize,
+}
+
+impl Listing {
+    pub(in crate::client) fn new(scope: Scope, prefix: &[u8]) -> Listing {
+        Listing { scope, prefix: prefix.to_vec(), page: None, returned: 0 }
+    }
+
+    /// The report that has to run before the next row, if any.
+    pub(in crate::client) fn report(&self) -> Option<Result<PageReport, ClientError>> {
+        let cursor = match &self.page {
+            Some(page) if self.returned < page.counts.len() => return None,
+            Some(page) => Some(page.next.clone()?),
+            None => None,
+        };
+        Some(PageReport::new(self.scope, &self.prefix, cursor))
+    }
+
+    /// Takes the result of that report. An error ends the listing.
+    pub(in crate::client) fn turn_page(&mut self, result: Result<Page, ClientError>) -> Result<(), ClientError> {
+        (self.page, self.returned) = (Some(Page::default()), 0);
+        result.map(|page| self.page = Some(page))
+    }
+
+    pub(in crate::client) fn next_row(&mut self) -> Option<(Vec<u8>, i64)> {
+        let (page, position) = (self.page.as_ref()?, self.returned);
+        let count = *page.counts.get(position)?;
+        self.returned += 1;
+        Some((page.keys.key(position).to_vec(), count))
+    }
+}

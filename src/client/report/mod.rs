@@ -1,0 +1,94 @@
+//! Reports: reads that take several requests. Servers know nothing about them.
+//!
+//! | method of the clients | result | file |
+//! |---|---|---|
+//! | `series` | a key's count in each of several periods | `series` |
+//! | `top_of_periods` | the keys with the highest sums over several periods | `top` |
+//! | `rank` | a key's position among the highest counts | `rank` |
+//! | `items` | all keys with a prefix | `items`, `scan` |
+//!
+//! Each report is a state machine without I/O, so all clients share it. It sends one request at a time. Each request is
+//! linearizable and has the client's whole timeout, but a report is no snapshot: counts can change between its requests.
+
+mod items;
+mod periods;
+mod rank;
+mod scan;
+mod series;
+mod top;
+
+#[cfg(all(test, feature = "sim"))]
+mod tests;
+
+pub(super) use items::Listing;
+#[doc(hidden)]
+pub use items::{Cursor, Page, PageReport};
+pub use rank::Rank;
+pub use series::{PeriodCount, Series};
+pub use top::TopOfPeriods;
+#[doc(hidden)]
+pub use {rank::RankReport, scan::Scan, series::SeriesReport, top::TopReport};
+
+use super::core::{Answer, Op};
+use super::{ClientError, Scope};
+use crate::types::consistency::ReadConsistency;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{KeyHash, ShardId};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::TOP_KEYS_MAX;
+use crate::wire::client::TopKReply;
+
+/// If a TopK was too short, the next one has this many times as many keys.
+const DEPTH_FACTOR: u32 = 8;
+
+/// The shards in the order of their ranges, each with its first hash.
+#[doc(hidden)]
+pub type ShardStarts = [(ShardId, KeyHash)];
+
+/// A report in progress. Its driver alternates the two methods until `step` returns the output or an error.
+#[doc(hidden)]
+pub trait Report {
+    type Output;
+
+    /// The request to send now.
+    fn request(&self) -> (Scope, Op);
+
+    /// Takes the result of that request, and the client's shard map after it.
+    fn step(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        shards: &ShardStarts,
+    ) -> Result<Option<Self::Output>, ClientError>;
+}
+
+fn get(keys: &PackedKeys) -> Op {
+    Op::Get { keys: keys.clone(), reading: ReadConsistency::Linearizable }
+}
+
+fn refused(code: ErrorCode, text: impl Into<String>) -> ClientError {
+    ClientError::Refused { code, text: text.into() }
+}
+
+/// The `k` of a TopK that is repeated with more keys until it has enough.
+#[derive(Clone, Copy, Debug)]
+struct Depth(u32);
+
+impl Depth {
+    fn new(keys: u32) -> Depth {
+        Depth(keys.min(TOP_KEYS_MAX as u32))
+    }
+
+    fn request(self) -> Op {
+        Op::TopK { k: self.0, reading: ReadConsistency::Linearizable }
+    }
+
+    /// Whether the reply has all keys of its table.
+    fn covers(self, top: &TopKReply) -> bool {
+        top.keys.len() < self.0 as usize || top.totals.is_some_and(|totals| totals.keys == u64::from(self.0))
+    }
+
+    /// `None` at the limit.
+    fn deeper(self) -> Option<Depth> {
+        (self.0 < TOP_KEYS_MAX as u32).then(|| Depth::new(self.0 * DEPTH_FACTOR))
+    }
+}

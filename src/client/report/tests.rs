@@ -1,0 +1,195 @@
+//! Runs reports against a model with periods of unequal length, and against a server.
+
+use super::*;
+use crate::client::blocking::Client;
+use crate::client::{Namespace, Periods, pack};
+use crate::sim::host::Server;
+use crate::types::ids::UnixSeconds;
+use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
+use crate::types::prng::Prng;
+use crate::wire::client::{GetReply, ScanReply};
+use crate::wire::frame::FrameKind;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+type Table = BTreeMap<Vec<u8>, i64>;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const DAY: u64 = 86_400;
+
+fn table(counts: impl IntoIterator<Item = i64>) -> Table {
+    (0..).zip(counts).map(|(number, count)| (format!("{number:05}").into_bytes(), count)).collect()
+}
+
+fn highest(table: &Table, k: u32) -> Vec<(Vec<u8>, i64)> {
+    let mut rows: Vec<_> = table.iter().collect();
+    rows.sort_by_key(|(_, count)| Reverse(**count));
+    rows.into_iter().take(k as usize).map(|(key, count)| (key.clone(), *count)).collect()
+}
+
+/// Table n, from 1 on, begins at n². With `ticks`, a new period begins after each request.
+fn run<R: Report>(tables: &[Table], ticks: bool, report: Result<R, ClientError>) -> Result<R::Output, ErrorCode> {
+    let code = |error: ClientError| error.code().expect("a refusal");
+    let (mut report, mut present, empty) = (report.map_err(code)?, tables.len() as u64, Table::new());
+    loop {
+        let (scope, op) = report.request();
+        let number = scope.at.map_or(present, |at| at.0.isqrt());
+        present += u64::from(ticks);
+        let table = tables.get((number as usize).wrapping_sub(1)).unwrap_or(&empty);
+        let period = Some(UnixSeconds(number * number));
+        let result = match op {
+            _ if number == 0 => Err(refused(ErrorCode::NoPeriod, "expired")),
+            Op::Get { keys, .. } => {
+                assert!(pack(&keys.iter().collect::<Vec<_>>()).is_ok(), "the keys fit into a request");
+                let (found, counts) = keys.iter().map(|key| table.get(key).map_or((0, 0), |count| (1, *count))).unzip();
+                Ok(Answer::Counts(GetReply { counts, found, period, ..GetReply::default() }))
+            }
+            Op::TopK { k, .. } => {
+                let mut top = TopKReply { period, ..TopKReply::default() };
+                for (key, count) in highest(table, k) {
+                    top.keys.push(&key);
+                    top.counts.push(count);
+                }
+                Ok(Answer::Top(top))
+            }
+            _ => panic!("{op:?}"),
+        };
+        if let Some(output) = report.step(result, &[]).map_err(code)? {
+            return Ok(output);
+        }
+    }
+}
+
+fn top(tables: &[Table], k: u32) -> Result<Vec<(Vec<u8>, i64)>, ErrorCode> {
+    run(tables, true, TopReport::new(Scope::default(), k, tables.len() as u32)).map(|top| top.rows)
+}
+
+fn sums(tables: &[Table]) -> Table {
+    let mut sums = Table::new();
+    tables.iter().flatten().for_each(|(key, count)| *sums.entry(key.clone()).or_default() += count);
+    sums
+}
+
+#[test]
+fn a_series_has_each_period_once_while_new_periods_begin() {
+    let tables = [table([i64::MAX]), table([]), table([5])];
+    let series = |periods| run(&tables, true, SeriesReport::new(Scope::default(), b"00000", periods));
+    let all = series(3).unwrap();
+    let counts: Vec<_> = all.periods.iter().map(|period| (period.start.0, period.count)).collect();
+    assert_eq!((counts, all.sum()), (vec![(1, i64::MAX), (4, 0), (9, 5)], i128::from(i64::MAX) + 5));
+    assert_eq!([series(4), series(0)], [Err(ErrorCode::NoPeriod), Err(ErrorCode::Malformed)]);
+}
+
+#[test]
+fn the_top_of_random_tables_with_ties_and_negative_counts_is_exact() {
+    for seed in 0..5_000 {
+        let mut prng = Prng::new(seed);
+        let (k, spread) = (1 + prng.below(3) as u32, 1 + prng.below(6));
+        let tables: Vec<Table> = (0..=prng.below(4))
+            .map(|_| {
+                let (lowest, density) = (prng.below(8) as i64 - 6, prng.below(5));
+                let mut table = table((0..40).map(|_| lowest + prng.below(spread) as i64));
+                table.retain(|_, _| prng.chance(density, 4));
+                table
+            })
+            .collect();
+        assert_eq!(top(&tables, k), Ok(highest(&sums(&tables), k)), "seed {seed}");
+    }
+}
+
+#[test]
+fn candidates_are_read_in_several_requests() {
+    let long = |table: Table| table.into_iter().map(|(key, count)| (key.repeat(200), count)).collect();
+    let tables: [Table; 2] = [long(table(0..2_000)), long(table((0..2_000).map(|number| number % 7)))];
+    assert_eq!(top(&tables, 300), Ok(highest(&sums(&tables), 300)));
+}
+
+#[test]
+fn a_top_is_refused_only_if_it_cannot_be_proved_or_overflows() {
+    assert_eq!(top(&[table(0..21_000), table((0..21_000).rev())], 2_500), Err(ErrorCode::TooLarge));
+    assert_eq!(top(&[table([i64::MAX]), table([1])], 1), Err(ErrorCode::Overflow));
+    assert_eq!(top(&[table([1; 10_001]), table([1; 10_001])], 2), Ok(highest(&table([2, 2]), 2)));
+    assert_eq!(top(&[table([-1; 10_001])], 1), Ok(highest(&table([-1]), 1)));
+}
+
+#[test]
+fn the_first_ten_thousand_keys_have_a_rank() {
+    let tables = [table([7; 10_001])];
+    let rank = |key: &str| run(&tables, false, RankReport::new(Scope::default(), key.as_bytes()));
+    for (key, position) in [("00000", 1), ("00160", 161), ("09999", 10_000)] {
+        assert_eq!(rank(key), Ok(Some(Rank { position, count: 7 })));
+    }
+    assert_eq!([rank("10000"), rank("missing")], [Err(ErrorCode::TooLarge), Ok(None)]);
+}
+
+#[test]
+fn a_lost_scan_is_an_error_once_a_page_has_its_rows() {
+    let shards = [(ShardId(1), KeyHash(0))];
+    let lost = || Err(refused(ErrorCode::ScanLost, "lost"));
+    let mut report = PageReport::new(Scope::default(), b"", None).unwrap();
+    let period = Some(UnixSeconds(60));
+    report.step(Ok(Answer::Counts(GetReply { period, ..GetReply::default() })), &shards).unwrap();
+    assert!(report.step(lost(), &shards).unwrap().is_none());
+    let mut piece = ScanReply { counts: vec![1; LIST_PAGE_BYTES / KEY_BYTES_MAX], ..ScanReply::default() };
+    piece.counts.iter().for_each(|_| piece.keys.push(&[0; KEY_BYTES_MAX]));
+    let cursor = report.step(Ok(Answer::Scanned(piece)), &shards).unwrap().unwrap().next.unwrap().to_string();
+    let mut report = PageReport::new(Scope::default(), b"", cursor.parse().ok()).unwrap();
+    assert!(matches!(report.request(), (scope, Op::ScanPrefix { scan, .. }) if scope.at == period && scan.piece == 1));
+    assert_eq!(report.step(lost(), &shards).err(), lost().err());
+    for bad in ["", "x", "1.2.3.4.5", "1.2.3.4.5.6", "1.2.3.4.5.99999999999.7"] {
+        assert!(bad.parse::<Cursor>().is_err(), "{bad}");
+    }
+}
+
+/// A server with two shards, and a client of a daily namespace with these counts.
+fn daily(counts: &Table) -> (Server, Client) {
+    let server = Server::start_cluster(1, 2);
+    server.set_time(UnixSeconds(20_000 * DAY));
+    let mut client = Client::connect(server.endpoints(), TIMEOUT).unwrap();
+    let periods = Some(Periods { seconds: DAY as u32, kept: 1 });
+    let days = client.create_namespace(Namespace { name: "days".into(), periods, ..Namespace::default() }).unwrap();
+    client.select(days.scope());
+    for batch in highest(counts, u32::MAX).chunks(1_000) {
+        client.increment_many(batch).unwrap();
+    }
+    (server, client)
+}
+
+#[test]
+fn a_listing_has_each_key_once_after_lost_scans_a_split_and_midnight() {
+    let counts: Table = table(0..10_000).into_iter().map(|(key, count)| (key.repeat(40), count)).collect();
+    let (server, mut client) = daily(&counts);
+    server.refuse_next(2, ErrorCode::ScanLost);
+    let mut items = client.items("").map(Result::unwrap);
+    let mut listed = Vec::from_iter(items.next());
+    server.set_time(UnixSeconds(20_001 * DAY));
+    server.split_after(FrameKind::Scan, 1);
+    listed.extend(items);
+    listed.sort();
+    assert!(listed.into_iter().eq(counts) && server.shards() == 4);
+    assert_eq!(client.items([0; KEY_BYTES_MAX + 1]).map(|item| item.is_ok()).collect::<Vec<_>>(), [false]);
+}
+
+#[cfg(feature = "tokio")]
+#[test]
+fn the_tokio_client_has_the_same_reports() {
+    let (server, mut blocking) = daily(&table(0..30));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let task = runtime.spawn(async move {
+        let client = crate::client::tokio::Client::connect(server.endpoints(), TIMEOUT).await.unwrap();
+        let client = client.within(blocking.scope());
+        assert_eq!(client.series("00007", 2).await.unwrap(), blocking.series("00007", 2).unwrap());
+        assert_eq!(client.series("00007", 3).await.unwrap_err().code(), Some(ErrorCode::NoPeriod));
+        assert_eq!(client.top_of_periods(2, 2).await.unwrap(), blocking.top_of_periods(2, 2).unwrap());
+        assert_eq!(client.rank("00028").await, Ok(Some(Rank { position: 2, count: 28 })));
+        server.split_after(FrameKind::Scan, 1);
+        let (mut items, mut counts) = (client.items("0001"), Vec::new());
+        while let Some((_, count)) = items.next_item().await.unwrap() {
+            counts.push(count);
+        }
+        counts.sort_unstable();
+        assert_eq!(counts, Vec::from_iter(10..20));
+    });
+    runtime.block_on(task).unwrap();
+}

@@ -1,0 +1,72 @@
+//! The [reports](crate::client::report) of the tokio client.
+
+use super::Client;
+use crate::client::ClientError;
+#[cfg(doc)]
+use crate::client::blocking;
+use crate::client::report::{Listing, Rank, RankReport, Report, Series, SeriesReport, TopOfPeriods, TopReport};
+use ::tokio::sync::oneshot;
+
+impl Client {
+    /// Reads a key's count in each of `periods` periods. The last of them is the period of this handle.
+    ///
+    /// # Errors
+    /// As for [`blocking::Client::series`].
+    pub async fn series(&self, key: impl AsRef<[u8]>, periods: u32) -> Result<Series, ClientError> {
+        self.report(SeriesReport::new(self.scope, key.as_ref(), periods)?).await
+    }
+
+    /// Reads the `k` keys with the highest sums over the same periods as [`Client::series`]. The result is exact.
+    ///
+    /// # Errors
+    /// As for [`blocking::Client::top_of_periods`].
+    pub async fn top_of_periods(&self, k: u32, periods: u32) -> Result<TopOfPeriods, ClientError> {
+        self.report(TopReport::new(self.scope, k, periods)?).await
+    }
+
+    /// Finds a key's position in [`Client::top_k`]; `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// As for [`blocking::Client::rank`].
+    pub async fn rank(&self, key: impl AsRef<[u8]>) -> Result<Option<Rank>, ClientError> {
+        self.report(RankReport::new(self.scope, key.as_ref())?).await
+    }
+
+    /// Lists the keys that begin with `prefix`, as [`blocking::Client::items`] does.
+    pub fn items(&self, prefix: impl AsRef<[u8]>) -> Items {
+        Items { client: self.clone(), listing: Listing::new(self.scope, prefix.as_ref()) }
+    }
+
+    async fn report<R: Report>(&self, mut report: R) -> Result<R::Output, ClientError> {
+        loop {
+            let ((scope, op), (sender, shards)) = (report.request(), oneshot::channel());
+            let result = self.within(scope).run(op, Some(sender)).await;
+            let shards = shards.await.unwrap_or_default();
+            if let Some(output) = report.step(result, &shards)? {
+                return Ok(output);
+            }
+        }
+    }
+}
+
+/// The listing of [`Client::items`].
+#[derive(Debug)]
+#[must_use]
+pub struct Items {
+    client: Client,
+    listing: Listing,
+}
+
+impl Items {
+    /// The next key and its count; `None` at the end. Dropping the future skips no key.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. An error ends the listing.
+    pub async fn next_item(&mut self) -> Result<Option<(Vec<u8>, i64)>, ClientError> {
+        if let Some(report) = self.listing.report() {
+            let page = async { self.client.report(report?).await }.await;
+            self.listing.turn_page(page)?;
+        }
+        Ok(self.listing.next_row())
+    }
+}

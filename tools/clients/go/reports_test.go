@@ -1,0 +1,81 @@
+package dkc
+
+import (
+	"fmt"
+	"io"
+	"math/rand"
+	"sort"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+func scale(t *testing.T) int {
+	return must(strconv.Atoi(variable(t, "DKC_TEST_INCREMENTS")))
+}
+
+func TestReportListsEachKeyOnceForAUserOfOneNamespace(t *testing.T) {
+	options, name, keys := secure(t), unique(), scale(t)
+	admin := open(t, options)
+	counters := must(admin.CreateNamespace(background, name))
+	var batch []Increment
+	for i := 0; i < keys; i++ {
+		if batch = append(batch, Increment{strconv.Itoa(i), int64(i)}); len(batch) == MaxBatchKeys || i == keys-1 {
+			must(counters.IncrementMany(background, batch, NoCounts()))
+			batch = nil
+		}
+	}
+	_, options.Token, _ = strings.Cut(strings.TrimSpace(cli(t, "user", "create", name, "--may", "read", "-n", name, "-o", "csv")), ",")
+	reader, seen := open(t, options), map[int64]bool{}
+	check(t, reader.Namespace(name).Items(background, "", func(key string, count int64) error {
+		if seen[count] || key != strconv.FormatInt(count, 10) {
+			return fmt.Errorf("wrong or repeated: %s=%d", key, count)
+		}
+		seen[count] = true
+		return nil
+	}))
+	equal(t, len(seen), keys)
+	stop := func(string, int64) error { return io.EOF }
+	equal(t, counters.Items(background, "", stop), io.EOF)
+	matches(t, reader.Items(background, "", stop), ErrRefused, ErrForbidden)
+	matches(t, reader.DropNamespace(background, name), ErrRefused, ErrForbidden)
+	check(t, admin.DropNamespace(background, name))
+}
+
+func TestReportFindsTheExactTopOfRandomTables(t *testing.T) {
+	client, name, now, random := open(t, plain(t)), unique(), time.Now(), rand.New(rand.NewSource(1))
+	hours := must(client.CreateNamespace(background, name, ResetEvery(time.Hour, 5)))
+	for table := 0; table < scale(t)/1000; table++ {
+		check(t, client.ClearNamespace(background, name))
+		k, periods, sums := 1+random.Intn(4), 1+random.Intn(3), map[string]int64{}
+		for age := 0; age < periods; age++ {
+			var batch []Increment
+			lowest := random.Int63n(7) - 5
+			for _, number := range random.Perm(50)[:4+random.Intn(46)] {
+				key, delta := strconv.Itoa(number), lowest+random.Int63n(5)
+				batch, sums[key] = append(batch, Increment{key, delta}), sums[key]+delta
+			}
+			must(hours.At(now.Add(-time.Duration(age)*time.Hour)).IncrementMany(background, batch))
+		}
+		var want []Entry
+		for key, sum := range sums {
+			want = append(want, Entry{Key: key, Count: sum, Exists: true})
+		}
+		sort.Slice(want, func(i, j int) bool {
+			return want[i].Count > want[j].Count || want[i].Count == want[j].Count && want[i].Key < want[j].Key
+		})
+		equal(t, must(hours.At(now).TopOfPeriods(background, k, periods)).Entries, want[:k])
+	}
+}
+
+func TestReportHasEachPeriodOnce(t *testing.T) {
+	seconds := newNamespace(t, open(t, plain(t)), ResetEvery(time.Second, 200))
+	for run := 0; run < scale(t)/1000; run++ {
+		series := must(seconds.Series(background, "a", 5))
+		equal(t, len(series), 5)
+		for i, period := range series {
+			equal(t, period.Start.Sub(series[0].Start), time.Duration(i)*time.Second)
+		}
+	}
+}

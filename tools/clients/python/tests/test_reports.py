@@ -1,0 +1,80 @@
+"""Series, the top of periods, ranks and listings."""
+
+import asyncio
+import os
+import random
+import subprocess
+import time
+from collections import Counter
+from datetime import timedelta
+
+import pytest
+from cluster import PATIENCE, PLAIN, TLS
+
+import dkc
+
+KEYS = int(os.environ["DKC_TEST_INCREMENTS"])
+RUNS = KEYS // 1000
+
+
+def test_a_user_of_one_namespace_lists_each_key_once(key: str) -> None:
+    counts = {str(number): number for number in range(KEYS)}
+    command = [os.environ["DKC_TEST_CLI"], f"--endpoints={TLS.endpoints}", f"--credentials={TLS.credentials}"]
+    command += ["user", "create", key, "--may", "read", "-n", key, "-o", "csv"]
+    with TLS.client() as admin:
+        admin.create_namespace(key).increment_many(counts)
+        token = subprocess.check_output(command, text=True).strip().partition(",")[2]
+        with dkc.Client(TLS.endpoints, credentials=TLS.credentials, token=token, timeout=PATIENCE) as reader:
+            assert all(counts.pop(name) == count for name, count in reader.namespace(key).items())
+            assert not counts
+            with pytest.raises(dkc.Refused):
+                next(reader.items())
+        admin.drop_namespace(key)
+
+
+def test_a_listing_does_not_continue_in_a_new_namespace_of_the_same_name(client: dkc.Client, key: str) -> None:
+    client.create_namespace(key).increment_many(dict.fromkeys(map(str, range(100)), 1))
+    items = client.namespace(key).items()
+    next(items)
+    client.drop_namespace(key)
+    client.create_namespace(key)
+    with pytest.raises(dkc.Refused):
+        list(items)
+
+
+def test_the_top_of_random_tables_is_exact(client: dkc.Client, key: str) -> None:
+    hours, now, prng = client.create_namespace(key, every=3600, keep=5), time.time(), random.Random(1)
+    for _ in range(RUNS):
+        client.clear_namespace(key)
+        k, periods, sums = prng.randint(1, 4), prng.randint(1, 3), Counter[str]()
+        for age in range(periods):
+            lowest = prng.randint(-5, 1)
+            table = {str(number): lowest + prng.randrange(5) for number in prng.sample(range(50), prng.randrange(50))}
+            hours.at(now - 3600 * age).increment_many(table)
+            sums.update(table)
+        assert hours.at(now).top(k, periods=periods) == sorted(sums.items(), key=lambda row: (-row[1], row[0]))[:k]
+
+
+def test_a_series_has_each_period_once(client: dkc.Client, key: str) -> None:
+    seconds = client.create_namespace(key, every=1, keep=200)
+    for _ in range(RUNS):
+        starts = [start for start, _ in seconds.series("a", periods=5)]
+        assert starts == [starts[0] + timedelta(seconds=number) for number in range(5)]
+
+
+def test_asyncio_has_the_reports_and_changes_namespaces(key: str) -> None:
+    async def main() -> None:
+        async with PLAIN.aio_client() as client:
+            hour = (await client.create_namespace(key, every=3600, minimum=0, maximum=1)).at(time.time())
+            await client.set_namespace(key, maximum=None, keep=4)
+            assert (await client.namespaces())[key] == dkc.Settings(timedelta(hours=1), 4, 0, None)
+            await hour.increment_many({"a": 2, "b": 3})
+            assert [count for _, count in await hour.series("a", periods=1)] == [2]
+            assert await hour.top(1, periods=1) == [item async for item in hour.items("b")] == [("b", 3)]
+            assert await hour.rank("a") == 2
+            await client.clear_namespace(key)
+            assert await hour.rank("a") is None
+            await client.drop_namespace(key)
+            assert key not in await client.namespaces()
+
+    asyncio.run(main())
