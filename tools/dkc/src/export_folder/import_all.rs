@@ -2,7 +2,7 @@
 
 use super::manifest::{self, Summary, Table};
 use super::note_unused_scope;
-use crate::args::{Format, ImportArgs};
+use crate::args::{Format, ImportArgs, UsageError};
 use crate::commands::expiry::check_level_of_deadlines;
 use crate::commands::namespace::settings_of;
 use crate::import::{self, Content};
@@ -37,14 +37,15 @@ struct CheckedFile {
 /// # Errors
 /// Those of the cluster and of the folder. It can be repeated: what was imported is not added again.
 pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
-    note_unused_scope(client);
     let files = check_export(args);
     let files = files.with_context(|| format!("nothing was imported: {} has no whole export", args.file.display()))?;
     if args.dry_run {
+        note_unused_scope(client);
         print_files(format, &files)?;
         warn("the export has passed all checks; nothing was counted");
         return Ok(0);
     }
+    check_scope(client, &files)?;
     let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
     if let Some(file) = files.iter().find(|file| file.table.is_json && file.summary.rows > 0) {
         // The user may lack rights in every other namespace.
@@ -73,6 +74,30 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
         }
     }
     Ok(code)
+}
+
+/// Refuses an export with keys outside the namespace and the period that the options select.
+fn check_scope(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<()> {
+    let scope = client.scope();
+    if scope == Scope::default() {
+        return Ok(());
+    }
+    let selected = client.namespaces()?.into_iter().find(|namespace| namespace.id == scope.namespace);
+    let selected = selected.context("the selected namespace was dropped; nothing was counted")?;
+    let period = selected.periods.zip(scope.at).map(|(periods, time)| periods.start(periods.number(time)));
+    let is_selected = |table: &Table| {
+        table.namespace.as_ref().is_some_and(|exported| exported.name == selected.name)
+            && (period.is_none() || period == table.period)
+    };
+    if let Some(file) = files.iter().find(|file| file.summary.rows > 0 && !is_selected(&file.table)) {
+        let text = format!(
+            "import --all would also add to {}; leave out --namespace and --at, or import a single file, which \
+             --dry-run lists",
+            file.table.description()
+        );
+        return Err(UsageError(text).into());
+    }
+    Ok(())
 }
 
 /// Reads the manifest and all files.
