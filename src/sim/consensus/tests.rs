@@ -2,9 +2,27 @@
 
 use crate::sim::consensus::*;
 
+/// Rare bugs, each with a seed that finds it: one less than the runs that `dkc-sim core --mutants` prints. A stale seed
+/// only makes the test slower.
+const SEEDS: &[(&str, u64)] = &[
+    ("checkpoints-drop-a-good-log", 838),
+    ("checkpoints-keep-a-conflicting-log", 1_609),
+    ("leads-with-a-stalled-log", 739),
+    ("lost-appends-not-noticed", 140),
+    ("old-leaders-not-answered", 194),
+    ("read-numbers-begin-at-one", 647),
+    ("replica-ids-reused", 1_651),
+    ("transfers-never-end", 152),
+    ("voters-changed-in-one-step", 616),
+    ("votes-not-awaited", 128),
+];
+
 #[test]
 fn every_bug_of_the_core_is_noticed() {
-    let survives = |mutant: &&Mutant| search(mutant, 0, 20_000).found.is_none();
+    let survives = |mutant: &&Mutant| {
+        let stored = SEEDS.iter().filter(|(name, _)| *name == mutant.name).map(|(_, seed)| (*seed, 1));
+        stored.chain([(0, 20_000)]).all(|(first, runs)| search(mutant, first, runs).found.is_none())
+    };
     let survivors: Vec<_> = mutant::CORE.iter().filter(survives).collect();
     assert!(survivors.is_empty(), "20,000 seeds did not notice {survivors:?}");
 }
