@@ -70,10 +70,16 @@ impl OperateRequest<'_> {
 impl Encoder {
     /// A batch of conditional operations. With a stamp it is idempotent.
     pub fn operate(&mut self, out: &mut Vec<u8>, request_id: u64, operations: &Operations, options: OperateOptions) {
-        let mut cases = Vec::with_capacity(operations.iter().map(|(_, own)| own.len()).sum());
+        let mut cases: Vec<fb::Case> = Vec::with_capacity(operations.iter().map(|(_, own)| own.len()).sum());
         let mut case_ends = Vec::with_capacity(operations.len());
+        let mut previous: &[Case] = &[];
         for (_, own) in operations.iter() {
-            cases.extend(own.iter().map(encode_case));
+            if own == previous {
+                cases.extend_from_within(cases.len() - own.len()..);
+            } else {
+                cases.extend(own.iter().map(encode_case));
+            }
+            previous = own;
             case_ends.push(cases.len() as u32);
         }
         let stamp = options.stamp.as_ref().map(session_stamp);
