@@ -5,13 +5,13 @@
 //!
 //! | step | function | file |
 //! |---|---|---|
-//! | decode; check rights and limits | [`Gateway::request`], `Gateway::dispatch` | `intake` |
+//! | decode; check rights and limits | [`Gateway::request`], `Gateway::check_admission`, `Gateway::dispatch` | `intake` |
 //! | take a slot, with a timeout | `Gateway::start` | `intake` |
-//! | split the keys, send the parts | `PendingGet::start` | `requests/get` |
+//! | split the keys, send the parts | `RequestState::start`, `PendingGet::start` | `requests`, `requests/get` |
 //! | hand the parts to the runtime | [`Gateway::take_output`] | here |
 //! | find the request of an answer | [`Gateway::answer`] | `progress` |
 //! | send a returned part again | `Gateway::follow_redirect` | `redirects` |
-//! | put the counts in order | `PendingGet::merge` | `requests/get` |
+//! | put the counts in order | `RequestState::merge`, `PendingGet::merge` | `requests`, `requests/get` |
 //! | free the slot, reply | `Gateway::finish`, `PendingGet::reply` | `progress`, `requests/get` |
 //!
 //! [`Gateway`] orders these steps. The state belongs to its parts, which never call it:
@@ -253,6 +253,9 @@ impl Gateway {
 
     fn close_revoked_connections(&mut self) {
         let mut revoked = self.access.review_logins(&self.view.state);
+        if revoked.is_empty() {
+            return;
+        }
         // An admin may drop its own user, and has to learn whether that has reached all nodes.
         for pending in self.in_flight.iter_mut().filter(|pending| matches!(pending.state, RequestState::Users(_))) {
             revoked.remove(&pending.envelope.connection);

@@ -156,7 +156,7 @@ impl RequestState {
             Self::Register(register) => register.merge(&answer),
             Self::SessionList(list) => list.merge(answer),
             Self::Attach(attach) => attach.merge(shard, &answer),
-            Self::Resolve(resolve) => resolve.merge(shard, answer),
+            Self::Resolve(resolve) => resolve.merge(shard, &answer),
             Self::Call(call) => call.merge(answer),
             Self::Users(change) => change.call.merge(answer),
             Self::Finalize(finalization) => finalization.merge(part, &answer),

@@ -198,8 +198,8 @@ impl PendingResolve {
         Self::default()
     }
 
-    pub(crate) fn merge(&mut self, shard: ShardId, answer: PartAnswer) {
-        let PartAnswer::Resolved(outcome) = answer else { return self.refused.note_answer(&answer) };
+    pub(crate) fn merge(&mut self, shard: ShardId, answer: &PartAnswer) {
+        let PartAnswer::Resolved(outcome) = *answer else { return self.refused.note_answer(answer) };
         self.reply.parts.push(resolved(shard, outcome));
     }
 

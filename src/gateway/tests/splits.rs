@@ -327,7 +327,7 @@ fn a_scan_of_a_split_shard_is_lost_and_one_of_a_future_shard_is_refused() {
 fn a_part_that_waits_for_a_leader_follows_a_split_that_is_learned_otherwise() {
     let child_leads = |subject: &mut Subject| subject.gateway.leader_changed(ShardId(3), StoreLocation::default());
     let state_arrives = |subject: &mut Subject| {
-        subject.gateway.cluster_changed(&state(&subject.gateway.view.config.founding_map, &[1]))
+        subject.gateway.cluster_changed(&state(&subject.gateway.view.config.founding_map, &[1]));
     };
     for learn in [child_leads, state_arrives] {
         let mut subject = Subject::greeted(1);
