@@ -58,7 +58,9 @@ pub struct Items {
 }
 
 impl Items {
-    /// The next key and its count; `None` at the end. Dropping the future skips no key.
+    /// The next key and its count; `None` at the end.
+    ///
+    /// Not cancel safe: after the future is dropped, the next call may fail with `ScanLost`. It never skips a key.
     ///
     /// # Errors
     /// See [`ClientError`]. An error ends the listing.
