@@ -221,4 +221,5 @@ fn a_quoted_text_between_spaces_is_one_column() {
     let text = "\"hot water\" sencha 14 1\n\"cold milk\" assam 6 2\n";
     assert_read("--separator space --key-column 2 --count-column 3 t.csv", text, &TEAS, &[]);
     assert_read("--separator space --key-column 3 --count-column 4 t.txt", text, &TEAS, &[]);
+    assert_read("--separator space --key-column 3 --count-column 4 t.csv", text, &TEAS, &[]);
 }

@@ -63,6 +63,11 @@ impl Layout {
         let Some(fit) = fits.iter().find(|fit| fit.is_complete()) else {
             return closest(&tables, &fits, args);
         };
+        // Version 0.1 read no quotes between spaces. Where its keys were right, the columns keep their numbers.
+        let unquoted = fits
+            .iter()
+            .find(|other| fit.table.dialect == QUOTED_SPACES && other.table.dialect == SPACES && other.is_complete());
+        let fit = unquoted.filter(|unquoted| !has_quoted_key(unquoted)).unwrap_or(fit);
         let dialect = fit.table.dialect;
         let is_usual = usual.contains(&dialect);
         let is_given = hint.is_some() || args.separator.is_some();
@@ -74,10 +79,8 @@ impl Layout {
             bail!("both columns have numbers, and either may be the count: {}; {CHOOSE}", fit.describe());
         }
         let mut layout = fit.layout(args, None);
-        // Version 0.1 read no quotes between spaces. A file that it could import keeps its session, or it would count again.
-        if dialect == QUOTED_SPACES
-            && let Some(unquoted) = fits.iter().find(|other| other.table.dialect == SPACES && other.is_complete())
-        {
+        // A file that version 0.1 could import keeps its session, or it would count again.
+        if let Some(unquoted) = unquoted {
             layout.identity = unquoted.layout(args, None).identity;
         }
         if !is_usual && !is_given && args.selected().next().is_none() {
@@ -91,6 +94,12 @@ impl Layout {
         }
         Ok(layout)
     }
+}
+
+/// Whether a key of the sample contains a quote.
+fn has_quoted_key(fit: &Fit<'_>) -> bool {
+    let mut pairs = fit.data.iter().filter_map(|row| fit.selection.pair(*row, fit.table.dialect));
+    pairs.any(|pair| pair.key.contains(&b'"'))
 }
 
 /// The dialects to try, in the order of their priority.
