@@ -11,7 +11,7 @@
 //! miss a bit that has flipped in memory.
 //!
 //! A replica has *diverged* if its checksum differs from one that a majority of the voters agree on; the leader's own counts
-//! like any other. Without such a majority a mismatch is only reported, and a missing checksum is none.
+//! like any other. Without such a majority a mismatch is only reported. A missing checksum is not a mismatch.
 //!
 //! A diverged replica is *quarantined* for good, because the verdict is part of the shard's state. It replies to no read or
 //! increment, and sends no snapshots. It still votes and stores the log, so the shard tolerates as many failures as before.
