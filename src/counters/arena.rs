@@ -670,6 +670,16 @@ impl Arena {
         Offsets { arena: self, block: 0, position: 0 }
     }
 
+    /// The offsets of the table entries of one block.
+    pub(super) fn offsets_in(&self, block: usize) -> impl Iterator<Item = u16> {
+        Offsets { arena: self, block, position: 0 }.take_while(move |offset| Arena::block_of(*offset) == block)
+    }
+
+    /// The number of the block that has an offset.
+    pub(super) fn block_of(offset: u16) -> usize {
+        usize::from(offset >> POSITION_BITS)
+    }
+
     fn at(&self, offset: u16) -> (&[u8; BLOCK_BYTES], usize) {
         (self.blocks[usize::from(offset >> POSITION_BITS)], usize::from(offset) % BLOCK_BYTES)
     }

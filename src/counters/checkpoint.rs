@@ -1,8 +1,8 @@
 //! Saves pages to a checkpoint, and restores counters from one. A checkpoint is what Raft calls a snapshot.
 //!
 //! A saved page consists of its position in the page order, the index a of the last log entry that had been applied to
-//! it, and its counters in storage order. The flags of the candidate set are not saved. The highest keys are found
-//! again once all pages are restored, because another page may have been saved before a key rose, and this one after
+//! it, and its counters in storage order. The flags of the candidate set are not saved. The highest keys are selected
+//! again while the pages are restored, because another page may have been saved before a key rose, and this one after
 //! (rule C2).
 //!
 //! The pages are saved one by one while increments go on, so each has its own a. When the rest of the log is replayed,
@@ -14,9 +14,8 @@ use std::cmp::Ordering;
 use super::recent::Recent;
 use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
-use super::{
-    CandidateSet, Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash,
-};
+use super::top::Selection;
+use super::{Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash};
 use crate::archive::{ArchivedDeadlinePagePiece, DeadlinePagePiece, NO_DEADLINE, SlicePiece};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
@@ -170,6 +169,7 @@ pub struct CountersRestore {
     applied: AppliedUpTo,
     /// The lowest count, if below 0.
     lowest: i64,
+    best: Selection,
     slices: Vec<SlicePiece>,
 }
 
@@ -183,7 +183,14 @@ impl CountersRestore {
     pub(super) fn hashed_by(setup: CountersConfig, route: RoutingHash) -> CountersRestore {
         let hashing = Hashing::of_shard(&setup, route);
         let pages = TableRestore::new(hashing, setup.pool.clone(), setup.page_keys_max, setup.compression);
-        CountersRestore { setup, pages, applied: AppliedUpTo::default(), lowest: 0, slices: Vec::new() }
+        CountersRestore {
+            best: Selection::new(&setup),
+            setup,
+            pages,
+            applied: AppliedUpTo::default(),
+            lowest: 0,
+            slices: Vec::new(),
+        }
     }
 
     /// Adds the next page in page order. It has `keys` counters.
@@ -197,9 +204,12 @@ impl CountersRestore {
         keys: usize,
         counters: impl Iterator<Item = (&'a [u8], S)>,
     ) -> Result<(), &'static str> {
-        let lowest = &mut self.lowest;
+        let (lowest, best) = (&mut self.lowest, &mut self.best);
         let counters = counters.map(|(key, state)| (key, state.into()));
-        let counters = counters.inspect(|(_, state): &(_, KeyState)| *lowest = (*lowest).min(state.count));
+        let counters = counters.inspect(|(key, state): &(&[u8], KeyState)| {
+            *lowest = (*lowest).min(state.count);
+            best.offer(state.count, key);
+        });
         let start = self.pages.push(extent, applied, keys, counters)?;
         self.applied.parts.push((start, applied));
         Ok(())
@@ -249,14 +259,13 @@ impl CountersRestore {
     }
 
     /// Returns the counters, and what each page already includes, for replaying the rest of the log. After that,
-    /// [`Counters::end_replay`] has to be called. The highest keys are found later, by
-    /// [`Counters::run_maintenance_slice`] or the first read that needs them.
+    /// [`Counters::end_replay`] has to be called.
     ///
     /// # Errors
     /// The pages do not form a complete table.
     pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
-        let table = self.pages.finish()?;
-        let candidates = CandidateSet::for_restored_table(self.setup.candidates, self.setup.top_slice_members);
+        let mut table = self.pages.finish()?;
+        let candidates = self.best.finish(&self.setup, &mut table);
         let recent = Recent::paused(self.setup.sketch_members_max, self.lowest);
         let at_end = Recent::of_pieces(self.setup.sketch_members_max, &self.slices)?;
         let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
@@ -407,17 +416,11 @@ mod tests {
         let (mut again, up_to) = restored(&images, 4).expect("whole");
         assert_eq!(apply(&mut again, 201, &(risen.clone(), 1_000_000), Some(&up_to)), IncrementOutcome::Applied(0));
         assert_eq!(again.top(1).keys.key(0), risen);
+        assert_eq!(again.take_scanned_keys(), 0);
         again.invariants();
-        let (mut again, up_to) = restored(&images, 4).expect("whole");
-        assert_eq!(apply(&mut again, 201, &(risen.clone(), 1_000_000), Some(&up_to)), IncrementOutcome::Applied(0));
-        again.invariants();
-        assert_eq!(again.try_top(1), None, "nobody has looked yet");
-        while again.run_maintenance_slice() {}
-        again.invariants();
-        assert_eq!(again.try_top(1).expect("it is found").keys.key(0), risen);
         let mutant = mutant::caught_here("candidates-of-some-pages");
-        let (mut wrong, _) = restored(&images, 4).expect("whole");
-        assert_ne!(mutant::with(mutant, || wrong.top(1)).keys.key(0), risen, "the test notices the bug");
+        let (mut wrong, _) = mutant::with(mutant, || restored(&images, 4)).expect("whole");
+        assert_ne!(wrong.top(1).keys.key(0), risen, "the test notices the bug");
     }
 
     /// C6: pages that do not cover the table exactly once are refused.

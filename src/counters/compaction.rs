@@ -1,6 +1,6 @@
 //! Compaction of a large candidate set in slices.
 //!
-//! A set of the usual size is compacted in one go. For a set that was enlarged for a read of many keys, or because
+//! A small set is compacted in one go. For a set that was enlarged for a large table, for a read of many keys, or because
 //! counts keep falling, that would block everything else for milliseconds. So its compaction runs in slices, with
 //! increments and reads in between:
 //!
@@ -61,13 +61,17 @@ pub(super) struct Pairs {
 }
 
 impl Pairs {
-    fn push(&mut self, count: i64, key: &[u8]) {
+    pub(super) fn push(&mut self, count: i64, key: &[u8]) {
         self.counts.push(count);
         self.keys.push(key);
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.counts.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (i64, &[u8])> {
+        self.counts.iter().copied().zip(self.keys.iter())
     }
 
     fn heap_bytes(&self) -> usize {
@@ -76,14 +80,14 @@ impl Pairs {
     }
 
     /// The `m`-th best pair, if there are that many.
-    fn select(&self, m: usize) -> Option<(i64, &[u8])> {
+    pub(super) fn select(&self, m: usize) -> Option<(i64, &[u8])> {
         // Whole keys are compared only if the counts and the first bytes of the keys are equal.
         let order = |a: &(i64, u64, u32), b: &(i64, u64, u32)| {
             let keys = |&(_, _, position): &(i64, u64, u32)| self.keys.key(position as usize);
             (Reverse(a.0), a.1).cmp(&(Reverse(b.0), b.1)).then_with(|| keys(a).cmp(keys(b)))
         };
         let mut ranking: Vec<(i64, u64, u32)> = Vec::with_capacity(self.len());
-        for (position, (&count, key)) in (0..).zip(self.counts.iter().zip(self.keys.iter())) {
+        for (position, (count, key)) in (0..).zip(self.iter()) {
             ranking.push((count, super::top::first_bytes(key), position));
         }
         if ranking.len() < m {
@@ -167,8 +171,7 @@ impl CandidateSet {
         if self.members.len() >= self.compacted_from.max(self.target.saturating_mul(2)) {
             return self.compact(table);
         }
-        // A larger read may have left more capacity than the target needs.
-        self.members.shrink_to(self.target.saturating_mul(2));
+        self.members.shrink();
     }
 }
 

@@ -4,16 +4,17 @@
 //! deadline is reached. Nothing here reads a clock: a due key is deleted when a log entry names it, by the time of that
 //! entry.
 //!
-//! **Bounds.** Each page has a lower bound of its deadlines. Setting a deadline lowers it, and a visit of the page makes it
-//! exact. A visit includes the due keys, because the entry that is to delete them may be lost. So a page whose bound is in
-//! the future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
+//! **Bounds.** Each block of a page with deadlines has a lower bound of its deadlines, and the page has the lowest of them.
+//! Setting a deadline lowers both. A search visits only blocks whose bounds are reached, and makes these bounds exact. They
+//! include the due keys, because the entry that is to delete them may be lost. So a page or block whose bound is in the
+//! future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
 //!
 //! A separate index of deadlines would not match the pages of a fuzzy checkpoint.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use super::arena::TableEntry;
+use super::arena::{Arena, TableEntry};
 use super::table::{EntryRef, Lookups};
 use super::{Counters, Increment, PageCursor};
 use crate::mutant::mutant;
@@ -21,19 +22,78 @@ use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::operation::KeyState;
 
-/// Pages that one slice of a search for due keys skips, at most.
-const SKIPPED_PAGES_MAX: usize = 1_024;
+/// Pages that one slice of a search for due keys skips or visits, at most.
+const SEARCH_PAGES_MAX: usize = 1_024;
+/// The bound where there is no deadline.
+const NEVER: UnixMillis = UnixMillis(u64::MAX);
+/// The list of a page's bounds grows by this many blocks at a time.
+const BOUNDS_STEP_BLOCKS: usize = 8;
+
+/// A lower bound of the deadlines in each block of a page. Blocks after the end of the list have no deadlines.
+#[derive(Default)]
+pub(super) struct BlockDeadlines {
+    bounds: Vec<UnixMillis>,
+}
+
+impl BlockDeadlines {
+    /// Notes the deadline of the table entry at an offset.
+    pub(super) fn add(&mut self, offset: u16, deadline: UnixMillis) {
+        let block = Arena::block_of(offset);
+        if block >= self.bounds.len() {
+            let blocks = (block + 1).next_multiple_of(BOUNDS_STEP_BLOCKS);
+            self.bounds.reserve_exact(blocks - self.bounds.len());
+            self.bounds.resize(blocks, NEVER);
+        }
+        if self.bounds[block] == NEVER || !mutant!("block-bounds-not-lowered") {
+            self.bounds[block] = self.bounds[block].min(deadline);
+        }
+    }
+
+    /// Appends the due keys, and makes the bounds up to `now` exact. Returns how many keys it has visited.
+    pub(super) fn visit(&mut self, arena: &Arena, now: UnixMillis, due: &mut PackedKeys) -> usize {
+        let mut visited = 0;
+        for (block, bound) in self.bounds.iter_mut().enumerate().filter(|(_, bound)| **bound <= now) {
+            *bound = NEVER;
+            for entry in arena.offsets_in(block).map(|offset| arena.entry(offset)) {
+                visited += 1;
+                let Some(deadline) = entry.deadline else { continue };
+                if deadline <= now {
+                    entry.key.with(|key| due.push(key));
+                }
+                if deadline > now || !mutant!("bound-without-due-keys") {
+                    *bound = deadline.min(*bound);
+                }
+            }
+        }
+        visited
+    }
+
+    /// The lowest bound.
+    pub(super) fn earliest(&self) -> UnixMillis {
+        self.bounds.iter().copied().min().unwrap_or(NEVER)
+    }
+
+    /// Whether a search at the deadline of the table entry at an offset would visit it.
+    pub(super) fn covers(&self, offset: u16, deadline: UnixMillis) -> bool {
+        self.bounds.get(Arena::block_of(offset)).is_some_and(|bound| *bound <= deadline)
+    }
+
+    /// Bytes in use, with its own fields.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<BlockDeadlines>() + self.bounds.capacity() * size_of::<UnixMillis>()
+    }
+}
 
 /// A summary of the deadlines of one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PageDeadlines {
-    /// A lower bound of the deadlines in the page; `u64::MAX` if no key has a deadline.
+    /// A lower bound of the deadlines in the page; [`NEVER`] if no key has a deadline.
     bound: UnixMillis,
     count: u32,
 }
 
 impl PageDeadlines {
-    pub(super) const NONE: PageDeadlines = PageDeadlines { bound: UnixMillis(u64::MAX), count: 0 };
+    pub(super) const NONE: PageDeadlines = PageDeadlines { bound: NEVER, count: 0 };
 
     /// Notes the deadline of a key that enters the page.
     #[inline]
@@ -51,7 +111,7 @@ impl PageDeadlines {
         }
     }
 
-    /// Makes the bound exact. `earliest` is the earliest deadline of the page.
+    /// Raises the bound to the lowest bound of the page's blocks.
     pub(super) fn set_bound(&mut self, earliest: UnixMillis) {
         self.bound = earliest;
     }
@@ -139,7 +199,7 @@ impl Counters {
         key: &[u8],
         change: impl FnOnce(Option<KeyState>) -> Option<KeyState>,
     ) -> Option<KeyState> {
-        self.candidates.note_increments(1);
+        self.candidates.note_increments(&mut self.table, 1);
         let found = self.table.find(hash, key);
         let found = self.delete_if_due(hash, key, found);
         let before = found.map(|entry_ref| self.table.entry(entry_ref).state());
@@ -214,19 +274,21 @@ impl Counters {
         self.earliest_deadline().is_some_and(|earliest| earliest <= now)
     }
 
-    /// One slice of a search for due keys. It skips pages by their bounds, visits at most one, appends its due keys, and
-    /// makes its bound exact. No replicated state changes.
+    /// One slice of a search for due keys. It skips pages and blocks by their bounds, visits about as many keys as a page has,
+    /// and appends the due keys. No replicated state changes.
     pub fn find_due(&mut self, now: UnixMillis, from: PageCursor, keys: &mut PackedKeys) -> DueSearch {
         let mut next = Some(from.0).filter(|_| self.may_have_due(now));
         let mut visited = 0;
-        for _ in 0..SKIPPED_PAGES_MAX {
+        for _ in 0..SEARCH_PAGES_MAX {
             let Some(cursor) = next else { break };
             let page = self.table.page_at(cursor);
             next = self.table.end_of(page);
             if page.deadlines().may_have_due(now) {
-                visited = page.len();
-                self.table.visit_deadlines(cursor, now, keys);
-                break;
+                let page_keys = page.len();
+                visited += self.table.visit_deadlines(cursor, now, keys);
+                if 2 * visited >= page_keys {
+                    break;
+                }
             }
         }
         DueSearch { visited, next: next.map(PageCursor) }

@@ -14,7 +14,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Counters, CountersConfig, candidates_per_shard, recent};
+use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, recent};
 use crate::types::ids::KeyHash;
 
 impl CountersConfig {
@@ -28,6 +28,7 @@ impl CountersConfig {
             let shards = founding_shards.saturating_mul(2usize.saturating_pow(config.splits()));
             (config.candidates, config.sketch_members_max) =
                 (candidates_per_shard(shards), recent::members_per_shard(shards));
+            config.candidates_if_large = candidates_per_large_table(shards);
         }
         config
     }

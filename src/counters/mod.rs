@@ -100,6 +100,7 @@ pub use range::RangeRead;
 pub use recent::RecentTop;
 pub use scan::ScanProgress;
 pub use table::dropped::DroppedCounters;
+pub(crate) use top::candidates_per_large_table;
 pub use top::{Top, candidates_per_shard};
 
 /// An addition to one counter.
@@ -246,6 +247,8 @@ pub struct CountersConfig {
     /// The number of highest keys to certify, at least 1. While counts only rise, [`Counters::top`] answers for up to
     /// this many keys without scanning the table.
     pub candidates: usize,
+    /// The number of highest keys to certify once the table is large, if that is more.
+    pub candidates_if_large: usize,
     /// The memory pool.
     pub pool: Pool,
     /// Members of the candidate set that one slice of a compaction looks at. A set of up to four times as many is
@@ -267,6 +270,7 @@ impl CountersConfig {
         CountersConfig {
             sketch_members_max,
             founding_shards: Some(shards),
+            candidates_if_large: candidates_per_large_table(shards),
             ..CountersConfig::new(hashes, routing_seed, candidates_per_shard(shards))
         }
     }
@@ -281,6 +285,7 @@ impl CountersConfig {
             routing_seed,
             secret: HashSecret::default(),
             candidates,
+            candidates_if_large: 0,
             pool: Pool::default(),
             top_slice_members: TOP_SLICE_MEMBERS,
             page_keys_max: PAGE_KEYS_MAX,
@@ -319,8 +324,8 @@ impl Counters {
     fn hashed_by(setup: CountersConfig, route: RoutingHash) -> Counters {
         let hashing = Hashing::of_shard(&setup, route);
         Counters {
+            candidates: CandidateSet::for_shard(&setup),
             table: Table::new(hashing, setup.pool, setup.page_keys_max, setup.compression),
-            candidates: CandidateSet::new(setup.candidates, setup.top_slice_members),
             scans: Vec::new(),
             recent: Recent::new(setup.sketch_members_max),
             recent_at_end: None,
@@ -344,7 +349,7 @@ impl Counters {
         if update == Update::Add {
             return self.apply_batch(batch, outcomes);
         }
-        self.candidates.note_increments(batch.len());
+        self.candidates.note_increments(&mut self.table, batch.len());
         self.delete_due(batch);
         for increment in batch {
             let entry_ref = self.table.find(increment.hash, increment.key);
@@ -408,7 +413,7 @@ impl Counters {
 
     /// Applies increments in order and appends an outcome for each. A due key is deleted first.
     pub fn apply_batch(&mut self, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
-        self.candidates.note_increments(batch.len());
+        self.candidates.note_increments(&mut self.table, batch.len());
         self.delete_due(batch);
         if let [increment] = batch {
             outcomes.push(self.apply(increment, self.table.find(increment.hash, increment.key)));
@@ -475,7 +480,7 @@ impl Counters {
                 self.candidates.risen(&self.table, entry_ref, old);
             }
         } else if member {
-            self.candidates.lowered();
+            self.candidates.lowered(new);
         }
     }
 
@@ -536,9 +541,19 @@ impl Counters {
         self.recent.reset(&self.table);
     }
 
-    /// Does one slice of background work, about one page of it, if a table scan is under way: a read or a restored
-    /// checkpoint has begun it. Returns whether there is more to do. It changes no answers, only how soon they are
-    /// available.
+    /// How many keys table scans have visited for top-k reads since the last call.
+    pub fn take_scanned_keys(&mut self) -> u64 {
+        std::mem::take(&mut self.candidates.scanned_keys)
+    }
+
+    /// Whether [`Counters::run_maintenance_slice`] has work. Even a read that was answered may leave some.
+    #[must_use]
+    pub fn needs_maintenance(&self) -> bool {
+        self.candidates.needs_maintenance()
+    }
+
+    /// Does one slice of background work, about one page of it, if a table scan is under way. Returns whether there is more
+    /// to do. It changes no answers, only how soon they are available.
     pub fn run_maintenance_slice(&mut self) -> bool {
         self.candidates.run_maintenance_slice(&mut self.table)
     }

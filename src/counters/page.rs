@@ -16,7 +16,7 @@ use hashbrown::HashTable;
 
 use super::arena::{AddResult, Arena, Offsets, TableEntry};
 use super::compression::{Compressor, KEY_BUFFER, KeyRef, Symbols};
-use super::deadlines::PageDeadlines;
+use super::deadlines::{BlockDeadlines, PageDeadlines};
 use super::hashing::{Bits, Hashing};
 use super::index_memory::IndexMemory;
 use super::pool::Pool;
@@ -60,6 +60,8 @@ pub(super) struct Page {
     index: HashTable<u16, IndexMemory>,
     arena: Arena,
     deadlines: PageDeadlines,
+    /// `None` if no key has a deadline.
+    block_deadlines: Option<Box<BlockDeadlines>>,
     prefix: u64,
     depth: u32,
     /// The subtable that the page belongs to, if any. Its positions are then secret hashes.
@@ -73,7 +75,18 @@ impl Page {
     pub(super) fn empty(pool: &Pool, subtable: Option<u32>, prefix: u64, depth: u32) -> Page {
         let index = HashTable::new_in(IndexMemory::of(pool));
         let (arena, deadlines) = (Arena::default(), PageDeadlines::NONE);
-        Page { tags: 0, index, arena, changed: Index(0), sum: 0, deadlines, prefix, depth, subtable }
+        Page {
+            tags: 0,
+            index,
+            arena,
+            changed: Index(0),
+            sum: 0,
+            deadlines,
+            block_deadlines: None,
+            prefix,
+            depth,
+            subtable,
+        }
     }
 
     /// Returns the page's blocks to the pool.
@@ -134,25 +147,21 @@ impl Page {
         self.deadlines
     }
 
-    /// Appends the keys that are due, and makes the bound of the deadlines exact.
-    pub(super) fn visit_deadlines(&mut self, now: UnixMillis, due: &mut PackedKeys) {
-        let mut earliest = UnixMillis(u64::MAX);
-        for entry in self.arena.offsets().map(|offset| self.arena.entry(offset)) {
-            let Some(deadline) = entry.deadline else { continue };
-            if deadline <= now {
-                entry.key.with(|key| due.push(key));
-            }
-            if deadline > now || !mutant!("bound-without-due-keys") {
-                earliest = earliest.min(deadline);
-            }
-        }
-        self.deadlines.set_bound(earliest);
+    /// Appends the keys that are due, and returns how many keys it has visited. Without due keys, the bound of the deadlines
+    /// is then after `now`.
+    pub(super) fn visit_deadlines(&mut self, now: UnixMillis, due: &mut PackedKeys) -> usize {
+        let Some(blocks) = &mut self.block_deadlines else { return 0 };
+        let visited = blocks.visit(&self.arena, now, due);
+        self.deadlines.set_bound(blocks.earliest());
+        visited
     }
 
     /// Bytes allocated by the page, without its header.
     #[inline]
     pub(super) fn heap_bytes(&self) -> usize {
-        self.index.allocation_size() + self.arena.heap_bytes()
+        self.index.allocation_size()
+            + self.arena.heap_bytes()
+            + self.block_deadlines.as_deref().map_or(0, BlockDeadlines::bytes)
     }
 
     /// Bytes that the table entries would take with plain keys.
@@ -287,19 +296,28 @@ impl Page {
         }
         let offset = self.arena.push(&shared.pool, TableEntry::new(key, state), key)?;
         self.add_to_index(shared, index_hash, offset);
-        self.add_to_sums(state);
+        self.add_to_sums(offset, state);
         Some(offset)
     }
 
     #[inline]
-    fn add_to_sums(&mut self, state: KeyState) {
+    fn add_to_sums(&mut self, offset: u16, state: KeyState) {
         self.sum += i128::from(state.count);
-        self.deadlines.add(state.deadline);
+        if let Some(deadline) = state.deadline {
+            self.add_deadline(offset, deadline);
+        }
+    }
+
+    #[inline(never)]
+    fn add_deadline(&mut self, offset: u16, deadline: UnixMillis) {
+        self.deadlines.add(Some(deadline));
+        self.block_deadlines.get_or_insert_default().add(offset, deadline);
     }
 
     fn remove_from_sums(&mut self, state: KeyState) {
         self.sum -= i128::from(state.count);
         self.deadlines.remove(state.deadline);
+        self.block_deadlines.take_if(|_| self.deadlines.is_empty());
     }
 
     /// Adds a table entry to the index.
@@ -343,7 +361,7 @@ impl Page {
             *slot.expect("an entry is in the index") = new;
         }
         self.remove_from_sums(before);
-        self.add_to_sums(state);
+        self.add_to_sums(if mutant!("deadline-noted-in-the-old-block") { offset } else { new }, state);
         Some(new)
     }
 
@@ -385,7 +403,7 @@ impl Page {
     fn copy(&mut self, shared: &TableContext, from: &Page, offset: u16, key: &[u8], bits: Bits) -> Option<()> {
         let (copied, state) = self.arena.copy(&shared.pool, &from.arena, offset, key)?;
         self.add_to_index(shared, bits.index, copied);
-        self.add_to_sums(state);
+        self.add_to_sums(copied, state);
         Some(())
     }
 
@@ -398,7 +416,7 @@ impl Page {
             let entry = self.entry(offset);
             let pushed = page.arena.push(&shared.pool, entry, key)?;
             page.add_to_index(shared, shared.hashing.bits(page.subtable.is_some(), key).index, pushed);
-            page.add_to_sums(entry.state());
+            page.add_to_sums(pushed, entry.state());
             Some(())
         });
         self.replace(shared, packed);
@@ -489,6 +507,9 @@ impl Page {
             let key = key.decode(&mut buffer);
             sum += i128::from(count);
             deadlines.add(deadline);
+            let is_covered =
+                |deadline| self.block_deadlines.as_ref().is_some_and(|blocks| blocks.covers(offset, deadline));
+            assert!(deadline.is_none_or(is_covered), "no deadline is below the bound of its block");
             let bits = shared.hashing.bits(self.subtable.is_some(), key);
             assert_eq!(self.find(bits.index, key), Some(offset), "an entry is found under its key");
             let shared_bits = (bits.position ^ self.prefix).leading_zeros();

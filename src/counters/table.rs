@@ -590,9 +590,9 @@ impl Table {
         }
     }
 
-    /// Appends the due keys of the page at a cursor, and makes its bound exact.
-    pub(super) fn visit_deadlines(&mut self, cursor: Cursor, now: UnixMillis, due: &mut PackedKeys) {
-        self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, due));
+    /// Appends the due keys of the page at a cursor, raises its bound, and returns how many keys it has visited.
+    pub(super) fn visit_deadlines(&mut self, cursor: Cursor, now: UnixMillis, due: &mut PackedKeys) -> usize {
+        self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, due))
     }
 
     /// Makes room in a full page, by repacking or splitting it.

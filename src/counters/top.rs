@@ -37,8 +37,8 @@
 //!   member that is not below the head's boundary, or a member that has risen past that boundary, enters the head (D).
 //! - *A count falls.* A non-member only moves further down. A member stays a member. What falls in the head stays
 //!   there, even below the boundary (D).
-//! - *A key is deleted.* For a non-member, nothing changes. A member leaves the list, and the caches are dropped, because
-//!   they may have it. Then fewer members may be certified, as after a fall.
+//! - *A key is deleted.* For a non-member, nothing changes. A member leaves the list, and the last answer is dropped.
+//!   The head stays: D is about fewer keys, and a lookup skips former members. Then fewer members may be certified, as after a fall.
 //! - *Compaction*, when the set has twice its target size m. If the m-th best member is not below `admission`, its pair
 //!   becomes `admission`, and also `certification` if that was lower. That holds during a rebuild too; otherwise the
 //!   next step would drop keys for which A must hold. Only then all members below `admission` are dropped. What is
@@ -51,6 +51,13 @@
 //!   raise `admission` again as the set fills, and after that nearly every visited key costs one failed comparison.
 //!   Pages may split or become subtables, but that does not change the page order, so every key stays on the same side
 //!   of the cursor. At the end B covers the whole table, so `certification` may become `admission`.
+//! - *Refill.* A read that finds fewer than half of the usual members certified starts a rebuild, but does not wait for
+//!   it. A table that nobody reads is never refilled.
+//! - *Growth.* When the table becomes large, m rises to the shard's share of the largest read. One rebuild finds the keys
+//!   that were dropped before. Each batch of increments does a slice of it, so it ends before the table is much larger.
+//! - *A restore* offers every key to a [`Selection`], which keeps all pairs that are not below a rising boundary. They
+//!   become the members, and that boundary becomes both boundaries, so A to C hold for the restored table. Its pages may
+//!   be of different times: the invariants are about stored counts, and replay changes them by the rules here.
 //! - *A read with k larger than the set* starts a rebuild whose target size is 1.25 k. The set keeps that size for the
 //!   next million increments, so that such reads rarely need a rebuild. Then a compaction shrinks the set. Reads that
 //!   arrive during a rebuild raise its target. If it ends with fewer members than they need, they start another one.
@@ -58,10 +65,10 @@
 //!   member is among the best k. If the last of those k is not below `certification`, then by A no non-member is
 //!   either. Otherwise the whole set is looked up. In both cases the best 1.5 k of the members found become the new
 //!   head, and the last of them its boundary, because everything else is below that. So a read of 100 keys looks up
-//!   about 150 members instead of up to 4,096, and each lookup can be three cache misses. A head that too many members
+//!   about 150 members instead of thousands, and each lookup can be three cache misses. A head that too many members
 //!   have entered is dropped.
 //! - *A repeated read* of unchanged data copies the last answer. That cache is invalidated when a member rises to its
-//!   last count or above, when a member falls, when a key becomes a member, and when a boundary is raised. While none
+//!   last count or above, when a member falls or is deleted, when a key becomes a member, and when a boundary is raised. While none
 //!   of that happens, only non-members rise otherwise, and by A they stay below `certification`, which was not above
 //!   the last key of the answer and has not changed (E). This costs one comparison, and only for increments of members.
 //! - *A split of the shard.* Each child takes its members and `certification`, which holds for any part of the keys (A).
@@ -74,11 +81,15 @@
 //!   faster than a rebuild runs, so that reads are still unanswered after it, the next rebuild visits twice as many
 //!   pages per slice, until one is fast enough or slices reach their maximum.
 //!
-//! **Counts that only rise** never need a rebuild: compaction leaves m members that are not below `certification`, none
+//! **Counts that only rise** need no rebuild except for growth: a compaction or a restore leaves m members that are not below `certification`, none
 //! of them falls, and the set answers every read with k ≤ m.
 //!
 //! **Ties.** The boundaries include the key, because a count alone would fail on a million keys with count 1: "above
 //! the boundary's count" would certify nothing, and "at least the boundary's count" would certify the wrong keys.
+
+mod boundary;
+mod members;
+mod selection;
 
 use std::cmp::{Ordering, Reverse};
 
@@ -89,7 +100,19 @@ use super::compression::{KEY_BUFFER, KeyRef};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_LARGER_INCREMENTS};
+use crate::types::limits::{
+    TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_FIRST_MARGIN, TOP_KEYS_MAX, TOP_LARGER_INCREMENTS,
+};
+use boundary::prefix;
+use members::Members;
+
+pub(super) use boundary::{Boundary, first_bytes};
+pub(super) use selection::Selection;
+
+/// A table with this many keys is large: it certifies its share of the largest read. A smaller table is scanned quickly.
+const LARGE_TABLE_KEYS: u64 = 65_536;
+/// With many shards the share is small. Then a table is large once it has this many keys for each candidate.
+const LARGE_TABLE_KEYS_PER_CANDIDATE: u64 = 64;
 
 /// How many of the highest candidates a TopK looks at, at least. Usually it is one and a half times as many as were
 /// last asked for.
@@ -113,6 +136,14 @@ pub fn candidates_per_shard(shards: usize) -> usize {
     (2 * (mean + 3 * mean.isqrt() + 2)).clamp(TOP_CANDIDATES_MIN, TOP_CANDIDATES)
 }
 
+/// How many candidates a large table of one of `shards` shards certifies: what a gateway first asks it for in the largest
+/// read, and an eighth more for deletes and for the children of a split.
+pub(crate) fn candidates_per_large_table(shards: usize) -> usize {
+    let share = TOP_KEYS_MAX.div_ceil(shards.max(1));
+    let asked = TOP_KEYS_MAX.min(share + TOP_FIRST_MARGIN * (share.isqrt() + 1));
+    (asked + asked / 8).max(candidates_per_shard(shards))
+}
+
 /// The highest counters of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Top {
@@ -127,42 +158,6 @@ pub struct Top {
 impl Top {
     fn memory_bytes(&self) -> usize {
         self.keys.size_bytes() + size_of_val(self.counts.as_slice())
-    }
-}
-
-/// A pair that other pairs are compared with. Without a key it is minus infinity.
-#[derive(Clone)]
-pub(super) struct Boundary {
-    /// `i64::MIN` for minus infinity, so that no count is below it.
-    count: i64,
-    /// [`prefix`] of the key, or the maximum for minus infinity. Among equal counts, a key with a greater prefix is
-    /// below the boundary.
-    prefix: u128,
-    key: Option<Box<[u8]>>,
-}
-
-impl Boundary {
-    const MINUS_INFINITY: Boundary = Boundary { count: i64::MIN, prefix: u128::MAX, key: None };
-
-    pub(super) fn new(count: i64, key: KeyRef<'_>) -> Boundary {
-        key.with(|key| Boundary { count, prefix: prefix(key), key: Some(key.into()) })
-    }
-
-    /// Whether the boundary is above the pair.
-    pub(super) fn is_above(&self, count: i64, key: KeyRef<'_>) -> bool {
-        match count.cmp(&self.count) {
-            Ordering::Less => true,
-            Ordering::Greater => false,
-            Ordering::Equal => self.key.as_deref().is_some_and(|boundary| key > boundary.into()),
-        }
-    }
-
-    fn is_finite(&self) -> bool {
-        self.key.is_some()
-    }
-
-    fn heap_bytes(&self) -> usize {
-        self.key.as_ref().map_or(0, |key| key.len())
     }
 }
 
@@ -195,10 +190,16 @@ struct CachedAnswer {
 pub(super) struct CandidateSet {
     /// How many members a compaction normally keeps.
     candidates: usize,
+    /// What `candidates` becomes when the table is large.
+    candidates_if_large: usize,
+    /// From this size of the table on, increments do a slice of the growth. 0 during the growth, the maximum after it.
+    grows_at_keys: u64,
+    /// Keys that rebuilds for reads have visited since the store last asked.
+    pub(super) scanned_keys: u64,
     /// How many members the next compaction keeps. Temporarily above `candidates`, for larger reads or counts that keep
     /// falling.
     pub(super) target: usize,
-    pub(super) members: Vec<MemberHashes>,
+    pub(super) members: Members,
     pub(super) admission: Boundary,
     pub(super) certification: Boundary,
     /// The cursor of the running rebuild: the first position that it has not visited yet.
@@ -217,6 +218,8 @@ pub(super) struct CandidateSet {
     /// The smallest k that could not be certified since the running rebuild began. Reads of this many keys have to wait
     /// for its end, because `certification` changes only then. The maximum if no rebuild is running.
     uncertified_k: usize,
+    /// An estimate of how many members have fallen below `certification`, at most. It only decides when to count them.
+    fallen_max: usize,
     head: Option<CachedHead>,
     last_answer: Option<CachedAnswer>,
     /// Number of increments applied so far.
@@ -229,13 +232,16 @@ pub(super) struct CandidateSet {
 
 impl CandidateSet {
     /// An empty set that certifies `candidates` keys, for an empty table.
-    pub(super) fn new(candidates: usize, slice_members: usize) -> CandidateSet {
+    fn new(candidates: usize, slice_members: usize) -> CandidateSet {
         assert!(candidates > 0, "a set of no candidates has no boundary");
         assert!(slice_members > 0, "a slice looks at something");
         CandidateSet {
             candidates,
             target: candidates,
-            members: Vec::new(),
+            candidates_if_large: candidates,
+            grows_at_keys: u64::MAX,
+            scanned_keys: 0,
+            members: Members::default(),
             admission: Boundary::MINUS_INFINITY,
             certification: Boundary::MINUS_INFINITY,
             rebuild: None,
@@ -245,6 +251,7 @@ impl CandidateSet {
             unanswered_rebuilds: 0,
             waiting_k: 0,
             uncertified_k: usize::MAX,
+            fallen_max: 0,
             head: None,
             last_answer: None,
             increments: 0,
@@ -253,22 +260,33 @@ impl CandidateSet {
         }
     }
 
-    /// A set for a restored table, whose members a rebuild still has to find. Until then A holds, because no key
-    /// reaches the boundary.
-    pub(super) fn for_restored_table(candidates: usize, slice_members: usize) -> CandidateSet {
-        let certification = Boundary::new(i64::MAX, [][..].into());
-        CandidateSet { certification, rebuild: Some(Cursor::START), ..CandidateSet::new(candidates, slice_members) }
+    /// An empty set for an empty table. It grows when the table becomes large.
+    pub(super) fn for_shard(config: &CountersConfig) -> CandidateSet {
+        let candidates_if_large = config.candidates_if_large.max(config.candidates);
+        let grows_at_keys =
+            LARGE_TABLE_KEYS_PER_CANDIDATE.saturating_mul(candidates_if_large as u64).min(LARGE_TABLE_KEYS);
+        CandidateSet {
+            candidates_if_large,
+            grows_at_keys,
+            ..CandidateSet::new(config.candidates, config.top_slice_members)
+        }
+    }
+
+    /// Gives an empty set the size for a large table.
+    fn into_large(self) -> CandidateSet {
+        CandidateSet::new(self.candidates_if_large, self.slice_members)
     }
 
     /// The set of a child of the shard. The child's table has kept the flags of its members.
     pub(super) fn of_child(&self, config: &CountersConfig) -> CandidateSet {
         let rebuild = self.rebuild.map(|_| Cursor::START);
+        let (empty, has_grown) = (CandidateSet::for_shard(config), self.grows_at_keys == u64::MAX);
         CandidateSet {
             members: self.members.iter().filter(|member| config.hashes.contains(&member.hash)).copied().collect(),
             admission: if rebuild.is_some() { Boundary::MINUS_INFINITY } else { self.admission.clone() },
             certification: self.certification.clone(),
             rebuild,
-            ..CandidateSet::new(config.candidates, config.top_slice_members)
+            ..if has_grown { empty.into_large() } else { empty }
         }
     }
 
@@ -291,9 +309,27 @@ impl CandidateSet {
         })
     }
 
-    /// Counts the increments that are about to be applied.
-    pub(super) fn note_increments(&mut self, increments: usize) {
+    /// Counts the increments that are about to be applied, and lets the set grow with the table.
+    #[inline]
+    pub(super) fn note_increments(&mut self, table: &mut Table, increments: usize) {
         self.increments += increments as u64;
+        if table.len() >= self.grows_at_keys {
+            self.grow(table);
+        }
+    }
+
+    /// Does one slice of the growth.
+    #[cold]
+    fn grow(&mut self, table: &mut Table) {
+        if self.candidates < self.candidates_if_large {
+            self.candidates = self.candidates_if_large;
+            self.target = self.target.max(self.candidates);
+            if self.certification.is_finite() && !mutant!("set-grows-without-a-rebuild") {
+                self.rewind();
+            }
+        }
+        self.run_slice(table);
+        self.grows_at_keys = if self.needs_maintenance() { 0 } else { u64::MAX };
     }
 
     /// Bytes allocated.
@@ -303,7 +339,7 @@ impl CandidateSet {
             .head
             .as_ref()
             .map_or(0, |head| head.members.capacity() * size_of::<MemberHashes>() + head.boundary.heap_bytes());
-        self.members.capacity() * size_of::<MemberHashes>()
+        self.members.heap_bytes()
             + self.admission.heap_bytes()
             + self.certification.heap_bytes()
             + head
@@ -386,19 +422,18 @@ impl CandidateSet {
     /// A member is about to be deleted. A compaction in slices goes on: copies that are outdated or missing do not harm it.
     pub(super) fn delete(&mut self, member: MemberHashes) {
         if !mutant!("deleted-keys-stay-candidates") {
-            let position = self.members.iter().position(|one| *one == member);
-            self.members.swap_remove(position.expect("every member is in the list"));
+            self.members.remove(member);
         }
         let members = self.members.len();
         if let Some(Compaction::Gathering { at: end, .. } | Compaction::Dropping { left: end }) = &mut self.compaction {
             *end = members.min(*end);
         }
-        self.head = None;
-        self.last_answer = None;
+        self.last_answer.take_if(|_| !mutant!("answers-keep-deleted-keys"));
     }
 
-    /// Updates the caches after the count of a member has fallen.
-    pub(super) fn lowered(&mut self) {
+    /// Updates the caches after the count of a member has fallen to `count`.
+    pub(super) fn lowered(&mut self, count: i64) {
+        self.fallen_max += usize::from(count <= self.certification.count);
         self.last_answer = None;
     }
 
@@ -412,7 +447,7 @@ impl CandidateSet {
                 return top;
             }
             while self.rebuild.is_some() {
-                self.run_slice(table);
+                self.run_maintenance_slice(table);
             }
         }
     }
@@ -421,6 +456,9 @@ impl CandidateSet {
     /// rebuild that is to find them is running.
     pub(super) fn try_top(&mut self, table: &Table, k: usize) -> Option<Top> {
         let k = usize::try_from(table.len()).map_or(k, |len| k.min(len));
+        if k == 0 {
+            return Some(Top { exhausted: table.len() == 0, ..Top::default() });
+        }
         let known = self.last_answer.as_ref().filter(|last_answer| last_answer.top.counts.len() == k);
         // New keys may have been created since.
         let known = known.map(|last_answer| Top { exhausted: k as u64 == table.len(), ..last_answer.top.clone() });
@@ -442,7 +480,25 @@ impl CandidateSet {
         if top.is_none() || k > self.candidates {
             self.enlarged_until = self.increments + TOP_LARGER_INCREMENTS;
         }
+        self.refill_if_low(table);
         top
+    }
+
+    /// Starts a rebuild if half of the certified members are gone, so that later reads need not wait for one.
+    fn refill_if_low(&mut self, table: &Table) {
+        let certified_min = self.candidates / 2;
+        if self.rebuild.is_some()
+            || !self.certification.is_finite()
+            || self.members.len().saturating_sub(self.fallen_max) >= certified_min
+        {
+            return;
+        }
+        let certified = self.certified_members(table).len();
+        self.fallen_max = self.members.len() - certified;
+        // With a margin, or every read after a fall might have to count again.
+        if certified < certified_min + certified_min / 4 {
+            self.begin_rebuild(table, self.candidates);
+        }
     }
 
     /// Answers a read from the head, if possible.
@@ -478,7 +534,7 @@ impl CandidateSet {
         }
         best.sort_unstable_by(order);
         let key = |candidate: &Candidate| table.entry(candidate.entry_ref).key;
-        if k > 0 && self.certification.is_above(best[k - 1].count, key(&best[k - 1])) {
+        if self.certification.is_above(best[k - 1].count, key(&best[k - 1])) {
             return None;
         }
         let mut top = Top { exhausted: k as u64 == table.len(), ..Top::default() };
@@ -499,25 +555,32 @@ impl CandidateSet {
     /// Does one slice of background work: a slice of the running compaction, or a page of the running rebuild. Returns
     /// whether there is more to do.
     pub(super) fn run_maintenance_slice(&mut self, table: &mut Table) -> bool {
-        if self.rebuild.is_none() && self.compaction.is_none() {
+        if !self.needs_maintenance() {
             return false;
         }
         for _ in 0..1u64 << self.unanswered_rebuilds.min(TOP_DOUBLINGS_MAX) {
-            self.run_slice(table);
-            if self.rebuild.is_none() && self.compaction.is_none() {
+            self.scanned_keys += self.run_slice(table) as u64;
+            if !self.needs_maintenance() {
                 return false;
             }
         }
         true
     }
 
-    /// Continues the running compaction, or else visits the page at the cursor of the running rebuild.
-    fn run_slice(&mut self, table: &mut Table) {
-        if self.compaction.is_some() {
+    /// Whether a rebuild or a compaction is running.
+    pub(super) fn needs_maintenance(&self) -> bool {
+        self.rebuild.is_some() || self.compaction.is_some()
+    }
+
+    /// Continues the running compaction, or else visits the page at the cursor of the running rebuild. Returns how many keys
+    /// the rebuild has visited.
+    fn run_slice(&mut self, table: &mut Table) -> usize {
+        let Some(cursor) = self.rebuild.filter(|_| self.compaction.is_none()) else {
             self.compact_slice(table, self.slice_members);
-        } else {
-            self.visit_page(table);
-        }
+            return 0;
+        };
+        self.visit_page(table, cursor);
+        table.page_at(cursor).len()
     }
 
     fn begin_rebuild(&mut self, table: &Table, target: usize) {
@@ -537,6 +600,11 @@ impl CandidateSet {
             self.grow_again_until = self.increments + TOP_LARGER_INCREMENTS;
         }
         self.target = self.target.max(target);
+        self.rewind();
+    }
+
+    /// Starts a rebuild at the first page, even if one is running.
+    fn rewind(&mut self) {
         if matches!(self.compaction, Some(Compaction::Gathering { .. })) {
             // Its copies may be of counts that have fallen since. A boundary chosen from them might be too high for the
             // rebuild.
@@ -548,14 +616,13 @@ impl CandidateSet {
 
     /// Visits the page at the cursor of the running rebuild. For a large set, the compaction that this makes necessary
     /// runs in the next slices, so the set exceeds twice its target by at most one page.
-    fn visit_page(&mut self, table: &mut Table) {
-        let Some(cursor) = self.rebuild else { return };
+    fn visit_page(&mut self, table: &mut Table, cursor: Cursor) {
         // A compaction may raise the boundary during the loop, so each key is checked again before it is admitted.
         let visited = table.entries_at(cursor);
         let mut buffer = KEY_BUFFER;
         let found: Vec<EntryRef> = visited
             .filter(|(_, entry)| entry.count >= self.admission.count && !entry.member)
-            .filter(|(_, entry)| self.may_admit(entry.count, entry.key.decode(&mut buffer)))
+            .filter(|(_, entry)| !self.admission.is_above_plain(entry.count, entry.key.decode(&mut buffer)))
             .map(|(entry_ref, _)| entry_ref)
             .collect();
         for entry_ref in found {
@@ -569,7 +636,7 @@ impl CandidateSet {
         if self.compaction.is_none() && self.members.len() >= self.target.saturating_mul(2) {
             self.begin_compaction(table);
         }
-        self.rebuild = table.end_of(table.page_at(cursor)).filter(|_| !mutant!("candidates-of-some-pages"));
+        self.rebuild = table.end_of(table.page_at(cursor));
         if self.rebuild.is_none() {
             self.certification = self.admission.clone();
             self.uncertified_k = usize::MAX;
@@ -582,17 +649,12 @@ impl CandidateSet {
         debug_assert_eq!(gathered.len(), self.members.len(), "every member is flagged, and nothing else");
         let (_, &mut last, _) = gathered.select_nth_unstable_by(self.target - 1, |a, b| highest_first(table, a, b));
         self.raise(last.count, table.entry(last.entry_ref).key);
-        self.members.clear();
-        for candidate in gathered {
-            let key = table.entry(candidate.entry_ref).key;
-            if self.admission.is_above(candidate.count, key) {
-                table.set_member(candidate.entry_ref, false);
-                continue;
-            }
-            self.members.push(candidate.member);
-        }
-        // A larger read may have left more capacity than the target needs.
-        self.members.shrink_to(self.target.saturating_mul(2));
+        gathered.retain(|candidate| {
+            let stays = !self.admission.is_above(candidate.count, table.key(candidate.entry_ref));
+            table.set_member(candidate.entry_ref, stays);
+            stays
+        });
+        self.members = gathered.iter().map(|candidate| candidate.member).collect();
     }
 
     /// Raises `admission` to a pair, unless the pair is below it. Raises `certification` too if that was lower.
@@ -663,26 +725,11 @@ impl CandidateSet {
             let answer = top.counts.iter().map(|&count| Reverse(count)).zip(top.keys.iter().map(KeyRef::from));
             assert!(answer.eq(best), "E: the last answer is the right one");
         }
-        let mut members = self.members.clone();
+        let mut members = self.members.to_vec();
         members.sort_unstable();
         flagged.sort_unstable();
         assert_eq!(members, flagged, "the members are the flagged keys");
     }
-}
-
-/// The first eight bytes of a key as a number with the same order. Shorter keys are padded with zeros.
-#[inline]
-pub(super) fn first_bytes(key: &[u8]) -> u64 {
-    match key.first_chunk() {
-        Some(first) => u64::from_be_bytes(*first),
-        None => key.iter().rev().fold(0, |number, &byte| number >> 8 | u64::from(byte) << 56),
-    }
-}
-
-/// Like [`first_bytes`], for 16 bytes: keys often share the first eight.
-#[inline]
-fn prefix(key: &[u8]) -> u128 {
-    u128::from(first_bytes(key)) << 64 | u128::from(first_bytes(key.get(8..).unwrap_or_default()))
 }
 
 /// Looks up members in the table. The result is in no particular order.

@@ -131,9 +131,10 @@ pub(super) enum Call {
 }
 
 impl Call {
-    /// The call for the number of keys in a namespace.
+    /// The call for the number of keys in a namespace. It is exact for a sorted set. For `DBSIZE` and `INFO` it may include
+    /// due keys, so that monitors get replies while many keys expire.
     pub(super) fn size_of(namespace: NamespaceId) -> Call {
-        Call::Top { namespace, k: 1, last_seconds: None }
+        Call::Top { namespace, k: u32::from(namespace != NamespaceId::DEFAULT), last_seconds: None }
     }
 
     pub(super) fn has_keys(&self) -> bool {
@@ -226,6 +227,7 @@ impl RequestScratch {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
             }
+            Call::Top { k: 0, .. } => encoder.size(frame, id, Linearizable),
             Call::Top { k, last_seconds: None, .. } => encoder.top_k(frame, id, k, Linearizable),
             Call::Top { k, last_seconds: Some(seconds), .. } => encoder.top_recent(frame, id, k, seconds, Linearizable),
             Call::OpenSession => encoder.open_session(frame, id, None),

@@ -26,8 +26,7 @@ pub(super) struct Checkpoints {
     next_checkpoint_at_bytes: u64,
     /// Memory in use when disk space was last reserved for checkpoints.
     reserve_for_bytes: u64,
-    /// Shards whose state came from a checkpoint, and whose highest counts have yet to be found again. Also those
-    /// with dropped tables to free.
+    /// Shards with a table scan for the highest counts under way, or with dropped tables to free.
     pub(super) unfinished_tables: BTreeSet<ShardId>,
 }
 
@@ -172,16 +171,15 @@ impl Checkpoints {
         self.next_checkpoint_at_bytes = 0;
     }
 
-    /// Scans one page of a state that came from a checkpoint, to find its highest counts again. Or frees a few pages
-    /// of a dropped table.
-    pub(super) fn maintain_tables(&mut self, replicas: &mut [Replica], memory: &mut MemoryUse) {
+    /// Scans one page of a table for its highest counts, or frees a few pages of a dropped table.
+    pub(super) fn maintain_tables(&mut self, replicas: &mut [Replica], memory: &mut MemoryUse, scanned_keys: &mut u64) {
         let Some(&shard) = self.unfinished_tables.first() else { return };
         let Some(position) = position_of(replicas, shard) else {
             self.unfinished_tables.remove(&shard);
             return;
         };
         let replica = &mut replicas[position];
-        if !replica.machine.counting_mut().is_some_and(|counting| counting.tables.run_maintenance_slice()) {
+        if !replica.machine.counting_mut().is_some_and(|counting| counting.tables.run_maintenance_slice(scanned_keys)) {
             self.unfinished_tables.remove(&shard);
         }
         memory.update(replica);

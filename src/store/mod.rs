@@ -382,7 +382,11 @@ impl Store {
                 self.continue_repairs();
                 self.run_checkpoints();
                 self.checkpoints.suspend_log_if_lost(&mut self.wal, &self.replicas);
-                self.checkpoints.maintain_tables(&mut self.replicas, &mut self.memory);
+                self.checkpoints.maintain_tables(
+                    &mut self.replicas,
+                    &mut self.memory,
+                    &mut self.reads.top_scanned_keys,
+                );
             }
             Input::Checkpoint(done) => {
                 self.checkpoint_file(done);

@@ -123,7 +123,7 @@ pub enum PartBody {
     },
     /// The shard's `k` highest counts.
     TopK {
-        /// How many.
+        /// How many. 0 is a size read: its totals may include due keys.
         k: u32,
         /// The read consistency.
         reading: ReadConsistency,

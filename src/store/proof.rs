@@ -10,7 +10,7 @@
 //! | rule | in short | shown by |
 //! |---|---|---|
 //! | C1 | an increment is refused only because of its own key's count, and applying an entry never refuses for lack of room | `overflow-refuses-others` `entries_between_pages_are_applied_once_and_answered_as_ever` |
-//! | C2 | the highest counts are found again from all pages | `candidates-of-some-pages` |
+//! | C2 | the highest counts are found again from all pages | `candidates-of-some-pages` `restored-ties-dropped` |
 //! | C3 | a state between a checkpoint's first and last entry is inconsistent: it is not read and not saved, and its sessions are replaced at the end; and no entry counts as committed because it is in a checkpoint | `sessions-at-the-end-ignored` `checkpoint-commits-from-the-start` `unfinished-states-are-read` |
 //! | C4 | a checkpoint counts from the log record that names it, which comes after its last entry and its durable file | `checkpoint-not-synced` `arrived-checkpoints-not-synced` `leftovers-removed-at-once` `a_checkpoint_that_the_log_does_not_name_is_not_used` |
 //! | C5 | the log is kept from the older of two checkpoints on | `log-kept-from-the-newer-checkpoint` `a_damaged_checkpoint_is_passed_over_and_two_are_refused` |
@@ -55,7 +55,7 @@
 //! | X3 | the time of entries may go back | `entry-time-never-goes-back` |
 //! | X4 | a linearizable read notes its time once, and waits until no key that it covers is due then | `reads-hide-due-keys` `read-time-moves-on` `top-lists-due-keys` |
 //! | X5 | a sweep names keys, and deletes only those that are still due | `sweeps-delete` |
-//! | X6 | the bound of a page includes its due keys | `bound-without-due-keys` `a_read_goes_on_with_the_next_leader_if_its_sweep_is_lost` |
+//! | X6 | the bounds of pages and blocks include their due keys | `block-bounds-not-lowered` `bound-without-due-keys` `a_read_goes_on_with_the_next_leader_if_its_sweep_is_lost` |
 //! | X7 | a deadline is saved with its page, and replay skips the operations that a page has | `deadlines-not-saved` `operations-replayed-over-newer-pages` |
 //! | X8 | a retry of an operation gets the first outcome, and renews nothing | `cases-not-in-the-digest` `across_a_split_a_retry_gets_its_first_outcomes_and_the_children_sweep` |
 //! | X9 | a count that is set is reported like an increment | `set-not-reported` |

@@ -59,6 +59,8 @@ pub(super) struct Reads {
     long: VecDeque<LongRead>,
     /// Shards with a scan under way.
     scanning: Vec<ShardId>,
+    /// How many keys table scans have visited for top-k reads.
+    pub(super) top_scanned_keys: u64,
 }
 
 impl Reads {
@@ -311,7 +313,14 @@ impl Store {
             let replica = &mut self.replicas[position];
             let (body, keys) = match what {
                 LongReadKind::Top { k, reading } => {
-                    (replica.top(scope, k, replica.age_micros(self.now, reading)), k as usize)
+                    let answer = replica.top(scope, k, replica.age_micros(self.now, reading));
+                    if let Some(counters) =
+                        replica.machine.counting_mut().and_then(|state| state.counters_of_mut(scope))
+                    {
+                        self.reads.top_scanned_keys += counters.take_scanned_keys();
+                        self.checkpoints.unfinished_tables.extend(counters.needs_maintenance().then_some(shard));
+                    }
+                    (answer, k.max(1) as usize)
                 }
                 LongReadKind::TopRecent { k, from, reading } => {
                     let age_micros = replica.age_micros(self.now, reading);

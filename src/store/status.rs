@@ -128,6 +128,18 @@ impl Store {
         self.sweeps.keys
     }
 
+    /// How many keys leaders here have visited in search of due keys since the start.
+    #[must_use]
+    pub fn sweep_scanned_keys(&self) -> u64 {
+        self.sweeps.scanned_keys
+    }
+
+    /// How many keys table scans have visited for top-k reads since the start.
+    #[must_use]
+    pub fn top_scanned_keys(&self) -> u64 {
+        self.reads.top_scanned_keys
+    }
+
     /// The counters of scrubbing.
     #[must_use]
     pub fn scrub_status(&self) -> ScrubStatus {

@@ -458,8 +458,8 @@ pub const DIRECTORY_DEPTH_SLACK: u32 = 6;
 /// A TopK first asks each shard for its even share of the keys, and for a margin of this many standard deviations. A
 /// shard that may have more is asked again.
 pub const TOP_FIRST_MARGIN: usize = 4;
-/// How many candidates the top-k set of a cluster's only shard certifies. With more shards, each certifies fewer. A set
-/// holds up to twice as many before it is compacted.
+/// How many candidates the top-k set of a small table certifies in a cluster's only shard. With more shards, each certifies
+/// fewer. A set holds up to twice as many before it is compacted.
 pub const TOP_CANDIDATES: usize = 2_048;
 /// How many candidates the top-k set of a shard certifies, at least, if there are many shards.
 pub const TOP_CANDIDATES_MIN: usize = 128;
@@ -523,7 +523,7 @@ const _: () = {
     // At the lowest rate limit, the pieces for several followers still arrive before the transfers time out.
     assert!(4 * CHECKPOINT_CHUNK_BYTES_MAX as u64 * 1_000_000 / CHECKPOINT_RATE_MIN <= TRANSFER_IDLE_MICROS_MAX);
     assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES == 1 << 16);
-    // A top-k set of the usual size is compacted at once.
+    // The top-k set of a small table is compacted at once.
     assert!(2 * TOP_CANDIDATES <= 4 * TOP_SLICE_MEMBERS);
     assert!(
         TOP_CANDIDATES_MIN <= TOP_CANDIDATES

@@ -76,7 +76,7 @@ pub enum Request<'a> {
     Get(GetRequest<'a>),
     /// Read the highest counts.
     TopK {
-        /// How many, from 1 to [`TOP_KEYS_MAX`].
+        /// How many, up to [`TOP_KEYS_MAX`]. 0 is a size read: its totals may include due keys.
         k: u32,
         /// Read consistency.
         reading: ReadConsistency,
@@ -391,6 +391,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         Some(FrameKind::TopK) => {
             let table: fb::TopKRequest<'_> = root(payload, 1)?;
             let (k, scope) = (top_keys(table.k())?, scope(table.namespace(), table.at()));
+            let k = if table.size_only() { 0 } else { k };
             Ok(Request::TopK { k, reading: ReadConsistency::of(table.local()), scope })
         }
         Some(FrameKind::TopRecent) => {

@@ -6776,6 +6776,7 @@ impl<'a> TopKRequest<'a> {
   pub const VT_LOCAL: ::flatbuffers::VOffsetT = 6;
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 8;
   pub const VT_AT: ::flatbuffers::VOffsetT = 10;
+  pub const VT_SIZE_ONLY: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -6790,6 +6791,7 @@ impl<'a> TopKRequest<'a> {
     builder.add_at(args.at);
     builder.add_namespace(args.namespace);
     builder.add_k(args.k);
+    builder.add_size_only(args.size_only);
     builder.add_local(args.local);
     builder.finish()
   }
@@ -6825,6 +6827,15 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKRequest::VT_AT, Some(0)).unwrap()}
   }
+  /// Asks only for `totals` and `expiring`, and accepts that they include due keys while many keys expire. `k` must still be
+  /// valid: an older server ignores this field.
+  #[inline]
+  pub fn size_only(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(TopKRequest::VT_SIZE_ONLY, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopKRequest<'_> {
@@ -6837,6 +6848,7 @@ impl ::flatbuffers::Verifiable for TopKRequest<'_> {
      .visit_field::<bool>("local", Self::VT_LOCAL, false)?
      .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .visit_field::<u64>("at", Self::VT_AT, false)?
+     .visit_field::<bool>("size_only", Self::VT_SIZE_ONLY, false)?
      .finish();
     Ok(())
   }
@@ -6846,6 +6858,7 @@ pub struct TopKRequestArgs {
     pub local: bool,
     pub namespace: u32,
     pub at: u64,
+    pub size_only: bool,
 }
 impl<'a> Default for TopKRequestArgs {
   #[inline]
@@ -6855,6 +6868,7 @@ impl<'a> Default for TopKRequestArgs {
       local: false,
       namespace: 0,
       at: 0,
+      size_only: false,
     }
   }
 }
@@ -6881,6 +6895,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopKRequestBuilder<'a, 'b, A>
     self.fbb_.push_slot::<u64>(TopKRequest::VT_AT, at, 0);
   }
   #[inline]
+  pub fn add_size_only(&mut self, size_only: bool) {
+    self.fbb_.push_slot::<bool>(TopKRequest::VT_SIZE_ONLY, size_only, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopKRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopKRequestBuilder {
@@ -6902,6 +6920,7 @@ impl ::core::fmt::Debug for TopKRequest<'_> {
       ds.field("local", &self.local());
       ds.field("namespace", &self.namespace());
       ds.field("at", &self.at());
+      ds.field("size_only", &self.size_only());
       ds.finish()
   }
 }

@@ -273,7 +273,13 @@ fn replay(counters: &mut Counters, (applied, index): (&AppliedUpTo, Index), rout
 
 #[test]
 fn bugs_with_deadlines_are_noticed() {
-    for name in ["due-keys-are-incremented", "bound-without-due-keys", "set-not-reported"] {
+    for name in [
+        "due-keys-are-incremented",
+        "bound-without-due-keys",
+        "block-bounds-not-lowered",
+        "deadline-noted-in-the-old-block",
+        "set-not-reported",
+    ] {
         mutant::assert_caught(name, reads_and_scans_equal_the_reference_while_keys_expire);
     }
     mutant::assert_caught("deadlines-not-saved", a_fuzzy_checkpoint_and_the_rest_of_the_log_restore_deadlines);

@@ -7,6 +7,7 @@ mod divide;
 mod hostile;
 mod top_stream;
 mod update;
+mod visits;
 
 use std::collections::{BTreeMap, BTreeSet};
 

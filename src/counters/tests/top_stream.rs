@@ -19,7 +19,8 @@ struct Stream {
 impl Stream {
     fn new(seed: u64, candidates: usize, top_slice_members: usize) -> Stream {
         let setup = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, candidates);
-        let setup = CountersConfig { page_keys_max: 32, top_slice_members, ..setup };
+        let setup =
+            CountersConfig { page_keys_max: 32, top_slice_members, candidates_if_large: candidates + 2, ..setup };
         Stream {
             counters: Counters::new(setup.clone()),
             simple: SimpleCounters::default(),

@@ -25,7 +25,7 @@ fn add(set: &mut CandidateSet, table: &mut Table, number: u64, delta: i64) {
     if !table.entry(entry_ref).member {
         set.consider(table, entry_ref);
     } else if delta < 0 {
-        set.lowered();
+        set.lowered(table.entry(entry_ref).count);
     } else {
         set.risen(table, entry_ref, old);
     }
@@ -77,7 +77,7 @@ fn a_larger_read_is_answered_again_without_a_scan_until_its_set_shrinks() {
         assert!(set.members.len() < 2 * 125);
     }
     assert!(set.try_top(&table, 100).is_some(), "compaction has kept the larger set");
-    set.note_increments(1 << 20);
+    set.note_increments(&mut table, 1 << 20);
     for number in 1_300..1_600 {
         add(&mut set, &mut table, number, 2_000);
     }
@@ -167,7 +167,7 @@ fn a_set_whose_counts_keep_falling_grows_up_to_a_thousandth_of_the_keys() {
     }
     assert_eq!(set.target, 40);
     assert!(scans[1] <= 200 / 20 && scans[0] > scans[1], "{scans:?}");
-    set.note_increments(2 * TOP_LARGER_INCREMENTS as usize);
+    set.note_increments(&mut table, 2 * TOP_LARGER_INCREMENTS as usize);
     for number in 40_000..40_100 {
         add(&mut set, &mut table, number, number as i64);
     }
@@ -203,4 +203,20 @@ fn the_head_answers_and_gives_up_when_it_grows() {
     }
     assert!(set.head.is_none());
     assert_eq!(set.top(&mut table, 1).counts, [6_299]);
+}
+
+#[test]
+fn the_head_outlives_the_delete_of_a_member() {
+    let (mut set, mut table) = (CandidateSet::new(100, TOP_SLICE_MEMBERS), table(64));
+    (0..500).for_each(|number| add(&mut set, &mut table, number, number as i64));
+    set.top(&mut table, 3);
+    for key in [499u64, 498].map(u64::to_be_bytes) {
+        let hash = KeyHash::of(0, &key);
+        let entry_ref = table.find(hash, &key).unwrap();
+        set.delete(table.member(entry_ref));
+        table.remove(entry_ref, hash, &key);
+    }
+    add(&mut set, &mut table, 498, 600);
+    set.invariants(&table);
+    assert_eq!(set.top_of_head(&table, 3).unwrap().counts, [600, 497, 496]);
 }

@@ -429,4 +429,13 @@ mod tests {
         assert_eq!(tops.shard_with_more(), None);
         assert_eq!(named(&tops.merge()), counters(&[("x", 6), ("y", 5), ("z", 4), ("a", 3)]));
     }
+
+    #[test]
+    fn a_large_table_certifies_what_the_largest_read_asks_for() {
+        use crate::types::limits::{SHARDS_MAX, TOP_FIRST_MARGIN, TOP_KEYS_MAX};
+        for shards in 1..=SHARDS_MAX {
+            let asked = TopKMerge::new(TOP_KEYS_MAX, shards, TOP_FIRST_MARGIN).asked();
+            assert!(asked <= crate::counters::candidates_per_large_table(shards), "{shards} shards");
+        }
+    }
 }

@@ -23,6 +23,8 @@ pub(crate) struct RoundKind {
     /// Where the window begins, for trending keys.
     from: Option<UnixSeconds>,
     is_local: bool,
+    /// Size reads have their own rounds, because a TopK waits longer for a sweep.
+    is_size: bool,
     /// `k`, rounded up to a power of two. A round reads the highest `k` of its requests, and a much higher one would
     /// delay the others.
     pub(crate) k_max: u32,
@@ -30,7 +32,8 @@ pub(crate) struct RoundKind {
 
 impl RoundKind {
     pub(crate) fn new(scope: PartScope, from: Option<UnixSeconds>, reading: ReadConsistency, k: u32) -> RoundKind {
-        RoundKind { scope, from, is_local: reading == ReadConsistency::Local, k_max: k.next_power_of_two() }
+        let is_size = k == 0 && !mutant!("sizes-share-rounds-with-tops");
+        RoundKind { scope, from, is_size, is_local: reading == ReadConsistency::Local, k_max: k.next_power_of_two() }
     }
 
     /// The part that asks a shard for `k` keys.

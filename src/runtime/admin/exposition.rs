@@ -167,6 +167,14 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         report.metrics.expiring_keys as f64
     }),
     ("dkc_swept_keys_total", "Due keys that the store has put into sweeps.", |report| report.metrics.swept_keys as f64),
+    ("dkc_sweep_scanned_keys_total", "Keys that the store has visited in search of due keys.", |report| {
+        report.metrics.sweep_scanned_keys as f64
+    }),
+    (
+        "dkc_top_scanned_keys_total",
+        "Keys that table scans have visited because a TopK found too few candidates.",
+        |report| report.metrics.top_scanned_keys as f64,
+    ),
     ("dkc_replica_check_passes_total", "Passes of replica checks over a shard that was led here.", |report| {
         report.metrics.replica_check_passes as f64
     }),

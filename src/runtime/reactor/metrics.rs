@@ -161,6 +161,10 @@ pub struct Metrics {
     pub expiring_keys: u64,
     /// Due keys that leaders here have put into sweeps.
     pub swept_keys: u64,
+    /// Keys that the store has visited in search of due keys.
+    pub sweep_scanned_keys: u64,
+    /// Keys that table scans have visited because a TopK found too few candidates.
+    pub top_scanned_keys: u64,
     /// How many more bytes of memory the counters would use without compression.
     pub compression_saved_bytes: u64,
     /// How many stores are reached only through a relay now.

@@ -4,7 +4,7 @@ use crate::mutant;
 use crate::sim::{Sabotage, World, run};
 
 /// Bugs that a single node can show.
-const OF_ONE_NODE: [&str; 10] = [
+const OF_ONE_NODE: [&str; 11] = [
     "due-keys-are-incremented",
     "namespaces-keep-due-keys",
     "replicas-expire-by-their-clocks",
@@ -12,6 +12,7 @@ const OF_ONE_NODE: [&str; 10] = [
     "reads-hide-due-keys",
     "top-lists-due-keys",
     "sweeps-delete",
+    "block-bounds-not-lowered",
     "deadlines-not-saved",
     "cases-not-in-the-digest",
     "set-not-reported",

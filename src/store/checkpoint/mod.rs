@@ -59,8 +59,8 @@
 //! *The walk ends* although pages ahead of it split: each step copies one page, and one more for each page that the
 //! table has gained since the last.
 //!
-//! *Top-k.* The candidate set is a function of all counters at *one* time, so it is not saved. It is rebuilt from all
-//! keys once the pages are loaded, and replay updates it like any other change of counts (rule C2). It may differ from
+//! *Top-k.* The candidate set is a function of all counters at *one* time, so it is not saved. It is selected from all
+//! keys while the pages are loaded, and replay updates it like any other change of counts (rule C2). It may differ from
 //! the set before the restart, because answers are exact with either.
 //!
 //! *Recent rises* (`counters::recent`) are taken at B, like the second copy of the sessions. Until then replay leaves them

@@ -363,13 +363,17 @@ impl Tables {
         self.iter().map(|(_, table)| table.counters.page_count()).sum()
     }
 
-    /// Does one slice of background work. Returns whether there is more to do.
-    pub(crate) fn run_maintenance_slice(&mut self) -> bool {
+    /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do.
+    pub(crate) fn run_maintenance_slice(&mut self, scanned_keys: &mut u64) -> bool {
         if self.has_dropped() {
             self.dropped.pop_if(|dropped| !dropped.free_slice());
             return true;
         }
-        self.values_mut().any(|table| table.counters.run_maintenance_slice())
+        self.values_mut().any(|table| {
+            let has_more = table.counters.run_maintenance_slice();
+            *scanned_keys += table.counters.take_scanned_keys();
+            has_more
+        })
     }
 
     /// A hash of all tables, for comparing replicas.

@@ -182,8 +182,17 @@ impl Encoder {
 
     /// Asks for the `k` highest counts.
     pub fn top_k(&mut self, out: &mut Vec<u8>, request_id: u64, k: u32, reading: ReadConsistency) {
+        self.top_k_or_size(out, request_id, k, reading, false);
+    }
+
+    /// Asks for the totals of a TopK without its keys. They may include due keys while many keys expire.
+    pub fn size(&mut self, out: &mut Vec<u8>, request_id: u64, reading: ReadConsistency) {
+        self.top_k_or_size(out, request_id, 1, reading, true);
+    }
+
+    fn top_k_or_size(&mut self, out: &mut Vec<u8>, request_id: u64, k: u32, reading: ReadConsistency, size_only: bool) {
         let (namespace, at) = (self.scope.namespace.0, self.scope_at());
-        let args = fb::TopKRequestArgs { k, local: reading == ReadConsistency::Local, namespace, at };
+        let args = fb::TopKRequestArgs { k, local: reading == ReadConsistency::Local, namespace, at, size_only };
         let root = fb::TopKRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::TopK, request_id, root);
     }

@@ -161,6 +161,7 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
         Request::Operate(operate) => encoder.operate(out, 1, &operate.operations, operate.options),
         Request::Get(get) => encoder.get(out, 1, &packed(&get.keys), get.reading),
         // The planted fault: a large k is encoded as a smaller one.
+        Request::TopK { k: 0, reading, .. } => encoder.size(out, 1, *reading),
         Request::TopK { k, reading, .. } if fault.is_planted() => encoder.top_k(out, 1, (*k).min(64), *reading),
         Request::TopK { k, reading, .. } => encoder.top_k(out, 1, *k, *reading),
         Request::TopRecent { k, last_seconds, reading, .. } => encoder.top_recent(out, 1, *k, *last_seconds, *reading),

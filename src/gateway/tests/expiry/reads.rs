@@ -117,6 +117,38 @@ fn no_linearizable_read_shows_a_due_key() {
     assert_caught("top-lists-due-keys", a_follower_is_read_in_each_way);
 }
 
+#[test]
+fn a_size_is_exact_if_the_sweep_is_fast() {
+    let mut rig = Rig::with_due_key();
+    let size = rig.ask(|encoder, out, id| encoder.size(out, id, ReadConsistency::Linearizable));
+    assert!(matches!(size, Reply::TopK(top) if top.keys.is_empty() && top.totals == Some(Totals { keys: 1, sum: 1 })));
+    assert!(rig.cluster.hosts[rig.leader()].store.sweep_scanned_keys() > 0);
+}
+
+fn a_sweep_is_slow() {
+    let mut rig = Rig::new(1, 1);
+    rig.set("lasting", 1, HOUR_MILLIS);
+    rig.add_due_key();
+    rig.cluster.hosts[0].is_log_stalled = true;
+    // The last of these stay in an open round.
+    let tops = [(); 6].map(|()| rig.send(|encoder, out, id| encoder.top_k(out, id, 1, ReadConsistency::Linearizable)));
+    let size = rig.send(|encoder, out, id| encoder.size(out, id, ReadConsistency::Linearizable));
+    (0..13).for_each(|_| rig.pass(10 * MILLI));
+    assert!(matches!(rig.try_reply(size), Some(Reply::TopK(top)) if top.totals == Some(Totals { keys: 2, sum: 10 })));
+    rig.cluster.hosts[0].is_log_stalled = false;
+    for id in tops {
+        let Reply::TopK(top) = rig.reply(id) else { panic!("no TopK") };
+        assert_eq!((top.keys, top.totals), (packed("lasting"), Some(Totals { keys: 1, sum: 1 })));
+    }
+}
+
+#[test]
+fn only_a_size_read_stops_waiting_for_a_slow_sweep() {
+    a_sweep_is_slow();
+    assert_caught("top-skips-a-slow-sweep", a_sweep_is_slow);
+    assert_caught("sizes-share-rounds-with-tops", a_sweep_is_slow);
+}
+
 fn keys_expire_all_the_time() {
     let mut rig = Rig::new(1, 1);
     rig.fill(0..100, |number| DeadlineEffect::In(1 + number)).expect("set");

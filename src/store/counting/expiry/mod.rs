@@ -15,6 +15,9 @@
 //! A get and a range read cover the keys that they return. A TopK and a scan cover the table: they wait until no page has
 //! a bound at or before their time. A local get hides due keys, and a local TopK may count them.
 //!
+//! **A size read waits only briefly.** It is a TopK of no keys, for Redis `DBSIZE` and `INFO`. If the sweep is slow or blocked,
+//! its totals include due keys. An older program treats it like any TopK.
+//!
 //! **A backup needs no log write.** While disks keep sweeps from being committed, scans and range reads return due keys with
 //! their deadlines. Other reads of due keys are refused.
 //!
@@ -85,6 +88,11 @@ impl ConfirmedRead {
     /// Whether it copies keys with their deadlines, for a backup or an export.
     pub(crate) fn is_copy(&self) -> bool {
         matches!(self.body, PartBody::Scan(_) | PartBody::Call(_))
+    }
+
+    /// Whether it reads only the size of a table, which may include due keys.
+    fn is_size(&self) -> bool {
+        matches!(self.body, PartBody::TopK { k, .. } if k == 0 || mutant!("top-skips-a-slow-sweep"))
     }
 
     /// Notes the time `now`, unless it has an earlier one. Returns what is due at its time.

@@ -26,11 +26,13 @@ use crate::wal::record::RECORD_HEADER_BYTES;
 
 /// How many reads of a shard may wait for a sweep.
 const WAITING_READS_MAX: usize = 4_096;
+/// How long a size read waits for a sweep.
+const SIZE_WAIT_MICROS_MAX: u64 = 100_000;
 /// Capacity that the list of waiting reads keeps while it is empty.
 const IDLE_READS_CAPACITY: usize = 4;
 /// Maximum keys per sweep entry. Applying them takes well under a millisecond.
 const ENTRY_KEYS_MAX: usize = 4_096;
-/// Maximum pages per slice.
+/// A slice visits about as many keys as this many pages have.
 const SLICE_PAGES_MAX: usize = 4;
 /// The rate limit of a store's passes, in keys that they visit. It is about 5 % of a core.
 const VISITS_PER_MICRO_MAX: usize = 5;
@@ -82,6 +84,8 @@ pub(crate) struct SweepTotals {
     booked_until: Micros,
     /// How many keys their entries have named.
     pub(crate) keys: u64,
+    /// How many keys their searches have visited.
+    pub(crate) scanned_keys: u64,
     /// Whether a read has skipped a blocked sweep since the simulator last asked.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) was_skipped: bool,
@@ -191,16 +195,20 @@ impl Sweeper {
         mut read: ConfirmedRead,
         may_skip: bool,
     ) -> Option<(ConfirmedRead, ReadOutcome)> {
+        let (has_waited, is_full) = (read.time.is_some(), self.reads.len() >= WAITING_READS_MAX);
         let outcome = match read.find_due(shard, time.cluster.map().routing_seed, time.entry_millis()) {
             None => ReadOutcome::Ready,
             Some(due) if matches!(due, Due::Unknown) || !group.is_leader() => ReadOutcome::Postponed,
             Some(_) if may_skip => ReadOutcome::SkipsSweep,
-            Some(_) if self.reads.len() >= WAITING_READS_MAX => ReadOutcome::Refused(ErrorCode::Overloaded),
+            Some(_) if read.is_size() && (has_waited || is_full) => ReadOutcome::Ready,
+            Some(_) if is_full => ReadOutcome::Refused(ErrorCode::Overloaded),
             Some(_) => {
-                self.reads.push((time.now, read));
                 if self.entry.is_none() {
                     self.run_at = Some(time.now);
+                } else if read.is_size() {
+                    self.run_at = self.run_at.into_iter().chain([time.now.plus(SIZE_WAIT_MICROS_MAX)]).min();
                 }
+                self.reads.push((time.now, read));
                 return None;
             }
         };
@@ -217,20 +225,26 @@ impl Sweeper {
         effects: &mut Effects,
     ) {
         let SweepConditions { time, is_readable, .. } = *conditions;
-        let (now, tick) = (time.now, time.now.next_tick(MAINTENANCE_MICROS));
+        let now = time.now;
+        let wait_ends =
+            self.reads.iter().filter(|(_, read)| read.is_size()).map(|(since, _)| since.plus(SIZE_WAIT_MICROS_MAX));
+        let tick = wait_ends.filter(|end| *end > now).fold(now.next_tick(MAINTENANCE_MICROS), Micros::min);
         self.run_at = (group.is_leader() && (shard.tables.has_deadlines() || self.has_reads())).then_some(tick);
         let Some(millis) = time.entry_millis().filter(|_| group.is_leader() && is_readable) else {
             return self.release(ReadOutcome::Postponed, |_| true);
         };
+        self.release(ReadOutcome::Ready, |(since, read)| read.is_size() && since.plus(SIZE_WAIT_MICROS_MAX) <= now);
         let has_timed_out = |(since, _): &WaitingRead| since.plus(REQUEST_WAIT_MICROS_MAX) <= now;
         self.release(ReadOutcome::Refused(ErrorCode::Unavailable), has_timed_out);
         if conditions.is_blocked {
             // A backup must be possible without a log write.
-            self.release(ReadOutcome::Ready, |(_, read)| read.is_copy());
+            self.release(ReadOutcome::Ready, |(_, read)| read.is_copy() || read.is_size());
         }
         if self.entry.is_some() {
             // On a read-only log the entry would keep the reads waiting until they time out.
-            return self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |_| conditions.is_read_only);
+            return self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |(_, read)| {
+                conditions.is_read_only && !read.is_size()
+            });
         }
         // The keys of waiting reads come first. The pass gets the rest of the entry.
         let bytes_max = entry_bytes_max(conditions.record_bytes_max);
@@ -245,7 +259,7 @@ impl Sweeper {
             if (conditions.log_accepts)(payload.len() + RECORD_HEADER_BYTES) {
                 (self.entry, self.proposed_at) = (group.propose(payload, effects).ok(), now);
             } else if !conditions.log_can_grow {
-                self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |_| true);
+                self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |(_, read)| !read.is_size());
             }
             if self.entry.is_some() {
                 totals.keys += entry.keys as u64;
@@ -321,6 +335,7 @@ impl Sweeper {
             return None;
         }
         let (visited, due) = self.search(tables, time, entry);
+        totals.scanned_keys += visited as u64;
         if wanted.is_none() && due * DUE_DIVISOR <= visited {
             self.paused_until = totals.booked_until.max(now).plus((visited / VISITS_PER_MICRO_MAX) as u64);
             totals.booked_until = self.paused_until;
@@ -415,9 +430,9 @@ mod tests {
     }
 
     /// Begins a TopK. Returns `None` if it waits.
-    fn read(replica: &mut Replica, unix_seconds: u64) -> Option<ReadOutcome> {
+    fn read(replica: &mut Replica, k: u32, unix_seconds: u64) -> Option<ReadOutcome> {
         let (cluster, ticket) = (view_of(1), Ticket { origin: node_at(1), slot: 0, generation: 0, part: 0 });
-        let body = PartBody::TopK { k: 1, reading: ReadConsistency::Linearizable };
+        let body = PartBody::TopK { k, reading: ReadConsistency::Linearizable };
         let read = ConfirmedRead { ticket, scope: PartScope::DEFAULT, body, time: None };
         let (clock, shard) = (clock_of(&cluster, unix_seconds), replica.machine.counting().unwrap());
         Some(replica.sweeper.admit(clock.at(NOW, &cluster), &replica.group, shard, read, false)?.1)
@@ -456,14 +471,21 @@ mod tests {
     #[test]
     fn a_read_of_a_due_key_waits_for_the_sweep() {
         let mut all = with_deadline();
-        assert_eq!([100, 102].map(|second| read(&mut all.replicas[0], second)), [Some(ReadOutcome::Ready), None]);
+        assert_eq!([100, 102].map(|second| read(&mut all.replicas[0], 1, second)), [Some(ReadOutcome::Ready), None]);
         assert_eq!(sweep(&mut all, true), (1, vec![ReadOutcome::Ready]));
+    }
+
+    #[test]
+    fn a_size_is_read_although_the_disk_is_full() {
+        let mut all = with_deadline();
+        assert_eq!(read(&mut all.replicas[0], 0, 102), None);
+        assert_eq!(sweep(&mut all, false), (0, vec![ReadOutcome::Ready]));
     }
 
     #[test]
     fn a_full_disk_refuses_waiting_reads() {
         let mut all = with_deadline();
-        assert_eq!(read(&mut all.replicas[0], 102), None);
+        assert_eq!(read(&mut all.replicas[0], 1, 102), None);
         assert_eq!(sweep(&mut all, false), (0, vec![ReadOutcome::Refused(ErrorCode::DiskFull)]));
     }
 }

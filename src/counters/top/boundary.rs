@@ -1,0 +1,89 @@
+//! A position in the order of (count, key) pairs, and fast comparisons with it.
+
+use std::cmp::Ordering;
+
+use crate::counters::compression::KeyRef;
+
+/// A pair that other pairs are compared with. Without a key it is minus infinity.
+#[derive(Clone)]
+pub(in crate::counters) struct Boundary {
+    /// `i64::MIN` for minus infinity, so that no count is below it.
+    pub(super) count: i64,
+    /// [`prefix`] of the key, or the maximum for minus infinity. Among equal counts, a key with a greater prefix is
+    /// below the boundary.
+    pub(super) prefix: u128,
+    pub(super) key: Option<Box<[u8]>>,
+}
+
+impl Boundary {
+    pub(super) const MINUS_INFINITY: Boundary = Boundary { count: i64::MIN, prefix: u128::MAX, key: None };
+
+    pub(in crate::counters) fn new(count: i64, key: KeyRef<'_>) -> Boundary {
+        key.with(|key| Boundary { count, prefix: prefix(key), key: Some(key.into()) })
+    }
+
+    /// Whether the boundary is above the pair.
+    pub(in crate::counters) fn is_above(&self, count: i64, key: KeyRef<'_>) -> bool {
+        match count.cmp(&self.count) {
+            Ordering::Less => true,
+            Ordering::Greater => false,
+            Ordering::Equal => self.key.as_deref().is_some_and(|boundary| key > boundary.into()),
+        }
+    }
+
+    /// Like [`Boundary::is_above`], for loops over plain keys whose counts may all be equal.
+    #[inline(always)]
+    pub(super) fn is_above_plain(&self, count: i64, key: &[u8]) -> bool {
+        count < self.count || count == self.count && self.key.as_deref().is_some_and(|own| sorts_after(key, own))
+    }
+
+    pub(super) fn is_finite(&self) -> bool {
+        self.key.is_some()
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.key.as_ref().map_or(0, |key| key.len())
+    }
+}
+
+/// The first eight bytes of a key as a number with the same order. Shorter keys are padded with zeros.
+#[inline]
+pub(in crate::counters) fn first_bytes(key: &[u8]) -> u64 {
+    match key.first_chunk() {
+        Some(first) => u64::from_be_bytes(*first),
+        None => key.iter().rev().fold(0, |number, &byte| number >> 8 | u64::from(byte) << 56),
+    }
+}
+
+/// Like [`first_bytes`], for 16 bytes: keys often share the first eight.
+#[inline]
+pub(super) fn prefix(key: &[u8]) -> u128 {
+    u128::from(first_bytes(key)) << 64 | u128::from(first_bytes(key.get(8..).unwrap_or_default()))
+}
+
+/// `key > other`, word by word and without a function call.
+#[inline(always)]
+fn sorts_after(key: &[u8], other: &[u8]) -> bool {
+    let shared = key.len().min(other.len());
+    let ((words, rest), (other_words, other_rest)) = (key[..shared].as_chunks::<8>(), other[..shared].as_chunks::<8>());
+    if let Some((word, other)) = words.iter().zip(other_words).find(|(word, other)| word != other) {
+        return u64::from_be_bytes(*word) > u64::from_be_bytes(*other);
+    }
+    let difference = rest.iter().zip(other_rest).find(|(byte, other)| byte != other);
+    difference.map_or(key.len() > other.len(), |(byte, other)| byte > other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::sorts_after;
+
+    #[test]
+    fn keys_compare_by_words_as_by_bytes() {
+        let with_one_at =
+            |length: usize| (0..=length).map(move |one| (0..length).map(|at| u8::from(at == one)).collect());
+        let keys: Vec<Vec<u8>> = (0..20).flat_map(with_one_at).collect();
+        for key in &keys {
+            keys.iter().for_each(|other| assert_eq!(sorts_after(key, other), key > other));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Selects the best keys of a table while it is restored, so that the candidate set needs no scan.
+
+use super::{Boundary, CandidateSet};
+use crate::counters::CountersConfig;
+use crate::counters::compaction::Pairs;
+use crate::counters::table::Table;
+use crate::mutant::mutant;
+
+/// Copies of all offered pairs that are not below a boundary. At twice the target, the boundary rises.
+pub(in crate::counters) struct Selection {
+    /// Enough for a large table, because the size of the table is not known yet.
+    target: usize,
+    boundary: Boundary,
+    pairs: Pairs,
+}
+
+impl Selection {
+    pub(in crate::counters) fn new(config: &CountersConfig) -> Selection {
+        let target = config.candidates.max(config.candidates_if_large);
+        Selection { target, boundary: Boundary::MINUS_INFINITY, pairs: Pairs::default() }
+    }
+
+    /// Considers a restored key. Every key of the table must be offered.
+    #[inline(always)]
+    pub(in crate::counters) fn offer(&mut self, count: i64, key: &[u8]) {
+        if !self.boundary.is_above_plain(count, key) {
+            self.keep(count, key);
+        }
+    }
+
+    #[cold]
+    fn keep(&mut self, count: i64, key: &[u8]) {
+        if mutant!("restored-ties-dropped") && count == self.boundary.count {
+            return;
+        }
+        self.pairs.push(count, key);
+        if self.pairs.len() >= self.target.saturating_mul(2) {
+            self.cut_to(self.target);
+        }
+    }
+
+    /// Keeps only the best pairs.
+    fn cut_to(&mut self, kept: usize) {
+        let Some((count, key)) = self.pairs.select(kept) else { return };
+        self.boundary = Boundary::new(count, key.into());
+        for (count, key) in std::mem::take(&mut self.pairs).iter() {
+            if !self.boundary.is_above_plain(count, key) {
+                self.pairs.push(count, key);
+            }
+        }
+    }
+
+    /// The candidate set of the restored table, in which no key is flagged yet.
+    pub(in crate::counters) fn finish(mut self, config: &CountersConfig, table: &mut Table) -> CandidateSet {
+        let mut set = CandidateSet::for_shard(config);
+        if table.len() >= set.grows_at_keys {
+            set = set.into_large();
+        }
+        if self.pairs.len() >= set.target.saturating_mul(2) {
+            self.cut_to(set.target);
+        }
+        (set.admission, set.certification) = (self.boundary.clone(), self.boundary);
+        let skipped = if mutant!("candidates-of-some-pages") { self.pairs.len() / 2 } else { 0 };
+        for (_, key) in self.pairs.iter().take(self.pairs.len() - skipped) {
+            // A salvage goes on after a refused page. Its keys were offered, but may be missing or belong to another page.
+            let found = table.find(table.hashing().hash(key), key);
+            if let Some(entry_ref) = found.filter(|entry_ref| !table.entry(*entry_ref).member) {
+                set.admit(table, entry_ref);
+            }
+        }
+        set
+    }
+}
