@@ -31,18 +31,13 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// `restored` are the shards that the start has loaded from checkpoints.
-    pub(super) fn new(
-        scheduler: CheckpointScheduler,
-        transfers: Transfers,
-        restored: BTreeSet<ShardId>,
-    ) -> Checkpoints {
+    pub(super) fn new(scheduler: CheckpointScheduler, transfers: Transfers) -> Checkpoints {
         Checkpoints {
             scheduler,
             transfers,
             next_checkpoint_at_bytes: 0,
             reserve_for_bytes: 0,
-            unfinished_tables: restored,
+            unfinished_tables: BTreeSet::new(),
         }
     }
 
@@ -264,7 +259,6 @@ impl Store {
             return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
         }
         replica.checks.is_quarantined |= replica.has_diverged(replica.group.replica());
-        self.checkpoints.unfinished_tables.insert(shard);
         // They read the state that is gone.
         replica.scans = Scans::default();
         self.memory.update(replica);

@@ -309,7 +309,6 @@ impl Store {
             |shard: &ShardId| config.founding_map.parent_of(*shard).is_some_and(|one| retained.contains_key(&one));
         let children: Vec<ShardId> = replicas.iter().map(|replica| replica.shard).filter(is_new_child).collect();
         children.iter().for_each(|child| scheduler.request_both(*child));
-        let restored = opened.shards.iter().filter(|one| one.checkpoint.is_some()).map(|one| one.shard);
         let cluster = ClusterView::new(now, &config);
         let ended = opened.log.groups.iter().filter(|(_, group)| group.has_ended);
         let mut store = Store {
@@ -317,7 +316,6 @@ impl Store {
             checkpoints: Checkpoints::new(
                 scheduler,
                 Transfers::new(identity, config.checkpoints.bytes_per_second, now),
-                restored.chain(children).collect(),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
             latencies: Latencies::new(config.election_micros),

@@ -17,3 +17,4 @@ mod scrub;
 mod session;
 mod split;
 mod store;
+mod top;

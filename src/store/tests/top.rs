@@ -1,0 +1,73 @@
+//! When the TopK reads of a store scan a table.
+
+use super::store::{Subject, config, updates};
+use crate::sim::host::MemoryDir;
+use crate::store::StoreConfig;
+use crate::store::checkpoint::CheckpointConfig;
+use crate::store::input::Input;
+use crate::store::part::{PartAnswer, PartBody};
+use crate::types::consistency::ReadConsistency;
+use crate::types::ids::FormatLevel;
+use crate::types::update::Update;
+
+const KEYS: usize = 6_000;
+
+fn open(dir: MemoryDir) -> Subject {
+    let (checkpoints, level) = (CheckpointConfig { log_bytes: 1, bytes_per_second: u64::MAX }, FormatLevel::NEWEST);
+    Subject::open(dir, StoreConfig { checkpoints, page_keys_max: 256, level, adopted_level: level, ..config() })
+}
+
+fn keys() -> Vec<String> {
+    (0..KEYS).map(|number| format!("{number:04}")).collect()
+}
+
+/// Pages of checkpoints are written between the entries.
+fn update(subject: &mut Subject, update: Update, keys: &[String]) {
+    for chunk in keys.chunks(50) {
+        let items: Vec<_> = chunk.iter().map(|key| (key.as_str(), i64::from(update == Update::Add))).collect();
+        subject.ask(updates(update, &items, None));
+        subject.settle();
+        idle(subject);
+    }
+}
+
+fn idle(subject: &mut Subject) {
+    subject.step(Input::Idle);
+    subject.pass(1_000);
+}
+
+/// Returns how many keys scans have visited during the read.
+fn assert_top(subject: &mut Subject, expected: &[String]) -> u64 {
+    let before = subject.store.top_scanned_keys();
+    subject.ask(PartBody::TopK { k: expected.len() as u32, reading: ReadConsistency::Linearizable });
+    while subject.store.has_reads_waiting() {
+        subject.step(Input::RunLongReads);
+    }
+    let scanned = subject.store.top_scanned_keys() - before;
+    let PartAnswer::Top { keys, .. } = subject.settle().pop().expect("an answer").body else { panic!("no TopK") };
+    assert!(keys.iter().eq(expected.iter().map(String::as_bytes)));
+    scanned
+}
+
+#[test]
+fn the_first_top_after_a_start_scans_nothing() {
+    let (mut subject, keys) = (open(MemoryDir::default()), keys());
+    update(&mut subject, Update::Add, &keys);
+    update(&mut subject, Update::Add, &keys[2_000..]);
+    let mut again = open(subject.dir.clone());
+    assert_top(&mut again, &keys[2_000..2_100]);
+    assert_eq!(again.store.top_scanned_keys(), 0);
+}
+
+#[test]
+fn deleted_candidates_are_replaced_in_the_background_after_a_read() {
+    let (mut subject, keys) = (open(MemoryDir::default()), keys());
+    update(&mut subject, Update::Add, &keys);
+    update(&mut subject, Update::Delete, &keys[..1_500]);
+    assert_eq!(subject.store.top_scanned_keys(), 0);
+    assert_eq!(assert_top(&mut subject, &keys[1_500..1_600]), 0);
+    (0..100).for_each(|_| idle(&mut subject));
+    assert_eq!(subject.store.top_scanned_keys(), 4_500);
+    assert_eq!(assert_top(&mut subject, &keys[1_500..3_500]), 0);
+    assert_eq!(assert_top(&mut subject, &keys[1_500..]), 4_500, "more than a small table certifies");
+}
