@@ -2,7 +2,7 @@
 //! sessions, including the copy-on-write snapshot with which a checkpoint begins; that step must be too short for
 //! clients to notice.
 //!
-//! Measured in processor time of this thread, for keys of 16 and 64 bytes and with counts as skewed streams produce
+//! Measured in processor time of this thread, for numbered, UUID and random keys, with counts as skewed streams produce
 //! them. In test mode (`cargo test --benches`) with a few thousand keys.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads clocks")]
@@ -14,7 +14,7 @@ use std::hint::black_box;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use rkyv::util::AlignedVec;
 
-use dkc::archive::{PagePiece, page};
+use dkc::archive::{DeadlinePagePiece, PageImage, page, page_image};
 use dkc::counters::checkpoint::{CountersRestore, Extent};
 use dkc::counters::{Counters, CountersConfig, Increment};
 use dkc::sessions::window::{Decision, DedupTable};
@@ -30,19 +30,32 @@ use mode::is_measuring;
 const SEED: u64 = 9;
 
 fn keys() -> u64 {
-    if is_measuring() { 2_000_000 } else { 4_000 }
+    if is_measuring() { 2_000_000 } else { 8_000 }
 }
 
 fn setup() -> CountersConfig {
     CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), SEED, 2_048)
 }
 
-fn filled(length: usize) -> Counters {
+fn numbered(number: u64) -> Vec<u8> {
+    format!("key:{number:012}").into_bytes()
+}
+
+fn uuid(number: u64) -> Vec<u8> {
+    let hex = format!("{:016x}{:016x}", mix(number), mix(!number));
+    format!("user:{}-{}-4{}-a{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..]).into_bytes()
+}
+
+/// These keys do not shrink, so their pages are not saved as images.
+fn random(number: u64) -> Vec<u8> {
+    [mix(number), mix(!number)].map(u64::to_le_bytes).concat()
+}
+
+fn filled(key: fn(u64) -> Vec<u8>) -> Counters {
     let mut counters = Counters::new(setup());
     let mut outcomes = Vec::new();
-    let mut key = vec![b'k'; length];
     for number in 0..keys() {
-        key[..8].copy_from_slice(&mix(number).to_be_bytes());
+        let key = key(number);
         // A few keys have large counts, most have small ones.
         let delta = (keys() / (number + 1)) as i64 + 1;
         counters.apply_batch(&[Increment { hash: KeyHash::of(SEED, &key), key: &key, delta }], &mut outcomes);
@@ -59,19 +72,15 @@ fn start() -> EnvelopeCursor {
 
 /// One envelope for each page.
 fn encode(counters: &Counters) -> Vec<u8> {
-    let (mut position, mut file, mut piece) = (start(), Vec::new(), PagePiece::default());
+    let (mut position, mut file, mut piece) = (start(), Vec::new(), DeadlinePagePiece::default());
+    let mut image = PageImage::default();
     for view in counters.pages() {
-        let extent = view.extent();
-        (piece.position, piece.depth) = (extent.position, extent.depth);
-        piece.key_lengths.clear();
-        piece.keys.clear();
-        piece.counts.clear();
-        view.for_each(|key, count| {
-            piece.key_lengths.push(key.len() as u16);
-            piece.keys.extend_from_slice(key);
-            piece.counts.push(count);
-        });
-        position.seal(EnvelopeKind::Page, &piece, &mut file);
+        if view.save_image(Index(0), &mut image) {
+            position.seal(EnvelopeKind::PageImage, &image, &mut file);
+        } else {
+            view.save(Index(0), &mut piece);
+            position.seal_page(&piece, &mut file);
+        }
     }
     file
 }
@@ -82,7 +91,10 @@ fn decode(mut file: &[u8]) -> Counters {
         let stored = EnvelopeHeader::decode(*header).expect("our own");
         let (content, rest) = rest.split_at(stored.bytes);
         file = rest;
-        position.open(&stored, content, &mut archive).expect("our own");
+        if position.open(&stored, content, &mut archive).expect("our own") == EnvelopeKind::PageImage {
+            restoring.image(page_image(&archive).expect("our own")).expect("the next page");
+            continue;
+        }
         let piece = page(&archive).expect("our own");
         let extent = Extent { position: piece.position.to_native(), depth: piece.depth.to_native(), second: None };
         let keys = piece.counts.len();
@@ -92,13 +104,13 @@ fn decode(mut file: &[u8]) -> Counters {
 }
 
 fn checkpoints(criterion: &mut Criterion) {
-    for length in [16, 64] {
-        let counters = filled(length);
+    for (name, key) in ["numbered", "uuid", "random"].into_iter().zip([numbered, uuid, random]) {
+        let counters = filled(key);
         let file = encode(&counters);
         let bytes = file.len() as f64 / counters.len() as f64;
-        println!("checkpoint of {} keys of {length} bytes: {bytes:.1} bytes a key", counters.len());
+        println!("checkpoint of {} {name} keys: {bytes:.1} bytes a key", counters.len());
         assert_eq!(decode(&file).digest(), counters.digest());
-        let mut group = criterion.benchmark_group(format!("checkpoint/{length}"));
+        let mut group = criterion.benchmark_group(format!("checkpoint/{name}"));
         group.sample_size(10).throughput(Throughput::Elements(counters.len()));
         group.bench_function("encode", |bencher| bencher.iter(|| black_box(encode(&counters))));
         group.bench_function("decode", |bencher| bencher.iter(|| black_box(decode(&file))));

@@ -112,6 +112,28 @@ pub struct DeadlinePagePiece {
 /// Stands for a key without a deadline in [`DeadlinePagePiece::deadlines`].
 pub const NO_DEADLINE: u64 = u64::MAX;
 
+/// A page with compressed keys, as it is in memory. From format level 7 on.
+///
+/// Each image has its own copy of the symbols, about 1 KB. So a damaged envelope costs one page, and not all pages with the
+/// same symbols.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct PageImage {
+    /// Hash prefix of the page.
+    pub position: u64,
+    /// Index of the last entry that had been applied when the page was copied.
+    pub applied: u64,
+    /// Number of bits in the prefix.
+    pub depth: u32,
+    /// Number of counters.
+    pub keys: u32,
+    /// Size of a block. The last block may be shorter.
+    pub block_bytes: u32,
+    /// The symbols in the order of their codes: for each a length byte, and its bytes.
+    pub symbols: Vec<u8>,
+    /// The blocks, one after another. `counters::arena` draws their layout.
+    pub blocks: Vec<u8>,
+}
+
 /// Sessions and session names of the meta shard.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct RegistryPiece {
@@ -295,7 +317,7 @@ macro_rules! archived {
 }
 
 archived! {
-    CheckpointHeader DedupPiece PagePiece RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
+    CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
     NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece SplitPiece CheckpointFooter
 }
 
@@ -315,6 +337,14 @@ pub fn page(bytes: &[u8]) -> Result<&ArchivedPagePiece, &'static str> {
 /// The bytes are not an archive of such a page.
 pub fn deadline_page(bytes: &[u8]) -> Result<&ArchivedDeadlinePagePiece, &'static str> {
     rkyv::access::<ArchivedDeadlinePagePiece, Error>(bytes).map_err(|_| NOT_AN_ARCHIVE)
+}
+
+/// Like [`page`], for a page image.
+///
+/// # Errors
+/// The bytes are not an archive of a page image.
+pub fn page_image(bytes: &[u8]) -> Result<&ArchivedPageImage, &'static str> {
+    rkyv::access::<ArchivedPageImage, Error>(bytes).map_err(|_| NOT_AN_ARCHIVE)
 }
 
 impl ArchivedPagePiece {

@@ -44,6 +44,11 @@ pub const NODE: &[Mutant] = &[
         name: "refusals-decided-again",
         what: "a retry of an increment that left its bounds is answered as if it had been applied",
     },
+    Mutant {
+        name: "images-below-their-level",
+        what: "a checkpoint has page images although an older program may start",
+    },
+    Mutant { name: "images-take-the-newest-symbols", what: "the codes of a page image get another symbol table" },
     Mutant { name: "values-not-kept", what: "the new counts of a request are not saved for its retries" },
     Mutant { name: "content-not-compared", what: "another request with a used number is taken for a retry" },
     Mutant { name: "forgotten-applied", what: "a request that the client has already acknowledged is applied" },

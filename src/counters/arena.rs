@@ -13,7 +13,8 @@
 //!             bits 4–0   1 to 30: the length of the key
 //!                        31: a length byte follows
 //!                        0: a gap, not an entry; the next byte is the length of the gap,
-//!                           or the gap reaches to the end of the block if that byte is 0 or missing
+//!                           or the gap reaches to the end of the block if that byte is 0 or missing;
+//!                           all its other bytes are 0
 //!   length    1 to 126     the length of the key
 //!             255          the key is stored out of line, and the two key bytes are its number in `long_keys`
 //!             129 to 254   128 + the length of a key that has a deadline
@@ -23,6 +24,8 @@
 //!
 //! A 16-byte key with a count below 128 takes 18 bytes. A block holds 56 of them and a gap of 16 bytes. With a deadline it
 //! takes 25 bytes.
+//!
+//! **This is also a file format**, because checkpoints store blocks ([`image`]). A change needs a new format level.
 //!
 //! **Growing.** Table entries are only appended. When a count outgrows its width, its table entry is appended again
 //! with a wider count, and the old one becomes a gap. The same happens when a key gains or loses a deadline, and a
@@ -38,6 +41,7 @@
 //! arena without compression, and pages split at the same moments with and without it. The exception is a page whose codes need
 //! more blocks than a page may have: it is full earlier.
 
+pub(super) mod image;
 #[cfg(test)]
 mod tests;
 
@@ -136,14 +140,19 @@ impl EntryLayout {
     /// Decodes the layout of the table entry at a position in a block.
     #[inline]
     fn at(block: &[u8; BLOCK_BYTES], position: usize) -> EntryLayout {
-        let header = block[position];
+        EntryLayout::of(position, block[position], || block[position + 1])
+    }
+
+    /// The same, from its first bytes.
+    #[inline(always)]
+    fn of(position: usize, header: u8, second_byte: impl FnOnce() -> u8) -> EntryLayout {
         let width = width(header);
         let length = header & LENGTH_MASK;
         if length != LENGTH_FOLLOWS {
             let (count, key) = (position + 1, position + 1 + width);
             return EntryLayout { count, deadline: key, key, key_bytes: usize::from(length), out_of_line: false };
         }
-        let (count, length) = (position + 2, block[position + 1]);
+        let (count, length) = (position + 2, second_byte());
         let out_of_line = matches!(length, OUT_OF_LINE | HAS_DEADLINE);
         let key_bytes = if out_of_line { NUMBER_BYTES } else { usize::from(length & !HAS_DEADLINE) };
         let deadline = count + width;
@@ -157,7 +166,7 @@ impl EntryLayout {
     }
 
     #[inline(always)]
-    fn state(&self, block: &[u8; BLOCK_BYTES]) -> KeyState {
+    fn state(&self, block: &[u8]) -> KeyState {
         let deadline = if self.has_deadline() { block.get(self.deadline..).and_then(read_deadline) } else { None };
         KeyState { count: read_count(&block[self.count..self.deadline]), deadline }
     }
@@ -277,6 +286,16 @@ impl PlainLayout {
         has_room.then_some(PlainLayout { blocks: self.blocks + 1, room: (BLOCK_BYTES - bytes) as u16, ..self })
     }
 
+    /// Like [`PlainLayout::with_entry`], for a key that is new in the arena.
+    #[inline(always)]
+    fn with_key(self, head: Head, key_bytes: usize) -> Option<PlainLayout> {
+        let mut plain = self.with_entry(head.plain_bytes(key_bytes))?;
+        if !fits_inline(key_bytes) {
+            plain.long_key_bytes += key_bytes as u32;
+        }
+        Some(plain)
+    }
+
     #[inline]
     fn bytes(self) -> usize {
         usize::from(self.blocks) * BLOCK_BYTES + self.long_key_bytes as usize
@@ -314,11 +333,6 @@ impl Arena {
     /// The symbol table that the keys are encoded with.
     pub(super) fn symbols(&self) -> Option<&Rc<Symbols>> {
         self.symbols.as_ref()
-    }
-
-    /// Replaces the symbol table by a copy of it.
-    pub(super) fn replace_symbols(&mut self, copy: Rc<Symbols>) {
-        self.symbols = Some(copy);
     }
 
     /// Copies the plain layout, with its gaps, from `original`. Call it after copying all entries of `original`.
@@ -496,10 +510,7 @@ impl Arena {
     /// Appends a table entry. `key` is what `source` stands for. `None` if the arena is full; then nothing has changed.
     #[inline(always)]
     fn store(&mut self, pool: &Pool, head: Head, source: KeyRef<'_>, key: &[u8]) -> Option<u16> {
-        let mut plain = self.plain.with_entry(head.plain_bytes(key.len()))?;
-        if !fits_inline(key.len()) {
-            plain.long_key_bytes += key.len() as u32;
-        }
+        let plain = self.plain.with_key(head, key.len())?;
         let (mut short, mut long);
         let stored = match self.symbols.as_deref() {
             None => key,
@@ -572,6 +583,9 @@ impl Arena {
     fn leave_gap(&mut self, offset: u16) {
         let (block, position) = self.at_mut(offset);
         let bytes = EntryLayout::at(block, position).end() - position;
+        if !mutant!("gaps-keep-their-keys") {
+            block[position..position + bytes].fill(0);
+        }
         block[position..position + 2].copy_from_slice(&[0, bytes as u8]);
     }
 
@@ -628,7 +642,15 @@ impl Arena {
         {
             return Some((self.store(pool, head, from.key_at(source, &layout), key)?, head.state));
         }
-        let (plain, bytes) = (self.plain.with_entry(head.plain_bytes(key.len()))?, layout.end() - start);
+        let plain = self.plain.with_key(head, key.len())?;
+        let copied = self.append_bytes(pool, source[start], &source[start..], layout.end() - start)?;
+        self.plain = plain;
+        Some((copied, head.state))
+    }
+
+    /// Appends the table entry in the first `bytes` of `source`, with this header.
+    #[inline(always)]
+    fn append_bytes(&mut self, pool: &Pool, header: u8, source: &[u8], bytes: usize) -> Option<u16> {
         if self.blocks.is_empty() || usize::from(self.fill) + bytes > BLOCK_BYTES {
             self.begin_block(pool)?;
         }
@@ -637,12 +659,13 @@ impl Arena {
         let block = &mut *self.blocks[number];
         // Most table entries are short, and a copy of a fixed size needs no function call. The extra bytes are
         // overwritten later or never read.
-        match (block[position..].first_chunk_mut::<COPY_BYTES>(), source[start..].first_chunk::<COPY_BYTES>()) {
+        match (block[position..].first_chunk_mut::<COPY_BYTES>(), source.first_chunk::<COPY_BYTES>()) {
             (Some(to), Some(from)) if bytes <= COPY_BYTES => *to = *from,
-            _ => block[position..position + bytes].copy_from_slice(&source[start..start + bytes]),
+            _ => block[position..position + bytes].copy_from_slice(&source[..bytes]),
         }
-        (self.fill, self.plain) = (self.fill + bytes as u16, plain);
-        Some(((number << POSITION_BITS | position) as u16, head.state))
+        block[position] = header;
+        self.fill += bytes as u16;
+        Some((number << POSITION_BITS | position) as u16)
     }
 
     fn begin_block(&mut self, pool: &Pool) -> Option<()> {
@@ -650,8 +673,9 @@ impl Arena {
             return None;
         }
         if let Some(last) = self.blocks.last_mut() {
-            // Marks the rest of the block as a gap.
-            last[usize::from(self.fill)..].iter_mut().take(2).for_each(|byte| *byte = 0);
+            // The rest of the block becomes a gap. It may hold keys of the block's last owner.
+            let end = if mutant!("block-ends-keep-old-keys") { usize::from(self.fill) + 2 } else { BLOCK_BYTES };
+            last[usize::from(self.fill)..end.min(BLOCK_BYTES)].fill(0);
         }
         if self.blocks.len() == self.blocks.capacity() {
             // Capacity grows by a quarter, not by doubling, because the number of blocks is limited.

@@ -16,7 +16,9 @@ use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
 use super::top::Selection;
 use super::{Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash};
-use crate::archive::{ArchivedDeadlinePagePiece, DeadlinePagePiece, NO_DEADLINE, SlicePiece};
+use crate::archive::{
+    ArchivedDeadlinePagePiece, ArchivedPageImage, DeadlinePagePiece, NO_DEADLINE, PageImage, SlicePiece,
+};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::operation::KeyState;
@@ -42,6 +44,14 @@ impl PageView<'_> {
         }
     }
 
+    /// Copies the page as it is in memory into `image`, whose buffers are used again. Returns false if the page needs
+    /// [`PageView::save`]: it is plain or very small, belongs to a subtable, or has keys out of line.
+    #[must_use]
+    pub fn save_image(self, applied: Index, image: &mut PageImage) -> bool {
+        image.applied = applied.0;
+        self.table.save_image(self.page, image)
+    }
+
     /// Copies the page into `piece`, whose buffers are used again. The column of deadlines stays empty if no key has one.
     pub fn save(self, applied: Index, piece: &mut DeadlinePagePiece) {
         let DeadlinePagePiece { page, deadlines } = piece;
@@ -62,6 +72,14 @@ impl PageView<'_> {
             let deadline = |offset| self.page.entry(offset).deadline.map_or(NO_DEADLINE, |deadline| deadline.0);
             deadlines.extend(self.page.offsets().map(deadline));
         }
+    }
+}
+
+impl ArchivedPageImage {
+    /// The part of the page order that the page covers.
+    #[must_use]
+    pub fn extent(&self) -> Extent {
+        Extent { position: self.position.to_native(), depth: self.depth.to_native(), second: None }
     }
 }
 
@@ -212,6 +230,19 @@ impl CountersRestore {
         });
         let start = self.pages.push(extent, applied, keys, counters)?;
         self.applied.parts.push((start, applied));
+        Ok(())
+    }
+
+    /// Like [`CountersRestore::page`], for an image.
+    ///
+    /// # Errors
+    /// It is malformed or not the next page, or its counters cannot belong to it.
+    pub fn image(&mut self, image: &ArchivedPageImage) -> Result<(), &'static str> {
+        let start = self.pages.push_image(image, |key, state| {
+            self.lowest = self.lowest.min(state.count);
+            self.best.offer(state.count, key);
+        })?;
+        self.applied.parts.push((start, Index(image.applied.to_native())));
         Ok(())
     }
 

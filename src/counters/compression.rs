@@ -1,19 +1,22 @@
-//! Key compression: when a table trains a symbol table, and which one a page takes.
+//! Key compression: when a symbol table is trained, and which symbol table a page takes.
 //!
-//! Compression is local to a replica, and invisible. Hashes, answers, scans and checkpoints have plain keys, and a page is full
-//! by the size that it would have with plain keys ([`super::arena`]). So replicas may have different symbols, or none.
+//! Compression is local to a store, and invisible. Hashes, answers and scans have plain keys, and a page is full by the size that
+//! it would have with plain keys ([`super::arena`]). So replicas may have different symbols, or none. The hash tables of a
+//! namespace in one store share their symbol tables and reviews ([`shared`]).
 //!
 //! **Pages.** All keys of a page are encoded with one symbol table, which the page keeps alive. A page changes to the newest
 //! table when it is split or repacked, if that suits its keys. A growing page also tries the newest table twice per doubling,
 //! and changes if that is much better. So no step encodes more than one page again.
 //!
-//! **Reviews.** Whenever an eighth of the keys is new, a sample is taken from a few pages. Half of it is their newest keys,
+//! **Reviews.** When a hash table gets a key, and the namespace has got an eighth of that table's keys since its last review,
+//! a sample is taken from a few of the table's pages. Half of it is their newest keys,
 //! because the next keys will resemble them. If the newest table does as well on the sample as it did when it was chosen, the
 //! review ends. Otherwise, and now and then in any case, another table is trained on one half of the sample, and both are compared on
 //! the other half. The new one must be clearly better, because pages then encode all their keys again. Without a table that saves
 //! a sixth, pages stay plain. Training takes 1 to 2 ms.
 
 mod key_ref;
+mod shared;
 mod symbols;
 #[cfg(test)]
 mod tests;
@@ -22,9 +25,12 @@ mod training;
 use std::rc::Rc;
 
 use super::page::Page;
+use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
+use shared::NamespaceSymbols;
 
 pub use key_ref::KeyRef;
+pub(super) use shared::SymbolStore;
 pub use symbols::{KEY_BUFFER, KeyBuffer, Symbols};
 
 /// A review is due when this fraction of the keys is new.
@@ -37,7 +43,7 @@ const DRIFT_DIVISOR: u64 = 6;
 const OUTDATED_DIVISOR: u64 = 3;
 /// A new symbol table replaces the newest one if its codes are shorter by this fraction.
 const IMPROVEMENT_DIVISOR: u64 = 16;
-/// A table trains at the latest after this many new keys, or as many as it has.
+/// A namespace trains at the latest after this many new keys, or as many as the reviewed table has.
 const TRAINING_INTERVAL_KEYS: u64 = 1 << 20;
 /// A sample comes from at least this many pages, if the table has them.
 const SAMPLE_PAGES_MIN: usize = 4;
@@ -49,7 +55,10 @@ const TRIAL_KEYS: usize = 32;
 /// The thresholds of key compression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compression {
-    /// A table that takes less memory with plain keys does not train.
+    /// A namespace that takes less of the store's memory with plain keys does not train. The new keys between two reviews have
+    /// at least this size, too.
+    namespace_bytes_min: usize,
+    /// A smaller table has too few keys for a sample.
     table_bytes_min: usize,
     /// New keys between two reviews, at least.
     review_keys_min: u64,
@@ -61,27 +70,36 @@ pub struct Compression {
 
 impl Compression {
     /// What servers use.
-    pub const DEFAULT: Compression =
-        Compression { table_bytes_min: 256 << 10, review_keys_min: 2_048, sample_bytes: 32 << 10, is_restless: false };
+    pub const DEFAULT: Compression = Compression {
+        namespace_bytes_min: 64 << 10,
+        table_bytes_min: 4 << 10,
+        review_keys_min: 256,
+        sample_bytes: 32 << 10,
+        is_restless: false,
+    };
 
     /// For tests: a table of any size changes its symbols after every `keys` new keys.
     #[cfg(any(test, feature = "sim"))]
     #[must_use]
     pub const fn restless(keys: u64) -> Compression {
-        Compression { table_bytes_min: 0, review_keys_min: keys, sample_bytes: 128, is_restless: true }
+        Compression {
+            namespace_bytes_min: 0,
+            table_bytes_min: 0,
+            review_keys_min: keys,
+            sample_bytes: 128,
+            is_restless: true,
+        }
     }
 }
 
 /// The size of some keys, plain and as they would be stored.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Sizes {
     plain: u64,
     stored: u64,
 }
 
 impl Sizes {
-    const PLAIN: Sizes = Sizes { plain: 1, stored: 1 };
-
     fn of(keys: &[&[u8]], symbols: Option<&Symbols>) -> Sizes {
         let mut codes = KEY_BUFFER;
         let plain = keys.iter().map(|key| key.len() as u64).sum();
@@ -98,121 +116,98 @@ impl Sizes {
     }
 }
 
-/// The symbol tables of one hash table.
+/// Chooses the symbol tables for the pages of one hash table.
 pub(super) struct Compressor {
     /// `None` if keys are not compressed.
     thresholds: Option<Compression>,
-    /// The symbol table that pages take; `None` if they stay plain.
-    newest: Option<Rc<Symbols>>,
-    /// Earlier symbol tables that pages still use.
-    older: Vec<Rc<Symbols>>,
-    /// What `newest` made of the sample of the last training.
-    expected: Sizes,
-    /// Keys that were inserted so far.
-    inserted: u64,
-    /// The value of `inserted` at which the next review is due.
-    review_at: u64,
-    /// The value of `inserted` from which a review trains in any case; 0 before the first training.
-    training_at: u64,
+    namespace: Rc<NamespaceSymbols>,
 }
 
 impl Compressor {
-    pub(super) fn new(thresholds: Option<Compression>) -> Compressor {
-        Compressor {
-            thresholds,
-            newest: None,
-            older: Vec::new(),
-            expected: Sizes::PLAIN,
-            inserted: 0,
-            review_at: thresholds.map_or(u64::MAX, |thresholds| thresholds.review_keys_min),
-            training_at: 0,
-        }
+    /// For a hash table of the namespace with this routing seed.
+    pub(super) fn new(store: &SymbolStore, routing_seed: u64, thresholds: Option<Compression>) -> Compressor {
+        Compressor { thresholds, namespace: store.of_namespace(routing_seed) }
+    }
+
+    /// `None` if keys are not compressed.
+    pub(super) fn thresholds(&self) -> Option<Compression> {
+        self.thresholds
     }
 
     /// The symbol table for a new page.
     pub(super) fn newest(&self) -> Option<Rc<Symbols>> {
-        self.newest.clone()
+        self.thresholds.and_then(|_| self.namespace.newest())
     }
 
-    /// Bytes allocated.
-    pub(super) fn heap_bytes(&self) -> usize {
-        self.tables().count() * size_of::<Symbols>() + self.older.capacity() * size_of::<Rc<Symbols>>()
+    /// The symbol table for a page whose image has these symbols; `None` if keys are not compressed. Until the namespace has
+    /// trained, other pages take it too.
+    pub(super) fn adopt(&self, symbols: &Symbols) -> Option<Rc<Symbols>> {
+        self.thresholds?;
+        if let Some(newest) = self.newest().filter(|_| mutant!("images-take-the-newest-symbols")) {
+            return Some(newest);
+        }
+        let shared = self.namespace.intern(symbols);
+        if self.namespace.reviews.borrow().training_at == 0 {
+            self.namespace.set_newest(Some(Rc::clone(&shared)));
+        }
+        Some(shared)
     }
 
-    fn tables(&self) -> impl Iterator<Item = &Rc<Symbols>> {
-        self.newest.iter().chain(&self.older)
+    /// A page no longer uses this symbol table.
+    pub(super) fn release(&self, symbols: Option<Rc<Symbols>>) {
+        self.namespace.release(symbols);
     }
 
-    /// Counts a new key. Returns whether a review is due.
+    /// Counts `keys` new keys of `bytes` in all, in a table of `table_keys`. Returns whether a review is due.
     #[inline]
-    pub(super) fn count_new_key(&mut self) -> bool {
-        self.inserted += 1;
-        self.inserted >= self.review_at
+    pub(super) fn count_new_keys(&self, keys: u64, bytes: usize, table_keys: u64) -> bool {
+        let Some(thresholds) = &self.thresholds else { return false };
+        let mut reviews = self.namespace.reviews.borrow_mut();
+        reviews.new_keys += keys;
+        reviews.new_bytes += bytes;
+        (reviews.new_keys >= table_keys / NEW_KEYS_DIVISOR as u64 || thresholds.is_restless)
+            && reviews.new_keys >= thresholds.review_keys_min
+            && reviews.new_bytes >= thresholds.namespace_bytes_min
     }
 
-    /// Counts the keys of a page from a checkpoint. The pages so far take `bytes`. Returns whether the first review is due.
-    pub(super) fn count_restored_keys(&mut self, keys: u64, bytes: usize) -> bool {
-        self.inserted += keys;
-        self.training_at == 0 && self.thresholds.is_some_and(|thresholds| bytes >= thresholds.table_bytes_min)
-    }
-
-    /// All pages of a checkpoint are restored. If it has trained on them, that counts for all `keys`.
-    pub(super) fn end_restore(&mut self, keys: u64) {
-        self.schedule_review(keys);
-        if self.training_at > 0 {
-            self.schedule_training(keys);
-        }
-    }
-
-    fn schedule_review(&mut self, keys: u64) {
-        if let Some(thresholds) = self.thresholds {
-            let interval = if thresholds.is_restless { 0 } else { keys / NEW_KEYS_DIVISOR as u64 };
-            self.review_at = self.inserted + interval.max(thresholds.review_keys_min);
-        }
-    }
-
-    fn schedule_training(&mut self, keys: u64) {
-        self.training_at = self.inserted + (3 * self.inserted).clamp(1, keys.max(TRAINING_INTERVAL_KEYS));
-    }
-
-    /// Reviews the newest symbol table, for a table of `keys` keys that would take `plain_bytes` without compression.
+    /// Reviews the newest symbol table with a hash table of `keys` keys that would take `plain_bytes` without compression.
+    /// Returns whether there is a new symbol table.
     #[cold]
-    pub(super) fn review(&mut self, pages: &[Page], keys: u64, plain_bytes: usize) {
-        let Some(thresholds) = self.thresholds else { return };
-        self.schedule_review(keys);
-        let must_train = self.inserted >= self.training_at || thresholds.is_restless;
-        if plain_bytes < thresholds.table_bytes_min || self.newest.is_none() && !must_train {
-            return;
+    pub(super) fn review(&self, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
+        let Some(thresholds) = self.thresholds else { return false };
+        // Hashing gives the tables of a namespace about the same size.
+        let namespace_bytes = plain_bytes * Rc::strong_count(&self.namespace);
+        if plain_bytes < thresholds.table_bytes_min || namespace_bytes < thresholds.namespace_bytes_min {
+            return false;
         }
-        let sample = sample(pages, self.inserted as usize, thresholds.sample_bytes);
+        let reviews = &mut *self.namespace.reviews.borrow_mut();
+        let inserted = reviews.reviewed_keys + reviews.new_keys;
+        (reviews.reviewed_keys, reviews.new_keys, reviews.new_bytes) = (inserted, 0, 0);
+        let must_train = inserted >= reviews.training_at || thresholds.is_restless;
+        if self.newest().is_none() && !must_train {
+            return false;
+        }
+        let sample = sample(pages, inserted as usize, thresholds.sample_bytes);
         let half = |first| sample.iter().skip(first).step_by(2).collect::<Vec<_>>();
         let trial = half(1);
-        let present = Sizes::of(&trial, self.newest.as_deref());
-        if !must_train && !present.has_drifted_from(self.expected) {
-            return;
+        let present = Sizes::of(&trial, self.newest().as_deref());
+        if !must_train && !present.has_drifted_from(reviews.expected) {
+            return false;
         }
-        self.schedule_training(keys);
+        reviews.training_at = inserted + (3 * inserted).clamp(1, keys.max(TRAINING_INTERVAL_KEYS));
         let trained = Symbols::train(&half(0));
         let new = Sizes::of(&trial, Some(&trained));
         let is_better = new.saves_enough() && new.stored + new.stored / IMPROVEMENT_DIVISOR < present.stored;
         if is_better || thresholds.is_restless {
-            self.replace_newest(Some(trained), new);
-        } else if present.saves_enough() {
-            self.expected = present;
-        } else {
-            self.replace_newest(None, Sizes::PLAIN);
+            self.namespace.set_newest(Some(self.namespace.intern(&trained)));
+            reviews.expected = new;
+            return true;
         }
-    }
-
-    fn replace_newest(&mut self, symbols: Option<Symbols>, expected: Sizes) {
-        self.older.extend(std::mem::replace(&mut self.newest, symbols.map(Rc::new)));
-        self.expected = expected;
-        self.free_unused();
-    }
-
-    /// Frees the older symbol tables that no page uses.
-    pub(super) fn free_unused(&mut self) {
-        self.older.retain(|symbols| Rc::strong_count(symbols) > 1);
+        reviews.expected = present;
+        if !present.saves_enough() {
+            self.namespace.set_newest(None);
+        }
+        false
     }
 
     /// The symbol table for a page that is about to be split or repacked. It is the newest one, unless the page's own is
@@ -224,13 +219,15 @@ impl Compressor {
 
     /// Whether to recompress a page now, because the newest symbol table compresses its keys much better.
     pub(super) fn is_outdated(&self, page: &Page) -> bool {
-        let is_much_better = |(own, newest)| newest + newest / OUTDATED_DIVISOR < own || self.is_restless();
-        self.newest.is_some() && self.trial(page).is_some_and(is_much_better)
+        let divisor = if page.symbols().is_some() { OUTDATED_DIVISOR } else { SAVING_DIVISOR };
+        let is_much_better = |(own, newest)| newest + newest / divisor < own || self.is_restless();
+        self.newest().is_some() && self.trial(page).is_some_and(is_much_better)
     }
 
     /// The size of some keys of a page as they are stored, and with the newest symbol table. `None` if the page has that table.
     fn trial(&self, page: &Page) -> Option<(u64, u64)> {
-        if page.symbols().map(Rc::as_ptr) == self.newest.as_ref().map(Rc::as_ptr) {
+        let symbols = self.newest();
+        if page.symbols().map(Rc::as_ptr) == symbols.as_ref().map(Rc::as_ptr) {
             return None;
         }
         let (mut buffer, mut codes) = (KEY_BUFFER, KEY_BUFFER);
@@ -238,35 +235,19 @@ impl Compressor {
         for stored in page.offsets().step_by(1 + page.len() / TRIAL_KEYS).map(|offset| page.key(offset)) {
             let key = stored.decode(&mut buffer);
             own += stored.stored_len() as u64;
-            newest += self.newest.as_ref().map_or(key.len(), |symbols| symbols.encode(key, &mut codes).len()) as u64;
+            newest += symbols.as_ref().map_or(key.len(), |symbols| symbols.encode(key, &mut codes).len()) as u64;
         }
         Some((own, newest))
     }
 
-    fn is_restless(&self) -> bool {
+    /// Whether symbols are used even where they save nothing.
+    pub(super) fn is_restless(&self) -> bool {
         self.thresholds.is_some_and(|thresholds| thresholds.is_restless)
-    }
-
-    /// The same state with copies of the symbol tables, for the second child of a split. So each table has one owner, which
-    /// counts its memory.
-    pub(super) fn duplicate(&self) -> Compressor {
-        let copy = |symbols: &Rc<Symbols>| Rc::new(Symbols::clone(symbols));
-        Compressor { newest: self.newest.as_ref().map(copy), older: self.older.iter().map(copy).collect(), ..*self }
-    }
-
-    /// Makes a page that uses a symbol table of `original` use its copy. This is a [`Compressor::duplicate`] of `original`.
-    pub(super) fn adopt(&self, original: &Compressor, page: &mut Page) {
-        let Some(used) = page.symbols() else { return };
-        let pair = original.tables().zip(self.tables()).find(|(original, _)| Rc::ptr_eq(original, used));
-        let (_, copy) = pair.expect("a page uses a symbol table of its hash table");
-        page.replace_symbols(Rc::clone(copy));
     }
 
     /// Checks that the symbol tables are those of the pages, and panics if they are not.
     pub(super) fn invariants(&self, pages: &[Page]) {
-        let used = || pages.iter().filter_map(Page::symbols);
-        assert!(used().all(|used| self.tables().any(|own| Rc::ptr_eq(own, used))), "all symbol tables are counted");
-        assert!(self.older.iter().all(|old| used().any(|used| Rc::ptr_eq(old, used))), "unused tables are freed");
+        self.namespace.invariants(pages.iter().filter_map(Page::symbols));
     }
 }
 

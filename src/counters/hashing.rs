@@ -114,6 +114,11 @@ impl Hashing {
         self.position(KeyHash(self.first)) < first && end.is_some_and(|end| end <= self.position(self.last()))
     }
 
+    /// The seed of the routing hash. Each namespace has its own.
+    pub(super) fn routing_seed(&self) -> u64 {
+        self.routing_seed
+    }
+
     /// The key of the secret hash.
     pub(super) fn secret(&self) -> HashSecret {
         self.secret
@@ -164,6 +169,7 @@ impl Hashing {
     }
 
     /// Where a key is stored. `in_subtable` says whether it is in a subtable.
+    #[inline]
     pub(super) fn bits(&self, in_subtable: bool, key: &[u8]) -> Bits {
         if in_subtable {
             let second = self.secret_hash(key);

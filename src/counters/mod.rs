@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `pool` | the memory pool: blocks of one size |
 //! | `arena` | the byte layout of a counter |
-//! | `compression` | compresses the keys of large tables |
+//! | `compression` | compresses keys, with symbol tables that the tables of a namespace share |
 //! | `page` | a page: a few thousand counters, an index over an arena |
 //! | `index_memory` | the allocator that puts the pages' indexes into the pool |
 //! | `hashing` | which bits of which hash decide what |
@@ -619,7 +619,7 @@ impl Counters {
     }
 
     /// Bytes in use by the directory, pages and their indexes, blocks, keys out of line, the candidate set and open
-    /// scans. Not counted: the allocator's overhead, and free memory in the pool. Takes constant time.
+    /// scans. Not counted: the allocator's overhead, and the pool's free memory and symbol tables. Takes constant time.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         (self.table.memory_bytes() + self.candidates.memory_bytes() + self.recent.memory_bytes() + self.scans_bytes())

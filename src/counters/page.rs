@@ -89,9 +89,11 @@ impl Page {
         }
     }
 
-    /// Returns the page's blocks to the pool.
-    pub(super) fn release(&mut self, pool: &Pool) {
-        self.arena.release(pool);
+    /// Gives up the page's blocks and its symbol table.
+    pub(super) fn release(&mut self, shared: &TableContext) {
+        let symbols = self.symbols().cloned();
+        self.arena.release(&shared.pool);
+        shared.compressor.release(symbols);
     }
 
     /// The first position that belongs to the page.
@@ -179,11 +181,6 @@ impl Page {
     /// The symbol table that the keys are encoded with.
     pub(super) fn symbols(&self) -> Option<&Rc<Symbols>> {
         self.arena.symbols()
-    }
-
-    /// Replaces the symbol table by a copy of it.
-    pub(super) fn replace_symbols(&mut self, copy: Rc<Symbols>) {
-        self.arena.replace_symbols(copy);
     }
 
     /// The table entry at an offset that [`Page::find`], [`Page::insert`] or [`Page::offsets`] returned.
@@ -474,7 +471,7 @@ impl Page {
             if self.offsets().all(|offset| add(&mut pages, offset, self.key(offset).decode(&mut buffer)).is_some()) {
                 return pages;
             }
-            pages.iter_mut().for_each(|page| page.release(&shared.pool));
+            pages.iter_mut().for_each(|page| page.release(shared));
         }
         unreachable!("some of the entries of a page fit into a plain page")
     }
@@ -492,7 +489,7 @@ impl Page {
     }
 
     fn replace(&mut self, shared: &TableContext, page: Page) {
-        self.release(&shared.pool);
+        self.release(shared);
         *self = page;
     }
 

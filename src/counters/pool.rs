@@ -23,6 +23,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use super::compression::SymbolStore;
 use crate::types::limits::BLOCK_BYTES;
 
 /// The block: the unit in which a pool hands out memory for counters.
@@ -64,6 +65,7 @@ const fn piece_bytes(size_class: usize) -> usize {
 #[derive(Clone)]
 pub struct Pool {
     blocks: Rc<RefCell<PoolState>>,
+    symbols: SymbolStore,
 }
 
 struct PoolState {
@@ -115,7 +117,18 @@ impl Pool {
             regions_bytes: 0,
             lender: None,
         };
-        Pool { blocks: Rc::new(RefCell::new(blocks)) }
+        Pool { blocks: Rc::new(RefCell::new(blocks)), symbols: SymbolStore::default() }
+    }
+
+    /// The symbol tables of all counters in this pool.
+    pub(super) fn symbols(&self) -> &SymbolStore {
+        &self.symbols
+    }
+
+    /// Size of the symbol tables. Shards share them, so no shard counts them.
+    #[must_use]
+    pub fn symbol_bytes(&self) -> usize {
+        self.symbols.bytes()
     }
 
     /// A pool of ordinary heap memory. Its regions begin small and double in size.

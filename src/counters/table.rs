@@ -237,7 +237,8 @@ impl Table {
     /// An empty table. Its pages hold at most `keys_max` keys.
     pub(super) fn new(hashing: Hashing, pool: Pool, keys_max: usize, compression: Option<Compression>) -> Table {
         assert!((1..=usize::from(u16::MAX)).contains(&keys_max), "a page holds at least one key");
-        let shared = TableContext { pool, hashing, keys_max, compressor: Compressor::new(compression) };
+        let compressor = Compressor::new(pool.symbols(), hashing.routing_seed(), compression);
+        let shared = TableContext { pool, hashing, keys_max, compressor };
         let first = Page::empty(&shared.pool, None, 0, 0);
         Table {
             shared,
@@ -280,18 +281,17 @@ impl Table {
         &self.shared.hashing
     }
 
-    /// Bytes in use, without free memory in the pool.
+    /// Bytes in use, without the free memory and the symbol tables of the pool.
     pub(super) fn memory_bytes(&self) -> usize {
         self.page_bytes
             + self.pages.capacity() * size_of::<Page>()
             + self.directory.heap_bytes()
             + self.subtables.capacity() * size_of::<Subtable>()
-            + self.shared.compressor.heap_bytes()
     }
 
     /// How many more bytes the table would use without compression.
     pub(super) fn saved_bytes(&self) -> usize {
-        self.saved_bytes.saturating_sub(self.shared.compressor.heap_bytes())
+        self.saved_bytes
     }
 
     /// Reads a table entry.
@@ -464,9 +464,7 @@ impl Table {
 
     /// Adds a key that [`Table::find`] did not find. This makes every earlier [`EntryRef`] invalid.
     pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) -> EntryRef {
-        if self.shared.compressor.count_new_key() {
-            self.review_symbols();
-        }
+        self.count_new_keys(1, key.len());
         loop {
             let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
             let page = &self.pages[number as usize];
@@ -491,9 +489,12 @@ impl Table {
         }
     }
 
-    /// Lets the compressor replace its newest symbol table. No page changes.
-    fn review_symbols(&mut self) {
-        self.shared.compressor.review(&self.pages, self.totals.keys, self.page_bytes + self.saved_bytes);
+    /// Tells the compressor of new keys. Returns whether it has made a new symbol table. No page changes.
+    #[inline]
+    fn count_new_keys(&self, keys: u64, bytes: usize) -> bool {
+        let compressor = &self.shared.compressor;
+        compressor.count_new_keys(keys, bytes, self.totals.keys)
+            && compressor.review(&self.pages, self.totals.keys, self.page_bytes + self.saved_bytes)
     }
 
     /// Encodes the keys of a page again if its symbol table is outdated. Returns whether it did; then all offsets have changed.
@@ -503,7 +504,6 @@ impl Table {
         if is_outdated {
             self.layout_version += u64::from(!mutant!("lookups-outlive-new-symbols"));
             self.change_page(number, Page::encode_again);
-            self.shared.compressor.free_unused();
         }
         is_outdated
     }
@@ -607,7 +607,6 @@ impl Table {
     fn pack(&mut self, number: u32) {
         self.layout_version += 1;
         self.change_page(number, Page::pack);
-        self.shared.compressor.free_unused();
     }
 
     /// Splits a page, or makes it a subtable if the directory is at its depth limit. An insert of one of its keys must
@@ -642,7 +641,6 @@ impl Table {
                 }
             }
         }
-        self.shared.compressor.free_unused();
     }
 
     /// The depth limit for the table's largest size so far.
@@ -731,7 +729,7 @@ impl Table {
 impl Drop for Table {
     fn drop(&mut self) {
         for page in &mut self.pages {
-            page.release(&self.shared.pool);
+            page.release(&self.shared);
         }
     }
 }

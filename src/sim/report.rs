@@ -89,6 +89,7 @@ report! {
     disks_filled: "disks filled at the end of a run",
     rotations: "segments opened by rotation",
     checkpoints: "checkpoints completed",
+    page_images: "pages saved as images",
     checkpoints_failed: "checkpoints cancelled by a failed operation",
     checkpoints_unfinished: "checkpoints interrupted by a crash",
     started_from_checkpoint: "shards started from a checkpoint",

@@ -198,7 +198,7 @@ impl Store {
         let shard_to_write = checkpoints.scheduler.shard_to_write(self.now, total_disk_bytes, disk_full);
         if let Some(position) = shard_to_write.and_then(|shard| self.position_of(shard)) {
             let replica = &self.replicas[position];
-            self.checkpoints.scheduler.grow(&replica.machine, replica.group.applied_entry_id());
+            self.checkpoints.scheduler.grow(&replica.machine, replica.group.applied_entry_id(), self.cluster.level());
         }
     }
 

@@ -170,7 +170,7 @@ impl StateMachine {
         self.counting().map_or(0, |shard| shard.tables.saved_bytes())
     }
 
-    /// The memory that the state would use without compression. Checkpoints have plain keys, so their size goes by this.
+    /// The memory that the state would use without compression. Checkpoints may have plain keys, so their reserve goes by this.
     pub(super) fn plain_bytes(&self) -> u64 {
         self.memory_bytes() + if mutant!("reserve-by-compressed-size") { 0 } else { self.saved_bytes() }
     }

@@ -180,6 +180,8 @@ impl FormatLevel {
     pub const INHERITED_BOUNDS: FormatLevel = FormatLevel(7);
     /// Clearing a namespace ends the names of its sessions.
     pub const CLEAR_ENDS_NAMES: FormatLevel = FormatLevel(7);
+    /// Checkpoints store compressed pages as they are in memory.
+    pub const PAGE_IMAGES: FormatLevel = FormatLevel(7);
     /// The node file says which secret of a rotation is the new secret.
     pub const NEW_SECRET: FormatLevel = FormatLevel(7);
     /// The highest level that this program knows.

@@ -437,7 +437,7 @@ pub const CHECKPOINT_RATE_DEFAULT: u64 = 64 << 20;
 /// Lowest rate limit of checkpoints that can be configured, bytes per second.
 pub const CHECKPOINT_RATE_MIN: u64 = 1 << 20;
 /// Write amplification: for each byte of the log, checkpoints write at most this many bytes, even if shards are large.
-pub const CHECKPOINTS_PER_LOG: u64 = 8;
+pub const CHECKPOINTS_PER_LOG: u64 = 2;
 /// First pause before a failed checkpoint is tried again. It doubles with each failure.
 pub const CHECKPOINT_RETRY_MICROS_MIN: u64 = 1_000_000;
 /// Longest pause before a failed checkpoint is tried again.

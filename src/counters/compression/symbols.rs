@@ -88,6 +88,27 @@ pub struct Symbols {
     next: [u8; 256],
 }
 
+/// Tables with the same symbols under the same codes are equal. The encoder's lookup tables follow from the symbols.
+impl Ord for Symbols {
+    fn cmp(&self, other: &Symbols) -> Ordering {
+        (&self.lengths, &self.words).cmp(&(&other.lengths, &other.words))
+    }
+}
+
+impl PartialOrd for Symbols {
+    fn partial_cmp(&self, other: &Symbols) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Symbols {
+    fn eq(&self, other: &Symbols) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Symbols {}
+
 impl Symbols {
     /// A table without symbols.
     pub(super) const EMPTY: Symbols = Symbols {
@@ -102,25 +123,60 @@ impl Symbols {
         next: [ESCAPE; 256],
     };
 
+    /// Replaces `bytes` by the symbols in the order of their codes: for each a length byte, and its bytes.
+    pub(in crate::counters) fn save(&self, bytes: &mut Vec<u8>) {
+        bytes.clear();
+        for (word, &length) in self.words.iter().zip(&self.lengths).take(self.count) {
+            bytes.push(length);
+            bytes.extend_from_slice(&word.to_le_bytes());
+            bytes.truncate(bytes.len() - WORD_BYTES + usize::from(length));
+        }
+    }
+
+    /// The opposite of [`Symbols::save`].
+    pub(in crate::counters) fn load(mut bytes: &[u8]) -> Result<Symbols, &'static str> {
+        let mut symbols = Symbols::EMPTY;
+        while let Some((&length, rest)) = bytes.split_first() {
+            let length = usize::from(length);
+            if symbols.is_full() || !(1..=WORD_BYTES.min(rest.len())).contains(&length) {
+                return Err("a symbol table is malformed");
+            }
+            let symbol = Symbol::of(Words::of(rest).at(0), length);
+            // A symbol that the encoder has no room for is only decoded. So the lookup tables are no part of the format.
+            symbols.add_to_encoder(symbol);
+            symbols.add_to_decoder(symbol);
+            bytes = &rest[length..];
+        }
+        Ok(symbols)
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.count == SYMBOLS_MAX
     }
 
     /// Adds a symbol, unless the encoder's lookup tables have no room for it.
-    pub(super) fn add(&mut self, Symbol { word, length }: Symbol) {
+    pub(super) fn add(&mut self, symbol: Symbol) {
+        if self.add_to_encoder(symbol) {
+            self.add_to_decoder(symbol);
+        }
+    }
+
+    fn add_to_decoder(&mut self, Symbol { word, length }: Symbol) {
+        (self.words[self.count], self.lengths[self.count]) = (word, length as u8);
+        self.count += 1;
+    }
+
+    /// Enters the symbol with the next code into the lookup tables. Returns whether they have room for it.
+    fn add_to_encoder(&mut self, Symbol { word, length }: Symbol) -> bool {
         assert!(!self.is_full() && (1..=WORD_BYTES).contains(&length), "a symbol has a code, and fits into a word");
         let code = self.count as u8;
-        let has_room = match length {
+        match length {
             1 => {
                 self.singles[word as u8 as usize] = code;
                 true
             }
             2 => self.add_pair([word as u8, (word >> 8) as u8], code),
             _ => self.add_to_bucket(word, length, code),
-        };
-        if has_room {
-            (self.words[self.count], self.lengths[self.count]) = (word, length as u8);
-            self.count += 1;
         }
     }
 
@@ -209,19 +265,21 @@ impl Symbols {
         &codes[..length]
     }
 
-    /// Decodes a key into a buffer that is at least a word longer. `None` if it is shorter, or the codes end with an escape.
-    /// A code without a symbol stands for nothing.
+    /// Decodes a key into a buffer that is at least a word longer. `None` if it is shorter, a code has no symbol, or the
+    /// codes end with an escape.
     #[inline(always)]
     pub fn decode<'a>(&self, codes: &[u8], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
         let (mut codes, mut length) = (codes.iter(), 0);
         while let Some(&code) = codes.next() {
             let room = buffer.get_mut(length..)?.first_chunk_mut::<WORD_BYTES>()?;
-            if code < LITERALS {
+            if usize::from(code) < self.count {
                 *room = self.words[usize::from(code)].to_le_bytes();
                 length += self.length(code);
             } else if code == ESCAPE {
                 room[0] = *codes.next()?;
                 length += 1;
+            } else if code != LITERALS {
+                return None;
             } else {
                 let key = buffer.get_mut(..length + codes.len())?;
                 key[length..].copy_from_slice(codes.as_slice());

@@ -95,5 +95,5 @@ fn codes_that_no_key_has_are_refused_or_decoded_within_the_buffer() {
     assert_eq!(symbols.decode(&[255], &mut buffer), None);
     assert_eq!(symbols.decode(&[0; 2 * KEY_BYTES_MAX], &mut buffer), None);
     assert_eq!(symbols.decode(&[254; 2 * KEY_BYTES_MAX], &mut buffer), None);
-    assert_eq!(symbols.decode(&[253], &mut buffer), Some(&[][..]));
+    assert_eq!(symbols.decode(&[253], &mut buffer), None);
 }

@@ -1,7 +1,8 @@
 //! Restores a table from the pages of a checkpoint, and describes which part of the table each page covers.
 
 use super::{Cursor, Directory, SUBTABLE, Subtable, Table, top_bits};
-use crate::counters::compression::{Compression, Compressor};
+use crate::archive::{ArchivedPageImage, PageImage};
+use crate::counters::compression::Compression;
 use crate::counters::hashing::Hashing;
 use crate::counters::page::{Page, Place, end};
 use crate::counters::pool::Pool;
@@ -12,6 +13,9 @@ use crate::types::operation::KeyState;
 /// By how many bits a table directory restored from a checkpoint may be deeper than that of a live table with as many
 /// pages. The table may have grown while its pages were saved.
 const IMAGE_DEPTH_SLACK: u32 = 8;
+
+/// When a restore trains a symbol table, it encodes the latest pages again, up to this size with plain keys.
+const ENCODE_AGAIN_BYTES_MAX: usize = 128 << 10;
 
 /// The part of the page order that a page covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +114,12 @@ impl Table {
         }
     }
 
+    /// Copies a page into an image. Returns false if the page has to be saved with plain keys.
+    pub(in crate::counters) fn save_image(&self, page: &Page, image: &mut PageImage) -> bool {
+        // A small page saves less than its symbols take, and the disk reserve goes by plain keys.
+        page.save_image(image) && (image.symbols.len() <= page.saved_bytes() || self.shared.compressor.is_restless())
+    }
+
     /// The position of a key in the page order.
     pub(in crate::counters) fn cursor_of(&self, hash: KeyHash, key: &[u8]) -> Cursor {
         let position = self.hashing().position(hash);
@@ -177,28 +187,53 @@ impl TableRestore {
         counters: impl Iterator<Item = (&'a [u8], KeyState)>,
     ) -> Result<Cursor, &'static str> {
         let place = self.place(extent)?;
-        // In a subtable, pages are selected by the secret hash, and at the ends of the range a page has positions of other
-        // shards. There the routing hash of each key has to be checked.
-        let hashing = self.table.hashing().clone();
-        let (position, depth) = (extent.position, extent.depth);
-        let may_have_strays = extent.second.is_some() || !hashing.owns_positions(position, end(position, depth));
-        let mut strays = false;
-        let counters =
-            counters.inspect(|(key, _)| strays |= may_have_strays && !hashing.has_prefix(key, position, depth));
+        let check = self.owner_check(extent);
+        let counters = counters.map(|(key, state)| check(key).map(|()| (key, state)));
         let page = Page::of_counters(&self.table.shared, place, changed, keys, counters)?;
+        let plain_bytes = page.plain_bytes();
         self.append(extent, page);
-        self.train_once(keys);
-        if strays { Err("a key is in the wrong subtable or shard") } else { Ok(extent.start()) }
+        if self.table.count_new_keys(keys as u64, plain_bytes) {
+            self.update_latest_symbols();
+        }
+        Ok(extent.start())
     }
 
-    /// Trains as soon as the pages so far are enough, and compresses them. The other pages are like them, so they are
-    /// compressed with the same symbols as they arrive.
-    fn train_once(&mut self, new_keys: usize) {
-        let table = &mut self.table;
-        if table.shared.compressor.count_restored_keys(new_keys as u64, table.page_bytes) {
-            table.review_symbols();
-            if table.shared.compressor.newest().is_some() {
-                (0..table.pages.len() as u32).for_each(|number| table.pack(number));
+    /// Like [`TableRestore::push`], for an image. Calls `each` with every plain key and its state.
+    pub(in crate::counters) fn push_image(
+        &mut self,
+        image: &ArchivedPageImage,
+        mut each: impl FnMut(&[u8], KeyState),
+    ) -> Result<Cursor, &'static str> {
+        let extent = image.extent();
+        let place = self.place(extent)?;
+        let check = self.owner_check(extent);
+        let page = Page::of_image(&self.table.shared, place, image, |key, state| {
+            each(key, state);
+            check(key)
+        })?;
+        self.append(extent, page);
+        Ok(extent.start())
+    }
+
+    /// Checks the routing hash of a key where its position is not enough. In a subtable, pages are selected by the secret hash,
+    /// and at the ends of the range a page has positions of other shards.
+    fn owner_check(&self, extent: Extent) -> impl Fn(&[u8]) -> Result<(), &'static str> + use<> {
+        let (hashing, Extent { position, depth, second }) = (self.table.hashing().clone(), extent);
+        let may_have_strays = second.is_some() || !hashing.owns_positions(position, end(position, depth));
+        move |key| {
+            let is_stray = may_have_strays && !hashing.has_prefix(key, position, depth);
+            if is_stray { Err("a key is in the wrong subtable or shard") } else { Ok(()) }
+        }
+    }
+
+    /// Offers a new symbol table to the pages that it was trained on. Later pages take it as they arrive.
+    fn update_latest_symbols(&mut self) {
+        let mut bytes = 0;
+        for number in (0..self.table.pages.len()).rev() {
+            self.table.update_symbols(number as u32);
+            bytes += self.table.pages[number].plain_bytes();
+            if bytes >= ENCODE_AGAIN_BYTES_MAX {
+                break;
             }
         }
     }
@@ -295,26 +330,18 @@ impl TableRestore {
     ///
     /// # Errors
     /// Some pages are missing, or a directory would be too large for the number of pages.
-    pub(in crate::counters) fn finish(mut self) -> Result<Table, &'static str> {
+    pub(in crate::counters) fn finish(self) -> Result<Table, &'static str> {
         if self.next.is_some() {
             return Err("the last pages are missing");
         }
         if !self.proportion.is_within_limit() {
             return Err("the directory would be too large for the number of pages");
         }
-        self.table.shared.compressor.end_restore(self.table.totals.keys);
         Ok(self.assemble())
     }
 
-    /// Like [`TableRestore::assemble`], for adopted pages. `compressor` has their symbol tables.
-    pub(super) fn assemble_with(mut self, mut compressor: Compressor) -> Table {
-        compressor.free_unused();
-        self.table.shared.compressor = compressor;
-        self.assemble()
-    }
-
     /// Builds the directories of a complete table.
-    fn assemble(mut self) -> Table {
+    pub(super) fn assemble(mut self) -> Table {
         self.table.directory = directory(&self.slot_values);
         // The table was at least so large when its directory became so deep.
         let full_pages =

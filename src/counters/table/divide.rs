@@ -6,7 +6,6 @@ use std::{iter, mem};
 use super::checkpoint::{Extent, TableRestore};
 use super::{Cursor, Table};
 use crate::counters::CountersConfig;
-use crate::counters::compression::Compressor;
 use crate::counters::page::Page;
 
 impl Table {
@@ -15,14 +14,15 @@ impl Table {
     pub(in crate::counters) fn divide(mut self, children: &[CountersConfig; 2]) -> [Table; 2] {
         let upper_first = *children[1].hashes.start();
         let cut = self.extent(self.page_at(Cursor::at(self.hashing().position(upper_first))));
+        let compression = self.shared.compressor.thresholds();
         let [mut lower, mut upper] = children.each_ref().map(|config| {
-            TableRestore::new(self.hashing().of_child(config), self.shared.pool.clone(), self.shared.keys_max, None)
+            TableRestore::new(
+                self.hashing().of_child(config),
+                self.shared.pool.clone(),
+                self.shared.keys_max,
+                compression,
+            )
         });
-        let upper_compressor = self.shared.compressor.duplicate();
-        let for_upper = |mut page: Page, original: &Compressor| {
-            upper_compressor.adopt(original, &mut page);
-            page
-        };
         let pool = self.shared.pool.clone();
         let empty = |extent: Extent| Page::empty(&pool, None, extent.position, extent.depth);
 
@@ -37,9 +37,9 @@ impl Table {
             let mut page = mem::replace(&mut self.pages[number as usize], empty(extent));
             match extent.position.cmp(&cut.position) {
                 Ordering::Less => lower.adopt(extent, page),
-                Ordering::Greater => upper.adopt(extent, for_upper(page, &self.shared.compressor)),
+                Ordering::Greater => upper.adopt(extent, page),
                 Ordering::Equal => {
-                    upper.adopt(extent, for_upper(page.divide(&self.shared, upper_first), &self.shared.compressor));
+                    upper.adopt(extent, page.divide(&self.shared, upper_first));
                     lower.adopt(extent, page);
                 }
             }
@@ -47,8 +47,7 @@ impl Table {
         for extent in siblings(cut).rev().filter(|sibling| sibling.position > cut.position) {
             lower.adopt(extent, empty(extent));
         }
-        let lower_compressor = mem::replace(&mut self.shared.compressor, Compressor::new(None));
-        [lower.assemble_with(lower_compressor), upper.assemble_with(upper_compressor)]
+        [lower.assemble(), upper.assemble()]
     }
 }
 

@@ -28,7 +28,7 @@ impl DroppedCounters {
             && let Some(mut page) = table.pages.pop()
         {
             freed += page.heap_bytes();
-            page.release(&table.shared.pool);
+            page.release(&table.shared);
         }
         table.page_bytes -= freed;
         !table.pages.is_empty()

@@ -1,5 +1,6 @@
 //! Tables with compressed keys: their memory, and that nothing else differs from tables with plain keys.
 
+use super::images::restarted;
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::*;
 use crate::mutant;
@@ -9,9 +10,9 @@ use crate::types::prng::Prng;
 const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 
 /// Generates a key from its number and the total number of keys.
-type Keys = fn(u64, u64) -> Vec<u8>;
+pub(super) type Keys = fn(u64, u64) -> Vec<u8>;
 
-const NUMBERS: Keys = |number, _| format!("key:{number:012}").into_bytes();
+pub(super) const NUMBERS: Keys = |number, _| format!("key:{number:012}").into_bytes();
 const ADDRESSES: Keys = |number, _| {
     let [a, b, c, d] = (mix(number) as u32).to_be_bytes();
     format!("rate:login:{a}.{b}.{c}.{d}").into_bytes()
@@ -20,7 +21,7 @@ const ARTICLES: Keys = |number, count| {
     let (article, metric) = (10_000_000 + mix(number) % 90_000_000, ["views", "likes", "shares"][number as usize % 3]);
     format!("article:{article}:{metric}:2026-12-{:02}", 1 + number * 28 / count).into_bytes()
 };
-const USERS: Keys = |number, _| {
+pub(super) const USERS: Keys = |number, _| {
     let hex = format!("{:016x}{:016x}", mix(number), mix(!number));
     format!("user:{}-{}-4{}-a{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..]).into_bytes()
 };
@@ -42,21 +43,21 @@ fn random_bytes(seed: u64, length: usize) -> Vec<u8> {
     (0..length).map(|_| prng.bits() as u8).collect()
 }
 
-fn config(compression: Option<Compression>) -> CountersConfig {
-    CountersConfig { compression, ..CountersConfig::new(ALL_HASHES, 0, 16) }
+pub(super) fn config(compression: Option<Compression>) -> CountersConfig {
+    CountersConfig { compression, pool: Pool::borrowed(), ..CountersConfig::new(ALL_HASHES, 0, 16) }
 }
 
-fn update(counters: &mut Counters, update: Update, key: &[u8], delta: i64) {
+pub(super) fn update(counters: &mut Counters, update: Update, key: &[u8], delta: i64) {
     counters.update(update, &[Increment { hash: KeyHash::of(0, key), key, delta }], &mut Vec::new());
 }
 
-fn filled(config: &CountersConfig, keys: impl Iterator<Item = Vec<u8>>) -> Counters {
+pub(super) fn filled(config: &CountersConfig, keys: impl Iterator<Item = Vec<u8>>) -> Counters {
     let mut counters = Counters::new(config.clone());
     keys.for_each(|key| update(&mut counters, Update::Add, &key, 1));
     counters
 }
 
-/// The counters after a checkpoint and a start with another configuration.
+/// The counters after a checkpoint with plain keys and a start with another configuration.
 fn restored(counters: &Counters, config: &CountersConfig) -> Counters {
     let mut restore = CountersRestore::new(config.clone());
     for page in counters.pages() {
@@ -68,7 +69,7 @@ fn restored(counters: &Counters, config: &CountersConfig) -> Counters {
 }
 
 /// The counters of each page, in the order of a scan.
-fn layout(counters: &Counters) -> Vec<Vec<Counter<'_>>> {
+pub(super) fn layout(counters: &Counters) -> Vec<Vec<Counter<'_>>> {
     counters.pages().map(|page| page.counters().collect()).collect()
 }
 
@@ -88,9 +89,10 @@ fn bytes_per_counter(compression: Option<Compression>, keys: Keys, count: u64, s
         let shard = (KeyHash::of(0, &key).0 / width) as usize;
         update(&mut live[shard.min(shards - 1)], Update::Add, &key, 1);
     }
-    let again: Vec<Counters> = (0..shards).map(|shard| restored(&live[shard], &config(shard, &pools[1]))).collect();
+    let again: Vec<Counters> = (0..shards).map(|shard| restarted(&live[shard], &config(shard, &pools[1]))).collect();
     [(&live, &pools[0]), (&again, &pools[1])].map(|(tables, pool)| {
-        let bytes = tables.iter().map(Counters::memory_bytes).sum::<u64>() + pool.free_bytes() as u64;
+        let bytes =
+            tables.iter().map(Counters::memory_bytes).sum::<u64>() + (pool.symbol_bytes() + pool.free_bytes()) as u64;
         bytes as f64 / tables.iter().map(Counters::len).sum::<u64>() as f64
     })
 }
@@ -124,7 +126,7 @@ fn common_keys_shrink_and_stay_small_after_a_restart_and_a_split() {
         let config = config(Some(Compression::DEFAULT));
         let plain = filled(&CountersConfig { compression: None, ..config.clone() }, all());
         let live = filled(&config, all());
-        let again = restored(&plain, &config);
+        let again = restored(&plain, &CountersConfig { pool: Pool::borrowed(), ..config.clone() });
         assert!(layout(&live) == layout(&plain) && layout(&again) == layout(&plain));
         let children = restored(&live, &config).divide(&config.of_children(KeyHash(u64::MAX / 3)));
         for tables in [&[live][..], &[again], &children] {
@@ -141,11 +143,70 @@ fn common_keys_shrink_and_stay_small_after_a_restart_and_a_split() {
 
 #[test]
 fn keys_that_do_not_shrink_and_small_tables_cost_nothing_extra() {
-    for (keys, count) in [(BASE64, 20_000), (RANDOM, 20_000), (NUMBERS, 8_000)] {
+    for (keys, count) in [(BASE64, 20_000), (RANDOM, 20_000), (NUMBERS, 4_000)] {
         let all = || (0..count).map(|number| keys(number, count));
         let [on, off] = [Some(Compression::DEFAULT), None].map(|compression| filled(&config(compression), all()));
         assert_eq!((on.memory_bytes(), on.saved_bytes()), (off.memory_bytes(), 0));
     }
+}
+
+/// Each of the 16 shards has less than a namespace needs for its first training.
+#[test]
+fn the_same_keys_take_the_same_memory_after_splits_restarts_and_a_restore() {
+    let all = || {
+        (0..12_000).map(|number| format!("https://shop.example/catalog/item-{number:09}/reviews?sort=new").into_bytes())
+    };
+    let new_store = || config(Some(Compression::DEFAULT));
+    let split = |root: &CountersConfig, counters: Counters| {
+        let halves = |(config, counters): (CountersConfig, Counters)| {
+            let children = config.of_children(KeyHash(config.hashes.start().0.midpoint(config.hashes.end().0) + 1));
+            children.clone().into_iter().zip(counters.divide(&children))
+        };
+        (0..4).fold(vec![(root.clone(), counters)], |shards, _| shards.into_iter().flat_map(halves).collect())
+    };
+    let bytes = |shards: &[(CountersConfig, Counters)]| {
+        shards.iter().for_each(|(_, counters)| counters.invariants());
+        assert_eq!(shards.iter().map(|(_, counters)| counters.len()).sum::<u64>(), 12_000);
+        shards.iter().map(|(_, counters)| counters.memory_bytes()).sum::<u64>() + shards[0].0.pool.symbol_bytes() as u64
+    };
+    let root = new_store();
+    let live = split(&root, filled(&root, all()));
+    assert!(bytes(&live) < 12_000 * 36, "{} bytes", bytes(&live));
+    for start in [restarted, restored] {
+        let pool = Pool::borrowed();
+        let again = live.iter().map(|(config, counters)| {
+            let config = CountersConfig { pool: pool.clone(), ..config.clone() };
+            (config.clone(), start(counters, &config))
+        });
+        let again = bytes(&again.collect::<Vec<_>>());
+        assert!(again <= bytes(&live) * 6 / 5, "{again} bytes after a start, {} before", bytes(&live));
+    }
+    let root = new_store();
+    let mut shards = split(&root, Counters::new(root.clone()));
+    all().for_each(|key| update(&mut shards[(KeyHash::of(0, &key).0 >> 60) as usize].1, Update::Add, &key, 1));
+    assert!(
+        bytes(&shards) <= bytes(&live) * 6 / 5,
+        "{} bytes after a restore, {} before",
+        bytes(&shards),
+        bytes(&live)
+    );
+}
+
+#[test]
+fn only_tables_of_one_namespace_share_symbols_and_the_last_table_frees_them() {
+    let config = config(Some(Compression::DEFAULT));
+    let keys = |count| (0..count).map(|number| NUMBERS(number, 0));
+    let large = filled(&config, keys(5_000));
+    let small = filled(&config, keys(500));
+    let mut other = Counters::new(CountersConfig { routing_seed: 1, ..config.clone() });
+    for key in keys(500) {
+        other.apply_batch(&[Increment { hash: KeyHash::of(1, &key), key: &key, delta: 1 }], &mut Vec::new());
+    }
+    assert!(small.saved_bytes() > 0 && other.saved_bytes() == 0);
+    drop(large);
+    assert_eq!(config.pool.symbol_bytes(), size_of::<Symbols>());
+    drop(small);
+    assert_eq!(config.pool.symbol_bytes(), 0);
 }
 
 /// Keys of another kind replace the first ones, and the table does not grow.
@@ -191,6 +252,7 @@ fn pages_split_and_are_repacked_as_without_compression() {
     }
     assert!(twins[0].saved_bytes() > 0 && twins[0].page_count() > 2);
     assert!(layout(&restored(&twins[0], &config(None))) == layout(&twins[1]));
+    assert!(layout(&restarted(&twins[0], &config(often))) == layout(&twins[1]));
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod deadlines;
 mod differential;
 mod divide;
 mod hostile;
+mod images;
 mod top_stream;
 mod update;
 mod visits;

@@ -125,7 +125,7 @@ pub(super) struct Flags {
     )]
     huge_pages: bool,
 
-    /// Compress keys in memory. Turn it off to save CPU time if memory is plentiful. It changes no file, and may differ
+    /// Compress keys in memory. Turn it off to save CPU time if memory is plentiful. It changes no answer, and may differ
     /// between nodes and between starts
     #[arg(
         long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
@@ -141,8 +141,8 @@ pub(super) struct Flags {
     #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
     wal_segment: Option<u64>,
 
-    /// Make a checkpoint of a shard after its store has written this much log, such as 1GiB; later if half of the shard's
-    /// last checkpoint, or an eighth of the store's data, is larger. A restart loads the checkpoints and replays about
+    /// Make a checkpoint of a shard after its store has written this much log, such as 1GiB; later if half the size of
+    /// the store's newest checkpoints is more. A restart loads the checkpoints and replays about
     /// twice as much log, because the log is kept from the older of two checkpoints on
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = parse_checkpoint_log)]
     checkpoint_log: u64,

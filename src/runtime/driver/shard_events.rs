@@ -9,7 +9,7 @@ use crate::types::ids::StoreId;
 pub(crate) fn log_checkpoint_notice(store: StoreId, notice: &CheckpointNotice) {
     let store = store.0;
     match notice {
-        CheckpointNotice::Completed { shard, reference } => {
+        CheckpointNotice::Completed { shard, reference, .. } => {
             let (from, to, bytes) = (reference.from.index.0, reference.to.index.0, reference.bytes);
             tracing::info!(store, shard = shard.0, from, to, bytes, "checkpoint completed");
         }

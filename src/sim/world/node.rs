@@ -30,7 +30,7 @@ use crate::store::scrub::ScrubTarget;
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
 use crate::turn::Core;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, Micros, NodeId, ShardId, StoreId};
+use crate::types::ids::{FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
@@ -350,7 +350,11 @@ impl World {
         }
         for notice in output.notices {
             match &notice {
-                CheckpointNotice::Completed { .. } => {
+                &CheckpointNotice::Completed { images, .. } => {
+                    if images > 0 {
+                        self.check_level(node, FormatLevel::PAGE_IMAGES, "a page image")?;
+                    }
+                    self.report.page_images += images;
                     self.report.checkpoints += 1;
                     if self.core(site).is_some_and(|core| core.store.retained_parents().next().is_some()) {
                         self.aim_fault_sometimes(node);

@@ -6,7 +6,7 @@ use std::iter;
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
     CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
-    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
+    EnvelopeContent, InputsPiece, NamespacesPiece, PageImage, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -43,6 +43,9 @@ pub struct CheckpointBuilder {
     /// Number of pages that the table had when the last one was copied.
     pages_seen: usize,
     page: DeadlinePagePiece,
+    image: PageImage,
+    /// How many of the pages are images.
+    images: u64,
     /// The tables that existed at A and are not finished, in reverse order: the pages of the last one are being copied.
     tables: Vec<(TableKey, TablePiece)>,
     /// Whether an earlier table was divided too finely.
@@ -167,6 +170,8 @@ impl CheckpointBuilder {
             proportion: DirectorySizeCheck::default(),
             pages_seen: machine.page_count(),
             page: DeadlinePagePiece::default(),
+            image: PageImage::default(),
+            images: 0,
             tables: machine.counting().map(tables).unwrap_or_default(),
             is_out_of_proportion: false,
         };
@@ -174,8 +179,10 @@ impl CheckpointBuilder {
         builder
     }
 
-    /// Encodes the next piece. The shard's state is as of entry `at`. Returns the number of bytes added to the file.
-    pub(crate) fn step(&mut self, machine: &StateMachine, at: EntryId) -> usize {
+    /// Encodes the next piece. The shard's state is as of entry `at`, and the cluster has format `level`. Returns the number of
+    /// bytes added to the file.
+    #[inline(never)] // So that profiles show it.
+    pub(crate) fn step(&mut self, machine: &StateMachine, at: EntryId, level: FormatLevel) -> usize {
         let before = self.file.len();
         let counting = || machine.counting().expect("only a counting shard gets to the stages of tables");
         match std::mem::replace(&mut self.stage, Stage::Whole) {
@@ -190,7 +197,7 @@ impl CheckpointBuilder {
                     self.stage = Stage::Ending(Box::new(iter::empty()), meta.registry.expired_up_to().0);
                 }
             },
-            Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index),
+            Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index, level),
             Stage::Table => self.stage = self.next_table(counting(), at),
             Stage::Ending(mut pieces, mark) => match pieces.next() {
                 Some(piece) => {
@@ -210,12 +217,12 @@ impl CheckpointBuilder {
     }
 
     /// Copies a page of the current table. Returns the next stage.
-    fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index) -> Stage {
+    fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index, level: FormatLevel) -> Stage {
         let Some((key, piece)) = self.tables.last() else { return Stage::Table };
         match same_table(shard, *key, piece) {
-            Some(counters) => {
-                self.take_page(counters, shard.tables.page_count(), cursor, applied).map_or(Stage::Table, Stage::Pages)
-            }
+            Some(counters) => self
+                .take_page(counters, shard.tables.page_count(), cursor, applied, level)
+                .map_or(Stage::Table, Stage::Pages),
             // It has gone since its last page. There may be another one of the same namespace by now.
             None => {
                 self.seal(EnvelopeKind::Table, &TablePiece { is_gone: 1, ..piece.clone() });
@@ -246,16 +253,24 @@ impl CheckpointBuilder {
         pages: usize,
         cursor: PageCursor,
         applied: Index,
+        level: FormatLevel,
     ) -> Option<PageCursor> {
         let view = counters.page(cursor);
-        view.save(if mutant!("page-taken-as-of-the-start") { self.from.index } else { applied }, &mut self.page);
+        let applied = if mutant!("page-taken-as-of-the-start") { self.from.index } else { applied };
+        let has_level = level >= FormatLevel::PAGE_IMAGES || mutant!("images-below-their-level");
+        if has_level && view.save_image(applied, &mut self.image) {
+            self.position.seal(EnvelopeKind::PageImage, &self.image, &mut self.file);
+            self.images += 1;
+        } else {
+            view.save(applied, &mut self.page);
+            self.position.seal_page(&self.page, &mut self.file);
+        }
         self.pages += 1;
         self.keys += view.len() as u64;
         if cursor == PageCursor::START {
             self.proportion = counters.directory_size_check();
         }
         self.proportion.note(view.extent());
-        self.position.seal_page(&self.page, &mut self.file);
         let split = std::mem::replace(&mut self.pages_seen, pages) < pages;
         match view.next() {
             Some(sibling) if mutant!("split-pages-skipped") && split && self.pages > 1 => counters.page(sibling).next(),
@@ -286,6 +301,11 @@ impl CheckpointBuilder {
         machine.page_count().saturating_sub(self.pages_seen)
     }
 
+    /// How many pages were saved as images.
+    pub(crate) fn images(&self) -> u64 {
+        self.images
+    }
+
     /// Whether the last piece has been encoded.
     #[must_use]
     pub fn is_whole(&self) -> bool {
@@ -312,6 +332,7 @@ impl CheckpointBuilder {
 
     /// The next write, in whole blocks: its offset and bytes. None if too little is pending, unless that is the end of
     /// the file. `spare` is a buffer to reuse.
+    #[inline(never)] // So that profiles show it.
     pub fn take_write(&mut self, spare: &mut Option<AlignedBuffer>) -> Option<(u64, AlignedBuffer)> {
         if self.file.is_empty() || (self.file.len() < CHECKPOINT_WRITE_BYTES && !self.is_whole()) {
             return None;

@@ -74,6 +74,8 @@ pub enum EnvelopeKind {
     DeadlinePage = 13,
     /// [`SplitPiece`](crate::archive::SplitPiece), before the pages. Only from format level 6 on.
     Split = 14,
+    /// [`PageImage`](crate::archive::PageImage), in the place of a page. Only from format level 7 on.
+    PageImage = 20,
 }
 
 impl EnvelopeKind {
@@ -82,6 +84,7 @@ impl EnvelopeKind {
             EnvelopeKind::CheckpointHeader,
             EnvelopeKind::DedupTable,
             EnvelopeKind::Page,
+            EnvelopeKind::PageImage,
             EnvelopeKind::SessionRegistry,
             EnvelopeKind::CheckpointFooter,
             EnvelopeKind::Ended,
@@ -202,20 +205,19 @@ impl EnvelopeCursor {
         let archive = content.archive();
         assert!(archive.len() <= ARCHIVE_BYTES_MAX, "what is archived is cut into pieces of bounded size");
         let start = file.len();
-        file.resize(start + ENVELOPE_HEADER_BYTES + lz4_flex::block::get_maximum_output_size(archive.len()), 0);
-        let (header, room) = file[start..].split_at_mut(ENVELOPE_HEADER_BYTES);
-        let compressed = lz4_flex::block::compress_into(&archive, room).expect("there is room for the worst case");
-        let (how, stored) = if compressed < archive.len() { (LZ4, compressed) } else { (STORED, archive.len()) };
+        file.resize(start + ENVELOPE_HEADER_BYTES, 0);
+        // The keys of an image are compressed already. LZ4 would take most of the time, and save little.
+        let how = if kind != EnvelopeKind::PageImage && append_compressed(&archive, file) { LZ4 } else { STORED };
         if how == STORED {
-            room[..stored].copy_from_slice(&archive);
+            file.extend_from_slice(&archive);
         }
+        let (header, stored) = file[start..].split_at_mut(ENVELOPE_HEADER_BYTES);
         header[4] = kind as u8;
         header[5] = how;
-        header[8..12].copy_from_slice(&(stored as u32).to_le_bytes());
+        header[8..12].copy_from_slice(&(stored.len() as u32).to_le_bytes());
         header[12..16].copy_from_slice(&(archive.len() as u32).to_le_bytes());
-        let crc = self.crc_of(&header[4..], &room[..stored]);
+        let crc = self.crc_of(&header[4..], stored);
         header[..4].copy_from_slice(&crc.to_le_bytes());
-        file.truncate(start + ENVELOPE_HEADER_BYTES + stored);
         self.pass(crc);
     }
 
@@ -269,6 +271,16 @@ impl EnvelopeCursor {
         self.number += 1;
         self.digest = mix(self.digest ^ u64::from(crc));
     }
+}
+
+/// Appends an archive in LZ4, if that makes it smaller. Returns whether it did.
+fn append_compressed(archive: &[u8], file: &mut Vec<u8>) -> bool {
+    let start = file.len();
+    file.resize(start + lz4_flex::block::get_maximum_output_size(archive.len()), 0);
+    let bytes = lz4_flex::block::compress_into(archive, &mut file[start..]).expect("there is room for the worst case");
+    let is_smaller = bytes < archive.len();
+    file.truncate(if is_smaller { start + bytes } else { start });
+    is_smaller
 }
 
 impl EnvelopeHeader {

@@ -45,6 +45,8 @@ pub struct Contents {
     pub outcomes: u64,
     /// Pages of counters, and the counters in them.
     pub pages: (u64, u64),
+    /// How many of the pages are page images.
+    pub images: u64,
     /// Counters that have a deadline.
     pub deadlines: u64,
     /// The lowest and the highest entry that had been applied when a page was copied; none without pages.
@@ -127,6 +129,12 @@ impl Contents {
             EnvelopeKind::Page => {
                 let page = archive::page(archive)?;
                 self.count_page(Index(page.applied.to_native()), page.counters()?.count());
+            }
+            EnvelopeKind::PageImage => {
+                let image = archive::page_image(archive)?;
+                image.for_each(|_, state| self.deadlines += u64::from(state.deadline.is_some()))?;
+                self.count_page(Index(image.applied.to_native()), image.keys.to_native() as usize);
+                self.images += 1;
             }
             EnvelopeKind::DeadlinePage => {
                 let piece = archive::deadline_page(archive)?;

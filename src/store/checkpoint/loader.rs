@@ -113,6 +113,7 @@ pub struct LoadOptions {
 ///
 /// # Errors
 /// It is damaged, it is not the one that the log refers to, or it cannot be read.
+#[inline(never)] // So that profiles show it.
 pub fn load(
     dir: &mut dyn CheckpointDir,
     preamble: &Preamble,
@@ -279,6 +280,10 @@ impl Assembly {
                 let page = archive::page(archive)?;
                 self.take_page(page, page.counters()?)?;
             }
+            (EnvelopeKind::PageImage, Some(_)) if self.takes_pages() => {
+                let image = archive::page_image(archive)?;
+                self.count_page(image.keys.to_native() as usize)?.image(image)?;
+            }
             (EnvelopeKind::DeadlinePage, Some(_)) if self.takes_pages() => {
                 let piece = archive::deadline_page(archive)?;
                 self.take_page(&piece.page, piece.counters()?)?;
@@ -305,12 +310,15 @@ impl Assembly {
         page: &ArchivedPagePiece,
         counters: impl Iterator<Item = (&'a [u8], S)>,
     ) -> Result<(), &'static str> {
-        let (_, restoring) = self.tables.last_mut().ok_or("a page belongs to no table")?;
         let keys = page.counts.len();
-        restoring.page(extent_of(page), Index(page.applied.to_native()), keys, counters)?;
+        self.count_page(keys)?.page(extent_of(page), Index(page.applied.to_native()), keys, counters)
+    }
+
+    /// Counts the next page, and returns its table.
+    fn count_page(&mut self, keys: usize) -> Result<&mut CountersRestore, &'static str> {
         self.pages += 1;
         self.keys += keys as u64;
-        Ok(())
+        self.tables.last_mut().map(|(_, restoring)| restoring).ok_or("a page belongs to no table")
     }
 
     /// Whether a page may come next. The sessions at B and the trends follow all pages.

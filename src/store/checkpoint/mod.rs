@@ -30,6 +30,9 @@
 //! session state at B comes last. The pages of one file are from different times, but together with the log from A to B
 //! they determine the state at B.
 //!
+//! A page with compressed keys is stored as a *page image*: its blocks as they are in memory, and its symbols
+//! (`counters::arena::image`). Other pages, and all pages below format level 7, are columns of plain keys and counts.
+//!
 //! # Why replay restores the exact state
 //!
 //! *Claim.* Load the pages. Apply the entries after A in order, but skip an increment of entry i if its key's page has
@@ -121,8 +124,8 @@ use crate::types::limits::{CHECKPOINT_LOG_BYTES_DEFAULT, CHECKPOINT_RATE_DEFAULT
 /// When checkpoints are written, and how fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointConfig {
-    /// Log growth between two checkpoints of a shard, in bytes on disk. It is more if the shard's last checkpoint was
-    /// larger, or if all newest checkpoints of the store together are more than
+    /// Log growth between two checkpoints of a shard, in bytes on disk. It is more if all newest checkpoints of the store
+    /// together are more than
     /// [`CHECKPOINTS_PER_LOG`](crate::types::limits::CHECKPOINTS_PER_LOG) times as large. So checkpoints write at most
     /// that many times as much as the log does.
     pub log_bytes: u64,

@@ -22,7 +22,7 @@ use super::rate_limit::RateLimit;
 use crate::mutant::mutant;
 use crate::raft::configuration::Configuration;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{CheckpointNumber, EntryId, Index, KeyHash, Lsn, Micros, ShardId};
+use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, Index, KeyHash, Lsn, Micros, ShardId};
 use crate::types::limits::{
     CHECKPOINT_RETRY_MICROS_MAX, CHECKPOINT_RETRY_MICROS_MIN, CHECKPOINTS_PER_LOG, WAL_BLOCK_BYTES,
 };
@@ -40,9 +40,6 @@ const CHECKPOINT_MICROS_PER_PAGE: u64 = 2_000;
 const CHECKPOINT_TURN_PAGES_MAX: u64 = 32;
 /// A checkpoint should be complete this fraction of the log growth before the next one is due.
 const CHECKPOINT_SLACK_DIVISOR: u64 = 8;
-/// The next checkpoint of a shard is due after this fraction of its last one's size in log, or later. A restart replays
-/// about twice as much log, and a counter from the log takes several times as long as one from a checkpoint.
-const CHECKPOINT_GROWTH_DIVISOR: u64 = 2;
 /// Checkpoints of ordinary keys are about this many times smaller than the same counters in memory.
 const CHECKPOINT_COMPRESSION: u64 = 2;
 /// The disk space that is kept free for a checkpoint is the memory of the largest shard, a quarter more, and this.
@@ -66,6 +63,8 @@ pub enum CheckpointNotice {
         shard: ShardId,
         /// The checkpoint.
         reference: CheckpointRef,
+        /// How many of its pages are page images.
+        images: u64,
     },
     /// A checkpoint failed and will be retried. Reported once, until the shard's next one succeeds.
     Failed {
@@ -336,9 +335,8 @@ impl CheckpointScheduler {
                 urgent = Some(urgent.map_or(rank, |before| before.min(rank)));
                 continue;
             }
-            let last = newest.map_or(0, |newest| newest.bytes);
             let is_single = own.is_log_cut && own.kept.older.is_none();
-            let between = self.log_growth_between(last, all) / if is_single { CHECKPOINT_SINGLE_DIVISOR } else { 1 };
+            let between = self.log_growth_between(all) / if is_single { CHECKPOINT_SINGLE_DIVISOR } else { 1 };
             let due_at = own.newest_at.saturating_add(between);
             let repairs = self.repairs.get(&shard).is_some_and(|last| own.kept.released() < *last && *last <= applied);
             if due_at > total_disk_bytes && own.unreadable.is_empty() && !disk_is_full && !repairs && !is_child {
@@ -355,11 +353,10 @@ impl CheckpointScheduler {
         }
     }
 
-    /// How much the log may grow between two checkpoints of a shard. `last` is the length of its last checkpoint, `all`
-    /// the sum over the newest ones of all shards. Larger checkpoints are written less often, so that their writes stay
-    /// in proportion to those of the log.
-    fn log_growth_between(&self, last: u64, all: u64) -> u64 {
-        self.config.log_bytes.max(last / CHECKPOINT_GROWTH_DIVISOR).max(all / CHECKPOINTS_PER_LOG)
+    /// How much the log may grow between two checkpoints of a shard. `all` is the size of the newest checkpoints of all shards.
+    /// Larger checkpoints are written less often, so that their writes stay in proportion to the log's.
+    fn log_growth_between(&self, all: u64) -> u64 {
+        self.config.log_bytes.max(all / CHECKPOINTS_PER_LOG)
     }
 
     /// Estimates the size of a checkpoint of a shard whose state would now use `plain_bytes` without compression. The
@@ -542,9 +539,10 @@ impl CheckpointScheduler {
     /// Sets the pace of the running checkpoint. `bytes` is the sum over the checkpoints of all shards. They are spread
     /// over the log growth between two checkpoints of this shard.
     pub fn set_pace(&mut self, bytes: u64, total_disk_bytes: u64) {
-        let Some(running) = &self.running else { return };
-        let last = self.kept(running.file.shard).newest.map_or(0, |newest| newest.bytes);
-        let over = self.log_growth_between(last, bytes);
+        if self.running.is_none() {
+            return;
+        }
+        let over = self.log_growth_between(bytes);
         self.rate_limit.set_pace(bytes, total_disk_bytes, over - over / CHECKPOINT_SLACK_DIVISOR);
     }
 
@@ -570,11 +568,11 @@ impl CheckpointScheduler {
 
     /// Encodes the next piece of the running checkpoint, from its shard's state as of entry `at`. Encodes one more for
     /// each page that the table has gained since the last call.
-    pub(crate) fn grow(&mut self, machine: &StateMachine, at: EntryId) {
+    pub(crate) fn grow(&mut self, machine: &StateMachine, at: EntryId, level: FormatLevel) {
         let Some(running) = &mut self.running else { return };
         // Pages may split faster than this is called, and the walk has to make progress all the same.
         for _ in 0..=running.builder.pages_gained(machine).max(self.turn_pages as usize) {
-            self.rate_limit.spend(running.builder.step(machine, at));
+            self.rate_limit.spend(running.builder.step(machine, at, level));
             if running.builder.is_whole() || !self.rate_limit.has_tokens() {
                 break;
             }
@@ -781,7 +779,7 @@ impl CheckpointScheduler {
         }
         self.completed += 1;
         self.failing.remove(&shard);
-        self.notices.push(CheckpointNotice::Completed { shard, reference });
+        self.notices.push(CheckpointNotice::Completed { shard, reference, images: installed.builder.images() });
         Some(shard)
     }
 

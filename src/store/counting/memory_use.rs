@@ -90,7 +90,7 @@ impl MemoryUse {
 
     /// Memory that was taken from the system, in bytes: by the replicas, and what they have left in the pool.
     pub(crate) fn bytes(&self) -> u64 {
-        self.replicas.bytes + self.pool.free_bytes() as u64
+        self.replicas.bytes + (self.pool.symbol_bytes() + self.pool.free_bytes()) as u64
     }
 
     /// Whether there is no memory for new keys. They may use what removed replicas and replaced states have left in the

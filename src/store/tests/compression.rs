@@ -5,8 +5,10 @@ use crate::counters::Compression;
 use crate::mutant;
 use crate::sim::host::MemoryDir;
 use crate::store::StoreConfig;
+use crate::store::checkpoint::inspection::Manifest;
 use crate::store::checkpoint::{CheckpointConfig, RESERVE_FILE_NAME};
-use crate::types::ids::ShardId;
+use crate::types::ids::{FormatLevel, ShardId};
+use crate::wal::CheckpointFile;
 
 const KEYS: u64 = 12_000;
 const KEY_BYTES: u64 = 100;
@@ -17,7 +19,7 @@ fn key(number: u64) -> String {
 
 fn with(compression: Option<Compression>) -> StoreConfig {
     let checkpoints = CheckpointConfig { log_bytes: 256 << 10, bytes_per_second: u64::MAX };
-    StoreConfig { compression, checkpoints, ..config() }
+    StoreConfig { compression, checkpoints, level: FormatLevel::NEWEST, ..config() }
 }
 
 /// A store with less memory than its plain keys need.
@@ -50,7 +52,11 @@ fn a_reserve_for_compressed_keys_is_noticed() {
 fn a_store_starts_with_and_without_compression_from_the_same_files() {
     let mut subject = filled();
     let digests: Vec<_> = subject.store.digests().map(|(shard, _, digest)| (shard, digest)).collect();
-    assert!(subject.store.checkpoints.scheduler.kept(ShardId(1)).newest.is_some());
+    let number = subject.store.checkpoints.scheduler.kept(ShardId(1)).newest.expect("there is a checkpoint").number;
+    let file = CheckpointFile { shard: ShardId(1), number };
+    let bytes = subject.dir.checkpoints[&file.name()].len() as u64;
+    let contents = Manifest::read(&mut subject.dir, file, bytes).expect("it is whole").contents;
+    assert_eq!(contents.images, contents.pages.0);
     for compression in [None, Some(Compression::DEFAULT)] {
         subject = Subject::open(subject.dir, with(compression));
         assert_eq!(subject.count(&key(KEYS - 1)), Some(1));

@@ -22,8 +22,8 @@
 //!    of the history (`store::checkpoint`).
 
 use dkc::archive::{
-    CheckpointFooter, CheckpointHeader, ClusterPiece, DeadlinePagePiece, DedupPiece, EnvelopeContent, PagePiece,
-    RegistryPiece,
+    CheckpointFooter, CheckpointHeader, ClusterPiece, DeadlinePagePiece, DedupPiece, EnvelopeContent, PageImage,
+    PagePiece, RegistryPiece,
 };
 use dkc::cluster::ClusterMap;
 use dkc::cluster::codec::Encode;
@@ -459,6 +459,10 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut deadline_parts = counting_parts.clone();
     let expiring = DeadlinePagePiece { page: whole, deadlines: vec![9, dkc::archive::NO_DEADLINE] };
     deadline_parts[3] = envelope(EnvelopeKind::DeadlinePage, &expiring.archive());
+    let mut image_parts = counting_parts.clone();
+    let (symbols, blocks) = (b"\x02ab\x01c".to_vec(), vec![1, 5, 0, 1, 251, 1]);
+    let image = PageImage { position: 0, applied: 4, depth: 0, keys: 2, block_bytes: 1_024, symbols, blocks };
+    image_parts[3] = envelope(EnvelopeKind::PageImage, &image.archive());
     let names: Vec<Vec<u8>> = registry
         .pieces()
         .iter()
@@ -482,6 +486,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         ("file".to_owned(), [&[FILE][..], &counting].concat()),
         ("sealed-counters".to_owned(), counting_parts.concat()),
         ("sealed-deadlines".to_owned(), deadline_parts.concat()),
+        ("sealed-image".to_owned(), image_parts.concat()),
         ("history-deadlines".to_owned(), history_with_deadlines()),
         ("sealed-meta".to_owned(), meta_parts.concat()),
         (

@@ -10,6 +10,7 @@
 //! | [`before_login`] | a secure port, from a client without a token |
 //! | [`wal_record`] | log records, segment headers, log entries, cluster maps |
 //! | [`checkpoint`] | the loader of checkpoints |
+//! | [`page_image`] | the loader of page images, behind checksum and archive |
 //! | [`recovery`] | recovery; the bytes damage a log that was written correctly |
 //! | [`damaged_log`] | the tolerant reader of salvage, with the same damage |
 //! | [`backup`] | the reader of backup files, and the choice among their ranges |
@@ -29,6 +30,8 @@
 //!   it again.
 //! - [`checkpoint`]: a file is refused or makes a state, which saving and loading does not change. Pages that were
 //!   saved at different moments, with the rest of the log, make the right state.
+//! - [`page_image`]: an image is refused, or makes a table with exactly its counters, with and without compression. The table
+//!   stays right when its keys change.
 //! - [`recovery`]: the log is refused with an error that names the damage, or it yields records that were written, in
 //!   order. Only zeros and missing files may lose records.
 //! - [`damaged_log`]: every intact write is found, nothing else is, and each loss is reported as a gap.
@@ -54,6 +57,7 @@ mod damaged_log;
 mod gateway;
 mod key_codes;
 mod lua;
+mod page_image;
 mod peer_frame;
 mod recovery;
 mod redis;
@@ -69,6 +73,7 @@ pub use damaged_log::damaged_log;
 pub use gateway::gateway;
 pub use key_codes::key_codes;
 pub use lua::lua;
+pub use page_image::page_image;
 pub use peer_frame::peer_frame;
 pub use recovery::recovery;
 pub use redis::redis;
@@ -112,7 +117,7 @@ pub struct Target {
 
 impl Target {
     /// All targets.
-    pub const ALL: [Target; 12] = [
+    pub const ALL: [Target; 13] = [
         Target { name: "backup", run: backup },
         Target { name: "before_login", run: before_login },
         Target { name: "checkpoint", run: checkpoint },
@@ -121,6 +126,7 @@ impl Target {
         Target { name: "gateway", run: gateway },
         Target { name: "key_codes", run: key_codes },
         Target { name: "lua", run: lua },
+        Target { name: "page_image", run: page_image },
         Target { name: "peer_frame", run: peer_frame },
         Target { name: "redis", run: redis },
         Target { name: "wal_record", run: wal_record },

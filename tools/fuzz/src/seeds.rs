@@ -50,6 +50,7 @@ use crate::wal_record::{ENTRY, MAP, RECORDS, SEALED, SEGMENT_HEADER};
 pub fn of(target: &str) -> Vec<(String, Vec<u8>)> {
     match target {
         "backup" => crate::backup::seeds(),
+        "page_image" => crate::page_image::seeds(),
         "key_codes" => crate::key_codes::seeds(),
         "lua" => crate::lua::seeds(),
         "before_login" => crate::before_login::seeds(),

@@ -71,16 +71,17 @@ pub(in crate::store) fn load_remains(
         }
         knows_table |= kind == EnvelopeKind::Table;
         is_at_trends |= kind == EnvelopeKind::Slice;
-        let page = match kind {
+        let extent = match kind {
             EnvelopeKind::Slice => continue,
-            EnvelopeKind::Page | EnvelopeKind::DeadlinePage if !knows_table => continue,
-            EnvelopeKind::Page => Some(archive::page(&envelopes.archive).ok()?),
-            EnvelopeKind::DeadlinePage => Some(&archive::deadline_page(&envelopes.archive).ok()?.page),
+            EnvelopeKind::Page | EnvelopeKind::DeadlinePage | EnvelopeKind::PageImage if !knows_table => continue,
+            EnvelopeKind::Page => Some(extent_of(archive::page(&envelopes.archive).ok()?)),
+            EnvelopeKind::DeadlinePage => Some(extent_of(&archive::deadline_page(&envelopes.archive).ok()?.page)),
+            EnvelopeKind::PageImage => Some(archive::page_image(&envelopes.archive).ok()?.extent()),
             _ => None,
         };
-        if let Some(page) = page {
+        if extent.is_some() {
             let (_, table) = assembly.tables.last_mut()?;
-            lost.extend(table.fill_gap(Some(extent_of(page)), reference.from.index, wanted.range).ok()?);
+            lost.extend(table.fill_gap(extent, reference.from.index, wanted.range).ok()?);
         }
         assembly.take(kind, &envelopes.archive).ok()?;
     }

@@ -41,6 +41,17 @@ fn a_shard_that_has_a_single_checkpoint_and_no_whole_log_gets_the_next_one_early
 }
 
 #[test]
+fn checkpoints_write_at_most_two_bytes_for_a_byte_of_log() {
+    let (mut scheduler, shards) = (scheduler(), [1, 2, 3, 4].map(ShardId));
+    let newest = Some(CheckpointRef { bytes: 4 * LOG_BYTES, ..reference(2, 50) });
+    for shard in shards {
+        scheduler.adopt(shard, CheckpointPair { newest, older: None }, 0, Vec::new(), Index(1));
+    }
+    assert_eq!(next(&scheduler, Micros(0), 8 * LOG_BYTES - 1, &shards), None);
+    assert_eq!(next(&scheduler, Micros(0), 8 * LOG_BYTES, &shards), Some(SHARD));
+}
+
+#[test]
 fn a_shard_whose_checkpoint_failed_waits_and_then_comes_after_the_others() {
     let mut scheduler = scheduler();
     let shards = [SHARD, ShardId(2)];

@@ -367,6 +367,7 @@ fn json_of(found: &InspectedCheckpoint) -> Value {
             "mark_at_end": foot.mark,
             "pages": contents.pages.0,
             "counters": contents.pages.1,
+            "page_images": contents.images,
             "deadlines": contents.deadlines,
             "sessions": contents.windows.1,
             "sessions_at_end": contents.windows_at_end.1,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::archive::{DeadlinePagePiece, TablePiece};
-use crate::counters::{Counters, CountersConfig, Increment};
+use crate::archive::{DeadlinePagePiece, PageImage, TablePiece};
+use crate::counters::{Compression, Counters, CountersConfig, Increment};
 use crate::sim::host::MemoryDir;
 use crate::types::ids::{CheckpointNumber, ClusterId, EntryId, Index, NamespaceId, NodeId, ShardId, StoreId, Term};
 use crate::wal::WalIdentity;
@@ -19,7 +19,12 @@ const TABLES: [(u32, u64); 3] = [(0, 0), (1, 1), (1, 2)];
 const KEYS: u8 = 12;
 
 fn setup(namespace: u32) -> CountersConfig {
-    CountersConfig { page_keys_max: 4, ..CountersConfig::new(ALL.0..=ALL.1, NamespaceId(namespace).routing_seed(9), 4) }
+    let compression = Some(Compression::restless(2));
+    CountersConfig {
+        page_keys_max: 4,
+        compression,
+        ..CountersConfig::new(ALL.0..=ALL.1, NamespaceId(namespace).routing_seed(9), 4)
+    }
 }
 
 fn hash(namespace: u32, key: u8) -> KeyHash {
@@ -30,7 +35,7 @@ fn options() -> LoadOptions {
     LoadOptions { range: ALL, setup: Some(setup(0)) }
 }
 
-/// The file, its reference, and for each envelope its offset and whether it is a page.
+/// The file, its reference, and for each envelope its offset and whether it is a page. Every second page is an image.
 fn checkpoint() -> (Vec<u8>, CheckpointRef, Vec<(usize, bool)>) {
     let at = EntryId { index: Index(5), term: Term(1) };
     let reference = CheckpointRef { number: PREAMBLE.file.number, from: at, to: at, bytes: 0, digest: 0 };
@@ -50,8 +55,14 @@ fn checkpoint() -> (Vec<u8>, CheckpointRef, Vec<(usize, bool)>) {
         }
         for page in counters.pages() {
             envelopes.push((file.len(), true));
-            page.save(at.index, &mut piece);
-            cursor.seal_page(&piece, &mut file);
+            if envelopes.len().is_multiple_of(2) {
+                let mut image = PageImage::default();
+                assert!(page.save_image(at.index, &mut image));
+                cursor.seal(EnvelopeKind::PageImage, &image, &mut file);
+            } else {
+                page.save(at.index, &mut piece);
+                cursor.seal_page(&piece, &mut file);
+            }
         }
     }
     let pages = envelopes.iter().filter(|(_, is_page)| *is_page).count() as u64;

@@ -1,0 +1,119 @@
+//! Who owns symbol tables: the store. All its hash tables of one namespace share them, across shards and periods.
+//!
+//! So compression does not depend on how a namespace is divided. Namespaces share nothing, because symbols are fragments of
+//! keys: they go with their namespace, and have no effect that a client of another namespace could measure.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+
+use super::{Sizes, Symbols};
+
+/// The symbol tables of a store. Clones share them.
+#[derive(Clone, Default)]
+pub(in crate::counters) struct SymbolStore(Rc<StoreState>);
+
+#[derive(Default)]
+struct StoreState {
+    /// By routing seed, which identifies a namespace.
+    namespaces: RefCell<BTreeMap<u64, Weak<NamespaceSymbols>>>,
+    /// Number of symbol tables in all of them.
+    tables: Cell<usize>,
+}
+
+impl SymbolStore {
+    /// The symbol tables of the namespace with this routing seed.
+    pub(super) fn of_namespace(&self, routing_seed: u64) -> Rc<NamespaceSymbols> {
+        let mut namespaces = self.0.namespaces.borrow_mut();
+        let slot = namespaces.entry(routing_seed).or_default();
+        slot.upgrade().unwrap_or_else(|| {
+            let new = Rc::new(NamespaceSymbols {
+                store: Rc::clone(&self.0),
+                routing_seed,
+                tables: RefCell::default(),
+                newest: RefCell::default(),
+                reviews: RefCell::default(),
+            });
+            *slot = Rc::downgrade(&new);
+            new
+        })
+    }
+
+    /// Size of all symbol tables.
+    pub(in crate::counters) fn bytes(&self) -> usize {
+        self.0.tables.get() * size_of::<Symbols>()
+    }
+}
+
+/// The symbol tables of a namespace in one store. It lives as long as a hash table of the namespace does.
+pub(super) struct NamespaceSymbols {
+    store: Rc<StoreState>,
+    routing_seed: u64,
+    /// The newest symbol table, and all that pages use.
+    tables: RefCell<BTreeSet<Rc<Symbols>>>,
+    /// The symbol table that pages take; `None` if they stay plain.
+    newest: RefCell<Option<Rc<Symbols>>>,
+    pub(super) reviews: RefCell<Reviews>,
+}
+
+/// What decides when the symbols of a namespace are reviewed and trained.
+#[derive(Default)]
+pub(super) struct Reviews {
+    /// Keys that were inserted before the last review.
+    pub(super) reviewed_keys: u64,
+    /// Keys that were inserted since.
+    pub(super) new_keys: u64,
+    /// Their size.
+    pub(super) new_bytes: usize,
+    /// The value of `reviewed_keys` from which a review trains in any case; 0 before the first training.
+    pub(super) training_at: u64,
+    /// What the newest symbol table made of the sample of the last training.
+    pub(super) expected: Sizes,
+}
+
+impl NamespaceSymbols {
+    pub(super) fn newest(&self) -> Option<Rc<Symbols>> {
+        self.newest.borrow().clone()
+    }
+
+    /// Replaces the newest symbol table by a result of [`NamespaceSymbols::intern`].
+    pub(super) fn set_newest(&self, symbols: Option<Rc<Symbols>>) {
+        let former = self.newest.replace(symbols);
+        self.release(former);
+    }
+
+    /// Returns the symbol table that equals `symbols`, and adds it if there is none.
+    pub(super) fn intern(&self, symbols: &Symbols) -> Rc<Symbols> {
+        let mut tables = self.tables.borrow_mut();
+        tables.get(symbols).cloned().unwrap_or_else(|| {
+            let new = Rc::new(symbols.clone());
+            tables.insert(Rc::clone(&new));
+            self.store.tables.update(|count| count + 1);
+            new
+        })
+    }
+
+    /// Gives up a reference to a symbol table, and frees the table if it has no other user.
+    pub(super) fn release(&self, symbols: Option<Rc<Symbols>>) {
+        // The second reference is in the set.
+        if let Some(symbols) = symbols.filter(|symbols| Rc::strong_count(symbols) == 2) {
+            self.tables.borrow_mut().remove(&symbols);
+            self.store.tables.update(|count| count - 1);
+        }
+    }
+
+    /// Checks the set against the symbol tables that some pages use, and panics if it is wrong.
+    pub(super) fn invariants<'a>(&self, mut used: impl Iterator<Item = &'a Rc<Symbols>>) {
+        let tables = self.tables.borrow();
+        assert!(used.all(|used| tables.get(used).is_some_and(|own| Rc::ptr_eq(own, used))), "symbol tables are shared");
+        assert!(tables.iter().all(|symbols| Rc::strong_count(symbols) > 1), "unused symbol tables are freed");
+    }
+}
+
+impl Drop for NamespaceSymbols {
+    fn drop(&mut self) {
+        let freed = self.tables.get_mut().len();
+        self.store.tables.update(|count| count - freed);
+        self.store.namespaces.borrow_mut().remove(&self.routing_seed);
+    }
+}
