@@ -37,13 +37,13 @@
 mod checkpoint;
 mod dips;
 mod divide;
+mod packed;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -53,6 +53,7 @@ use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use dips::WindowStart;
+use packed::{KeyList, PackedMembers};
 
 /// Seconds of a minute, an hour and a day, and how many of each are kept.
 const SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
@@ -87,7 +88,7 @@ struct SliceMember {
 }
 
 /// A slice that is over.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone)]
 struct ClosedSlice {
     start: UnixSeconds,
     /// The sum of all counts at its beginning.
@@ -95,7 +96,7 @@ struct ClosedSlice {
     /// Keys that are no members rose by at most this.
     floor: u64,
     /// In ascending order.
-    members: Vec<SliceMember>,
+    members: PackedMembers,
 }
 
 /// The present minute.
@@ -107,9 +108,9 @@ struct OpenSlice {
 }
 
 /// Closed slices of one length, the oldest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 struct Ring {
-    slices: VecDeque<Arc<ClosedSlice>>,
+    slices: VecDeque<ClosedSlice>,
     /// How many of them, the oldest ones, are also part of a longer slice.
     merged: usize,
     /// Whether there were older ones.
@@ -142,6 +143,8 @@ pub(super) struct Recent {
     /// The open slice looks at changes above this bit: log2 of `step`.
     step_bits: u32,
     rings: [Ring; SPANS.len()],
+    /// The keys of the members in `rings`.
+    keys: KeyList,
     /// Whether there were counts before the first slice.
     has_past: bool,
     /// The lowest count that any key has ever had, if below 0.
@@ -183,6 +186,7 @@ impl Recent {
             open: None,
             step_bits: NO_STEP,
             rings: Default::default(),
+            keys: KeyList::default(),
             has_past: false,
             lowest: 0,
             second: UnixSeconds(0),
@@ -283,10 +287,10 @@ impl Recent {
     /// Closes a slice, and merges closed ones into a longer one where that is due.
     fn close(&mut self, table: &Table, open: &OpenSlice) {
         let mut merge = Merge::default();
-        merge.add(open.floor(self.step_bits), open.members.iter());
-        let closed = merge.close(table, open.start, open.sum_before, self.lowest, self.members_max / CLOSED_DIVISOR);
+        merge.add(open.floor(self.step_bits), open.members.iter().copied());
+        let closed = self.closed_slice(table, merge, open.start, open.sum_before);
         self.step_bits = NO_STEP;
-        self.rings[0].slices.push_back(Arc::new(closed));
+        self.rings[0].slices.push_back(closed);
         for length in 1..SPANS.len() {
             let (span, kept) = (SPANS[length].0, SPANS[length - 1].1);
             let ring = &self.rings[length - 1];
@@ -298,16 +302,34 @@ impl Recent {
             }
             let mut merge = Merge::default();
             for slice in ring.slices.range(ring.merged..).rev() {
-                merge.add(slice.floor, slice.members.iter());
+                merge.add(slice.floor, self.keys.unpack(&slice.members));
             }
-            let closed_max = self.members_max / CLOSED_DIVISOR;
-            let (start, sum_before) = (first.start, first.sum_before);
-            let closed = merge.close(table, start, sum_before, self.lowest, closed_max);
+            let closed = self.closed_slice(table, merge, first.start, first.sum_before);
             self.rings[length - 1].merge_all(kept);
-            self.rings[length].slices.push_back(Arc::new(closed));
+            self.rings[length].slices.push_back(closed);
         }
         self.rings[SPANS.len() - 1].merge_all(SPANS[SPANS.len() - 1].1);
-        self.closed_bytes = self.rings.iter().map(Ring::heap_bytes).sum();
+        // Slices are dropped only when the minutes are merged.
+        if self.rings[0].merged == self.rings[0].slices.len() {
+            self.retain_keys(|_| true);
+        }
+        self.count_closed_bytes();
+    }
+
+    /// Makes one closed slice of merged slices.
+    fn closed_slice(&mut self, table: &Table, merge: Merge, start: UnixSeconds, sum_before: i128) -> ClosedSlice {
+        let (members, floor) = merge.best(table, self.lowest, self.members_max / CLOSED_DIVISOR);
+        ClosedSlice { start, sum_before, floor, members: self.keys.pack(&[members]).remove(0) }
+    }
+
+    /// Removes unwanted keys from the closed slices, and forgets the keys of dropped slices.
+    fn retain_keys(&mut self, is_wanted: impl Fn(MemberHashes) -> bool) {
+        let slices = self.rings.iter_mut().flat_map(|ring| &mut ring.slices);
+        self.keys.retain(slices.map(|slice| &mut slice.members).collect(), is_wanted);
+    }
+
+    fn count_closed_bytes(&mut self) {
+        self.closed_bytes = self.keys.heap_bytes() + self.rings.iter().map(Ring::heap_bytes).sum::<usize>();
     }
 
     /// The keys whose counts rose most in a window that ends now. It begins with a minute; if the minutes do not go
@@ -323,11 +345,11 @@ impl Recent {
         let (mut since, mut sum_before) = (from, table.totals().sum);
         let mut start = WindowStart::find(&self.rings, minute_of(open.start), &window);
         if start.admits(minute_of(open.start)) {
-            merge.add(open.floor(self.step_bits), open.members.iter());
+            merge.add(open.floor(self.step_bits), open.members.iter().copied());
             sum_before = open.sum_before;
             let (closed, is_whole) = self.closed_since(from, &start);
             for slice in &closed {
-                merge.add(slice.floor, slice.members.iter());
+                merge.add(slice.floor, self.keys.unpack(&slice.members));
                 sum_before = slice.sum_before;
             }
             if !is_whole {
@@ -358,8 +380,8 @@ impl Recent {
     }
 
     /// The closed slices since a time, the newest first. Also whether nothing is missing before the oldest of them.
-    fn closed_since(&self, from: UnixSeconds, start: &WindowStart) -> (Vec<&Arc<ClosedSlice>>, bool) {
-        let mut newer: Vec<&Arc<ClosedSlice>> = Vec::new();
+    fn closed_since(&self, from: UnixSeconds, start: &WindowStart) -> (Vec<&ClosedSlice>, bool) {
+        let mut newer: Vec<&ClosedSlice> = Vec::new();
         for (length, ring) in self.rings.iter().enumerate() {
             let (mut found, mut start) = (newer.clone(), start.clone());
             for slice in ring.slices.iter().rev() {
@@ -423,6 +445,11 @@ impl Ring {
         self.has_dropped |= dropped > 0;
         self.merged = self.slices.len();
     }
+
+    fn heap_bytes(&self) -> usize {
+        let members: usize = self.slices.iter().map(|slice| slice.members.heap_bytes()).sum();
+        members + self.slices.capacity() * size_of::<ClosedSlice>()
+    }
 }
 
 /// Slices that are merged, from the newest to the oldest.
@@ -446,9 +473,9 @@ struct MergedKey {
 
 impl Merge {
     /// Adds a slice that was before all others so far.
-    fn add<'a>(&mut self, floor: u64, members: impl Iterator<Item = &'a SliceMember>) {
+    fn add(&mut self, floor: u64, members: impl Iterator<Item = SliceMember>) {
         let (before, after) = (self.floors, self.floors + u128::from(floor));
-        for &SliceMember { key, low, high } in members {
+        for SliceMember { key, low, high } in members {
             match self.keys.entry(key.second(), |known| known.key == key, |known| known.key.second()) {
                 Entry::Occupied(mut known) => {
                     let known = known.get_mut();
@@ -479,15 +506,8 @@ impl Merge {
         (risen.collect(), u64::try_from(self.floors).unwrap_or(u64::MAX))
     }
 
-    /// Makes one closed slice of them, with at most this many members.
-    fn close(
-        self,
-        table: &Table,
-        start: UnixSeconds,
-        sum_before: i128,
-        lowest: i64,
-        members_max: usize,
-    ) -> ClosedSlice {
+    /// At most `members_max` members that rose most, in ascending order, and the floor of the other keys.
+    fn best(self, table: &Table, lowest: i64, members_max: usize) -> (Vec<SliceMember>, u64) {
         let (mut risen, mut floor) = self.finish(table, lowest);
         if risen.len() > members_max {
             let (_, highest_left, _) = risen.select_nth_unstable_by_key(members_max, |one| Reverse(one.rise_max));
@@ -498,7 +518,7 @@ impl Merge {
         let member = |one: &Risen| SliceMember { key: one.key, low: one.low, high: one.high };
         let mut members: Vec<SliceMember> = risen.iter().map(member).collect();
         members.sort_unstable();
-        ClosedSlice { start, sum_before, floor, members }
+        (members, floor)
     }
 }
 

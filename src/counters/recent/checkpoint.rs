@@ -1,10 +1,8 @@
 //! Saves the sketch of recent rises to a checkpoint, and restores it.
 
-use std::sync::Arc;
-
 use hashbrown::HashTable;
 
-use super::{ClosedSlice, NO_STEP, OpenSlice, Recent, Ring, SPANS, SliceMember};
+use super::{ClosedSlice, KeyList, NO_STEP, OpenSlice, Recent, Ring, SPANS, SliceMember};
 use crate::archive::SlicePiece;
 use crate::counters::table::MemberHashes;
 use crate::types::ids::{KeyHash, UnixSeconds};
@@ -39,7 +37,7 @@ impl SlicePiece {
     }
 }
 
-fn of_closed(length: usize, slice: &ClosedSlice) -> SlicePiece {
+fn of_closed(keys: &KeyList, length: usize, slice: &ClosedSlice) -> SlicePiece {
     let mut piece = SlicePiece {
         length: length as u8,
         start: slice.start.0,
@@ -48,7 +46,7 @@ fn of_closed(length: usize, slice: &ClosedSlice) -> SlicePiece {
         floor: slice.floor,
         ..SlicePiece::default()
     };
-    slice.members.iter().for_each(|member| piece.push(member));
+    keys.unpack(&slice.members).for_each(|member| piece.push(&member));
     piece
 }
 
@@ -75,9 +73,11 @@ impl Recent {
             piece
         });
         let of_ring =
-            |(at, ring): (usize, &Ring)| ring.slices.iter().map(move |slice| (at + 1, Arc::clone(slice))).collect();
+            |(at, ring): (usize, &Ring)| ring.slices.iter().map(move |slice| (at + 1, slice.clone())).collect();
         let closed: Vec<Vec<_>> = self.rings.iter().enumerate().map(of_ring).collect();
-        open.into_iter().chain(closed.into_iter().flatten().map(|(length, slice)| of_closed(length, &slice)))
+        let keys = self.keys.clone();
+        open.into_iter()
+            .chain(closed.into_iter().flatten().map(move |(length, slice)| of_closed(&keys, length, &slice)))
     }
 
     /// The opposite of [`Recent::pieces`].
@@ -107,16 +107,17 @@ impl Recent {
             ..Recent::new(members_max)
         };
         let mut before = 0;
-        for piece in closed {
+        let members = closed.iter().map(SlicePiece::members).collect::<Result<Vec<_>, _>>()?;
+        for (piece, members) in closed.iter().zip(recent.keys.pack(&members)) {
             let ring = usize::from(piece.length).checked_sub(1).and_then(|at| recent.rings.get_mut(at));
             let ring = ring.filter(|ring| piece.length >= before && ring.slices.len() < SLICES_MAX);
             let slice = ClosedSlice {
                 start: UnixSeconds(piece.start),
                 sum_before: piece.sum_before(),
                 floor: piece.floor,
-                members: piece.members()?,
+                members,
             };
-            ring.ok_or("there are too many slices, or they are out of order")?.slices.push_back(Arc::new(slice));
+            ring.ok_or("there are too many slices, or they are out of order")?.slices.push_back(slice);
             before = piece.length;
         }
         for (ring, (merged, dropped)) in recent.rings.iter_mut().zip(head.merged.into_iter().zip(head.dropped)) {
@@ -125,15 +126,7 @@ impl Recent {
                 return Err("more slices were merged than there are");
             }
         }
-        recent.closed_bytes = recent.rings.iter().map(Ring::heap_bytes).sum();
+        recent.count_closed_bytes();
         Ok(recent)
-    }
-}
-
-impl Ring {
-    pub(super) fn heap_bytes(&self) -> usize {
-        let slice =
-            |slice: &Arc<ClosedSlice>| size_of::<ClosedSlice>() + slice.members.capacity() * size_of::<SliceMember>();
-        self.slices.iter().map(slice).sum::<usize>() + self.slices.capacity() * size_of::<Arc<ClosedSlice>>()
     }
 }

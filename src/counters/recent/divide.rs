@@ -5,11 +5,9 @@
 //! Each child's share of the sum at the beginning of a slice is unknown. So the upper child takes its present sum for all
 //! slices, and the lower child the rest. The totals of a window are then right for both together.
 
-use std::sync::Arc;
-
 use hashbrown::HashTable;
 
-use super::{ClosedSlice, OpenSlice, Recent, Ring, SliceMember};
+use super::{OpenSlice, Recent, SliceMember};
 use crate::counters::CountersConfig;
 use crate::mutant::mutant;
 
@@ -32,19 +30,13 @@ impl Recent {
             }
             OpenSlice { sum_before: share(open.sum_before), members, ..*open }
         });
-        let closed = |slice: &Arc<ClosedSlice>| {
-            let mut members: Vec<SliceMember> = slice.members.iter().filter(is_own).copied().collect();
-            members.shrink_to_fit();
-            Arc::new(ClosedSlice { sum_before: share(slice.sum_before), members, ..**slice })
-        };
-        let rings =
-            self.rings.each_ref().map(|ring| Ring { slices: ring.slices.iter().map(closed).collect(), ..*ring });
-        Recent {
-            members_max: Recent::new(config.sketch_members_max).members_max,
-            open,
-            closed_bytes: rings.iter().map(Ring::heap_bytes).sum(),
-            rings,
-            ..*self
+        let members_max = Recent::new(config.sketch_members_max).members_max;
+        let mut child = Recent { members_max, open, rings: self.rings.clone(), keys: self.keys.clone(), ..*self };
+        for slice in child.rings.iter_mut().flat_map(|ring| &mut ring.slices) {
+            slice.sum_before = share(slice.sum_before);
         }
+        child.retain_keys(|key| config.hashes.contains(&key.hash));
+        child.count_closed_bytes();
+        child
     }
 }

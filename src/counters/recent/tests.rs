@@ -264,3 +264,38 @@ fn a_short_time_with_a_wrong_clock_hides_no_increase() {
     let corrected = [NOW - 2, NOW - 12, NOW - 8, NOW - 4, NOW];
     assert_eq!(total_of_window(&corrected, NOW, 5), 24, "a clock that was ten minutes ahead has been corrected");
 }
+
+/// Increments 250 keys from `first_key(minute)` on in each minute. Returns the sketch's bytes a key after each.
+fn bytes_per_key(minutes: impl Iterator<Item = u64>, first_key: fn(u64) -> u64) -> Vec<usize> {
+    const KEYS: usize = 250;
+    let mut counters = Counters::new(CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, 4));
+    let count = |minute| {
+        counters.begin_entry(Index(minute + 1), Some(UnixSeconds(60 * minute)));
+        for key in (first_key(minute)..).take(KEYS).map(u64::to_le_bytes) {
+            counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 1_000 }], &mut Vec::new());
+        }
+        counters.recent.memory_bytes() / KEYS
+    };
+    minutes.map(count).collect()
+}
+
+/// Two minutes of each day for a month, of each hour for two days, and then every minute: all rings fill up.
+fn minutes_of_a_month() -> impl Iterator<Item = u64> {
+    let hours = (0..31).map(|day| 24 * day).chain(31 * 24..33 * 24 - 1);
+    hours.flat_map(|hour| [60 * hour, 60 * hour + 1]).chain(60 * (33 * 24 - 1)..60 * 33 * 24)
+}
+
+/// The manual has these figures under "Size a cluster".
+#[test]
+fn a_trending_key_takes_a_few_bytes_a_minute() {
+    let hour = bytes_per_key(0..60, |_| 0);
+    assert!(hour[0] <= 70 && hour[5] <= hour[0] + 5 * 10 && hour[59] <= 400, "{hour:?}");
+    let month = bytes_per_key(minutes_of_a_month(), |_| 0);
+    assert!(month.iter().all(|bytes| *bytes <= 1_200), "{month:?}");
+}
+
+#[test]
+fn the_keys_of_dropped_slices_are_forgotten() {
+    let bytes = bytes_per_key((0..130).map(|day| day * 24 * 60), |minute| minute);
+    assert!(bytes[129] <= bytes[65] + 16, "{bytes:?}");
+}
