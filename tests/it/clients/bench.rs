@@ -131,3 +131,16 @@ fn the_memory_benchmark_verifies_the_total_after_a_kill_and_leaves_no_data() {
     bench_in(folder.path(), "report memory.json");
     assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("keys: 2 keys of 1.0 bytes"));
 }
+
+#[test]
+fn the_benchmark_of_large_tables_compares_two_builds_and_leaves_no_data() {
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(dkc_bench().parent().unwrap(), folder.path().join("build")).unwrap();
+    let sizes = "--keys 1500 --singles 10 --rounds 1";
+    let args = format!("large build build {sizes} --save large.json -- --stores 1 --wal-segment 16MiB");
+    let table = bench_in(folder.path(), &args);
+    assert!(table.contains("1,500 keys; the totals are verified") && table.contains("B to A"), "{table}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+    bench_in(folder.path(), "report large.json");
+    assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("start and first TopK(100)"));
+}

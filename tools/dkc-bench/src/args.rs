@@ -4,6 +4,7 @@ use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::schedule::Arrivals;
 use crate::memory::MemoryArgs;
+use crate::memory::large::LargeArgs;
 use crate::report::ReportArgs;
 use crate::results::output::Output;
 use clap::{Parser, Subcommand};
@@ -65,6 +66,13 @@ pub(crate) enum Command {
     /// "Resident" is the growth of the whole process, with its buffers and caches.
     #[command(after_help = EXIT_CODES)]
     Memory(MemoryArgs),
+    /// Start servers of one or two builds in turns, and measure what a large table costs them
+    ///
+    /// Each run loads a new server, increments hot keys in batches and one at a time, kills the server with SIGKILL,
+    /// starts it, and reads the top 100 and the top 10,000. The totals are verified. CPU time and bytes written are
+    /// the server's, with its checkpoints. The data is removed afterwards.
+    #[command(after_help = EXIT_CODES)]
+    Large(LargeArgs),
     /// Draw results as one HTML or SVG file: latency by percentile, second by second, and peers side by side
     ///
     /// It reads the JSON of all other commands, and the .hgrm files of `run`. The file has no scripts, works offline,

@@ -15,7 +15,7 @@
 //! | `consent` | asks before a run adds keys to a server that has some |
 //! | `compare` | compares dkc with Redis, Valkey and the limits of the machine |
 //! | `clusters` | compares clusters with different numbers of shards |
-//! | `memory` | measures the memory of a counter, and the start after a crash |
+//! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
 //! | `report` | draws saved results as HTML or SVG |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads clocks and starts threads")]
@@ -76,6 +76,7 @@ pub fn main() -> ExitCode {
         Command::Compare(args) => compare::execute(&args),
         Command::Clusters(args) => clusters::execute(&args),
         Command::Memory(args) => memory::execute(&args),
+        Command::Large(args) => memory::large::execute(&args).map(|()| true),
         Command::Report(args) => report::execute(&args).map(|()| true),
     };
     match result {

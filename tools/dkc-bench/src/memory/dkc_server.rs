@@ -11,14 +11,15 @@ use dkc::types::totals::Totals;
 use dkc::wire::client::{Status, TopKReply};
 use std::cell::OnceCell;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Timeout of a request during the load. The client retries for this long if the memory or the disk is full.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of a request after a start. The first TopK has to scan all keys.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
-const TOP_KEYS: u32 = 100;
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of a request after a start. In older servers the first TopK scans all keys.
+pub(super) const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const TOP_KEYS: u32 = 100;
 /// TopK requests of which the median time is reported.
 const TOP_REQUESTS: usize = 101;
 /// A long load prints its progress after this many keys.
@@ -57,9 +58,8 @@ pub(super) fn measure(
     flags: &[&str],
 ) -> anyhow::Result<(Loaded, Footprint, Status)> {
     let folder = Folder::create(&args.dir)?;
-    let mut command = Command::new(args.server()?);
-    command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--data-dir"]);
-    command.arg(folder.0.join("data")).args(flags).args(&args.server_flags);
+    let mut command = command(&args.server()?, &folder);
+    command.args(flags).args(&args.server_flags);
     let (process, mut client) = start(&mut command, &folder, LOAD_TIMEOUT)?;
     client.tell_refusals(|reason| crate::warn(&format!("{reason}; retrying for {} s", LOAD_TIMEOUT.as_secs())));
     let empty_bytes = process.resident_bytes()?;
@@ -67,7 +67,7 @@ pub(super) fn measure(
     let (status, resident_bytes) = (client.status()?, process.resident_bytes()?);
     drop((process, client));
     let footprint = Footprint {
-        counted_bytes: status.stores.iter().map(|store| store.memory_bytes).sum(),
+        counted_bytes: counted_bytes(&status),
         resident_bytes,
         empty_bytes,
         load_time,
@@ -76,14 +76,27 @@ pub(super) fn measure(
     Ok((loaded, footprint, status))
 }
 
-fn start(command: &mut Command, folder: &Folder, timeout: Duration) -> anyhow::Result<(Process, Client)> {
+/// The sum of `dkc_memory_bytes` over all stores.
+pub(super) fn counted_bytes(status: &Status) -> u64 {
+    status.stores.iter().map(|store| store.memory_bytes).sum()
+}
+
+/// The command for a server on free ports.
+pub(super) fn command(server: &Path, folder: &Folder) -> Command {
+    let mut command = Command::new(server);
+    command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--data-dir"]).arg(folder.0.join("data"));
+    command
+}
+
+/// Starts a server, and returns a client of it.
+pub(super) fn start(command: &mut Command, folder: &Folder, timeout: Duration) -> anyhow::Result<(Process, Client)> {
     let (process, endpoint) = Process::start(command, folder, "\nready ")?;
     Ok((process, Client::with_options(&options_for(&[endpoint], None).timeout(timeout))))
 }
 
 /// Increments each key once, until the server refuses one, and verifies the totals. Also returns the time of the load,
 /// and the highest counts.
-fn load(client: &mut Client, source: &Source, count: u64) -> anyhow::Result<(Loaded, Duration, TopKReply)> {
+pub(super) fn load(client: &mut Client, source: &Source, count: u64) -> anyhow::Result<(Loaded, Duration, TopKReply)> {
     let (refusal, since) = (OnceCell::new(), Instant::now());
     let mut producer = client.producer(|failed| {
         // The increment was first refused a timeout ago.
@@ -117,21 +130,18 @@ fn restart(command: &mut Command, folder: &Folder, before: &TopKReply) -> anyhow
     let since = Instant::now();
     let (process, mut client) = start(command, folder, RESTART_TIMEOUT)?;
     let start = since.elapsed();
-    let mut timed_top = || {
-        let since = Instant::now();
-        let top = client.top_k(TOP_KEYS)?;
-        let time = since.elapsed();
-        ensure!(
-            top.totals == before.totals,
-            "after the start there are {:?} instead of {:?}",
-            top.totals,
-            before.totals
-        );
-        ensure!(top.keys == before.keys && top.counts == before.counts, "after the start the highest counts differ");
-        Ok(time)
-    };
-    let first_top = timed_top()?;
-    let mut times = (0..TOP_REQUESTS).map(|_| timed_top()).collect::<anyhow::Result<Vec<_>>>()?;
+    let first_top = verify_top(&mut client, before)?;
+    let mut times = (0..TOP_REQUESTS).map(|_| verify_top(&mut client, before)).collect::<anyhow::Result<Vec<_>>>()?;
     times.sort_unstable();
     Ok(Restart { start, first_top, top: times[TOP_REQUESTS / 2], resident_bytes: process.resident_bytes()? })
+}
+
+/// Checks that the totals and highest counts are those of `before`. Returns the time of the TopK.
+pub(super) fn verify_top(client: &mut Client, before: &TopKReply) -> anyhow::Result<Duration> {
+    let since = Instant::now();
+    let top = client.top_k(TOP_KEYS)?;
+    let time = since.elapsed();
+    ensure!(top.totals == before.totals, "after the start there are {:?} instead of {:?}", top.totals, before.totals);
+    ensure!(top.keys == before.keys && top.counts == before.counts, "after the start the highest counts differ");
+    Ok(time)
 }

@@ -5,6 +5,7 @@
 
 mod dkc_server;
 mod keys;
+pub(crate) mod large;
 mod process;
 mod valkey;
 

@@ -1,5 +1,6 @@
 //! A server process that the benchmark starts, and the folder of its files.
 
+use crate::results::processor;
 use anyhow::{Context, bail, ensure};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -29,8 +30,20 @@ impl Drop for Folder {
     }
 }
 
+/// What a server has used in a span of time.
+#[derive(Clone, Copy)]
+pub(super) struct Cost {
+    pub(super) elapsed: Duration,
+    pub(super) cpu: Duration,
+    /// Bytes written to disk.
+    pub(super) written_bytes: u64,
+}
+
 /// A running server. Dropping it is a `kill -9`.
-pub(super) struct Process(Child);
+pub(super) struct Process {
+    child: Child,
+    started: Instant,
+}
 
 impl Process {
     /// Starts a server, and waits until it prints a line with `marker`. Returns the rest of that line too.
@@ -41,10 +54,11 @@ impl Process {
         let (program, log) = (command.get_program().to_string_lossy().into_owned(), folder.0.join("output.log"));
         let file = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let mut process = Process(command.spawn().with_context(|| format!("cannot run {program}"))?);
+        let child = command.spawn().with_context(|| format!("cannot run {program}"))?;
+        let mut process = Process { child, started: Instant::now() };
         let deadline = Instant::now() + START_MAX;
         loop {
-            let status = process.0.try_wait()?;
+            let status = process.child.try_wait()?;
             let output = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
             if let Some(status) = status {
                 let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
@@ -59,12 +73,41 @@ impl Process {
         }
     }
 
+    /// What it has used since its start.
+    ///
+    /// # Errors
+    /// It has ended, or the kernel does not count its I/O.
+    pub(super) fn cost(&self) -> anyhow::Result<Cost> {
+        let path = format!("/proc/{}/io", self.child.id());
+        let io = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+        let written_bytes = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
+        Ok(Cost {
+            elapsed: self.started.elapsed(),
+            cpu: processor::time_of(&[self.child.id()])?,
+            written_bytes: written_bytes.with_context(|| format!("{path} has no write_bytes"))?,
+        })
+    }
+
+    /// Runs `work`, and also returns what the server has used meanwhile.
+    ///
+    /// # Errors
+    /// `work` or [`Process::cost`] fails.
+    pub(super) fn measure<T>(&self, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(T, Cost)> {
+        let (before, result, after) = (self.cost()?, work()?, self.cost()?);
+        let cost = Cost {
+            elapsed: after.elapsed.saturating_sub(before.elapsed),
+            cpu: after.cpu.saturating_sub(before.cpu),
+            written_bytes: after.written_bytes.saturating_sub(before.written_bytes),
+        };
+        Ok((result, cost))
+    }
+
     /// Its resident memory, in bytes.
     ///
     /// # Errors
     /// It has ended.
     pub(super) fn resident_bytes(&self) -> anyhow::Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.0.id()))?;
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse().ok());
         kib.map(|kib: u64| kib << 10).context("the server has ended")
     }
@@ -72,7 +115,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }

@@ -1,9 +1,10 @@
-//! The results of `compare`, `memory` and `clusters`. Each is a list of cases, with two figures of every contestant.
+//! The results of `compare`, `memory`, `large` and `clusters`. Each is a list of cases, with two figures of every contestant.
 
 use super::Origin;
 use super::field::Field;
+use crate::memory::large::FIGURES;
 use crate::report::chart::{Bar, Unit, whole};
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 pub(crate) struct Comparison {
     pub(crate) title: &'static str,
@@ -124,6 +125,31 @@ pub(super) fn of_memory(root: &Field<'_>, origin: &mut Origin) -> Result<Compari
         summary: "Resident memory is the growth of the whole process, with its buffers and caches.".to_owned(),
         cases: root.get("key_sets").each(case)?,
     })
+}
+
+pub(super) fn of_large(root: &Field<'_>) -> Result<Comparison> {
+    let bar = |field: Field<'_>| {
+        let range = (field.get("min").number()?, field.get("max").number()?);
+        Ok(Bar { value: field.get("median").number()?, range: Some(range) })
+    };
+    let contestant = |build: Field<'_>| {
+        let bars = build.get("figures").each(bar)?.try_into().ok().context("a step must have two figures")?;
+        Ok(Contestant { name: build.get("server").text()?.to_owned(), is_server: true, bars })
+    };
+    let case = |step: Field<'_>| {
+        let names = step.get("figures").each(|name| name.text())?;
+        let names = FIGURES.into_iter().find(|known| names == known).context("a step has unknown figures")?;
+        Ok(Case {
+            title: step.get("name").text()?.to_owned(),
+            figures: names.map(|name| (name, Unit::Count)),
+            contestants: step.get("builds").each(contestant)?,
+            ratios: Vec::new(),
+        })
+    };
+    let (keys, rounds) = (whole(root.get("keys").number()?), root.get("rounds").number()?);
+    let summary =
+        format!("{keys} keys. Medians of {rounds} rounds. Thin lines reach from the lowest round to the highest.");
+    Ok(Comparison { title: "A large table", summary, cases: root.get("steps").each(case)? })
 }
 
 pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {

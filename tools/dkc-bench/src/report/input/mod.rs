@@ -28,7 +28,7 @@ pub(super) enum Content {
     Run(Run),
     /// From an `.hgrm` file.
     Histogram(Distribution),
-    /// From `compare`, `memory` or `clusters`.
+    /// From `compare`, `memory`, `large` or `clusters`.
     Comparison(Comparison),
 }
 
@@ -72,6 +72,8 @@ impl Input {
             Content::Comparison(comparison::of_compare(&root, &mut origin)?)
         } else if has("key_sets") {
             Content::Comparison(comparison::of_memory(&root, &mut origin)?)
+        } else if has("steps") {
+            Content::Comparison(comparison::of_large(&root)?)
         } else if has("clusters") {
             Content::Comparison(comparison::of_clusters(&root)?)
         } else {
