@@ -269,7 +269,7 @@ fn pool(_: &mut Criterion) {
     let scale = scale();
     let names = ["heap", "mapped", "huge pages"];
     for keys in [scale.small, scale.large] {
-        let mut contenders = [Pool::heap(), memory::pool(false), memory::pool(true)].map(|pool| {
+        let mut contenders = [Pool::borrowed(), memory::pool(false), memory::pool(true)].map(|pool| {
             Counters::new(CountersConfig {
                 secret: HashSecret([5, 6]),
                 pool,

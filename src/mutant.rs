@@ -665,6 +665,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "voters-replaced-all-at-once",
         what: "a group depends on its new voters before the change is complete (M3)",
     },
+    Mutant { name: "blocks-moved-without-content", what: "defragmentation moves a block, but not its counters" },
     Mutant {
         name: "memory-of-followers-ignored",
         what: "a shard gets new keys although one of its voters has no memory for them",

@@ -323,6 +323,12 @@ impl Arena {
         Arena { symbols, ..Arena::default() }
     }
 
+    /// Moves the blocks and the long keys to earlier free places in the pool. Offsets stay valid.
+    pub(super) fn defragment(&mut self, pool: &Pool) {
+        self.blocks.iter_mut().for_each(|block| pool.defragment_block(block));
+        self.long_keys.iter_mut().for_each(|keys| keys.defragment(pool));
+    }
+
     /// Returns all blocks to the pool and leaves the arena empty.
     pub(super) fn release(&mut self, pool: &Pool) {
         pool.give_back(self.blocks.drain(..));

@@ -1,9 +1,9 @@
 //! The keys of a page that are too long for a table entry.
 //!
-//! They are packed into *slabs* from the pool, and never get an allocation of their own. So short and long keys use the same
+//! They are packed into *slabs*, which are pieces of the pool, and never get an allocation of their own. So short and long keys use the same
 //! memory, and what deleted keys of one length have freed serves keys of any other length.
 
-use super::pool::{Pool, Slab};
+use super::pool::{Piece, Pool};
 
 /// Where a key is.
 #[derive(Clone, Copy)]
@@ -16,7 +16,7 @@ struct Span {
 /// The long keys of one page, by number. Call [`LongKeys::release`] before dropping it.
 #[derive(Default)]
 pub(super) struct LongKeys {
-    slabs: Vec<Slab>,
+    slabs: Vec<Piece>,
     /// Bytes used in the last slab.
     fill: usize,
     /// Size of all slabs.
@@ -32,7 +32,7 @@ impl LongKeys {
     pub(super) fn push(&mut self, pool: &Pool, key: &[u8]) {
         if self.slabs.last().is_none_or(|last| self.fill + key.len() > last.len()) {
             // Slabs grow with the page, so that the unused end of the last one is a small part of all.
-            let slab = pool.take_slab(self.slab_bytes / 4);
+            let slab = pool.take_piece_up_to(self.slab_bytes / 4);
             (self.fill, self.slab_bytes) = (0, self.slab_bytes + slab.len());
             self.slabs.push(slab);
         }
@@ -60,11 +60,16 @@ impl LongKeys {
 
     /// Bytes allocated.
     pub(super) fn heap_bytes(&self) -> usize {
-        self.slab_bytes + self.slabs.capacity() * size_of::<Slab>() + self.spans.capacity() * size_of::<Span>()
+        self.slab_bytes + self.slabs.capacity() * size_of::<Piece>() + self.spans.capacity() * size_of::<Span>()
+    }
+
+    /// Moves the slabs to earlier free places in the pool.
+    pub(super) fn defragment(&mut self, pool: &Pool) {
+        self.slabs.iter_mut().for_each(|slab| pool.defragment_piece(slab));
     }
 
     /// Returns all slabs to the pool.
     pub(super) fn release(&mut self, pool: &Pool) {
-        std::mem::take(self).slabs.into_iter().for_each(|slab| pool.give_back_slab(slab));
+        std::mem::take(self).slabs.into_iter().for_each(|slab| pool.give_back_piece(slab));
     }
 }

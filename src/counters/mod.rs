@@ -2,7 +2,7 @@
 //!
 //! | file | what it holds |
 //! |---|---|
-//! | `pool` | the memory pool: blocks of one size |
+//! | `pool` | the memory pool: the allocator for blocks, indexes and long keys |
 //! | `arena` | the byte layout of a counter |
 //! | `compression` | compresses keys, with symbol tables that the tables of a namespace share |
 //! | `page` | a page: a few thousand counters, an index over an arena |
@@ -43,6 +43,7 @@
 //!   18     header, count, key; compression leaves 7 for a key like `key:000000000042`
 //!   0.5    unused ends of blocks, the last block of each page, the page's list of blocks
 //!   5      index: 3 bytes per bucket, at a load of 0.44 to 0.88
+//!   0.4    padding in the pool
 //!   0.1    page header, directory, candidate set
 //!   7      more if the key has a deadline
 //! ```
@@ -95,7 +96,7 @@ use top::CandidateSet;
 pub use compression::{Compression, KEY_BUFFER, KeyBuffer, KeyRef, Symbols};
 pub use deadlines::DueSearch;
 pub use hashing::{HashSecret, RoutingHash};
-pub use pool::{BlockBytes, Pool, REGION_BYTES_MIN};
+pub use pool::{FRAME_BYTES, Frame, FrameSource, Pool};
 pub use range::RangeRead;
 pub use recent::RecentTop;
 pub use scan::ScanProgress;

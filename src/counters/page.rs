@@ -18,7 +18,7 @@ use super::arena::{AddResult, Arena, Offsets, TableEntry};
 use super::compression::{Compressor, KEY_BUFFER, KeyRef, Symbols};
 use super::deadlines::{BlockDeadlines, PageDeadlines};
 use super::hashing::{Bits, Hashing};
-use super::index_memory::IndexMemory;
+use super::index_memory::{self, IndexMemory};
 use super::pool::Pool;
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
 use crate::mutant::mutant;
@@ -94,6 +94,12 @@ impl Page {
         let symbols = self.symbols().cloned();
         self.arena.release(&shared.pool);
         shared.compressor.release(symbols);
+    }
+
+    /// Moves the page's memory to earlier free places in the pool. Offsets stay valid.
+    pub(super) fn defragment(&mut self, pool: &Pool) {
+        self.arena.defragment(pool);
+        self.tags = self.tags.wrapping_add(index_memory::defragment(&mut self.index));
     }
 
     /// The first position that belongs to the page.

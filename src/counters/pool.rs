@@ -1,123 +1,108 @@
-//! The memory pool: pages get the memory for their counters from it, in blocks of one size.
+//! The memory pool: pages get the memory for their counters, indexes and long keys from it.
 //!
-//! The runtime or the simulator creates the pool, because the engine cannot map memory. `Pool::new` takes a function
-//! that returns one more region each time it is called. The pool cuts regions into blocks. It does not matter whether a
-//! region is made of huge pages or of ordinary heap memory.
+//! ```text
+//!   frame    64 KiB, from a `FrameSource`: 63 units of 1,040 bytes
+//!   block    1 unit                        table entries
+//!   piece    1, 3, 6 or 12 units           an index, or long keys
+//! ```
 //!
-//! **A block is an exclusive reference that lives as long as the process**, and its holder owns it. So a page accesses
-//! its counters directly, without a lookup in the pool and without `unsafe`. The price is that regions are never
-//! unmapped: a pool stays as large as its shards were at their largest. The memory of a dropped shard is used by the
-//! next one. So create one pool per thread and share it.
+//! An index has 3, 6 or 12 KiB, and 16 bytes. A unit is 16 bytes larger than a block, so that an index needs no further unit.
+//! The runtime or the simulator supplies the frames, because the engine cannot map memory. Create one pool per thread.
 //!
-//! **One size.** The hash tables of a store grow at the same pace. With blocks of several sizes, the size that every
-//! page has just outgrown would lie unused (6 of 26 bytes per counter in an experiment). With a single size, nothing is
-//! left over.
+//! **Blocks and pieces are exclusive references**, and their holders own them. So a page accesses its counters directly,
+//! without a lookup in the pool and without `unsafe`.
 //!
-//! **Pieces** hold the indexes of pages ([`super::index_memory`]), in pools that support this. An index doubles when it
-//! grows, so a piece has one, two or four units. A free piece is halved for smaller indexes, which pages need after
-//! deletes, and is cut into blocks before the pool grows. So new keys can use all free pieces.
+//! **First fit.** An allocation gets the first place that is free, in the order of the frames. Free units have no size class, so
+//! freed blocks serve indexes, and freed indexes serve blocks.
 //!
-//! **Slabs** hold long keys ([`super::long_keys`]). A slab is a piece, because less of it is left over. But blocks never become
-//! pieces again, so a slab is a block while many blocks are free.
+//! **Defragmentation.** Free units may be too scattered for a piece, and they are of no use to the heap. So holders can move
+//! their blocks and pieces to earlier places. Once every block has had that chance, no unit before a block is free. The last
+//! frames become empty, and [`Pool::shrink`] returns them to their source.
+
+mod free_units;
+#[cfg(test)]
+mod tests;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+use std::ptr::NonNull;
 use std::rc::Rc;
 
 use super::compression::SymbolStore;
+use crate::mutant::mutant;
 use crate::types::limits::BLOCK_BYTES;
+use free_units::{FRAME_UNITS, FreeUnits, Place, SIZE_UNITS};
 
-/// The block: the unit in which a pool hands out memory for counters.
-pub type BlockBytes = [u8; BLOCK_BYTES];
+/// A pool grows and shrinks by this many bytes.
+pub const FRAME_BYTES: usize = 64 << 10;
+/// Addresses of blocks and pieces are multiples of this.
+pub(super) const ALIGNMENT: usize = 16;
+const UNIT_BYTES: usize = BLOCK_BYTES + ALIGNMENT;
+/// Size of the largest piece.
+pub(super) const PIECE_BYTES_MAX: usize = SIZE_UNITS[SIZE_UNITS.len() - 1] * UNIT_BYTES;
 
-/// Addresses of pieces are multiples of this.
-pub(super) const PIECE_ALIGNMENT: usize = 16;
-/// Size of the smallest piece: an index of 1,024 buckets.
-const PIECE_UNIT_BYTES: usize = 1_024 * (size_of::<u16>() + 1) + PIECE_ALIGNMENT;
-/// Number of sizes of pieces. Each is twice the one before.
-const PIECE_SIZES: usize = 3;
-/// Smaller indexes get no piece. They belong to tables that have only begun to grow.
-const INDEX_BYTES_MIN: usize = 2 << 10;
-/// Minimum size of a region in a pool that also holds indexes.
-pub const REGION_BYTES_MIN: usize = 64 << 10;
+const _: () = assert!(ALIGNMENT + FRAME_UNITS * UNIT_BYTES <= FRAME_BYTES && UNIT_BYTES.is_multiple_of(ALIGNMENT));
 
-/// Many blocks are free if they make up more than this fraction of the pool.
-const MANY_FREE_DIVISOR: usize = 32;
+/// Memory for a pool. Its holder owns it.
+pub type Frame = &'static mut [u8; FRAME_BYTES];
 
-/// Pages that split or are repacked leave fewer free pieces than this.
-const FEW_PIECES: usize = 4;
+/// Memory for table entries. Its holder owns it. A block from the pool has arbitrary content.
+pub(super) type Block = &'static mut [u8; BLOCK_BYTES];
 
-const _: () = assert!(piece_bytes(PIECE_SIZES - 1) <= REGION_BYTES_MIN / 4);
+/// Memory for an index or for long keys. Its holder owns it, and cannot give back a part of it.
+pub(super) struct Piece(&'static mut [u8]);
 
-/// A block. Its holder owns it. A block from the pool has arbitrary content.
-pub(super) type Block = &'static mut BlockBytes;
+/// Where a pool gets its memory.
+pub trait FrameSource {
+    /// One more frame. It cannot refuse: memory limits are enforced earlier, before an increment is proposed.
+    fn take(&mut self) -> Frame;
 
-/// The memory of an index. Its holder owns it.
-pub(super) type Piece = &'static mut [u8];
-
-/// Memory for long keys: a block or a piece. Its holder owns it.
-pub(super) type Slab = &'static mut [u8];
-
-const fn piece_bytes(size_class: usize) -> usize {
-    PIECE_UNIT_BYTES << size_class
+    /// Takes back the last frame that the pool has.
+    fn give_back(&mut self, frame: Frame);
 }
 
 /// The memory for the counters of all shards of one thread. Clones share it.
 #[derive(Clone)]
 pub struct Pool {
-    blocks: Rc<RefCell<PoolState>>,
+    state: Rc<RefCell<PoolState>>,
     symbols: SymbolStore,
 }
 
 struct PoolState {
-    more: Box<dyn FnMut() -> &'static mut [BlockBytes]>,
-    /// Whether the pool also holds indexes.
-    in_pieces: bool,
-    /// The unused rest of the last region for blocks.
-    fresh: std::slice::IterMut<'static, BlockBytes>,
-    /// The unused rest of the last region for pieces.
-    piece_region: &'static mut [u8],
-    /// The size class of the last piece for which no free one was found.
-    last_cut: Option<usize>,
-    /// Bytes lost at the ends of regions and of pieces that became blocks, because they were too few to use.
-    wasted_bytes: usize,
-    /// Free pieces that were used before, by size class.
-    pieces: [Vec<Piece>; PIECE_SIZES],
-    /// Free blocks that were used before. The one that was returned last is used first.
-    returned: Vec<Block>,
-    regions_bytes: usize,
-    /// The pool that gets all blocks when this one is dropped.
-    lender: Option<Pool>,
+    source: Box<dyn FrameSource>,
+    /// Each was a [`Frame`]. No reference points to a free unit.
+    frames: Vec<NonNull<[u8; FRAME_BYTES]>>,
+    /// The numbers of the frames, by the address of their first unit.
+    frame_numbers: BTreeMap<usize, usize>,
+    free: FreeUnits,
+    /// Total length of the blocks and pieces in use.
+    taken_bytes: usize,
+    moved_bytes: u64,
 }
 
 impl Pool {
-    /// A pool that calls `more` when it is out of blocks. `more` must return a region of at least one block and cannot
-    /// refuse: memory limits are enforced earlier, before an increment is proposed.
+    /// An empty pool.
     #[must_use]
-    pub fn new(more: impl FnMut() -> &'static mut [BlockBytes] + 'static) -> Pool {
-        Pool::cut(Box::new(more), false)
-    }
-
-    /// A pool that also holds the indexes of pages, in regions of their own. Regions have at least [`REGION_BYTES_MIN`]
-    /// bytes.
-    #[must_use]
-    pub fn with_indexes(more: impl FnMut() -> &'static mut [BlockBytes] + 'static) -> Pool {
-        Pool::cut(Box::new(more), true)
-    }
-
-    fn cut(more: Box<dyn FnMut() -> &'static mut [BlockBytes]>, in_pieces: bool) -> Pool {
-        let blocks = PoolState {
-            more,
-            in_pieces,
-            fresh: [].iter_mut(),
-            piece_region: &mut [],
-            last_cut: None,
-            wasted_bytes: 0,
-            pieces: Default::default(),
-            returned: Vec::new(),
-            regions_bytes: 0,
-            lender: None,
+    pub fn new(source: impl FrameSource + 'static) -> Pool {
+        let state = PoolState {
+            source: Box::new(source),
+            frames: Vec::new(),
+            frame_numbers: BTreeMap::new(),
+            free: FreeUnits::default(),
+            taken_bytes: 0,
+            moved_bytes: 0,
         };
-        Pool { blocks: Rc::new(RefCell::new(blocks)), symbols: SymbolStore::default() }
+        Pool { state: Rc::new(RefCell::new(state)), symbols: SymbolStore::default() }
+    }
+
+    /// A pool on the heap, for tools and simulators. When it is dropped, later pools of the thread get its frames.
+    #[must_use]
+    pub fn borrowed() -> Pool {
+        thread_local! {
+            static FRAMES: HeapFrames = HeapFrames::default();
+        }
+        Pool::new(FRAMES.with(HeapFrames::clone))
     }
 
     /// The symbol tables of all counters in this pool.
@@ -131,171 +116,94 @@ impl Pool {
         self.symbols.bytes()
     }
 
-    /// A pool of ordinary heap memory. Its regions begin small and double in size.
+    /// Total size of all frames.
     #[must_use]
-    pub fn heap() -> Pool {
-        const BLOCKS_MIN: usize = 16;
-        const BLOCKS_MAX: usize = (256 << 10) / BLOCK_BYTES;
-        let mut blocks = BLOCKS_MIN;
-        Pool::new(move || {
-            let region = vec![[0; BLOCK_BYTES]; blocks].leak();
-            blocks = (2 * blocks).min(BLOCKS_MAX);
-            region
-        })
+    pub fn bytes(&self) -> usize {
+        self.state.borrow().frames.len() * FRAME_BYTES
     }
 
-    /// A pool that takes each block from this thread's shared pool and returns them all when it is dropped. For
-    /// simulators that create and drop many stores. It counts only its own blocks.
-    #[must_use]
-    pub fn borrowed() -> Pool {
-        let lender = Pool::default();
-        let door = lender.clone();
-        let pool = Pool::new(move || std::slice::from_mut(door.take()));
-        pool.blocks.borrow_mut().lender = Some(lender);
-        pool
-    }
-
-    /// Total size of all regions.
-    #[must_use]
-    pub fn regions_bytes(&self) -> usize {
-        self.blocks.borrow().regions_bytes
-    }
-
-    /// Bytes of free blocks and pieces. New keys get them before the pool grows.
-    #[must_use]
-    pub fn reusable_bytes(&self) -> usize {
-        let blocks = self.blocks.borrow();
-        let pieces = blocks.pieces.iter().enumerate().map(|(size_class, free)| free.len() * piece_bytes(size_class));
-        (blocks.fresh.len() + blocks.returned.len()) * BLOCK_BYTES + pieces.sum::<usize>()
-    }
-
-    /// Bytes of all free memory: blocks, pieces, unusable rests, and the lists of free blocks and pieces.
+    /// Bytes that are in no block or piece: free units and padding.
     #[must_use]
     pub fn free_bytes(&self) -> usize {
-        let blocks = self.blocks.borrow();
-        self.reusable_bytes()
-            + blocks.returned.capacity() * size_of::<Block>()
-            + blocks.pieces.iter().map(|free| free.capacity() * size_of::<Piece>()).sum::<usize>()
-            + blocks.piece_region.len()
-            + blocks.wasted_bytes
+        self.bytes() - self.state.borrow().taken_bytes
     }
 
-    /// Size of the piece for an index of this many bytes. `None` if the pool has no pieces for it.
-    pub(super) fn piece_bytes(&self, index_bytes: usize) -> Option<usize> {
-        self.blocks.borrow().size_class(index_bytes).map(piece_bytes)
-    }
-
-    /// Allocates a piece of [`Pool::piece_bytes`].
-    pub(super) fn take_piece(&self, index_bytes: usize) -> Option<Piece> {
-        let mut blocks = self.blocks.borrow_mut();
-        blocks.size_class(index_bytes).map(|size_class| blocks.take_piece(size_class))
-    }
-
-    /// Takes a whole piece back.
-    pub(super) fn give_back_piece(&self, piece: Piece) {
-        let mut blocks = self.blocks.borrow_mut();
-        let size_class = blocks.size_class(piece.len()).expect("it is a piece of this pool");
-        blocks.pieces[size_class].push(piece);
-    }
-
-    /// Allocates a slab of at most `bytes_max`, but at least a block.
-    pub(super) fn take_slab(&self, bytes_max: usize) -> Slab {
-        let mut blocks = self.blocks.borrow_mut();
-        let are_many_free = blocks.returned.len() * BLOCK_BYTES > blocks.regions_bytes / MANY_FREE_DIVISOR;
-        let size_class = (0..PIECE_SIZES).rfind(|size_class| piece_bytes(*size_class) <= bytes_max);
-        let Some(size_class) = size_class.filter(|_| blocks.in_pieces && !are_many_free) else { return blocks.take() };
-        blocks.take_piece(size_class)
-    }
-
-    /// Takes a slab back.
-    pub(super) fn give_back_slab(&self, slab: Slab) {
-        match slab.len() {
-            BLOCK_BYTES => self.blocks.borrow_mut().cut_into_blocks(slab),
-            _ => self.give_back_piece(slab),
-        }
-    }
-
-    /// Whether the next pieces would probably make the pool grow, however many blocks are free.
+    /// Bytes of the free units.
     #[must_use]
-    pub fn lacks_pieces(&self) -> bool {
-        let blocks = self.blocks.borrow();
-        blocks.last_cut.is_some_and(|class| blocks.pieces[class..].iter().map(Vec::len).sum::<usize>() < FEW_PIECES)
+    pub fn reusable_bytes(&self) -> usize {
+        self.state.borrow().free.len() * UNIT_BYTES
+    }
+
+    /// Bytes that defragmentation has moved so far.
+    #[must_use]
+    pub fn moved_bytes(&self) -> u64 {
+        self.state.borrow().moved_bytes
+    }
+
+    /// Whether the last frame is empty.
+    #[must_use]
+    pub fn can_shrink(&self) -> bool {
+        self.state.borrow().free.is_last_frame_empty()
+    }
+
+    /// Returns the last frame to its source, if it is empty. Returns whether it was.
+    #[must_use]
+    pub fn shrink(&self) -> bool {
+        self.state.borrow_mut().shrink()
     }
 
     pub(super) fn take(&self) -> Block {
-        self.blocks.borrow_mut().take()
+        self.state.borrow_mut().take(BLOCK_BYTES).try_into().expect("it has the requested length")
     }
 
+    /// Takes back blocks of this pool.
     pub(super) fn give_back(&self, blocks: impl Iterator<Item = Block>) {
-        self.blocks.borrow_mut().returned.extend(blocks);
+        blocks.for_each(|block| self.state.borrow_mut().give_back(block));
     }
-}
 
-impl PoolState {
-    fn take(&mut self) -> Block {
-        loop {
-            if let Some(block) = self.returned.pop().or_else(|| self.fresh.next()) {
-                return block;
+    /// Allocates 1 to [`PIECE_BYTES_MAX`] bytes.
+    pub(super) fn take_piece(&self, bytes: usize) -> Piece {
+        Piece(self.state.borrow_mut().take(bytes))
+    }
+
+    /// Allocates the largest piece without padding that has at most `bytes_max`, but at least one unit.
+    pub(super) fn take_piece_up_to(&self, bytes_max: usize) -> Piece {
+        let sizes = SIZE_UNITS.map(|units| units * UNIT_BYTES);
+        self.take_piece(sizes.into_iter().rfind(|bytes| *bytes <= bytes_max).unwrap_or(UNIT_BYTES))
+    }
+
+    /// Takes back a piece of this pool.
+    pub(super) fn give_back_piece(&self, piece: Piece) {
+        self.state.borrow_mut().give_back(piece.0);
+    }
+
+    /// Moves a block to an earlier place, if one is free.
+    pub(super) fn defragment_block(&self, block: &mut Block) {
+        if self.begin_move(block.as_ptr().addr(), BLOCK_BYTES) {
+            let old = std::mem::replace(block, self.take());
+            if !mutant!("blocks-moved-without-content") {
+                **block = *old;
             }
-            match self.pieces.iter_mut().find_map(Vec::pop) {
-                Some(piece) => self.cut_into_blocks(piece),
-                None => self.fresh = self.region().iter_mut(),
-            }
+            self.state.borrow_mut().give_back(old);
         }
     }
 
-    fn cut_into_blocks(&mut self, bytes: &'static mut [u8]) {
-        let (blocks, rest) = bytes.as_chunks_mut();
-        self.returned.extend(blocks);
-        self.wasted_bytes += rest.len();
-    }
-
-    fn region(&mut self) -> &'static mut [BlockBytes] {
-        let region = (self.more)();
-        assert!(!region.is_empty(), "the runtime's regions have at least one block");
-        self.regions_bytes += size_of_val(region);
-        region
-    }
-
-    fn size_class(&self, index_bytes: usize) -> Option<usize> {
-        let fits = |size_class: &usize| (INDEX_BYTES_MIN..=piece_bytes(*size_class)).contains(&index_bytes);
-        (0..PIECE_SIZES).find(fits).filter(|_| self.in_pieces)
-    }
-
-    fn take_piece(&mut self, size_class: usize) -> Piece {
-        if let Some(piece) = self.take_free_piece(size_class) {
-            return piece;
+    /// Moves a piece to an earlier place, if one is free.
+    pub(super) fn defragment_piece(&self, piece: &mut Piece) {
+        if self.begin_move(piece.as_ptr().addr(), piece.len()) {
+            let mut new = self.take_piece(piece.len());
+            new.copy_from_slice(piece);
+            self.give_back_piece(std::mem::replace(piece, new));
         }
-        let bytes = piece_bytes(size_class);
-        self.last_cut = Some(size_class);
-        if self.piece_region.len() < bytes {
-            let rest = std::mem::take(&mut self.piece_region);
-            self.cut_into_blocks(rest);
-            let region = self.region().as_flattened_mut();
-            let skipped = region.as_ptr().align_offset(PIECE_ALIGNMENT);
-            self.wasted_bytes += skipped;
-            self.piece_region = &mut region[skipped..];
-        }
-        self.piece_region.split_off_mut(..bytes).expect("a region is larger than a piece")
     }
 
-    /// A piece that was used before, or half of a larger one.
-    fn take_free_piece(&mut self, size_class: usize) -> Option<Piece> {
-        if let Some(piece) = self.pieces.get_mut(size_class)?.pop() {
-            return Some(piece);
-        }
-        let (half, other) = self.take_free_piece(size_class + 1)?.split_at_mut(piece_bytes(size_class));
-        self.pieces[size_class].push(other);
-        Some(half)
-    }
-}
-
-impl Drop for PoolState {
-    fn drop(&mut self) {
-        // Tables hold a clone of the pool, so by now all of their blocks are back.
-        if let Some(lender) = &self.lender {
-            lender.give_back(self.returned.drain(..));
-        }
+    /// Whether the next allocation of `bytes` will be before `address`, which is in a block or piece of that length. If so, the
+    /// caller must move it.
+    pub(super) fn begin_move(&self, address: usize, bytes: usize) -> bool {
+        let mut state = self.state.borrow_mut();
+        let is_earlier = state.free.first(size_class(bytes)).is_some_and(|place| place < state.place_of(address));
+        state.moved_bytes += if is_earlier { bytes as u64 } else { 0 };
+        is_earlier
     }
 }
 
@@ -303,81 +211,110 @@ impl Drop for PoolState {
 impl Default for Pool {
     fn default() -> Pool {
         thread_local! {
-            static SHARED: Pool = Pool::heap();
+            static SHARED: Pool = Pool::borrowed();
         }
         SHARED.with(Pool::clone)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use crate::counters::pool::*;
-
-    #[test]
-    fn blocks_come_from_regions_and_are_used_again() {
-        let pool = Pool::new(|| vec![[0; BLOCK_BYTES]; 3].leak());
-        let blocks: Vec<Block> = (0..4).map(|_| pool.take()).collect();
-        assert_eq!(pool.regions_bytes(), 6 * BLOCK_BYTES);
-        assert_eq!(pool.free_bytes(), 2 * BLOCK_BYTES);
-        pool.give_back(blocks.into_iter());
-        let again: Vec<Block> = (0..6).map(|_| pool.clone().take()).collect();
-        assert_eq!(pool.regions_bytes(), 6 * BLOCK_BYTES);
-        assert!(pool.free_bytes() < BLOCK_BYTES, "only the list is left");
-        drop(again);
+impl PoolState {
+    fn take(&mut self, bytes: usize) -> &'static mut [u8] {
+        let size_class = size_class(bytes);
+        let place = self.free.first(size_class).unwrap_or_else(|| self.grow());
+        self.free.remove(place, size_class);
+        self.taken_bytes += bytes;
+        let start = first_unit(self.frames[place.frame]).wrapping_add(place.unit * UNIT_BYTES);
+        // SAFETY: the bytes are in units of a frame, which is initialized and valid for ever. `remove` has checked that the units
+        // were free, so nothing else refers to them. They stay in use until `give_back` consumes this reference.
+        unsafe { std::slice::from_raw_parts_mut(start, bytes) }
     }
 
-    fn pool_with_indexes() -> Pool {
-        Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak())
+    /// `memory` is all that a call of `take` returned: the types of blocks and pieces ensure that.
+    fn give_back(&mut self, memory: &'static mut [u8]) {
+        self.free.insert(self.place_of(memory.as_ptr().addr()), size_class(memory.len()));
+        self.taken_bytes -= memory.len();
     }
 
-    fn pieces(pool: &Pool, sizes: impl Iterator<Item = usize>) -> Vec<Piece> {
-        sizes.map(|size| pool.take_piece(size).expect("it is the size of an index")).collect()
+    /// The unit that contains an address.
+    fn place_of(&self, address: usize) -> Place {
+        let before = self.frame_numbers.range(..=address).next_back();
+        let place = before.map(|(start, &frame)| Place { frame, unit: (address - start) / UNIT_BYTES });
+        place.filter(|place| place.unit < FRAME_UNITS).expect("a table uses only one pool")
     }
 
-    #[test]
-    fn pieces_are_cut_from_regions_of_their_own_and_used_again() {
-        let pool = pool_with_indexes();
-        assert!([1_552, 24_592].iter().all(|&size| pool.take_piece(size).is_none()));
-        assert!(Pool::heap().take_piece(12_304).is_none(), "a pool without pieces");
-        let sizes = || [12_304, 3_088, 6_160].into_iter().cycle().take(60);
-        let taken = pieces(&pool, sizes());
-        for (piece, size) in taken.iter().zip(sizes()) {
-            assert!((size..size + 64).contains(&piece.len()) && pool.piece_bytes(size) == Some(piece.len()));
-            assert_eq!(piece.as_ptr().align_offset(PIECE_ALIGNMENT), 0);
-        }
-        let regions_bytes = pool.regions_bytes();
-        assert!(regions_bytes <= 2 * sizes().sum::<usize>());
-        taken.into_iter().for_each(|piece| pool.give_back_piece(piece));
-        assert!(pool.free_bytes() >= regions_bytes);
-        pieces(&pool, sizes());
-        assert_eq!(pool.regions_bytes(), regions_bytes, "all were used again");
+    /// Adds a frame, and returns its first unit.
+    fn grow(&mut self) -> Place {
+        let (frame, number) = (NonNull::from(self.source.take()), self.frames.len());
+        self.frames.push(frame);
+        self.frame_numbers.insert(first_unit(frame).addr(), number);
+        self.free.push_frame();
+        Place { frame: number, unit: 0 }
     }
 
-    #[test]
-    fn free_pieces_become_smaller_ones_and_blocks_before_the_pool_grows() {
-        let pool = pool_with_indexes();
-        pieces(&pool, [12_304; 100].into_iter()).into_iter().for_each(|piece| pool.give_back_piece(piece));
-        let regions_bytes = pool.regions_bytes();
-        assert!(pool.reusable_bytes() >= 100 * 12_304);
-        let smaller = pieces(&pool, [3_088; 100].into_iter().chain([6_160; 50]));
-        assert!(smaller.iter().all(|piece| piece.as_ptr().align_offset(PIECE_ALIGNMENT) == 0));
-        let blocks: Vec<Block> = (0..50 * 12).map(|_| pool.take()).collect();
-        assert_eq!((blocks.len(), pool.regions_bytes()), (600, regions_bytes));
+    fn shrink(&mut self) -> bool {
+        let Some(mut frame) = self.frames.pop_if(|_| self.free.is_last_frame_empty()) else { return false };
+        self.frame_numbers.remove(&first_unit(frame).addr());
+        self.free.pop_frame();
+        // SAFETY: the pointer was a `Frame`. All its units were free, so nothing refers to it, and the pool has forgotten it.
+        self.source.give_back(unsafe { frame.as_mut() });
+        true
+    }
+}
+
+impl Drop for PoolState {
+    fn drop(&mut self) {
+        // Tables hold a clone of the pool, so by now all of their memory is back.
+        while self.shrink() {}
+    }
+}
+
+fn first_unit(frame: NonNull<[u8; FRAME_BYTES]>) -> *mut u8 {
+    frame.as_ptr().cast::<u8>().map_addr(|address| address.next_multiple_of(ALIGNMENT))
+}
+
+fn size_class(bytes: usize) -> usize {
+    SIZE_UNITS.iter().position(|units| bytes <= units * UNIT_BYTES).expect("no piece exceeds PIECE_BYTES_MAX")
+}
+
+impl Piece {
+    pub(super) fn into_raw(self) -> NonNull<[u8]> {
+        NonNull::from(self.0)
     }
 
-    #[test]
-    fn what_was_borrowed_goes_back() {
-        let shared = Pool::default();
-        for _ in 0..3 {
-            let pool = Pool::borrowed();
-            let blocks: Vec<Block> = (0..10).map(|_| pool.take()).collect();
-            assert_eq!((pool.regions_bytes(), pool.free_bytes()), (10 * BLOCK_BYTES, 0));
-            pool.give_back(blocks.into_iter());
-            assert!(pool.free_bytes() >= 10 * BLOCK_BYTES);
-            let regions_bytes = shared.regions_bytes();
-            drop(pool);
-            assert_eq!(shared.regions_bytes(), regions_bytes);
-            assert!(shared.free_bytes() >= 10 * BLOCK_BYTES);
-        }
+    /// The opposite of [`Piece::into_raw`].
+    ///
+    /// # Safety
+    /// `memory` is a result of `into_raw`, its bytes are initialized, and the caller gives it up.
+    pub(super) unsafe fn from_raw(mut memory: NonNull<[u8]>) -> Piece {
+        // SAFETY: the caller guarantees it.
+        Piece(unsafe { memory.as_mut() })
+    }
+}
+
+impl Deref for Piece {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.0
+    }
+}
+
+impl DerefMut for Piece {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        self.0
+    }
+}
+
+/// Frames on the heap that no pool has. They are never freed.
+#[derive(Clone, Default)]
+struct HeapFrames(Rc<RefCell<Vec<Frame>>>);
+
+impl FrameSource for HeapFrames {
+    fn take(&mut self) -> Frame {
+        self.0.borrow_mut().pop().unwrap_or_else(|| &mut vec![0; FRAME_BYTES].leak().as_chunks_mut().0[0])
+    }
+
+    fn give_back(&mut self, frame: Frame) {
+        self.0.borrow_mut().push(frame);
     }
 }

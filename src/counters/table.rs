@@ -34,6 +34,7 @@
 //! applied. The result of a lookup is a hint, and must be compared with the key.
 
 pub(super) mod checkpoint;
+mod defragment;
 mod divide;
 pub(super) mod dropped;
 #[cfg(test)]

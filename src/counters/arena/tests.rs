@@ -30,7 +30,7 @@ fn key(len: usize) -> Vec<u8> {
 
 #[test]
 fn entries_of_every_length_and_width_come_back() {
-    let pool = Pool::heap();
+    let pool = Pool::borrowed();
     for len in (0..=KEY_INLINE_BYTES_MAX + 2).chain([1_024]) {
         let mut arena = Arena::default();
         let key = key(len);
@@ -52,7 +52,7 @@ fn entries_of_every_length_and_width_come_back() {
 
 #[test]
 fn a_count_that_outgrows_its_width_moves_and_leaves_a_gap() {
-    let pool = Pool::heap();
+    let pool = Pool::borrowed();
     for len in [1, 2, 16, 30, 31, KEY_INLINE_BYTES_MAX, KEY_INLINE_BYTES_MAX + 1] {
         let mut arena = Arena::default();
         let mut expected: Vec<(u16, i64)> = Vec::new();
@@ -91,7 +91,7 @@ fn a_count_that_outgrows_its_width_moves_and_leaves_a_gap() {
 
 #[test]
 fn a_copy_holds_what_the_original_does() {
-    let pool = Pool::heap();
+    let pool = Pool::borrowed();
     let (mut arena, mut copy) = (Arena::default(), Arena::default());
     let keys: Vec<Vec<u8>> =
         (1..=KEY_INLINE_BYTES_MAX + 2).chain((0..600).map(|number| 1 + number % 40)).map(key).collect();
@@ -116,7 +116,7 @@ fn a_copy_holds_what_the_original_does() {
 
 #[test]
 fn a_full_arena_refuses_and_changes_nothing() {
-    let pool = Pool::heap();
+    let pool = Pool::borrowed();
     let mut arena = Arena::default();
     let key = key(16);
     let entry = TableEntry { count: 5, member: true, key: key[..].into(), deadline: None };

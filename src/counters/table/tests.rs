@@ -180,7 +180,7 @@ fn lookups_end_right_although_the_table_changes_meanwhile() {
 
 #[test]
 fn a_dropped_table_gives_its_blocks_back() {
-    let pool = Pool::heap();
+    let pool = Pool::borrowed();
     let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret::default(), KeyHash::of);
     for _ in 0..3 {
         let mut table = Table::new(hashing.clone(), pool.clone(), 100, None);
@@ -188,9 +188,9 @@ fn a_dropped_table_gives_its_blocks_back() {
             let key = number.to_be_bytes();
             table.insert(KeyHash::of(0, &key), &key, 1.into());
         }
-        assert!(pool.free_bytes() < pool.regions_bytes());
-        let regions_bytes = pool.regions_bytes();
+        assert!(pool.free_bytes() < pool.bytes());
+        let bytes = pool.bytes();
         drop(table);
-        assert!(pool.free_bytes() >= regions_bytes && pool.regions_bytes() == regions_bytes);
+        assert!(pool.free_bytes() >= bytes && pool.bytes() == bytes);
     }
 }

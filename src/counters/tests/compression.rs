@@ -4,7 +4,6 @@ use super::images::restarted;
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::*;
 use crate::mutant;
-use crate::types::limits::BLOCK_BYTES;
 use crate::types::prng::Prng;
 
 const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
@@ -76,8 +75,7 @@ pub(super) fn layout(counters: &Counters) -> Vec<Vec<Counter<'_>>> {
 /// Bytes per counter, before and after a restart, of a store with `count` keys in this many shards. The free memory of its pool
 /// is included.
 fn bytes_per_counter(compression: Option<Compression>, keys: Keys, count: u64, shards: usize) -> [f64; 2] {
-    let region = || vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak();
-    let pools = [Pool::with_indexes(region), Pool::with_indexes(region)];
+    let pools = [Pool::borrowed(), Pool::borrowed()];
     let width = u64::MAX / shards as u64;
     let config = |shard: usize, pool: &Pool| {
         let first = shard as u64 * width;

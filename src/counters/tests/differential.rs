@@ -2,7 +2,6 @@
 
 use crate::counters::simple::SimpleCounters;
 use crate::counters::*;
-use crate::types::limits::BLOCK_BYTES;
 use crate::types::prng::Prng;
 
 const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
@@ -26,13 +25,10 @@ impl Pair {
         compression: Option<Compression>,
     ) -> Pair {
         let secret = HashSecret([page_keys_max as u64, candidates as u64]);
-        // Only larger pages have indexes that are large enough for the pool.
-        let region = || vec![[0; BLOCK_BYTES]; 2 * REGION_BYTES_MIN / BLOCK_BYTES].leak();
-        let pool = if page_keys_max >= 512 { Pool::with_indexes(region) } else { Pool::default() };
         let setup = CountersConfig {
             page_keys_max,
             secret,
-            pool,
+            pool: Pool::borrowed(),
             compression,
             ..CountersConfig::new(ALL_HASHES, 0, candidates)
         };
@@ -51,6 +47,7 @@ impl Pair {
     }
 
     fn check(&mut self, ks: &[usize]) {
+        (0..self.counters.page_count()).for_each(|page| _ = self.counters.defragment_page(page));
         self.counters.invariants();
         assert_eq!(self.counters.len(), self.simple.len());
         let keys: Vec<(KeyHash, &[u8])> = self.simple.counters().map(|(key, _)| ((self.route)(0, key), key)).collect();

@@ -362,7 +362,7 @@ fn the_digest_sees_keys_and_counts_and_nothing_else() {
 
 #[test]
 fn memory_is_counted_and_in_proportion() {
-    let pool = Pool::heap();
+    let pool = Pool::borrowed();
     let setup = CountersConfig { pool: pool.clone(), ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 100) };
     let mut counters = Counters::new(CountersConfig { compression: None, ..setup });
     let mut outcomes = Vec::new();

@@ -10,58 +10,87 @@
 //! kernel has no huge page left, it gives small ones. To make one it may have to move other pages, on the thread that
 //! first touches it, unless `defrag` is set to `defer`. That is rarely a store's thread (`prefault.rs`).
 //!
-//! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. The pool gets them in
-//! regions that start small and grow with the pool, because a whole region counts as used.
+//! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. They are never unmapped.
+//! When the pool shrinks, the kernel gets the memory behind them back (`MADV_DONTNEED`).
 
 use std::path::{Path, PathBuf};
 
 use memmap2::{Advice, MmapMut};
+use rustix::mm;
 
-use crate::counters::{BlockBytes, Pool, REGION_BYTES_MIN};
+use crate::counters::{FRAME_BYTES, Frame, FrameSource, Pool};
 use crate::runtime::os::prefault::{Chunk, Prefaulter};
-use crate::types::limits::{BLOCK_BYTES, STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
+use crate::types::limits::{STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 
 /// Size of a huge page on common machines. On others, less of the reserve is on huge pages.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// How many bytes of addresses to map at a time.
 const RESERVE_BYTES: usize = 64 << 20;
-/// A region is 1/32 of what the pool already has, within these bounds, because two regions may be nearly empty.
-const REGION_BYTES: std::ops::RangeInclusive<usize> = REGION_BYTES_MIN..=HUGE_PAGE_BYTES;
 
 /// A memory pool for the counters of one store, on huge pages if wanted and possible.
 #[must_use]
 pub fn pool(huge_pages: bool) -> Pool {
-    let mut reserve: Chunk = &mut [];
-    let mut fresh = move || {
-        if reserve.is_empty() {
-            reserve = map(huge_pages);
+    Pool::new(MappedFrames { huge_pages, ..MappedFrames::default() })
+}
+
+/// The frames of one store's pool.
+#[derive(Default)]
+struct MappedFrames {
+    huge_pages: bool,
+    /// The rest of the last mapping.
+    reserve: Chunk,
+    /// The rest of the last huge page.
+    chunk: Chunk,
+    chunks_taken: usize,
+    prefaulter: Option<Prefaulter>,
+    /// Frames that the pool gave back. They have no memory until they are touched again.
+    returned: Vec<Frame>,
+}
+
+impl MappedFrames {
+    fn next_chunk(&mut self) -> Chunk {
+        // A store with few counters needs neither the thread nor memory ahead.
+        if self.chunks_taken == 1 {
+            self.prefaulter = Prefaulter::start();
         }
-        reserve.split_off_mut(..HUGE_PAGE_BYTES / BLOCK_BYTES).expect("a reserve has whole huge pages")
-    };
-    let (mut chunk, mut had): (Chunk, usize) = (&mut [], 0);
-    let mut prefaulter = None;
-    Pool::with_indexes(move || {
-        if chunk.is_empty() {
-            // A store with few counters needs neither the thread nor memory ahead.
-            if had == HUGE_PAGE_BYTES {
-                prefaulter = Prefaulter::start();
+        self.chunks_taken += 1;
+        let mut fresh = || {
+            if self.reserve.is_empty() {
+                self.reserve = map(self.huge_pages);
             }
-            chunk = match &mut prefaulter {
-                Some(prefaulter) => prefaulter.next(&mut fresh),
-                None => fresh(),
-            };
+            self.reserve.split_off_mut(..HUGE_PAGE_BYTES / FRAME_BYTES).expect("a reserve has whole huge pages")
+        };
+        match &mut self.prefaulter {
+            Some(prefaulter) => prefaulter.next(fresh),
+            None => fresh(),
         }
-        let bytes = (had / 32).clamp(*REGION_BYTES.start(), *REGION_BYTES.end());
-        let blocks = (bytes.next_multiple_of(REGION_BYTES_MIN) / BLOCK_BYTES).min(chunk.len());
-        let region = chunk.split_off_mut(..blocks).expect("it is within the chunk");
-        had += size_of_val(region);
-        region
-    })
+    }
+}
+
+impl FrameSource for MappedFrames {
+    fn take(&mut self) -> Frame {
+        loop {
+            if let Some(frame) = self.returned.pop().or_else(|| self.chunk.split_off_first_mut()) {
+                return frame;
+            }
+            self.chunk = self.next_chunk();
+        }
+    }
+
+    fn give_back(&mut self, frame: Frame) {
+        if FRAME_BYTES.is_multiple_of(rustix::param::page_size()) {
+            // SAFETY: the frame is private, anonymous memory, and this is the only reference to it. The call fails unless the
+            // frame begins with a page. Then it consists of whole pages, and the call acts like filling it with zeros.
+            let result = unsafe { mm::madvise(frame.as_mut_ptr().cast(), FRAME_BYTES, mm::Advice::LinuxDontNeed) };
+            result.unwrap_or_else(|error| tracing::debug!(%error, "cannot return free memory to the kernel"));
+        }
+        self.returned.push(frame);
+    }
 }
 
 /// Maps a reserve. Uses the heap if the kernel refuses, because of a limit on addresses or strict overcommit
 /// accounting.
-fn map(huge_pages: bool) -> &'static mut [BlockBytes] {
+fn map(huge_pages: bool) -> Chunk {
     match MmapMut::map_anon(RESERVE_BYTES + HUGE_PAGE_BYTES) {
         Ok(map) => {
             // Fails on a kernel without huge pages.
@@ -75,7 +104,7 @@ fn map(huge_pages: bool) -> &'static mut [BlockBytes] {
         }
         Err(error) => {
             tracing::debug!(%error, "cannot map memory for counters; using the heap");
-            vec![[0; BLOCK_BYTES]; HUGE_PAGE_BYTES / BLOCK_BYTES].leak()
+            vec![0; HUGE_PAGE_BYTES].leak().as_chunks_mut().0
         }
     }
 }
@@ -185,8 +214,21 @@ mod tests {
             let reserve = map(huge_pages);
             assert_eq!(reserve.as_ptr().align_offset(HUGE_PAGE_BYTES), 0);
             assert_eq!(size_of_val(reserve), RESERVE_BYTES);
-            assert!(reserve.iter().step_by(1_024).all(|block| *block == [0; BLOCK_BYTES]));
+            assert!(reserve.iter().step_by(16).all(|frame| frame[0] == 0));
         }
+    }
+
+    #[test]
+    fn the_kernel_takes_the_memory_of_a_returned_frame_and_no_other() {
+        let mut frames = MappedFrames { huge_pages: true, ..MappedFrames::default() };
+        let mut taken = [(); 3].map(|()| frames.take());
+        taken.iter_mut().for_each(|frame| frame.fill(1));
+        let [before, returned, after] = taken;
+        let address = returned.as_ptr();
+        frames.give_back(returned);
+        let again = frames.take();
+        assert!(again.as_ptr() == address && !again.contains(&1));
+        assert!(!before.contains(&0) && !after.contains(&0));
     }
 
     #[test]
@@ -199,15 +241,15 @@ mod tests {
             let key = number.to_le_bytes();
             counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 1 }], &mut Vec::new());
             if number % 10_000 == 0 {
-                // A region of blocks, one of smaller pieces, and what is left after a page was split.
-                let free_max = pool.regions_bytes() / 4 + 4 * REGION_BYTES_MIN;
-                assert!(pool.free_bytes() <= free_max, "{} of {} bytes", pool.free_bytes(), pool.regions_bytes());
+                // Padding, the last frame, and what is left after a page was split.
+                let free_max = pool.bytes() / 32 + 2 * FRAME_BYTES;
+                assert!(pool.free_bytes() <= free_max, "{} of {} bytes", pool.free_bytes(), pool.bytes());
             }
         }
         counters.invariants();
-        assert!(pool.regions_bytes() > 4 << 20);
+        assert!(pool.bytes() > 4 << 20);
         drop(counters);
-        assert!(pool.free_bytes() >= pool.regions_bytes(), "all of it came back");
+        assert!(pool.free_bytes() >= pool.bytes(), "all of it came back");
     }
 
     #[test]
@@ -223,13 +265,13 @@ mod tests {
             }
         };
         change(Update::Add, &mut (0..KEYS));
-        let full = pool.regions_bytes();
+        let full = pool.bytes();
         change(Update::Delete, &mut (0..KEYS).step_by(2));
-        assert!(pool.regions_bytes() <= full + full / 32, "{} bytes, {full} before", pool.regions_bytes());
-        let used = pool.regions_bytes() - pool.reusable_bytes();
+        assert!(pool.bytes() <= full + full / 32, "{} bytes, {full} before", pool.bytes());
+        let used = pool.bytes() - pool.reusable_bytes();
         assert!(used as u64 <= 30 * KEYS / 2, "{used} bytes");
         change(Update::Add, &mut (KEYS..KEYS + KEYS / 2));
-        assert!(pool.regions_bytes() <= full + full / 4, "{} bytes, {full} before", pool.regions_bytes());
+        assert!(pool.bytes() <= full + full / 4, "{} bytes, {full} before", pool.bytes());
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use crate::counters::BlockBytes;
+use crate::counters::FRAME_BYTES;
 
 /// This many chunks are touched ahead of their use.
 const CHUNKS_AHEAD_MAX: usize = 2;
@@ -14,7 +14,7 @@ const CHUNKS_AHEAD_MAX: usize = 2;
 const SMALL_PAGE_BYTES: usize = 4 << 10;
 
 /// Zeroed memory that nobody uses yet. Its holder owns it.
-pub(crate) type Chunk = &'static mut [BlockBytes];
+pub(crate) type Chunk = &'static mut [[u8; FRAME_BYTES]];
 
 /// The thread that touches chunks. It ends when this is dropped.
 pub(crate) struct Prefaulter {
@@ -58,7 +58,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use crate::runtime::os::prefault::*;
-    use crate::types::limits::BLOCK_BYTES;
 
     #[test]
     fn each_chunk_is_handed_out_once_and_only_a_few_are_held_back() {
@@ -68,7 +67,7 @@ mod tests {
         loop {
             let chunk = prefaulter.next(|| {
                 made += 1;
-                vec![[1; BLOCK_BYTES]; 2 * SMALL_PAGE_BYTES / BLOCK_BYTES].leak()
+                vec![1; FRAME_BYTES].leak().as_chunks_mut().0
             });
             assert!(taken.insert(chunk.as_ptr()));
             assert_eq!(made, taken.len() + CHUNKS_AHEAD_MAX);

@@ -1,5 +1,9 @@
 //! How much memory a store uses for counters and sessions.
 
+mod defragmenter;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 
 use crate::counters::{Increment, Pool};
@@ -14,12 +18,7 @@ use crate::types::limits::SESSION_WINDOW_BYTES_REDUCED;
 use crate::types::location::StoreLocation;
 use crate::types::session::RequestSeq;
 use crate::types::update::Update;
-
-/// A store's memory counts as full although up to this fraction of it is free in its pool.
-const MEMORY_FREE_DIVISOR: u64 = 16;
-
-/// The pool may exceed the limit by this fraction for indexes, while it has free blocks.
-const OVERGROWTH_DIVISOR: u64 = 8;
+use defragmenter::{Defragmenter, Usage};
 
 /// So long a store counts as full after it has said so. If it dies, the others go on without it.
 const FULL_MICROS_MAX: u64 = 5_000_000;
@@ -27,6 +26,7 @@ const FULL_MICROS_MAX: u64 = 5_000_000;
 /// The memory of a store's replicas. Their counters take it from a pool that no other store uses.
 pub(crate) struct MemoryUse {
     pool: Pool,
+    defragmenter: Defragmenter,
     replicas: ReplicaMemory,
     /// Until when other stores count as full that have said so.
     full_stores: BTreeMap<StoreLocation, Micros>,
@@ -45,7 +45,12 @@ pub(crate) struct ReplicaMemory {
 
 impl MemoryUse {
     pub(crate) fn new(pool: Pool, replicas: &mut [Replica]) -> MemoryUse {
-        let mut memory = MemoryUse { pool, replicas: ReplicaMemory::default(), full_stores: BTreeMap::new() };
+        let mut memory = MemoryUse {
+            pool,
+            defragmenter: Defragmenter::default(),
+            replicas: ReplicaMemory::default(),
+            full_stores: BTreeMap::new(),
+        };
         replicas.iter_mut().for_each(|replica| memory.update(replica));
         memory
     }
@@ -71,6 +76,7 @@ impl MemoryUse {
         self.replicas.bytes -= replica.accounted.bytes;
         self.replicas.session_bytes -= replica.accounted.session_bytes;
         self.replicas.saved_bytes -= replica.accounted.saved_bytes;
+        self.defragmenter.retry();
     }
 
     /// Memory that the replicas use, in bytes.
@@ -83,7 +89,7 @@ impl MemoryUse {
         self.replicas.saved_bytes
     }
 
-    /// Memory in use, in bytes. What new keys can have from the pool is not.
+    /// Memory in use, in bytes: that of the replicas, and its padding in the pool. The limit and the metric count this.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.bytes() - self.pool.reusable_bytes() as u64
     }
@@ -93,19 +99,20 @@ impl MemoryUse {
         self.replicas.bytes + (self.pool.symbol_bytes() + self.pool.free_bytes()) as u64
     }
 
-    /// Whether there is no memory for new keys. They may use what removed replicas and replaced states have left in the
-    /// pool, unless that is no more than the pool always has free. Short keys need larger indexes than the deleted ones may
-    /// have left, so the pool can grow although blocks are free. That ends a little above the limit.
+    /// Whether there is no memory for new keys.
     pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
-        let bytes = self.bytes();
-        if bytes < bytes_max {
-            return false;
-        }
-        let pool_is_used_up = (self.pool.reusable_bytes() as u64) < bytes_max / MEMORY_FREE_DIVISOR;
-        let is_overgrown = bytes >= bytes_max.saturating_add(bytes_max / OVERGROWTH_DIVISOR)
-            && self.replicas.bytes >= bytes_max / 4
-            && self.pool.lacks_pieces();
-        self.replicas.bytes >= bytes_max || pool_is_used_up || is_overgrown
+        self.used_bytes() >= bytes_max
+    }
+
+    /// Whether [`MemoryUse::defragment`] has work to do.
+    pub(crate) fn needs_defragmenting(&self, bytes_max: u64) -> bool {
+        self.defragmenter.has_work(Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max })
+    }
+
+    /// Does a bounded piece of the work that keeps free memory within the limit.
+    pub(crate) fn defragment(&mut self, bytes_max: u64, replicas: &mut [Replica]) {
+        let usage = Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max };
+        self.defragmenter.run_slice(usage, replicas);
     }
 
     /// Another store says whether it has memory for new keys.
@@ -181,49 +188,6 @@ impl CountingShard {
             // Neither adds keys.
             Ok(Some(CommandPart::Namespaces(_) | CommandPart::Call(_))) => true,
             _ => false,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::counters::{Counters, CountersConfig, REGION_BYTES_MIN};
-    use crate::store::counting::memory_use::*;
-    use crate::types::ids::KeyHash;
-    use crate::types::limits::BLOCK_BYTES;
-
-    fn update(counters: &mut Counters, update: Update, number: u64, bytes: usize) {
-        let mut key = number.to_le_bytes().to_vec();
-        key.resize(bytes, 0);
-        let increment = Increment { hash: KeyHash::of(0, &key), key: &key, delta: i64::from(update == Update::Add) };
-        counters.update(update, &[increment], &mut Vec::new());
-    }
-
-    /// Fills the memory with keys of each length in turn, and then deletes all or half of them.
-    #[test]
-    fn what_deleted_keys_free_serves_keys_of_any_length_within_the_limit() {
-        for (lengths, step, limit) in
-            [([62, 302, 8], 1, 8 << 20), ([126, 127, 16], 2, 8 << 20), ([302, 62, 1_024], 2, 24 << 20)]
-        {
-            let pool = Pool::with_indexes(|| vec![[0; BLOCK_BYTES]; REGION_BYTES_MIN / BLOCK_BYTES].leak());
-            let mut memory = MemoryUse::new(pool.clone(), &mut []);
-            let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 16);
-            let mut counters = Counters::new(CountersConfig { pool: pool.clone(), compression: None, ..config });
-            for bytes in lengths {
-                let mut added = 0;
-                memory.replicas.bytes = counters.memory_bytes();
-                while !memory.is_full(limit) {
-                    update(&mut counters, Update::Add, added, bytes);
-                    (added, memory.replicas.bytes) = (added + 1, counters.memory_bytes());
-                }
-                let what = format!("{added} keys of {bytes} bytes in {lengths:?}, {} bytes in all", memory.bytes());
-                assert!(memory.bytes() <= limit + limit / 6, "{what}");
-                let usable = if bytes > 16 { limit / 8 * 7 } else { limit / 4 };
-                assert!(memory.replicas.bytes >= usable, "{what}");
-                assert!(memory.bytes() - pool.regions_bytes() as u64 <= limit / 8, "little is on the heap: {what}");
-                assert!(added * bytes as u64 >= limit / 16, "{what}");
-                (0..added).step_by(step).for_each(|number| update(&mut counters, Update::Delete, number, bytes));
-            }
         }
     }
 }

@@ -256,7 +256,7 @@ fn full_memory_refuses_new_keys_only() {
 #[test]
 fn memory_of_a_replaced_state_is_available_for_new_keys() {
     const MOST: u64 = 4 << 20;
-    let pool = Pool::heap();
+    let pool = Pool::borrowed();
     let config = StoreConfig { memory_bytes_max: MOST, compression: None, ..config() };
     let mut subject = Subject::open_in(pool.clone(), NOW, MemoryDir::default(), config);
     let name = |number: u64| format!("{number:0100}");

@@ -1,0 +1,131 @@
+//! Keeps the free memory of a store's pool within the store's limit.
+//!
+//! The limit counts only memory in use. Free memory may not suit what comes next: it may be too scattered for indexes, and
+//! sessions or event ids live on the heap. So used and free memory together can pass the limit. Only then does the defragmenter
+//! work. A *pass* lets each page of the store move towards the front of the pool, and empty frames at the end go back to the
+//! system. No key, offset or answer changes.
+
+use crate::counters::{FRAME_BYTES, Pool};
+use crate::store::counting::tables::{DEFAULT_TABLE, TableKey};
+use crate::store::replica::Replica;
+use crate::types::ids::ShardId;
+use crate::types::limits::BLOCK_BYTES;
+
+/// Free memory may pass the limit by this fraction of it.
+const SLACK_DIVISOR: u64 = 32;
+/// A pass was futile if it moved no more than this fraction of the limit.
+const FUTILE_DIVISOR: u64 = 256;
+/// Bytes of pages and frames that a slice handles, unless the store grows.
+const SLICE_BYTES_MIN: u64 = 256 << 10;
+/// A slice handles this many more bytes for each byte that the store has grown, so that writers cannot outrun a pass.
+const SLICE_BYTES_PER_GROWTH: u64 = 32;
+const SLICE_BYTES_MAX: u64 = 32 << 20;
+
+/// The memory of a store, and its limit.
+#[derive(Clone, Copy)]
+pub(super) struct Usage<'a> {
+    pub(super) pool: &'a Pool,
+    pub(super) used_bytes: u64,
+    pub(super) bytes_max: u64,
+}
+
+impl Usage<'_> {
+    fn free_bytes(self) -> u64 {
+        self.pool.reusable_bytes() as u64
+    }
+
+    fn slack_bytes(self) -> u64 {
+        self.bytes_max / SLACK_DIVISOR
+    }
+
+    /// Whether the pool has more free memory than the limit has room for.
+    fn has_excess(self) -> bool {
+        self.free_bytes().saturating_sub(self.slack_bytes()) > self.bytes_max.saturating_sub(self.used_bytes)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Defragmenter {
+    pass: Option<Pass>,
+    /// Free bytes that a futile pass could not gather. The next pass waits until there are more.
+    stuck_bytes: u64,
+    /// Used and free memory after the last slice.
+    last_bytes: u64,
+}
+
+/// A pass over all pages, and the page that is next.
+struct Pass {
+    shard: ShardId,
+    table: TableKey,
+    page: usize,
+    /// [`Pool::moved_bytes`] at its beginning.
+    moved_before: u64,
+}
+
+impl Defragmenter {
+    pub(super) fn has_work(&self, usage: Usage<'_>) -> bool {
+        self.pass.is_some()
+            || usage.has_excess()
+                && (usage.pool.can_shrink() || usage.free_bytes() > self.stuck_bytes + usage.slack_bytes())
+    }
+
+    /// Allows another pass, because pages may have changed their owner, as in a split.
+    pub(super) fn retry(&mut self) {
+        self.stuck_bytes = 0;
+    }
+
+    /// Does a bounded piece of the work, if there is any.
+    pub(super) fn run_slice(&mut self, usage: Usage<'_>, replicas: &mut [Replica]) {
+        let growth = (usage.used_bytes + usage.free_bytes()).saturating_sub(self.last_bytes);
+        let mut bytes_left = (SLICE_BYTES_MIN + SLICE_BYTES_PER_GROWTH * growth).min(SLICE_BYTES_MAX);
+        while bytes_left > 0 && self.has_work(usage) {
+            // An empty page takes time too.
+            bytes_left = bytes_left.saturating_sub(self.step(usage, replicas).max(BLOCK_BYTES) as u64);
+        }
+        self.stuck_bytes = self.stuck_bytes.min(usage.free_bytes());
+        self.last_bytes = usage.used_bytes + usage.free_bytes();
+    }
+
+    /// Handles a frame or a page, and returns its size.
+    fn step(&mut self, usage: Usage<'_>, replicas: &mut [Replica]) -> usize {
+        if usage.has_excess() && usage.pool.shrink() {
+            return FRAME_BYTES;
+        }
+        let pass = self.pass.get_or_insert_with(|| {
+            self.stuck_bytes = usage.free_bytes();
+            Pass { shard: ShardId(0), table: DEFAULT_TABLE, page: 0, moved_before: usage.pool.moved_bytes() }
+        });
+        if let Some(bytes) = pass.step(replicas) {
+            return bytes;
+        }
+        if usage.pool.moved_bytes() - pass.moved_before > usage.bytes_max / FUTILE_DIVISOR {
+            self.retry();
+        }
+        self.pass = None;
+        0
+    }
+}
+
+impl Pass {
+    /// Defragments a page and returns its size, or advances to the next table. `None` at the end. Replicas and tables may come
+    /// and go between steps.
+    fn step(&mut self, replicas: &mut [Replica]) -> Option<usize> {
+        let mut position = replicas.partition_point(|replica| replica.shard < self.shard);
+        if let Some(replica) = replicas.get_mut(position).filter(|replica| replica.shard == self.shard) {
+            if let Some(shard) = replica.machine.counting_mut() {
+                let table = shard.tables.get_mut(self.table);
+                if let Some(bytes) = table.and_then(|table| table.counters.defragment_page(self.page)) {
+                    self.page += 1;
+                    return Some(bytes);
+                }
+                if let Some(next) = shard.tables.key_after(self.table) {
+                    (self.table, self.page) = (next, 0);
+                    return Some(0);
+                }
+            }
+            position += 1;
+        }
+        (self.shard, self.table, self.page) = (replicas.get(position)?.shard, DEFAULT_TABLE, 0);
+        Some(0)
+    }
+}
