@@ -220,6 +220,30 @@ pub struct SplitPiece {
     pub inherited_up_to: u64,
 }
 
+/// Event ids of a table from the entries up to A. They follow its pages. From format level 7 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventIdsPiece {
+    /// The namespace. Each piece names its table, so that salvage cannot take ids for another table's.
+    pub namespace: u32,
+    /// The period.
+    pub period: u64,
+    /// No id has had a longer TTL.
+    pub ttl_seconds_max: u32,
+    /// The ids, ascending, 32 bytes each (`counters/event_ids/stored.rs`).
+    pub ids: Vec<u8>,
+}
+
+/// What the events of some entries between A and B have done. From format level 7 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct VerdictsPiece {
+    /// The entries that have events, ascending.
+    pub indexes: Vec<u64>,
+    /// For each entry, the number of events in the piece up to its end.
+    pub ends: Vec<u32>,
+    /// Two bits for each event, the lowest first: its verdict if its id was new, otherwise 0.
+    pub codes: Vec<u8>,
+}
+
 /// The pages that follow belong to this table, until the next one. All tables of namespaces that existed at A are there.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct TablePiece {
@@ -319,6 +343,7 @@ macro_rules! archived {
 archived! {
     CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
     NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece SplitPiece CheckpointFooter
+    EventIdsPiece VerdictsPiece
 }
 
 const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";

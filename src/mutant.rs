@@ -6,12 +6,14 @@
 //! simulated world are too weak.
 
 mod compression;
+mod events;
 mod network;
 mod seeds;
 mod splits;
 mod turn;
 
 pub use compression::COMPRESSION;
+pub use events::EVENTS;
 pub use network::NETWORK;
 pub use splits::SPLITS;
 pub use turn::TURN;
@@ -728,14 +730,14 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// All bugs.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS]
+    [NODE, CLUSTER, TURN, NETWORK, EVENTS, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS]
         .into_iter()
         .flatten()
 }
 
 /// The bugs that the simulator of whole nodes must find.
 pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK].into_iter().flatten()
+    [NODE, CLUSTER, TURN, NETWORK, EVENTS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.

@@ -17,6 +17,7 @@
 //! | `range` | reads by hash range, which do not depend on the layout of pages |
 //! | `checkpoint` | saves pages to a checkpoint, and restores counters from one |
 //! | `divide` | divides the counters between the two children of a shard that splits |
+//! | `event_ids` | the event ids of a table, which are kept beside its counters |
 //! | `simple` | a simple reference implementation, for tests and benches |
 //!
 //! A key is any bytes, a count is a signed 64-bit integer. The first increment creates a key, even if it adds 0 or a
@@ -54,6 +55,7 @@ mod compaction;
 mod compression;
 mod deadlines;
 mod divide;
+pub mod event_ids;
 mod hashing;
 mod index_memory;
 mod long_keys;

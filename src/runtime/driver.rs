@@ -461,6 +461,7 @@ impl Driver {
         (metrics.expiring_keys, metrics.swept_keys) = (core.store.expiring_keys(), core.store.swept_keys());
         metrics.sweep_scanned_keys = core.store.sweep_scanned_keys();
         metrics.top_scanned_keys = core.store.top_scanned_keys();
+        (metrics.event_ids, metrics.event_id_bytes) = core.store.event_ids();
         metrics.compression_saved_bytes = core.store.compression_saved_bytes();
         metrics.timeout_elections = core.store.timeout_elections();
         metrics.election_micros = core.store.latencies().timing().election_micros;

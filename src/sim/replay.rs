@@ -207,7 +207,7 @@ impl Replay {
         let text = |error: command::CommandError| error.to_string();
         while let Some(part) = batch.next_part().map_err(text)? {
             match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: lists } => {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: lists, .. } => {
                     let request_outcome = ReplayOutcome::Applied { index, first_position: position, increments: count };
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
                     let lacks_time = lists.is_some() && !batch.applies_operations;
@@ -310,10 +310,12 @@ fn replay_entries(map: &ClusterMap, records: &[Record]) -> Result<(BTreeMap<Shar
                 found.extend(children);
             }
             Command::Meta(batch) => meta.batch(batch)?,
-            Command::NoOp | Command::Configuration | Command::Check(_) if *shard != ShardId::META => {
+            Command::NoOp | Command::Configuration | Command::Check(_) | Command::IdSweep(_)
+                if *shard != ShardId::META =>
+            {
                 found.entry(*shard).or_default().entries.push((*index, Vec::new()));
             }
-            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Map(_) => {}
+            Command::NoOp | Command::Configuration | Command::Check(_) | Command::IdSweep(_) | Command::Map(_) => {}
         }
     }
     Ok((found, meta))

@@ -267,7 +267,7 @@ impl Store {
                 };
                 self.run_maintenance(position);
             }
-            if self.replicas[position].sweeper.run_at.is_some_and(|at| at <= self.now) {
+            if self.replicas[position].sweep_at().is_some_and(|at| at <= self.now) {
                 self.run_sweep(position);
             }
             self.handle_effects(position);
@@ -357,6 +357,7 @@ impl Store {
             }
             Notice::SteppedDown => {
                 replica.sweeper.stop(self.now);
+                replica.id_sweeper.stop();
                 replica.lost_leadership(
                     self.now.plus(self.latencies.timing().failover_micros()),
                     &mut self.output.replies,

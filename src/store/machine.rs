@@ -66,7 +66,7 @@ pub(crate) enum PartOutcome {
     /// Its increments were applied now: these outcomes, from this position in the entry on.
     /// A part of format level 4 has a limit. `has_no_refusals` saves a second search of the outcomes.
     Applied { outcomes: Range<usize>, first_position: u32, limit: Option<Limit>, has_no_refusals: bool },
-    /// Its conditional operations were applied now. `values` has their outcomes.
+    /// Its conditional operations or events were applied now. `values` has their outcomes.
     Operated { first_position: u32, refused: Vec<u32>, values: Vec<i64>, limit: Option<Limit> },
     /// They had been applied before. These are the original results.
     Repeated { index: Index, first_position: u32, overflowed: Vec<u32>, values: Vec<i64>, limit: Option<Limit> },

@@ -34,6 +34,7 @@ impl Store {
         // In this order, because a new list voids a deletion that follows it.
         if let Some(shard) = replica.machine.counting() {
             replica.namespace_proposals.propose_expired_periods(time, &mut replica.group, shard, &mut self.effects);
+            replica.id_sweeper.tick(self.now, &shard.tables);
         }
         replica.propose_namespaces(time, &mut self.effects);
         if self.shutdown.is_some() {
@@ -119,7 +120,7 @@ impl Store {
         self.send_all(message);
     }
 
-    /// Runs one slice of a replica's sweep.
+    /// Runs one slice of each sweep of a replica that is due.
     pub(super) fn run_sweep(&mut self, position: usize) {
         let replica = &mut self.replicas[position];
         let conditions = SweepConditions {
@@ -134,8 +135,13 @@ impl Store {
             record_bytes_max: self.wal.record_bytes_max(),
         };
         let Some(shard) = replica.machine.counting_mut() else { return };
-        replica.sweeper.run(&conditions, &mut self.sweeps, &mut replica.group, shard, &mut self.effects);
-        self.resume_reads(position);
+        if replica.id_sweeper.run_at.is_some_and(|at| at <= self.now) {
+            replica.id_sweeper.run(&conditions, &mut self.sweeps, &mut replica.group, &shard.tables, &mut self.effects);
+        }
+        if replica.sweeper.run_at.is_some_and(|at| at <= self.now) {
+            replica.sweeper.run(&conditions, &mut self.sweeps, &mut replica.group, shard, &mut self.effects);
+            self.resume_reads(position);
+        }
     }
 
     /// As a leader: proposes the verdicts and the replica check that are due.

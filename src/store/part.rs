@@ -327,7 +327,8 @@ pub enum PartAnswer {
         overflowed: Vec<u32>,
         /// New counts, one for each increment, if wanted; 0 where refused. `schema/client.fbs` says what they are for
         /// updates. With a `limit`, a saturating increment that would overflow has its own delta here. A conditional
-        /// operation has [`Outcome::WORDS`](crate::types::operation::Outcome::WORDS) numbers.
+        /// operation has [`Outcome::WORDS`](crate::types::operation::Outcome::WORDS) numbers, and an event
+        /// [`EventOutcome::WORDS`](crate::types::event::EventOutcome::WORDS).
         values: Vec<i64>,
         /// What has refused increments, if the part was of format level 4.
         limit: Option<Limit>,

@@ -32,8 +32,7 @@ impl Schedule {
     /// Schedules a replica's next timer. One that fires too early does no harm.
     pub(super) fn set_timer(&mut self, now: Micros, replica: &mut Replica) {
         let maintenance = replica.needs_maintenance().then_some(replica.maintenance_at);
-        let Some(at) = replica.group.deadline().into_iter().chain(maintenance).chain(replica.sweeper.run_at).min()
-        else {
+        let Some(at) = replica.group.deadline().into_iter().chain(maintenance).chain(replica.sweep_at()).min() else {
             return;
         };
         // What is due now has just been handled, or will be on the next tick. It must not fire again within this one.

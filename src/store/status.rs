@@ -95,7 +95,7 @@ impl Store {
                 // The default namespace has no name. Nor has a dropped one, whose tables go soon.
                 let Some(size) = sizes.get_mut(&namespace) else { continue };
                 size.keys += if replica.group.is_leader() { table.counters.len() } else { 0 };
-                size.memory_bytes += table.counters.memory_bytes();
+                size.memory_bytes += table.memory_bytes();
             }
         }
         sizes.into_values().collect()
@@ -120,6 +120,14 @@ impl Store {
         let tables =
             led.filter_map(|replica| replica.machine.counting()).flat_map(|shard| shard.tables.with_deadlines());
         tables.map(|(_, counters)| counters.deadline_count()).sum()
+    }
+
+    /// The number of event ids in all replicas here, and their memory in bytes.
+    #[must_use]
+    pub fn event_ids(&self) -> (u64, u64) {
+        let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
+        let maps = shards.flat_map(|shard| shard.tables.iter()).map(|(_, table)| &table.ids);
+        maps.fold((0, 0), |(len, bytes), ids| (len + ids.len(), bytes + ids.memory_bytes()))
     }
 
     /// How many due keys leaders here have put into sweeps since the start.

@@ -36,6 +36,12 @@ pub const DEAD_AFTER_MICROS_MAX: u64 = 30 * 86_400_000_000;
 pub const KEY_BYTES_MAX: usize = 1_024;
 /// Maximum number of keys in one request (increments or gets).
 pub const BATCH_KEYS_MAX: usize = 16_384;
+/// Maximum length of an event id, bytes.
+pub const EVENT_ID_BYTES_MAX: usize = 256;
+/// How long an event id is kept at least, unless its request names another TTL.
+pub const EVENT_TTL_SECONDS_DEFAULT: u32 = 86_400;
+/// Maximum TTL of an event id.
+pub const EVENT_TTL_SECONDS_MAX: u32 = 35 * 86_400;
 /// Maximum number of cases of one operation.
 pub const OPERATION_CASES_MAX: usize = 64;
 /// Size of one case in a request, bytes.
@@ -482,8 +488,8 @@ const _: () = {
     assert!(WAL_WRITE_BYTES_MAX.is_multiple_of(WAL_BLOCK_BYTES));
     // Even with sector stamps and headers an entry fits in one log write.
     assert!(ENTRY_BYTES_MAX + ENTRY_BYTES_MAX / 64 + 2 * WAL_BLOCK_BYTES <= WAL_WRITE_BYTES_MAX);
-    // A whole request fits in one entry: keys, key lengths and deltas as varints.
-    assert!(REQUEST_BYTES_MAX + BATCH_KEYS_MAX * 12 + 64 <= ENTRY_BYTES_MAX);
+    // A whole request fits in one entry: keys, key lengths and deltas as varints, and the digests of event ids.
+    assert!(REQUEST_BYTES_MAX + BATCH_KEYS_MAX * (12 + 12) + 64 <= ENTRY_BYTES_MAX);
     assert!(ENTRY_BYTES_TARGET <= ENTRY_BYTES_MAX);
     // An entry of any size can be proposed and sent, and the flow control window holds as many bytes as its messages
     // may have.

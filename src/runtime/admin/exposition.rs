@@ -163,6 +163,8 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_compression_saved_bytes", "Memory saved by key compression, in bytes.", |report| {
         report.metrics.compression_saved_bytes as f64
     }),
+    ("dkc_event_ids", "Event ids in all replicas of the store.", |report| report.metrics.event_ids as f64),
+    ("dkc_event_ids_bytes", "Memory of event ids, in bytes.", |report| report.metrics.event_id_bytes as f64),
     ("dkc_expiring_keys", "Keys with a deadline in the shards that the store leads.", |report| {
         report.metrics.expiring_keys as f64
     }),

@@ -165,6 +165,10 @@ pub struct Metrics {
     pub sweep_scanned_keys: u64,
     /// Keys that table scans have visited because a TopK found too few candidates.
     pub top_scanned_keys: u64,
+    /// Event ids in all replicas here.
+    pub event_ids: u64,
+    /// Their memory.
+    pub event_id_bytes: u64,
     /// How many more bytes of memory the counters would use without compression.
     pub compression_saved_bytes: u64,
     /// How many stores are reached only through a relay now.

@@ -164,6 +164,8 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::NoOp | Command::Map(_) | Command::Expire(_) | Command::Configuration => {}
         Command::Ended(_) => level = FormatLevel::CLUSTERS,
         Command::Periods(_) => level = FormatLevel::RETENTION,
+        Command::IdSweep(_) => level = FormatLevel::EVENT_IDS,
+        Command::Check(command::CheckEntry::Range(range)) if range.ids.is_some() => level = FormatLevel::EVENT_IDS,
         Command::Check(_) => level = FormatLevel::CALLS,
         Command::Split => level = FormatLevel::SPLITS,
         Command::Batch(mut batch) => {
@@ -179,6 +181,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     {
                         FormatLevel::RETENTION
                     }
+                    CommandPart::Increments { events: Some(_), .. } => FormatLevel::EVENT_IDS,
                     CommandPart::Increments { cases: Some(_), .. } => FormatLevel::DEADLINES,
                     CommandPart::Increments { update, .. } if update.own_bound().is_some() => {
                         FormatLevel::INHERITED_BOUNDS

@@ -6,7 +6,8 @@ use std::iter;
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
     CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
-    EnvelopeContent, InputsPiece, NamespacesPiece, PageImage, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
+    EnvelopeContent, EventIdsPiece, InputsPiece, NamespacesPiece, PageImage, RegistryPiece, SlicePiece, SplitPiece,
+    TablePiece, VerdictsPiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -17,6 +18,7 @@ use crate::raft::configuration::Configuration;
 use crate::sessions::ended;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::CountingShard;
+use crate::store::counting::events::{IdKey, Recording};
 use crate::store::counting::tables::{Table, TableKey};
 use crate::store::machine::StateMachine;
 use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, Index, KeyHash, Revision};
@@ -50,6 +52,8 @@ pub struct CheckpointBuilder {
     tables: Vec<(TableKey, TablePiece)>,
     /// Whether an earlier table was divided too finely.
     is_out_of_proportion: bool,
+    /// The verdicts of the events since A.
+    verdicts: Recording,
 }
 
 /// What the next step writes.
@@ -58,6 +62,8 @@ enum Stage {
     Beginning(SessionPieces),
     /// The page at a cursor of the current table.
     Pages(PageCursor),
+    /// The event ids of the current table, from a position on.
+    Ids(IdKey),
     /// The envelope that announces the next table. Table 0 comes first, and has none.
     Table,
     /// Sessions and recent rises at B, and the session up to which all had expired at B.
@@ -79,6 +85,7 @@ enum SessionPiece {
     Namespaces(NamespacesPiece),
     Checks(ChecksPiece),
     Split(SplitPiece),
+    Verdicts(VerdictsPiece),
 }
 
 /// The cluster state. Nothing at format level 0.
@@ -174,6 +181,7 @@ impl CheckpointBuilder {
             images: 0,
             tables: machine.counting().map(tables).unwrap_or_default(),
             is_out_of_proportion: false,
+            verdicts: machine.counting().map(|shard| shard.verdicts.begin_recording()).unwrap_or_default(),
         };
         builder.seal(EnvelopeKind::CheckpointHeader, &head);
         builder
@@ -198,6 +206,7 @@ impl CheckpointBuilder {
                 }
             },
             Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index, level),
+            Stage::Ids(from) => self.stage = self.next_ids(counting(), from),
             Stage::Table => self.stage = self.next_table(counting(), at),
             Stage::Ending(mut pieces, mark) => match pieces.next() {
                 Some(piece) => {
@@ -220,15 +229,36 @@ impl CheckpointBuilder {
     fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index, level: FormatLevel) -> Stage {
         let Some((key, piece)) = self.tables.last() else { return Stage::Table };
         match same_table(shard, *key, piece) {
-            Some(counters) => self
-                .take_page(counters, shard.tables.page_count(), cursor, applied, level)
-                .map_or(Stage::Table, Stage::Pages),
+            Some(Table { counters, ids, .. }) => {
+                let after = if ids.is_empty() { Stage::Table } else { Stage::Ids(IdKey::FIRST) };
+                self.take_page(counters, shard.tables.page_count(), cursor, applied, level).map_or(after, Stage::Pages)
+            }
             // It has gone since its last page. There may be another one of the same namespace by now.
             None => {
                 self.seal(EnvelopeKind::Table, &TablePiece { is_gone: 1, ..piece.clone() });
                 Stage::Table
             }
         }
+    }
+
+    /// Copies about a page of the current table's event ids. Returns the next stage.
+    fn next_ids(&mut self, shard: &CountingShard, from: IdKey) -> Stage {
+        let Some((key, piece)) = self.tables.last() else { return Stage::Table };
+        // If the table has gone, replay drops it before B.
+        let Some(Table { ids: map, .. }) = same_table(shard, *key, piece) else { return Stage::Table };
+        let (mut rest, mut ids) = (map.iter_from(from), Vec::new());
+        // Replay writes the later ids.
+        for id in rest.by_ref().take(map.slice_ids()) {
+            if !id.is_after(self.from.index) || mutant!("replay-decides-events-again") {
+                ids.extend_from_slice(&id.to_bytes());
+            }
+        }
+        if !ids.is_empty() {
+            let (TablePiece { namespace, period, .. }, ttl_seconds_max) = (piece.clone(), map.ttl_seconds_max());
+            self.seal(EnvelopeKind::EventIds, &EventIdsPiece { namespace, period, ttl_seconds_max, ids });
+        }
+        self.pages_seen = shard.tables.page_count();
+        rest.next().map_or(Stage::Table, |next| Stage::Ids(next.key()))
     }
 
     /// Ends the current table, and announces the next one. Returns the next stage.
@@ -238,7 +268,8 @@ impl CheckpointBuilder {
         let Some((key, piece)) = self.tables.last() else {
             self.to = at;
             let pieces = (at != self.from).then(|| sessions(&shard.windows));
-            let pieces = pieces.into_iter().flatten().chain(slices(shard));
+            let verdicts = std::mem::take(&mut self.verdicts).take().into_iter().map(SessionPiece::Verdicts);
+            let pieces = verdicts.chain(pieces.into_iter().flatten()).chain(slices(shard));
             return Stage::Ending(Box::new(pieces), shard.windows.expired_up_to().0);
         };
         let is_same = same_table(shard, *key, piece).is_some();
@@ -287,6 +318,7 @@ impl CheckpointBuilder {
             SessionPiece::Cluster(piece) => self.seal(EnvelopeKind::Cluster, piece),
             SessionPiece::Checks(piece) => self.seal(EnvelopeKind::Checks, piece),
             SessionPiece::Split(piece) => self.seal(EnvelopeKind::Split, piece),
+            SessionPiece::Verdicts(piece) => self.seal(EnvelopeKind::Verdicts, piece),
             SessionPiece::Slice(piece) => self.seal(EnvelopeKind::Slice, piece),
             SessionPiece::Namespaces(piece) => self.seal(EnvelopeKind::Namespaces, piece),
         }
@@ -364,11 +396,7 @@ impl CheckpointBuilder {
     }
 }
 
-/// The counters of a table that existed at A, if it is still there.
-fn same_table<'a>(shard: &'a CountingShard, key: TableKey, piece: &TablePiece) -> Option<&'a Counters> {
-    shard
-        .tables
-        .get(key)
-        .filter(|table| table.born.0 == piece.born || mutant!("later-tables-in-checkpoints"))
-        .map(|table| &table.counters)
+/// A table that existed at A, if it is still there.
+fn same_table<'a>(shard: &'a CountingShard, key: TableKey, piece: &TablePiece) -> Option<&'a Table> {
+    shard.tables.get(key).filter(|table| table.born.0 == piece.born || mutant!("later-tables-in-checkpoints"))
 }

@@ -74,6 +74,10 @@ pub enum EnvelopeKind {
     DeadlinePage = 13,
     /// [`SplitPiece`](crate::archive::SplitPiece), before the pages. Only from format level 6 on.
     Split = 14,
+    /// [`EventIdsPiece`](crate::archive::EventIdsPiece), after the pages of its table. Only from format level 7 on.
+    EventIds = 15,
+    /// [`VerdictsPiece`](crate::archive::VerdictsPiece), after all tables. Only from format level 7 on.
+    Verdicts = 16,
     /// [`PageImage`](crate::archive::PageImage), in the place of a page. Only from format level 7 on.
     PageImage = 20,
 }
@@ -96,6 +100,8 @@ impl EnvelopeKind {
             EnvelopeKind::Checks,
             EnvelopeKind::DeadlinePage,
             EnvelopeKind::Split,
+            EnvelopeKind::EventIds,
+            EnvelopeKind::Verdicts,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

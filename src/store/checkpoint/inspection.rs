@@ -12,8 +12,9 @@ use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
     self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
-    InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
+    EventIdsPiece, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
+use crate::counters::event_ids::IdBytes;
 use crate::types::ids::{EntryId, Index, Term};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{CheckpointFile, CheckpointRef};
@@ -49,6 +50,8 @@ pub struct Contents {
     pub images: u64,
     /// Counters that have a deadline.
     pub deadlines: u64,
+    /// Event ids.
+    pub event_ids: u64,
     /// The lowest and the highest entry that had been applied when a page was copied; none without pages.
     pub applied: Option<(Index, Index)>,
     /// Envelopes of the meta shard's registry, and the open sessions in them.
@@ -147,6 +150,10 @@ impl Contents {
                 self.registry.1 += piece.opened.len() as u64;
                 self.names += piece.name_lengths.len() as u64;
             }
+            EnvelopeKind::EventIds => {
+                self.event_ids += (EventIdsPiece::restore(archive)?.ids.len() / size_of::<IdBytes>()) as u64;
+            }
+            EnvelopeKind::Verdicts => drop(VerdictsPiece::restore(archive)?),
             EnvelopeKind::Ended => drop(EndedPiece::restore(archive)?),
             EnvelopeKind::Inputs => drop(InputsPiece::restore(archive)?),
             EnvelopeKind::Cluster => drop(ClusterPiece::restore(archive)?),

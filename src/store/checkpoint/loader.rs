@@ -11,7 +11,8 @@ use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, Env
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
     self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece,
-    EnvelopeContent, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
+    EnvelopeContent, EventIdsPiece, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
+    VerdictsPiece,
 };
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
@@ -22,7 +23,8 @@ use crate::raft::configuration::Configuration;
 use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::checks::state::CheckState;
-use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tables};
+use crate::store::counting::events::{IdMap, Verdicts};
+use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, TableKey, Tables};
 use crate::types::ids::{EntryId, Index, KeyHash, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::Periods;
@@ -75,6 +77,8 @@ pub struct LoadedCounters {
     pub(in crate::store) tables: Tables,
     /// The state of its replica checks at A.
     pub(in crate::store) checks: CheckState,
+    /// The verdicts of the events between A and B.
+    pub(in crate::store) verdicts: Verdicts,
     /// Another shard reports the increments of the requests up to this index.
     pub(in crate::store) inherited_up_to: Index,
     /// The deduplication table at A.
@@ -171,6 +175,8 @@ pub(super) struct Assembly {
     inherited_up_to: Index,
     /// Table 0 first; empty for the meta shard. A table without pages was gone when its turn came.
     tables: Vec<(TablePiece, CountersRestore)>,
+    ids: BTreeMap<TableKey, IdMap>,
+    verdicts: Verdicts,
     windows: DedupTable,
     windows_at_end: DedupTable,
     registry: Vec<RegistryPiece>,
@@ -195,6 +201,8 @@ impl Assembly {
             checks: CheckState::default(),
             inherited_up_to: Index(0),
             tables: Vec::new(),
+            ids: BTreeMap::new(),
+            verdicts: Verdicts::default(),
             windows: DedupTable::default(),
             windows_at_end: DedupTable::default(),
             registry: Vec::new(),
@@ -288,6 +296,21 @@ impl Assembly {
                 let piece = archive::deadline_page(archive)?;
                 self.take_page(&piece.page, piece.counters()?)?;
             }
+            (EnvelopeKind::EventIds, Some(setup)) if self.takes_pages() => {
+                let EventIdsPiece { namespace, period, ttl_seconds_max, ids } = EventIdsPiece::restore(archive)?;
+                if self
+                    .tables
+                    .last()
+                    .is_none_or(|(last, _)| (last.namespace, last.period, last.is_gone) != (namespace, period, 0))
+                {
+                    return Err("event ids do not follow their table");
+                }
+                let map = self.ids.entry((NamespaceId(namespace), period)).or_insert_with(|| IdMap::new(setup));
+                map.load(&setup.hashes, &ids, ttl_seconds_max)?;
+            }
+            (EnvelopeKind::Verdicts, Some(_)) => {
+                self.verdicts.load(VerdictsPiece::restore(archive)?, self.from.index, self.to.index)?;
+            }
             (EnvelopeKind::Slice, Some(_)) => {
                 let slice = SlicePiece::restore(archive)?;
                 let of_slice = |(piece, _): &&mut (TablePiece, CountersRestore)| piece.namespace == slice.namespace;
@@ -341,7 +364,7 @@ impl Assembly {
         Ok(LoadedCheckpoint { configuration, state: self.into_state(&head, &foot)? })
     }
 
-    fn into_state(self, head: &CheckpointHeader, foot: &CheckpointFooter) -> Result<LoadedState, String> {
+    fn into_state(mut self, head: &CheckpointHeader, foot: &CheckpointFooter) -> Result<LoadedState, String> {
         Ok(match self.wanted.setup {
             None => {
                 let registry = SessionRegistry::of_pieces(head, &self.registry, &self.ended, &self.inputs)?;
@@ -359,8 +382,9 @@ impl Assembly {
                         return Err("a page was copied before the checkpoint began or after it ended".into());
                     }
                     let periods = Periods::of_numbers(piece.period_seconds, piece.periods_kept);
-                    let table = Table::new(counters, periods, Index(piece.born), Some(applied));
-                    tables.insert((NamespaceId(piece.namespace), piece.period), table);
+                    let key = (NamespaceId(piece.namespace), piece.period);
+                    let ids = self.ids.remove(&key).unwrap_or_else(|| IdMap::new(&setup));
+                    tables.insert(key, Table::new(counters, ids, periods, Index(piece.born), Some(applied)));
                 }
                 let tables = Tables::restored(setup, self.namespaces, tables);
                 let windows_at_end = match head.index == foot.index {
@@ -375,6 +399,7 @@ impl Assembly {
                 LoadedState::Counters(Box::new(LoadedCounters {
                     tables,
                     checks: self.checks,
+                    verdicts: self.verdicts,
                     inherited_up_to: self.inherited_up_to,
                     windows,
                     windows_at_end,

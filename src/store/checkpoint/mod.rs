@@ -59,6 +59,11 @@
 //! looked up by the key's position in the order of the walk. A page that split while the checkpoint was written had
 //! been copied either completely or not at all: the walk is a cursor over key positions, and those never change.
 //!
+//! *Event ids* are the exception to 1: an event also depends on its id. So the file has the verdict of each event from A to B,
+//! and replay follows these instead of asking the id map. Counters then see the same increments as the first time. The file
+//! has the ids of the entries up to A, less some that a sweep up to B has removed. Replay writes all later ids and repeats all
+//! sweeps, so the map is exact at B.
+//!
 //! *The walk ends* although pages ahead of it split: each step copies one page, and one more for each page that the
 //! table has gained since the last.
 //!

@@ -1,7 +1,9 @@
 //! Divides an encoded part of increments, for the children of a shard that was split.
 
-use super::{Batch, CommandPart, Original, Stamped, begin_part, push_increment};
+use super::events::without_events;
+use super::{Batch, CommandPart, Original, PartEvents, Stamped, begin_part, push_events, push_increment};
 use crate::mutant::mutant;
+use crate::types::event::EventDigest;
 use crate::types::ids::NamespaceId;
 use crate::types::update::Update;
 
@@ -13,6 +15,7 @@ pub struct IncrementPart<'a> {
     pub increments: Vec<(&'a [u8], i64)>,
     /// The bytes that apply to all its increments alike, such as the scope and the bounds.
     prefix: &'a [u8],
+    events: Option<PartEvents<'a>>,
     stamped: Option<Stamped<'a>>,
     /// The position of each increment in the request. `None` if the part is the whole request, or has no stamp.
     positions: Option<Box<[u32]>>,
@@ -23,14 +26,16 @@ impl<'a> IncrementPart<'a> {
     #[must_use]
     pub fn decode(encoded: &'a [u8]) -> Option<IncrementPart<'a>> {
         let mut batch = Batch::of_part(encoded);
-        let CommandPart::Increments { scope, count, stamped, .. } = batch.next_part().ok()?? else { return None };
+        let CommandPart::Increments { scope, count, stamped, events, .. } = batch.next_part().ok()?? else {
+            return None;
+        };
         let positions = stamped.as_ref().map_or(Ok(None), Stamped::positions).ok()?;
         let mut header = Vec::new();
         push_header(&mut header, count, stamped.as_ref(), positions.as_deref());
-        let prefix = encoded[..encoded.len() - batch.rest.0.len()].strip_suffix(&header[..])?;
+        let prefix = without_events(&encoded[..encoded.len() - batch.rest.0.len()])?.strip_suffix(&header[..])?;
         let increments: Vec<_> = (0..count).map(|_| batch.next_pair().ok()).collect::<Option<_>>()?;
         let is_valid = positions.as_ref().is_none_or(|positions| positions.len() == increments.len());
-        is_valid.then_some(IncrementPart { namespace: scope.namespace, increments, prefix, stamped, positions })
+        is_valid.then_some(IncrementPart { namespace: scope.namespace, increments, prefix, events, stamped, positions })
     }
 
     /// Encodes the increments at these ascending offsets as a part of their own. They keep their positions in the
@@ -45,7 +50,11 @@ impl<'a> IncrementPart<'a> {
                 Some(positions) => Some(offsets.iter().map(|&offset| positions[offset as usize]).collect()),
                 None => (offsets.len() < self.increments.len()).then(|| offsets.to_vec()),
             };
-        let mut encoded = self.prefix.to_vec();
+        let mut encoded = Vec::new();
+        if let Some(PartEvents { ttl_seconds, digests }) = self.events {
+            push_events(&mut encoded, ttl_seconds, offsets.iter().map(|&offset| EventDigest(digests[offset as usize])));
+        }
+        encoded.extend_from_slice(self.prefix);
         push_header(&mut encoded, offsets.len() as u32, self.stamped.as_ref(), positions.as_deref());
         for &offset in offsets {
             let (key, delta) = self.increments[offset as usize];

@@ -75,6 +75,9 @@
 //!
 //! ```text
 //! untimed    an entry: as batch, but its operations are applied. In a batch or a timed entry they are refused
+//! events     event ids │ a part of increments (command/events.rs)
+//! id sweep   an entry that forgets expired event ids (command/events.rs)
+//! id check   as check │ first digest │ last digest
 //! ```
 //!
 //! Also from level 7 on, only in a part with the namespace's bounds:
@@ -105,6 +108,7 @@
 
 mod checks;
 mod divide;
+mod events;
 mod increments;
 mod meta;
 mod operations;
@@ -114,6 +118,7 @@ mod tests;
 
 pub use checks::{CheckEntry, CheckedRange};
 pub use divide::IncrementPart;
+pub use events::{IdSweep, PartEvents, push_events};
 pub use increments::{part_bytes_usual, push_increments};
 pub use meta::{
     MetaBatch, MetaPart, close_part, cluster_part, evict_part, expire_part, forget_part, leave_part, level_part,
@@ -151,6 +156,8 @@ pub enum Command<'a> {
     Ended(Vec<SessionRange>),
     /// Periods of namespaces are deleted.
     Periods(ExpiredPeriods),
+    /// Expired event ids are forgotten.
+    IdSweep(IdSweep),
     /// A step of the replica checks of a counting shard.
     Check(CheckEntry),
     /// The cluster map, encoded.
@@ -181,6 +188,8 @@ const KIND_CHECK: u8 = 10;
 const KIND_DIVERGED: u8 = 11;
 const KIND_MILLIS: u8 = 12;
 const KIND_UNTIMED: u8 = 14;
+const KIND_ID_SWEEP: u8 = 15;
+const KIND_ID_CHECK: u8 = 17;
 
 const PART_PLAIN: u8 = 0;
 const PART_STAMPED: u8 = 1;
@@ -194,6 +203,7 @@ const PART_NAMESPACE_BOUNDS: u8 = 8;
 /// Also the number of a meta part.
 const PART_CALL: u8 = 9;
 const PART_OPERATIONS: u8 = 10;
+const PART_EVENTS: u8 = 11;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
@@ -373,6 +383,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
         Some(&PART_NAMESPACE_BOUNDS) if is_update(&encoded[1..]) => FormatLevel::INHERITED_BOUNDS,
         Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RETENTION,
         Some(&PART_OPERATIONS) => FormatLevel::DEADLINES,
+        Some(&PART_EVENTS) => FormatLevel::EVENT_IDS,
         _ => FormatLevel::FIRST,
     }
 }
@@ -393,7 +404,7 @@ pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
         [PART_SCOPED, rest @ ..] => (BoundsFrom::Gateway, rest),
         [PART_REQUEST_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Request, rest),
         [PART_NAMESPACE_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Namespace, rest),
-        [PART_OPERATIONS, ..] => return operations::scope_of_part(encoded),
+        [PART_OPERATIONS | PART_EVENTS, ..] => return operations::scope_of_part(encoded),
         _ => return None,
     };
     Some((CommandReader(rest).scope().ok()?, from))
@@ -489,7 +500,8 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
         [COMMAND_FORMAT, KIND_PERIODS, content @ ..] => {
             ExpiredPeriods::read(CommandReader(content)).map(Command::Periods)
         }
-        [COMMAND_FORMAT, kind @ (KIND_CHECK | KIND_DIVERGED), content @ ..] => {
+        [COMMAND_FORMAT, KIND_ID_SWEEP, content @ ..] => IdSweep::read(CommandReader(content)).map(Command::IdSweep),
+        [COMMAND_FORMAT, kind @ (KIND_CHECK | KIND_ID_CHECK | KIND_DIVERGED), content @ ..] => {
             CheckEntry::read(*kind, CommandReader(content)).map(Command::Check)
         }
         [COMMAND_FORMAT, KIND_META, content @ ..] => {
@@ -523,6 +535,8 @@ pub enum CommandPart<'a> {
         stamped: Option<Stamped<'a>>,
         /// If they are conditional operations: their cases. Each delta is then the offset of a list.
         cases: Option<CaseLists<'a>>,
+        /// Their event ids, if they have any.
+        events: Option<PartEvents<'a>>,
     },
     /// The session has a new holder. Earlier ones are refused from now on.
     Attach {
@@ -610,6 +624,7 @@ impl<'a> Batch<'a> {
         let Some(kind) = self.rest.byte() else { return Ok(None) };
         let (cases, kind) = match kind {
             PART_OPERATIONS => self.rest.case_lists()?,
+            PART_EVENTS => return self.events_part(),
             kind => (None, kind),
         };
         let (bounds_from, kind) = match kind {
@@ -643,6 +658,7 @@ impl<'a> Batch<'a> {
                 count: self.rest.count()?,
                 stamped: None,
                 cases,
+                events: None,
             })),
             PART_STAMPED => {
                 let stamp = self.rest.stamp()?;
@@ -652,7 +668,7 @@ impl<'a> Batch<'a> {
                 let positions = self.rest.take(bytes)?;
                 let count = self.rest.count()?;
                 let stamped = Some(Stamped { stamp, digest, want_values, positions });
-                Ok(Some(CommandPart::Increments { scope, update, bounds_from, count, stamped, cases }))
+                Ok(Some(CommandPart::Increments { scope, update, bounds_from, count, stamped, cases, events: None }))
             }
             PART_ATTACH => {
                 let session = SessionId(self.rest.varint()?);

@@ -99,7 +99,7 @@ pub fn has_operations(encoded: &[u8]) -> bool {
     encoded.first() == Some(&PART_OPERATIONS)
 }
 
-/// [`super::scope_of_part`] for a part of operations.
+/// [`super::scope_of_part`] for a part of operations or events.
 pub(super) fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
     match Batch::of_part(encoded).next_part() {
         Ok(Some(CommandPart::Increments { scope, bounds_from, .. })) if !scope.is_default() => {

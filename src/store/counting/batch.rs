@@ -12,7 +12,7 @@ use crate::mutant::mutant;
 use crate::sessions::window::{Decision, IncrementResults, RequestOutcome};
 use crate::store::command::{Batch, BoundsFrom, CommandError, CommandPart, Stamped};
 use crate::store::counting::CountingShard;
-use crate::store::counting::operations::OperationsPart;
+use crate::store::counting::operations::PartHead;
 use crate::store::counting::tables::{DEFAULT_TABLE, Table, TableKey, key_of};
 use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
 use crate::types::error::ErrorCode;
@@ -92,10 +92,11 @@ impl CountingShard {
         while let Some(part) = batch.next_part()? {
             let nth = results.part_outcomes.len();
             let part_outcome = match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases } => {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases, events } => {
                     let refusal = match cases {
                         // A leader of format level 6 lost the cluster's clock after it had queued the part.
                         Some(_) if !batch.applies_operations => Some(ErrorCode::Unavailable),
+                        _ if events.is_some() && batch.time.is_none() => Some(ErrorCode::Unavailable),
                         _ => self.tables.refusal(scope, bounds_from, batch.time),
                     };
                     let decision = match &stamped {
@@ -109,11 +110,18 @@ impl CountingShard {
                     };
                     let (first, first_position) = (chunk.taken, position);
                     position += count;
+                    let head = move || PartHead { scope, bounds_from, update, count, stamped, first_position };
+                    if events.is_some() && decision != Decision::Apply {
+                        self.verdicts.skip(index, count);
+                    }
                     match decision {
                         Decision::Apply if let Some(lists) = cases => {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
-                            let part = OperationsPart { scope, bounds_from, lists, count, stamped, first_position };
-                            self.apply_operations((routing_seed, index), &mut batch, part)?
+                            self.apply_operations((routing_seed, index), &mut batch, &head(), lists)?
+                        }
+                        Decision::Apply if let Some(events) = events => {
+                            self.end_chunk(&mut chunk, &mut results.outcomes);
+                            self.apply_events((routing_seed, index), &mut batch, &head(), events)?
                         }
                         Decision::Apply => {
                             self.aim(&mut chunk, (scope, update, bounds_from), batch.time, &mut results.outcomes);

@@ -2,7 +2,7 @@
 //!
 //! | state | what the children get |
 //! |---|---|
-//! | counters, with their deadlines | each key goes by its hash, which has the seed of its namespace |
+//! | counters, with their deadlines and event ids | each key goes by its hash, which has the seed of its namespace |
 //! | tables, the list of namespaces, marks of deleted periods | both get all, or a child would apply an old `clear` again |
 //! | sessions | both get all, because the retry of one part may come as two |
 //! | replica checks | both get the verdicts, and go on with the pass |
@@ -13,6 +13,7 @@ mod tests;
 use crate::mutant::mutant;
 use crate::sessions::window::{DedupTable, RequestOutcome};
 use crate::store::counting::CountingShard;
+use crate::store::counting::events::Verdicts;
 use crate::types::ids::{EntryId, KeyHash};
 use crate::types::session::RequestSeq;
 
@@ -27,10 +28,22 @@ impl CountingShard {
             windows: if mutant!("sessions-go-to-one-child") { DedupTable::default() } else { windows.clone() },
             epoch,
             checks: checks.clone(),
+            verdicts: Verdicts::default(),
             inherited_up_to: split.index,
             replay: None,
         };
-        [CountingShard { tables: lower, windows, epoch, checks, inherited_up_to, replay: None }, upper]
+        [
+            CountingShard {
+                tables: lower,
+                windows,
+                epoch,
+                checks,
+                verdicts: Verdicts::default(),
+                inherited_up_to,
+                replay: None,
+            },
+            upper,
+        ]
     }
 
     /// The outcome of a request that has been resolved. Clients add up the increments of all shards, so only one of the

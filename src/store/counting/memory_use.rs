@@ -10,7 +10,9 @@ use crate::counters::{Increment, Pool};
 use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandPart};
 use crate::store::counting::CountingShard;
+use crate::store::counting::events::are_known;
 use crate::store::counting::operations::may_create;
+use crate::store::counting::tables::key_of;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, UnixSeconds};
@@ -141,7 +143,7 @@ impl MemoryUse {
 }
 
 impl CountingShard {
-    /// Whether applying a part takes hardly any memory: it creates no key, and its session has little to remember. A session
+    /// Whether applying a part takes hardly any memory: it adds no key or id, and its session has little to remember. A session
     /// that the shard does not know is admitted only if `has_session_reserve`. False for a part that cannot be read.
     pub(crate) fn needs_no_memory(
         &self,
@@ -166,12 +168,19 @@ impl CountingShard {
             {
                 true
             }
-            Ok(Some(CommandPart::Increments { scope, count, stamped, cases, .. })) => {
+            Ok(Some(CommandPart::Increments { scope, count, stamped, cases, events, .. })) => {
                 let seed = scope.namespace.routing_seed(routing_seed);
                 let counters = self.counters_of(scope);
                 let is_settled = |stamp: &RequestSeq| {
                     is_admitted(stamp.session) && self.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED)
                 };
+                if let Some(events) = events {
+                    return stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
+                        && self
+                            .tables
+                            .get(key_of(scope))
+                            .is_some_and(|table| are_known(&table.ids, seed, batch, events));
+                }
                 !(cases.is_some() && mutant!("operations-refused-when-memory-is-full"))
                     && stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
                     && (0..count).all(|_| {

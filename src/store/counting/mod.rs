@@ -6,6 +6,7 @@
 //! | `tables` | which tables exist, and when periods are deleted |
 //! | `batch` | what a batch of increments does |
 //! | `operations` | what conditional operations do |
+//! | `events` | what increments with event ids do, and when ids are forgotten |
 //! | `expiry` | when due keys are deleted, and which reads wait for that |
 //! | `replay` | which increments a fuzzy checkpoint already has |
 //! | `reads`, `scans` | what reads return |
@@ -19,6 +20,7 @@ pub(super) mod backups;
 pub(super) mod batch;
 pub(super) mod checks;
 mod divide;
+pub(super) mod events;
 pub(super) mod expiry;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
@@ -38,6 +40,7 @@ use crate::types::ids::{Index, ShardEpoch};
 use crate::types::namespace::PartScope;
 use crate::types::prng::mix;
 use checks::state::CheckState;
+use events::Verdicts;
 use replay::CheckpointReplay;
 use tables::{Tables, key_of};
 
@@ -47,6 +50,7 @@ pub(crate) struct CountingShard {
     pub(crate) windows: DedupTable,
     pub(crate) epoch: ShardEpoch,
     pub(crate) checks: CheckState,
+    pub(crate) verdicts: Verdicts,
     /// The last split at which the shard or an ancestor was the upper child; 0 if there was none. The lower child of that
     /// split reports the increments of earlier requests.
     pub(crate) inherited_up_to: Index,
@@ -62,6 +66,7 @@ impl CountingShard {
             windows: DedupTable::default(),
             epoch: ShardEpoch(1),
             checks: CheckState::default(),
+            verdicts: Verdicts::default(),
             inherited_up_to: Index(0),
             replay: None,
         }
@@ -69,12 +74,12 @@ impl CountingShard {
 
     /// The state of a checkpoint that spans entries up to `until`.
     pub(crate) fn of_checkpoint(loaded: LoadedCounters, until: Index) -> CountingShard {
-        let LoadedCounters { mut tables, checks, inherited_up_to, windows, windows_at_end, epoch } = loaded;
+        let LoadedCounters { mut tables, checks, verdicts, inherited_up_to, windows, windows_at_end, epoch } = loaded;
         let replay = windows_at_end.map(|windows| Box::new(CheckpointReplay::new(until, windows)));
         if replay.is_none() {
             tables.end_replay();
         }
-        CountingShard { tables, windows, epoch, checks, inherited_up_to, replay }
+        CountingShard { tables, windows, epoch, checks, verdicts, inherited_up_to, replay }
     }
 
     /// Applies one committed entry.
@@ -92,6 +97,7 @@ impl CountingShard {
             Command::Expire(expired_up_to) => self.windows.expire(expired_up_to),
             Command::Ended(ranges) => self.windows.end(&ranges),
             Command::Periods(expired) => self.tables.expire(&expired),
+            Command::IdSweep(sweep) => self.tables.sweep_ids(&sweep),
             Command::Check(check) => {
                 self.checks.apply(check);
                 results.check = Some(check);
@@ -108,7 +114,7 @@ impl CountingShard {
         if let Some(replay) = self.replay.take_if(|replay| replay.until <= index)
             && !mutant!("sessions-at-the-end-ignored")
         {
-            self.windows = replay.windows;
+            (self.windows, self.verdicts) = (replay.windows, Verdicts::default());
             self.tables.end_replay();
         }
     }

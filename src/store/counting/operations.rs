@@ -13,15 +13,15 @@ use crate::types::namespace::PartScope;
 use crate::types::operation::{Case, Outcome, Verdict, evaluate};
 use crate::types::update::{Bounds, Update};
 
-/// The head of a part of operations.
+/// The head of a part of operations or events.
 #[derive(Clone, Copy)]
-pub(super) struct OperationsPart<'a> {
+pub(super) struct PartHead<'a> {
     pub(super) scope: PartScope,
     pub(super) bounds_from: BoundsFrom,
-    pub(super) lists: CaseLists<'a>,
+    pub(super) update: Update,
     pub(super) count: u32,
     pub(super) stamped: Option<Stamped<'a>>,
-    /// The position of its first operation in the entry.
+    /// The position of its first item in the entry.
     pub(super) first_position: u32,
 }
 
@@ -32,11 +32,12 @@ impl CountingShard {
         &mut self,
         (routing_seed, index): (u64, Index),
         batch: &mut Batch<'_>,
-        OperationsPart { scope, bounds_from, lists, count, stamped, first_position }: OperationsPart<'_>,
+        head: &PartHead<'_>,
+        lists: CaseLists<'_>,
     ) -> Result<PartOutcome, CommandError> {
+        let PartHead { scope, bounds_from, count, .. } = *head;
         let (seed, time) = (scope.namespace.routing_seed(routing_seed), batch.millis.unwrap_or_default());
-        let limit = self.limit(scope, Update::Add, bounds_from);
-        let bounds = limit.map_or(Bounds::NONE, |limit| limit.bounds);
+        let bounds = self.limit(scope, Update::Add, bounds_from).map_or(Bounds::NONE, |limit| limit.bounds);
         let Table { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
         let mut replay = self.replay.as_mut().zip(applied.as_ref());
         let (mut values, mut refused) = (Vec::new(), Vec::new());
@@ -64,7 +65,18 @@ impl CountingShard {
             refused.extend(outcome.is_refused().then_some(nth));
         }
         self.tables.account(key_of(scope));
-        let limit = limit.filter(|_| !refused.is_empty());
+        self.record_results(head, refused, values)
+    }
+
+    /// Saves the results of a part for its retries, and returns them.
+    pub(super) fn record_results(
+        &mut self,
+        head: &PartHead<'_>,
+        refused: Vec<u32>,
+        values: Vec<i64>,
+    ) -> Result<PartOutcome, CommandError> {
+        let PartHead { scope, update, bounds_from, stamped, first_position, .. } = *head;
+        let limit = if refused.is_empty() { None } else { self.limit(scope, update, bounds_from) };
         if let Some(stamped) = stamped {
             let (positions, overflowed, values) = (stamped.positions()?, refused[..].into(), values[..].into());
             let results = IncrementResults { positions, overflowed, values, limit };

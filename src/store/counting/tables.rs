@@ -20,7 +20,8 @@ use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::counters::checkpoint::AppliedUpTo;
 use crate::counters::{Counters, CountersConfig, DroppedCounters, HashSecret};
 use crate::mutant::mutant;
-use crate::store::command::BoundsFrom;
+use crate::store::command::{BoundsFrom, IdSweep};
+use crate::store::counting::events::IdMap;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, KeyHash, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX, PAGE_KEYS_MAX};
@@ -49,6 +50,8 @@ pub(crate) struct Tables {
     others: BTreeMap<TableKey, Table>,
     /// Large tables that are gone, until they are freed in the background. Not part of the replicated state.
     dropped: Vec<DroppedCounters>,
+    /// The same for their event ids.
+    dropped_ids: Vec<IdMap>,
     /// Memory of `others`. There may be thousands, so the sum is kept up to date.
     others_bytes: u64,
     /// What compression saves in `others`.
@@ -64,6 +67,7 @@ pub(crate) struct Tables {
 /// The counters of a namespace, or of one of its periods.
 pub(crate) struct Table {
     pub(crate) counters: Counters,
+    pub(crate) ids: IdMap,
     pub(crate) periods: Option<Periods>,
     /// The entry that created it; 0 for table 0.
     pub(crate) born: Index,
@@ -76,9 +80,28 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    pub(crate) fn new(counters: Counters, periods: Option<Periods>, born: Index, applied: Option<AppliedUpTo>) -> Self {
-        let (bytes, saved_bytes) = (counters.memory_bytes(), counters.saved_bytes());
-        Table { counters, periods, born, applied, bytes, saved_bytes }
+    pub(crate) fn new(
+        counters: Counters,
+        ids: IdMap,
+        periods: Option<Periods>,
+        born: Index,
+        applied: Option<AppliedUpTo>,
+    ) -> Self {
+        let (bytes, saved_bytes) = (counters.memory_bytes() + ids.memory_bytes(), counters.saved_bytes());
+        Table { counters, ids, periods, born, applied, bytes, saved_bytes }
+    }
+
+    /// Bytes in use.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.counters.memory_bytes() + self.ids.memory_bytes()
+    }
+
+    /// As [`Counters::defragment_page`]. The pages of event ids follow the pages of counters.
+    pub(crate) fn defragment_page(&mut self, number: usize) -> Option<usize> {
+        match number.checked_sub(self.counters.page_count()) {
+            Some(number) => self.ids.defragment_page(number),
+            None => self.counters.defragment_page(number),
+        }
     }
 }
 
@@ -117,7 +140,7 @@ impl Tables {
 
     /// The tables of a checkpoint, until [`Tables::end_replay`].
     pub(crate) fn restored(setup: CountersConfig, saved: SavedList, mut tables: BTreeMap<TableKey, Table>) -> Tables {
-        let empty = || Table::new(Counters::new(setup.clone()), None, Index(0), None);
+        let empty = || Table::new(Counters::new(setup.clone()), IdMap::new(&setup), None, Index(0), None);
         Tables {
             default: tables.remove(&DEFAULT_TABLE).unwrap_or_else(empty),
             setup,
@@ -129,6 +152,7 @@ impl Tables {
             entry_millis: None,
             others: tables,
             dropped: Vec::new(),
+            dropped_ids: Vec::new(),
             none_expired_at: None,
         }
     }
@@ -139,15 +163,23 @@ impl Tables {
         let upper_list = if mutant!("namespaces-go-to-one-child") { SavedList::default() } else { self.saved_list() };
         let lower_list = self.saved_list();
         let (mut lower, mut upper) = (BTreeMap::new(), BTreeMap::new());
-        for (key, Table { counters, periods, born, .. }) in iter::once((DEFAULT_TABLE, self.default)).chain(self.others)
+        for (key, Table { counters, ids, periods, born, .. }) in
+            iter::once((DEFAULT_TABLE, self.default)).chain(self.others)
         {
-            for (tables, counters) in [&mut lower, &mut upper].into_iter().zip(counters.divide(&configs)) {
-                tables.insert(key, Table::new(counters, periods, born, None));
+            let ids = ids.divide(if mutant!("ids-go-to-one-child") { KeyHash(u64::MAX) } else { upper_first });
+            for ((tables, counters), ids) in
+                [&mut lower, &mut upper].into_iter().zip(counters.divide(&configs)).zip(ids)
+            {
+                tables.insert(key, Table::new(counters, ids, periods, born, None));
             }
         }
         let [lower_config, upper_config] = configs;
         [
-            Tables { dropped: self.dropped, ..Tables::restored(lower_config, lower_list, lower) },
+            Tables {
+                dropped: self.dropped,
+                dropped_ids: self.dropped_ids,
+                ..Tables::restored(lower_config, lower_list, lower)
+            },
             Tables::restored(upper_config, upper_list, upper),
         ]
     }
@@ -162,7 +194,7 @@ impl Tables {
         for table in self.values_mut() {
             table.applied = None;
             table.counters.end_replay();
-            (table.bytes, table.saved_bytes) = (table.counters.memory_bytes(), table.counters.saved_bytes());
+            (table.bytes, table.saved_bytes) = (table.memory_bytes(), table.counters.saved_bytes());
         }
         self.others_bytes = self.others.values().map(|table| table.bytes).sum();
         self.others_saved_bytes = self.others.values().map(|table| table.saved_bytes).sum();
@@ -220,7 +252,7 @@ impl Tables {
         if self.get(key).is_none() {
             let routing_seed = scope.namespace.routing_seed(self.setup.routing_seed);
             let counters = Counters::new(CountersConfig { routing_seed, ..self.setup.clone() });
-            let table = Table::new(counters, scope.periods, index, None);
+            let table = Table::new(counters, IdMap::new(&self.setup), scope.periods, index, None);
             self.others_bytes += table.bytes;
             self.others.insert(key, table);
             self.none_expired_at = None;
@@ -243,7 +275,8 @@ impl Tables {
         if key != DEFAULT_TABLE
             && let Some(table) = self.others.get_mut(&key)
         {
-            let before = std::mem::replace(&mut table.bytes, table.counters.memory_bytes());
+            let before = table.bytes;
+            table.bytes = table.memory_bytes();
             self.others_bytes = self.others_bytes - before + table.bytes;
             let before = std::mem::replace(&mut table.saved_bytes, table.counters.saved_bytes());
             self.others_saved_bytes = self.others_saved_bytes - before + table.saved_bytes;
@@ -254,11 +287,22 @@ impl Tables {
         }
     }
 
+    /// Forgets the event ids that an entry names. Their table may be gone by now.
+    pub(crate) fn sweep_ids(&mut self, sweep: &IdSweep) {
+        if let Some(table) = self.get_mut(sweep.table) {
+            table.ids.sweep(&sweep.range, sweep.time);
+            self.account(sweep.table);
+        }
+    }
+
     fn remove(&mut self, key: TableKey) {
         if let Some(table) = self.others.remove(&key) {
             self.others_bytes -= table.bytes;
             self.others_saved_bytes -= table.saved_bytes;
             self.expiring.remove(&key);
+            if table.ids.page_count() > 1 {
+                self.dropped_ids.push(table.ids);
+            }
             if table.counters.len() > PAGE_KEYS_MAX as u64 {
                 self.dropped.push(DroppedCounters::new(table.counters));
             }
@@ -267,12 +311,13 @@ impl Tables {
 
     /// Whether tables wait to be freed.
     pub(crate) fn has_dropped(&self) -> bool {
-        !self.dropped.is_empty()
+        !self.dropped.is_empty() || !self.dropped_ids.is_empty()
     }
 
     /// Frees them at once.
     pub(crate) fn free_dropped(&mut self) {
         self.dropped.clear();
+        self.dropped_ids.clear();
     }
 
     /// An entry of this time tells the shard which namespaces exist. An older list changes nothing.
@@ -306,6 +351,12 @@ impl Tables {
         iter::once((DEFAULT_TABLE, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, table)))
     }
 
+    /// The tables from a key on, ascending.
+    pub(crate) fn iter_from(&self, from: TableKey) -> impl Iterator<Item = (TableKey, &Table)> {
+        let default = (from == DEFAULT_TABLE).then_some((DEFAULT_TABLE, &self.default));
+        default.into_iter().chain(self.others.range(from..).map(|(key, table)| (*key, table)))
+    }
+
     /// Whether any key has a deadline.
     #[inline]
     pub(crate) fn has_deadlines(&self) -> bool {
@@ -327,9 +378,9 @@ impl Tables {
         iter::once(&mut self.default).chain(self.others.values_mut())
     }
 
-    /// Whether there are tables besides table 0.
-    pub(crate) fn has_namespaces(&self) -> bool {
-        !self.others.is_empty()
+    /// Whether there are tables besides table 0, or event ids. Both may have to go although no requests come.
+    pub(crate) fn needs_maintenance(&self) -> bool {
+        !self.others.is_empty() || !self.default.ids.is_empty()
     }
 
     /// Table 0, without the others.
@@ -345,7 +396,8 @@ impl Tables {
     /// Bytes in use.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let dropped: u64 = self.dropped.iter().map(DroppedCounters::memory_bytes).sum();
-        self.default.counters.memory_bytes() + self.others_bytes + dropped
+        let dropped_ids: u64 = self.dropped_ids.iter().map(IdMap::memory_bytes).sum();
+        self.default.memory_bytes() + self.others_bytes + dropped + dropped_ids
     }
 
     /// How many more bytes the tables would use without compression.
@@ -358,15 +410,16 @@ impl Tables {
         self.iter().map(|(_, table)| table.counters.len()).sum()
     }
 
-    /// Number of pages of all tables.
+    /// Number of pages of all tables, with counters or with event ids.
     pub(crate) fn page_count(&self) -> usize {
-        self.iter().map(|(_, table)| table.counters.page_count()).sum()
+        self.iter().map(|(_, table)| table.counters.page_count() + table.ids.page_count()).sum()
     }
 
     /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do.
     pub(crate) fn run_maintenance_slice(&mut self, scanned_keys: &mut u64) -> bool {
         if self.has_dropped() {
             self.dropped.pop_if(|dropped| !dropped.free_slice());
+            self.dropped_ids.pop_if(|ids| !ids.free_slice());
             return true;
         }
         self.values_mut().any(|table| {
@@ -379,7 +432,7 @@ impl Tables {
     /// A hash of all tables, for comparing replicas.
     pub(crate) fn digest(&self) -> u64 {
         let table = |((namespace, period), table): (TableKey, &Table)| {
-            mix(table.counters.digest() ^ mix(period ^ mix(u64::from(namespace.0))))
+            mix(table.counters.digest() ^ table.ids.digest() ^ mix(period ^ mix(u64::from(namespace.0))))
         };
         let deleted = self.deleted_below.iter().map(|(namespace, period)| mix(!period ^ mix(namespace.0.into())));
         self.iter().map(table).chain(deleted).fold(self.list.revision.0, u64::wrapping_add)

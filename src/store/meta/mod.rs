@@ -62,6 +62,7 @@ impl MetaShard {
             | Command::Expire(_)
             | Command::Ended(_)
             | Command::Periods(_)
+            | Command::IdSweep(_)
             | Command::Check(_)
             | Command::Split => {
                 return Err(ApplyError::WrongShard);

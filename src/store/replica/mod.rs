@@ -23,6 +23,7 @@ use crate::mutant::mutant;
 use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
 use crate::store::counting::batch::{overflowed, values};
 use crate::store::counting::checks::ReplicaChecks;
+use crate::store::counting::events::IdSweeper;
 use crate::store::counting::expiry::Sweeper;
 use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
@@ -167,6 +168,7 @@ pub(super) struct Replica {
     pub(super) namespace_proposals: NamespaceProposals,
     pub(super) checks: ReplicaChecks,
     pub(super) sweeper: Sweeper,
+    pub(super) id_sweeper: IdSweeper,
     pub(super) split_attempts: SplitAttempts,
     /// Set when it has reached a committed split entry. The store then divides it at once.
     pub(super) split_entry: Option<EntryId>,
@@ -208,6 +210,7 @@ impl Replica {
             reported_leader: None,
             namespace_proposals: NamespaceProposals::default(),
             sweeper: Sweeper::default(),
+            id_sweeper: IdSweeper::default(),
             split_attempts: SplitAttempts::default(),
             split_entry: None,
         }
@@ -305,9 +308,9 @@ impl Replica {
     }
 
     /// Whether it needs periodic maintenance. The meta shard always does, because its leader tells other nodes which
-    /// sessions have expired. The tables of namespaces may have to go although no increments come.
+    /// sessions have expired.
     pub(super) fn needs_maintenance(&self) -> bool {
-        self.machine.counting().is_none_or(|shard| self.has_peers() || shard.tables.has_namespaces())
+        self.machine.counting().is_none_or(|shard| self.has_peers() || shard.tables.needs_maintenance())
     }
 
     /// The redirect for a part that another replica has to answer. It returns the part itself.
@@ -326,6 +329,11 @@ impl Replica {
     /// asks there again after a pause.
     pub(super) fn postpone(&self, body: PartBody) -> PartAnswer {
         PartAnswer::Redirect { leader: self.leader_location(), members: self.members(), body: Box::new(body) }
+    }
+
+    /// When the next slice of a sweep runs.
+    pub(super) fn sweep_at(&self) -> Option<Micros> {
+        self.sweeper.run_at.into_iter().chain(self.id_sweeper.run_at).min()
     }
 
     /// First and last hash of the shard's range.

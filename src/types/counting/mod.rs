@@ -1,6 +1,7 @@
 //! The data model: keys, namespaces, and the ways to change and read counters.
 
 pub mod consistency;
+pub mod event;
 pub mod keys;
 pub mod namespace;
 pub mod operation;

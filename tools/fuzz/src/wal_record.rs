@@ -130,6 +130,7 @@ fn check_entry(entry: &[u8]) {
         Ok(Command::Meta(batch)) => check_meta(batch),
         Ok(Command::Ended(ranges)) => assert_eq!(command::decode(&command::ended(&ranges)), Ok(Command::Ended(ranges))),
         Ok(Command::Periods(expired)) => assert_eq!(command::decode(&expired.entry()), Ok(Command::Periods(expired))),
+        Ok(Command::IdSweep(sweep)) => assert_eq!(command::decode(&sweep.entry()), Ok(Command::IdSweep(sweep))),
         Ok(Command::Check(check)) => assert_eq!(command::decode(&check.encode()), command),
         Ok(Command::Expire(mark)) => assert_eq!(command::decode(&command::expire(mark)), command),
         Err(_) => {}
@@ -141,6 +142,7 @@ fn check_entry(entry: &[u8]) {
 enum DecodedPart<'a> {
     Increments(
         Option<command::CaseLists<'a>>,
+        Option<command::PartEvents<'a>>,
         PartScope,
         Update,
         command::BoundsFrom,
@@ -162,7 +164,7 @@ struct Request {
 fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError> {
     let mut said = Vec::new();
     while let Some(part) = batch.next_part()? {
-        let CommandPart::Increments { scope, update, bounds_from, count, stamped, cases } = part else {
+        let CommandPart::Increments { scope, update, bounds_from, count, stamped, cases, events } = part else {
             said.push(DecodedPart::Other(part));
             continue;
         };
@@ -181,7 +183,7 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
         }
         assert_eq!(skipping.skip_increments(count), Ok(()), "what can be read can be passed over");
         assert_eq!(skipping, batch, "passing over ends where reading does");
-        said.push(DecodedPart::Increments(cases, scope, update, bounds_from, request, increments));
+        said.push(DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments));
     }
     Ok(said)
 }
@@ -196,8 +198,9 @@ fn check_batch(batch: Batch<'_>) {
     }
     for said in &said {
         match said {
-            DecodedPart::Increments(cases, scope, update, bounds_from, request, increments) => {
+            DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments) => {
                 cases.iter().for_each(|cases| cases.push_to(&mut again));
+                events.iter().for_each(|events| command::push_events(&mut again, events.ttl_seconds, events.digests()));
                 command::push_bounds_from(&mut again, *bounds_from);
                 command::push_scope(&mut again, *scope);
                 let stamped = request.as_ref().map(|Request { stamp, digest, want_values, positions }| {

@@ -31,7 +31,7 @@ const SEARCH_BYTES_MAX: usize = 1 << 30;
 pub(in crate::store) enum Tolerance {
     /// Only pages. All keys of other hashes are exact.
     Pages,
-    /// Also sessions, namespaces and whole tables. Then every key is in doubt.
+    /// Also sessions, event ids, namespaces and whole tables. Then every key is in doubt.
     Anything,
 }
 
@@ -73,6 +73,11 @@ pub(in crate::store) fn load_remains(
         is_at_trends |= kind == EnvelopeKind::Slice;
         let extent = match kind {
             EnvelopeKind::Slice => continue,
+            // They are refused if the beginning of their table is lost.
+            EnvelopeKind::EventIds if !knows_table => {
+                _ = assembly.take(kind, &envelopes.archive);
+                continue;
+            }
             EnvelopeKind::Page | EnvelopeKind::DeadlinePage | EnvelopeKind::PageImage if !knows_table => continue,
             EnvelopeKind::Page => Some(extent_of(archive::page(&envelopes.archive).ok()?)),
             EnvelopeKind::DeadlinePage => Some(extent_of(&archive::deadline_page(&envelopes.archive).ok()?.page)),

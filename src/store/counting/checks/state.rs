@@ -7,6 +7,7 @@ use crate::archive::ChecksPiece;
 use crate::mutant::mutant;
 use crate::store::command::{CheckEntry, CheckedRange};
 use crate::store::counting::CountingShard;
+use crate::store::counting::events::{IdKey, StoredId};
 use crate::store::counting::tables::DEFAULT_TABLE;
 use crate::types::ids::{KeyHash, NamespaceId, ReplicaId};
 use crate::types::prng::mix;
@@ -43,7 +44,9 @@ impl CheckState {
 
     /// Its part of a checkpoint. There is none before the first check, and so none below format level 5.
     pub(crate) fn piece(&self) -> Option<ChecksPiece> {
-        let CheckedRange { table: (namespace, period), first, last } = self.last?;
+        let CheckedRange { table: (namespace, period), first, last, ids } = self.last?;
+        // The piece has no digests. It says that the counters are done, until the next check tells the position again.
+        let last = ids.map_or(last, |_| KeyHash(u64::MAX));
         let diverged =
             self.diverged.iter().map(|replica| replica.0).filter(|_| !mutant!("divergence-not-in-checkpoints"));
         Some(ChecksPiece { namespace: namespace.0, period, range: [first.0, last.0], diverged: diverged.collect() })
@@ -53,7 +56,7 @@ impl CheckState {
     pub(crate) fn of_piece(piece: ChecksPiece) -> CheckState {
         let [first, last] = piece.range.map(KeyHash);
         CheckState {
-            last: Some(CheckedRange { table: (NamespaceId(piece.namespace), piece.period), first, last }),
+            last: Some(CheckedRange { table: (NamespaceId(piece.namespace), piece.period), first, last, ids: None }),
             diverged: piece.diverged.into_iter().map(ReplicaId).collect(),
         }
     }
@@ -63,32 +66,57 @@ impl CountingShard {
     /// The next range to check, of about `keys_max` keys, and whether a pass has ended before it. The shard owns the hashes
     /// from `start` to `end`.
     pub(crate) fn next_check(&self, (start, end): (KeyHash, KeyHash), keys_max: usize) -> (CheckedRange, bool) {
-        let next = self.checks.last.map(|CheckedRange { table, last, .. }| match self.tables.get(table) {
+        if let Some(range) = self.next_id_check(end, keys_max) {
+            return (range, false);
+        }
+        let next = self.checks.last.map(|CheckedRange { table, last, ids, .. }| match self.tables.get(table) {
             // The last check may have been one of the parent, before the shard's first hash.
-            Some(_) if last < end => Some((table, KeyHash(last.0 + 1).max(start))),
+            Some(_) if last < end && ids.is_none() => Some((table, KeyHash(last.0 + 1).max(start))),
             // The table is finished, or has ended during the pass.
             _ => self.tables.key_after(table).map(|table| (table, start)),
         });
         let (table, first) = next.flatten().unwrap_or((DEFAULT_TABLE, start));
         let last = self.tables.get(table).map_or(end, |table| table.counters.range_end(first, keys_max));
-        (CheckedRange { table, first, last }, next == Some(None))
+        (CheckedRange { table, first, last, ids: None }, next == Some(None))
     }
 
-    /// Sums the counters in a range. Replicas of different versions compare the result, so it must never change.
+    /// The next range of event ids, if the pass has finished the counters of a table but not its ids. Neighbouring ranges share
+    /// one id, so they leave no gap.
+    fn next_id_check(&self, end: KeyHash, ids_max: usize) -> Option<CheckedRange> {
+        let CheckedRange { table, last: hash, ids: digests, .. } = self.checks.last?;
+        let first = match digests {
+            Some([_, digest]) => Some(IdKey { hash, digest }).filter(|last| *last < IdKey::LAST)?,
+            None => (hash >= end).then_some(IdKey::FIRST)?,
+        };
+        let ids = &self.tables.get(table).filter(|table| !table.ids.is_empty())?.ids;
+        let last = ids.iter_from(first).nth(ids_max).map_or(IdKey::LAST, StoredId::key);
+        Some(CheckedRange { table, first: first.hash, last: last.hash, ids: Some([first.digest, last.digest]) })
+    }
+
+    /// Sums the counters or the event ids in a range. Replicas of different versions compare the result, so it must never change.
     pub(crate) fn sum_range(&self, range: CheckedRange, (start, end): (KeyHash, KeyHash)) -> RangeSum {
+        let ids = self.tables.get(range.table).map(|table| &table.ids);
+        if let Some([first, last]) = range.ids {
+            let (first, last) = (IdKey { hash: range.first, digest: first }, IdKey { hash: range.last, digest: last });
+            let ids = ids.into_iter().flat_map(|ids| ids.iter_from(first)).take_while(|id| id.key() <= last);
+            let (checksum, weight) = ids.fold((0u64, 0), |(sum, len), id| (sum.wrapping_add(id.checksum()), len + 1));
+            return RangeSum { checksum, weight };
+        }
         let hashes = range.first.max(start)..=range.last.min(end);
         let table = self.tables.get(range.table).filter(|_| !hashes.is_empty());
         let counters = table.into_iter().flat_map(|table| table.counters.counters_in(hashes.clone()));
         let (sum, keys) =
             counters.fold((0u64, 0), |(sum, keys), counter| (sum.wrapping_add(counter.digest()), keys + 1));
+        // A leader that has lost all ids would check none.
+        let sum = sum.wrapping_add(ids.map_or(0, |ids| ids.len()));
         // The leader walks its own tables. One that only the leader lacks shows here, in the table before it.
         let following = self.tables.key_after(range.table).filter(|_| !mutant!("missing-tables-not-noticed"));
         let following = following.map_or(0, |(namespace, period)| mix(period ^ mix(namespace.0.into())));
         RangeSum { checksum: sum.wrapping_add(following), weight: keys + u64::from(range.first == start) }
     }
 
-    /// The work of a whole pass: one for each key and each table.
+    /// The work of a whole pass: one for each key, event id and table.
     pub(super) fn pass_weight(&self) -> u64 {
-        self.tables.iter().map(|(_, table)| table.counters.len() + 1).sum()
+        self.tables.iter().map(|(_, table)| table.counters.len() + table.ids.len() + 1).sum()
     }
 }

@@ -177,7 +177,7 @@ fn each_table_is_cut_by_its_own_seed_and_an_old_clear_deletes_nothing() {
 fn descendants_keep_verdicts_and_check_the_rest_of_their_own_hashes() {
     let mut parent = Shard::new();
     parent.count(PartScope::default(), None);
-    let checked = CheckedRange { table: DEFAULT_TABLE, first: KeyHash(0), last: KeyHash(0) };
+    let checked = CheckedRange { table: DEFAULT_TABLE, first: KeyHash(0), last: KeyHash(0), ids: None };
     parent.state.checks.apply(CheckEntry::Range(checked));
     parent.state.checks.apply(CheckEntry::Diverged(ReplicaId(2)));
     let mut hashes = 1;

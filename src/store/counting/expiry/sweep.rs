@@ -91,6 +91,14 @@ pub(crate) struct SweepTotals {
     pub(crate) was_skipped: bool,
 }
 
+impl SweepTotals {
+    /// Charges visits to the rate limit. Returns when the search may continue.
+    pub(crate) fn book(&mut self, now: Micros, visited: usize) -> Micros {
+        self.booked_until = self.booked_until.max(now).plus((visited / VISITS_PER_MICRO_MAX) as u64);
+        self.booked_until
+    }
+}
+
 /// The sweep of one replica.
 #[derive(Default)]
 pub(crate) struct Sweeper {
@@ -337,8 +345,7 @@ impl Sweeper {
         let (visited, due) = self.search(tables, time, entry);
         totals.scanned_keys += visited as u64;
         if wanted.is_none() && due * DUE_DIVISOR <= visited {
-            self.paused_until = totals.booked_until.max(now).plus((visited / VISITS_PER_MICRO_MAX) as u64);
-            totals.booked_until = self.paused_until;
+            self.paused_until = totals.book(now, visited);
         }
         Some(now)
     }
@@ -389,6 +396,7 @@ impl Replica {
     #[inline]
     pub(crate) fn schedule_sweep(&mut self, now: Micros) {
         let applied = self.group.applied();
+        self.id_sweeper.note_applied(now, applied);
         let is_applied = self.sweeper.entry.take_if(|index| *index <= applied).is_some();
         if is_applied || (self.sweeper.run_at.is_none() && self.has_deadlines() && self.group.is_leader()) {
             self.sweeper.run_at = Some(now);

@@ -48,11 +48,15 @@ fn needs_time(
     encoded: &[u8],
 ) -> Result<bool, CommandError> {
     let mut batch = Batch::of_part(encoded);
-    let Some(CommandPart::Increments { scope, count, cases: lists, .. }) = batch.next_part()? else { return Ok(false) };
+    let Some(CommandPart::Increments { scope, count, cases: lists, events, .. }) = batch.next_part()? else {
+        return Ok(false);
+    };
     let expiring = shard
         .counters_of(scope)
         .filter(|counters| counters.deadline_count() > 0 && !mutant!("deadlines-served-without-a-time"));
     match lists {
+        // The deadline of an id goes by the time of its entry.
+        _ if events.is_some() => return Ok(true),
         None if expiring.is_none() => return Ok(false),
         Some(_) if level < FormatLevel::UNTIMED_OPERATIONS || scope.periods.is_some() => return Ok(true),
         _ => {}

@@ -114,7 +114,7 @@ impl Pass {
         if let Some(replica) = replicas.get_mut(position).filter(|replica| replica.shard == self.shard) {
             if let Some(shard) = replica.machine.counting_mut() {
                 let table = shard.tables.get_mut(self.table);
-                if let Some(bytes) = table.and_then(|table| table.counters.defragment_page(self.page)) {
+                if let Some(bytes) = table.and_then(|table| table.defragment_page(self.page)) {
                     self.page += 1;
                     return Some(bytes);
                 }

@@ -1,4 +1,4 @@
-//! Which time may be used for what: log entries, deadlines, and the deletion of periods.
+//! Which time may be used for what: log entries, deadlines, and the deletion of periods and event ids.
 
 use super::{ClusterClock, Search, Synchronization};
 use crate::mutant::mutant;
@@ -58,11 +58,17 @@ impl ClusterTime<'_> {
             return self.clock.announced.map(|clock| clock.seconds(self.now));
         }
         let kept_micros = (u64::from(periods.kept) + 1).saturating_mul(u64::from(periods.seconds) * 1_000_000);
+        self.trusted_time(if mutant!("new-time-deletes") { 0 } else { kept_micros })
+    }
+
+    /// The same for event ids with at most this TTL.
+    pub(crate) fn id_sweep_time(self, ttl_seconds: u32) -> Option<UnixSeconds> {
+        self.trusted_time(if mutant!("ids-swept-by-a-new-time") { 0 } else { u64::from(ttl_seconds) * 1_000_000 })
+    }
+
+    fn trusted_time(self, kept_micros: u64) -> Option<UnixSeconds> {
         let has_held = self.clock.held_micros(self.now) >= kept_micros.min(self.clock.hold_micros);
-        self.clock
-            .synchronized()
-            .filter(|_| has_held || mutant!("new-time-deletes"))
-            .map(|clock| clock.seconds(self.now))
+        self.clock.synchronized().filter(|_| has_held).map(|clock| clock.seconds(self.now))
     }
 
     /// Whether a single server must pause background expiry, because its clock has jumped and not held since. It cannot see a

@@ -302,6 +302,9 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
         let applied =
             contents.applied.map_or(String::new(), |(first, last)| format!(", as of entries {first} to {last}"));
         writeln!(out, "    {} counters on {} pages{applied}", HumanCount(contents.pages.1), contents.pages.0)?;
+        if contents.event_ids > 0 {
+            writeln!(out, "    {} event ids", HumanCount(contents.event_ids))?;
+        }
         if contents.deadlines > 0 {
             writeln!(out, "    {} counters have a deadline", HumanCount(contents.deadlines))?;
         }
@@ -369,6 +372,7 @@ fn json_of(found: &InspectedCheckpoint) -> Value {
             "counters": contents.pages.1,
             "page_images": contents.images,
             "deadlines": contents.deadlines,
+            "event_ids": contents.event_ids,
             "sessions": contents.windows.1,
             "sessions_at_end": contents.windows_at_end.1,
             "outcomes": contents.outcomes,

@@ -529,9 +529,13 @@ impl<'a> RecordContent<'a> {
                     let one = |(namespace, period): &(_, u64)| format!("{period} of namespace {namespace}");
                     says(format!("periods expire: {}", expired.periods.iter().map(one).collect::<Vec<_>>().join(", ")))
                 }
-                Command::Check(CheckEntry::Range(CheckedRange { table: (namespace, period), first, last })) => {
+                Command::IdSweep(command::IdSweep { time, table: (namespace, period), .. }) => {
+                    says(format!("event ids in period {period} of namespace {namespace} expire before {}", time.0))
+                }
+                Command::Check(CheckEntry::Range(CheckedRange { table: (namespace, period), first, last, ids })) => {
+                    let ids = ids.map_or("", |_| "event ids in ");
                     says(format!(
-                        "check period {period} of namespace {namespace}, hashes {:016x} to {:016x}",
+                        "check {ids}period {period} of namespace {namespace}, hashes {:016x} to {:016x}",
                         first.0, last.0
                     ))
                 }
@@ -545,7 +549,7 @@ impl<'a> RecordContent<'a> {
 
     fn of_batch(mut batch: Batch<'a>) -> Result<RecordContent<'a>, CommandError> {
         let (mut parts, mut stamped_parts, mut is_update, mut lists) = (0, 0, false, "");
-        let (mut increments, mut operations) = (Vec::new(), Vec::new());
+        let (mut increments, mut operations, mut ids) = (Vec::new(), Vec::new(), 0);
         while let Some(part) = batch.next_part()? {
             parts += 1;
             if let CommandPart::Increments { count, stamped, cases: Some(case_lists), .. } = part {
@@ -556,7 +560,8 @@ impl<'a> RecordContent<'a> {
                     case_lists.read(operation.delta, &mut cases)?;
                     operations.push((operation.key, cases::describe(&cases)));
                 }
-            } else if let CommandPart::Increments { update, count, stamped, .. } = part {
+            } else if let CommandPart::Increments { update, count, stamped, events, .. } = part {
+                ids += events.map_or(0, |_| count);
                 is_update |= update != Update::Add;
                 stamped_parts += usize::from(stamped.is_some());
                 for _ in 0..count {
@@ -576,9 +581,12 @@ impl<'a> RecordContent<'a> {
         } else {
             format!("; {} conditional operations", operations.len())
         };
+        let ids = if ids == 0 { String::new() } else { format!("; {ids} event ids") };
         let content = if is_update { "increments, some with bounds, or deletes" } else { "increments" };
         Ok(RecordContent {
-            what: format!("batch of {parts} parts, {stamped_parts} of sessions; {count} {content}{conditional}{lists}"),
+            what: format!(
+                "batch of {parts} parts, {stamped_parts} of sessions; {count} {content}{ids}{conditional}{lists}"
+            ),
             count,
             increments,
             operations,

@@ -1,0 +1,16 @@
+//! Bugs in event ids.
+
+use super::Mutant;
+
+/// The simulator of whole nodes must find each.
+pub const EVENTS: &[Mutant] = &[
+    Mutant { name: "refused-events-forgotten", what: "the copy of a refused event is decided again" },
+    Mutant { name: "event-deltas-not-compared", what: "a known id with another delta passes for a duplicate" },
+    Mutant { name: "deletes-forget-ids", what: "an event counts again after its key was deleted" },
+    Mutant { name: "entry-times-expire-ids", what: "an id is forgotten by the time of any entry, without a sweep" },
+    Mutant { name: "ids-swept-by-a-new-time", what: "ids are swept by a time that has not held yet" },
+    Mutant { name: "event-ids-never-swept", what: "expired ids stay for ever" },
+    Mutant { name: "replay-decides-events-again", what: "replay asks a fuzzy id map instead of the saved verdicts" },
+    Mutant { name: "events-replayed-over-newer-pages", what: "replay counts an event that its page already has" },
+    Mutant { name: "ids-go-to-one-child", what: "the lower child of a split keeps all event ids" },
+];

@@ -1,0 +1,158 @@
+//! Event ids in the log. They need format level 7.
+//!
+//! ```text
+//! events    varint TTL in seconds │ varint bytes │ a digest for each increment │ a part that adds, without saturating
+//! id sweep  an entry: varint seconds since 1970 │ varint namespace │ varint period │ first position │ last position
+//! position  varint hash │ digest
+//! ```
+
+use std::ops::RangeInclusive;
+
+use super::{Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, PART_EVENTS, push_varint};
+use crate::counters::event_ids::IdKey;
+use crate::types::event::EventDigest;
+use crate::types::ids::{KeyHash, NamespaceId, UnixSeconds};
+use crate::types::limits::EVENT_TTL_SECONDS_MAX;
+use crate::types::update::Update;
+
+/// The ids of a part's increments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartEvents<'a> {
+    /// New ids are kept for at least this long.
+    pub ttl_seconds: u32,
+    pub(super) digests: &'a [[u8; EventDigest::BYTES]],
+}
+
+impl PartEvents<'_> {
+    /// The digest of each increment, in order.
+    #[must_use]
+    pub fn digests(self) -> impl ExactSizeIterator<Item = EventDigest> {
+        self.digests.iter().copied().map(EventDigest)
+    }
+}
+
+/// Begins a part whose increments have ids. Bounds, scope and increments follow as in any other part.
+pub fn push_events(part: &mut Vec<u8>, ttl_seconds: u32, digests: impl ExactSizeIterator<Item = EventDigest>) {
+    part.push(PART_EVENTS);
+    push_varint(part, ttl_seconds.into());
+    push_varint(part, (digests.len() * EventDigest::BYTES) as u64);
+    digests.for_each(|digest| part.extend_from_slice(&digest.0));
+}
+
+/// An encoded part without its ids, if it has any.
+pub(super) fn without_events(encoded: &[u8]) -> Option<&[u8]> {
+    let [PART_EVENTS, rest @ ..] = encoded else { return Some(encoded) };
+    let mut rest = CommandReader(rest);
+    rest.events().ok().map(|_| rest.0)
+}
+
+impl<'a> Batch<'a> {
+    /// Reads a part with ids, after its first byte.
+    #[inline(never)]
+    pub(super) fn events_part(&mut self) -> Result<Option<CommandPart<'a>>, CommandError> {
+        let found = self.rest.events()?;
+        let mut part = self.next_part()?;
+        match &mut part {
+            Some(CommandPart::Increments {
+                update: Update::Add | Update::AddWithin(_) | Update::AddInheriting(_),
+                cases: None,
+                count,
+                events,
+                ..
+            }) if *count as usize == found.digests.len() => *events = Some(found),
+            _ => return Err(CommandError("event ids do not fit their part")),
+        }
+        Ok(part)
+    }
+}
+
+/// The only entry that forgets single ids: all of a range whose deadline is before its time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdSweep {
+    /// A time that the leader trusts.
+    pub time: UnixSeconds,
+    /// Namespace and period.
+    pub table: (NamespaceId, u64),
+    /// About one page of the table's ids.
+    pub range: RangeInclusive<IdKey>,
+}
+
+impl IdSweep {
+    /// The entry.
+    #[must_use]
+    pub fn entry(&self) -> Vec<u8> {
+        let (mut entry, (namespace, period)) = (vec![COMMAND_FORMAT, KIND_ID_SWEEP], self.table);
+        [self.time.0, namespace.0.into(), period].into_iter().for_each(|number| push_varint(&mut entry, number));
+        for key in [self.range.start(), self.range.end()] {
+            push_varint(&mut entry, key.hash.0);
+            entry.extend_from_slice(&key.digest.0);
+        }
+        entry
+    }
+
+    pub(super) fn read(mut rest: CommandReader<'_>) -> Result<IdSweep, CommandError> {
+        let (time, table) = (UnixSeconds(rest.varint()?), (NamespaceId(rest.count()?), rest.varint()?));
+        let sweep = IdSweep { time, table, range: rest.id_key()?..=rest.id_key()? };
+        if rest.0.is_empty() { Ok(sweep) } else { Err(CommandError("extra bytes after a sweep of event ids")) }
+    }
+}
+
+impl<'a> CommandReader<'a> {
+    fn events(&mut self) -> Result<PartEvents<'a>, CommandError> {
+        match (self.count()?, self.sized()?.as_chunks()) {
+            // Nested ids would make the decoder recurse without a bound.
+            (ttl_seconds @ 1..=EVENT_TTL_SECONDS_MAX, (digests, [])) if self.0.first() != Some(&PART_EVENTS) => {
+                Ok(PartEvents { ttl_seconds, digests })
+            }
+            _ => Err(CommandError("event ids or their TTL are invalid")),
+        }
+    }
+
+    pub(super) fn event_digest(&mut self) -> Result<EventDigest, CommandError> {
+        Ok(EventDigest(self.take(EventDigest::BYTES)?.try_into().expect("as many bytes were taken")))
+    }
+
+    fn id_key(&mut self) -> Result<IdKey, CommandError> {
+        Ok(IdKey { hash: KeyHash(self.varint()?), digest: self.event_digest()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::command::{IncrementPart, begin_part, is_increment_part, level_of_part, push_increment};
+    use crate::types::ids::FormatLevel;
+    use crate::types::update::Bounds;
+
+    fn part(ttl_seconds: u32, ids: &[u8], update: Update, keys: &[u8]) -> Vec<u8> {
+        let mut part = Vec::new();
+        push_events(&mut part, ttl_seconds, ids.iter().map(|id| EventDigest([*id; 12])));
+        begin_part(&mut part, update, keys.len() as u32, None);
+        keys.iter().for_each(|key| push_increment(&mut part, &[*key], 1));
+        part
+    }
+
+    #[test]
+    fn each_increment_needs_one_id_and_a_valid_ttl() {
+        let valid = part(EVENT_TTL_SECONDS_MAX, b"1", Update::Add, b"a");
+        assert!(is_increment_part(&valid, 1, None) && level_of_part(&valid) == FormatLevel::EVENT_IDS);
+        for invalid in [
+            part(0, b"1", Update::Add, b"a"),
+            part(EVENT_TTL_SECONDS_MAX + 1, b"1", Update::Add, b"a"),
+            part(1, b"", Update::Add, b"a"),
+            part(1, b"12", Update::Add, b"a"),
+            part(1, b"1", Update::Delete, b"a"),
+            part(1, b"1", Update::Saturate(Bounds::NONE), b"a"),
+            [PART_EVENTS, 1, 0].repeat(300_000),
+        ] {
+            assert!(!is_increment_part(&invalid, 1, None));
+        }
+    }
+
+    #[test]
+    fn a_divided_part_keeps_the_ids_with_their_increments() {
+        let update = Update::AddWithin((..=5).into());
+        let whole = part(9, b"123", update, b"abc");
+        assert_eq!(IncrementPart::decode(&whole).unwrap().select(&[0, 2]), part(9, b"13", update, b"ac"));
+    }
+}

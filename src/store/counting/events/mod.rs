@@ -1,0 +1,155 @@
+//! Increments with event ids. Id, bounds and count are decided in one log entry.
+//!
+//! | the id is | the increment | the reply |
+//! |---|---|---|
+//! | unknown | is applied or refused like any other; the id remembers which | the verdict |
+//! | known, also after its deadline | changes nothing | the first verdict, and the present count |
+//! | known with another delta | changes nothing | `OtherContent` |
+//!
+//! Sessions decide first, so a client's own retry is no duplicate. A part that is refused as a whole leaves no id. Deleting a
+//! key keeps its ids. They go with their table, or by a sweep entry (`sweep`), and never by the time of another entry.
+
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod verdicts;
+
+pub(crate) use crate::counters::event_ids::{IdKey, IdMap, StoredId};
+pub(crate) use sweep::IdSweeper;
+pub(crate) use verdicts::{Recording, Verdicts};
+
+use crate::counters::{Counters, Increment, IncrementOutcome};
+use crate::mutant::mutant;
+use crate::store::command::{Batch, CommandError, PartEvents};
+use crate::store::counting::CountingShard;
+use crate::store::counting::operations::PartHead;
+use crate::store::counting::tables::{Table, TableKey, key_of};
+use crate::store::machine::PartOutcome;
+use crate::types::error::ErrorCode;
+use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
+use crate::types::ids::{Index, UnixSeconds};
+use crate::types::limits::EVENT_TTL_SECONDS_MAX;
+use crate::types::update::{Bounds, Update};
+use verdicts::Effect;
+
+/// Applies the events of one part to their table.
+struct EventWriter<'a> {
+    table: &'a mut Table,
+    verdicts: &'a mut Verdicts,
+    index: Index,
+    time: UnixSeconds,
+    ttl_seconds: u32,
+    update: Update,
+    /// The bounds of the namespace, if they apply.
+    bounds: Bounds,
+    /// Reused for each event.
+    outcomes: Vec<IncrementOutcome>,
+}
+
+impl EventWriter<'_> {
+    /// During a replay the result may be wrong. It is never read, because the sessions are replaced afterwards.
+    fn apply(&mut self, increment: Increment<'_>, digest: EventDigest) -> EventOutcome {
+        let (Increment { hash, key, delta }, index) = (increment, self.index);
+        let Table { counters, ids, applied, .. } = &mut *self.table;
+        let entry = ids.entry(IdKey { hash, digest });
+        let known = entry.stored().map(|id| id.record).filter(|first| {
+            !(mutant!("entry-times-expire-ids") && u64::from(first.deadline) < self.time.0
+                || mutant!("deletes-forget-ids") && is_deleted(counters, increment, *first))
+        });
+        let saved = self.verdicts.saved(index);
+        let is_in_page = applied.as_ref().is_some_and(|applied| counters.already_includes(applied, hash, key, index))
+            && !mutant!("events-replayed-over-newer-pages");
+        if saved.map_or(known.is_some(), |effect| effect == Effect::Nothing) {
+            self.verdicts.record(index, Effect::Nothing);
+            // Like every write, it deletes a due key. Hiding the key would not be linearizable.
+            let state = if is_in_page { None } else { counters.operate(hash, key, |state| state) };
+            let same = known.filter(|first| first.has_delta(delta) || mutant!("event-deltas-not-compared"));
+            let code = same.map_or(ErrorCode::OtherContent, |first| first.verdict.code());
+            return EventOutcome { count: state.map_or(0, |state| state.count), is_new: false, code };
+        }
+        if !is_in_page {
+            let update = match self.bounds {
+                Bounds::NONE => self.update,
+                bounds => Update::AddWithin(self.update.bounds_in(bounds.ahead_of(delta))),
+            };
+            counters.update(update, &[increment], &mut self.outcomes);
+        }
+        let (verdict, count) = match (self.outcomes.pop(), saved) {
+            (Some(IncrementOutcome::Applied(count)), _) => (EventVerdict::Counted, count),
+            (Some(IncrementOutcome::OutOfBounds(count)), _) => (EventVerdict::OutOfBounds, count),
+            (Some(_), _) => (EventVerdict::Overflow, counters.count(hash, key).unwrap_or(0)),
+            (None, Some(Effect::New(verdict))) => (verdict, 0),
+            // Salvage has lost the verdict.
+            (None, _) => (EventVerdict::Counted, 0),
+        };
+        self.verdicts.record(index, Effect::New(verdict));
+        if verdict == EventVerdict::Counted || !mutant!("refused-events-forgotten") {
+            let deadline = UnixSeconds(self.time.0.saturating_add(self.ttl_seconds.into()));
+            entry.set(StoredId::new(hash, EventRecord::new(digest, delta, verdict, deadline), index), self.ttl_seconds);
+        }
+        EventOutcome { count, is_new: true, code: verdict.code() }
+    }
+}
+
+/// For the injected bug `deletes-forget-ids`.
+fn is_deleted(counters: &Counters, increment: Increment<'_>, first: EventRecord) -> bool {
+    first.verdict == EventVerdict::Counted && counters.count(increment.hash, increment.key).is_none()
+}
+
+impl CountingShard {
+    /// Applies the events that come next in a batch with a time. Their session, if any, has admitted them.
+    #[inline(never)]
+    pub(super) fn apply_events(
+        &mut self,
+        (routing_seed, index): (u64, Index),
+        batch: &mut Batch<'_>,
+        head: &PartHead<'_>,
+        events: PartEvents<'_>,
+    ) -> Result<PartOutcome, CommandError> {
+        let mut writer = EventWriter {
+            bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
+            table: self.tables.enter(head.scope, index, batch.time),
+            verdicts: &mut self.verdicts,
+            index,
+            time: batch.time.unwrap_or_default(),
+            ttl_seconds: events.ttl_seconds,
+            update: head.update,
+            outcomes: Vec::new(),
+        };
+        let seed = head.scope.namespace.routing_seed(routing_seed);
+        let (mut values, mut refused) = (Vec::with_capacity(head.count as usize * EventOutcome::WORDS), Vec::new());
+        for (nth, digest) in (0..).zip(events.digests()) {
+            let outcome = writer.apply(batch.next_increment(seed)?, digest);
+            values.extend(outcome.to_words());
+            refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
+        }
+        self.tables.account(key_of(head.scope));
+        self.record_results(head, refused, values)
+    }
+
+    /// Inserts the ids of a backup that a table does not know, as part of the entry at `index`. Without a table they are only
+    /// passed over.
+    #[allow(dead_code, reason = "for the restore")]
+    pub(super) fn restore_ids(&mut self, index: Index, key: Option<TableKey>, ids: impl Iterator<Item = StoredId>) {
+        let Some((key, table)) = key.and_then(|key| Some((key, self.tables.get_mut(key)?))) else {
+            return self.verdicts.skip(index, ids.count() as u32);
+        };
+        for id in ids {
+            let entry = table.ids.entry(id.key());
+            let decided = if entry.stored().is_some() { Effect::Nothing } else { Effect::New(id.record.verdict) };
+            let effect = self.verdicts.saved(index).unwrap_or(decided);
+            self.verdicts.record(index, effect);
+            if effect != Effect::Nothing {
+                entry.set(id, EVENT_TTL_SECONDS_MAX);
+            }
+        }
+        self.tables.account(key);
+    }
+}
+
+/// Whether all events that come next in a batch are duplicates. `seed` is the routing seed of their namespace.
+pub(super) fn are_known(ids: &IdMap, seed: u64, mut batch: Batch<'_>, events: PartEvents<'_>) -> bool {
+    let is_known =
+        |digest| batch.next_increment(seed).is_ok_and(|one| ids.get(IdKey { hash: one.hash, digest }).is_some());
+    events.digests().all(is_known)
+}

@@ -1,0 +1,96 @@
+//! The leader's search for expired event ids. A pass over all tables begins at each maintenance tick, and runs in slices.
+//!
+//! Ids are spread by their hashes, so under a steady load every page has a few due ids all the time. A page gets an entry
+//! when enough of it is due, or when an id has waited long enough. Nothing here is replicated: the next pass makes up for a
+//! lost entry.
+
+use crate::counters::event_ids::{DueIds, IdKey};
+use crate::mutant::mutant;
+use crate::raft::{Effects, Group};
+use crate::store::command::IdSweep;
+use crate::store::counting::expiry::{SweepConditions, SweepTotals};
+use crate::store::counting::tables::{DEFAULT_TABLE, TableKey, Tables};
+use crate::types::ids::{Index, Micros};
+use crate::wal::record::RECORD_HEADER_BYTES;
+
+/// Sweeps under way. With only one, a slow disk could take ids faster than it forgets them.
+const ENTRIES_MAX: usize = 8;
+/// A range is swept at once if this fraction of it is due.
+const DUE_DIVISOR: usize = 8;
+/// Other ranges wait so long that a table needs about this many entries a second for them.
+const SPARSE_ENTRIES_PER_SECOND: u64 = 4;
+
+/// The id sweep of one replica.
+#[derive(Default)]
+pub(crate) struct IdSweeper {
+    /// When its next slice runs.
+    pub(crate) run_at: Option<Micros>,
+    /// Where the present pass continues.
+    next: Option<(TableKey, IdKey)>,
+    /// Its entries that are not applied yet.
+    entries: Vec<Index>,
+}
+
+impl IdSweeper {
+    /// Begins a pass, unless one is under way. Resumes a pass that had to stop.
+    pub(crate) fn tick(&mut self, now: Micros, tables: &Tables) {
+        if self.run_at.is_none() && self.entries.is_empty() {
+            self.next = self.next.or_else(|| first_ids(tables, Some(DEFAULT_TABLE)));
+            self.run_at = self.next.map(|_| now);
+        }
+    }
+
+    /// Entries up to `applied` were applied. A pass that has waited for them continues.
+    #[inline]
+    pub(crate) fn note_applied(&mut self, now: Micros, applied: Index) {
+        if self.entries.first().is_some_and(|first| *first <= applied) {
+            self.entries.retain(|index| *index > applied);
+            self.run_at = self.run_at.or(self.next.map(|_| now));
+        }
+    }
+
+    /// The replica no longer leads.
+    pub(crate) fn stop(&mut self) {
+        *self = IdSweeper::default();
+    }
+
+    /// Runs one slice.
+    pub(crate) fn run(
+        &mut self,
+        conditions: &SweepConditions<'_>,
+        totals: &mut SweepTotals,
+        group: &mut Group,
+        tables: &Tables,
+        effects: &mut Effects,
+    ) {
+        self.run_at = None;
+        let may_run = conditions.is_readable && !conditions.is_stopping && self.entries.len() < ENTRIES_MAX;
+        let Some((table, from)) = self.next.filter(|_| may_run && !mutant!("event-ids-never-swept")) else { return };
+        let (mut run_at, mut next) = (conditions.time.now, None);
+        // Full memory is no reason to trust the clock: an id that goes early lets its event count twice.
+        if let Some(ids) = tables.get(table).map(|table| &table.ids)
+            && let Some(time) = conditions.time.id_sweep_time(ids.ttl_seconds_max())
+            && let (Some(DueIds { range, len, due, earliest }), after) = ids.find_due(from, time)
+        {
+            let is_dense = due * DUE_DIVISOR >= len;
+            let has_waited = earliest.0 + ids.page_count() as u64 / SPARSE_ENTRIES_PER_SECOND < time.0;
+            if due > 0 && (is_dense || has_waited || conditions.is_memory_full) {
+                let entry = IdSweep { time, table, range }.entry();
+                let has_room = (conditions.log_accepts)(entry.len() + RECORD_HEADER_BYTES);
+                let Some(Ok(index)) = has_room.then(|| group.propose(entry, effects)) else { return };
+                self.entries.push(index);
+            }
+            if !is_dense {
+                run_at = totals.book(run_at, len);
+            }
+            next = after;
+        }
+        self.next = next.map(|key| (table, key)).or_else(|| first_ids(tables, tables.key_after(table)));
+        self.run_at = self.next.map(|_| run_at);
+    }
+}
+
+/// The beginning of the first table with ids, from a table on.
+fn first_ids(tables: &Tables, from: Option<TableKey>) -> Option<(TableKey, IdKey)> {
+    tables.iter_from(from?).find(|(_, table)| !table.ids.is_empty()).map(|(key, _)| (key, IdKey::FIRST))
+}

@@ -1,0 +1,1 @@
+//! Event ids in one shard.
